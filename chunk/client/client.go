@@ -11,7 +11,7 @@
 //  1. run       dial, say Hello, report, again after the end     (client.go)
 //  2. Send      a request is encoded into the outbox, or held back (conn.go)
 //  3. serve     replies are decoded and handed over in batches    (conn.go)
-//  4. watch     pings, and the end of a silent peer               (conn.go)
+//  4. Watch     pings, and the end of a silent peer               (watch.go)
 package client
 
 import (
@@ -89,6 +89,7 @@ type Config struct {
 	Dialer  link.Dialer        // source address and TLS; its Timeout is Attempt's unless set
 	Attempt time.Duration      // bounds one dial and Hello (default 1 s)
 	Ping    time.Duration      // between pings (default 300 ms); a peer that is silent for 4 of them is dead
+	Watch   *Watch             // pings instead, for many links; nil: it has one of its own
 	// HoldBytes bounds the bytes waiting in this link (default 256 MiB).
 	HoldBytes int
 }
@@ -119,8 +120,8 @@ func Dial(cfg Config, h Handler) Link {
 			cfg.Dialer.Timeout = min(cfg.Attempt, maxConnect)
 		}
 	}
-	if cfg.Ping <= 0 {
-		cfg.Ping = defaultPing
+	if cfg.Watch == nil {
+		cfg.Watch = &Watch{Every: max(cfg.Ping, 0)}
 	}
 	if cfg.HoldBytes <= 0 {
 		cfg.HoldBytes = defaultHold
@@ -192,7 +193,7 @@ func (d *dialed) connect(gen uint64) (*conn, error) {
 		return nil, err
 	}
 	c, err := newConn(gen, nc, d.cfg.HoldBytes)
-	if err != nil {
+	if err = errors.Join(err, link.Pinged(nc)); err != nil {
 		return nil, errors.Join(err, nc.Close())
 	}
 	stop := context.AfterFunc(d.ctx, func() { c.fail(errClosed) })
@@ -224,16 +225,10 @@ func (d *dialed) live(c *conn) error {
 	defer stop()
 	d.setConn(c)
 	d.h.Up(c.gen)
-	watched := make(chan struct{})
-	quit := make(chan struct{})
-	go func() {
-		defer close(watched)
-		c.watch(d.cfg.Ping, quit)
-	}()
+	unwatch := d.cfg.Watch.add(c)
 	c.fail(c.serve(d.h))
 	d.setConn(nil)
-	close(quit)
-	<-watched
+	unwatch()
 	return c.end()
 }
 

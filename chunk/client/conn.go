@@ -8,7 +8,6 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/cairnstore/cairn/chunk/stream"
 	"github.com/cairnstore/cairn/netplane/keyring"
@@ -17,9 +16,6 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
 )
-
-// pingID is the number of the link's own pings.
-const pingID = ^uint64(0)
 
 // conn is one connection, from its dial to its end.
 type conn struct {
@@ -31,6 +27,8 @@ type conn struct {
 
 	received atomic.Uint64 // fills that brought bytes
 	waiting  atomic.Bool   // the reader waits for bytes
+	awaits   atomic.Bool   // a request is unanswered: used > 0
+	watched  watched
 
 	failing sync.Once
 
@@ -136,6 +134,7 @@ func (c *conn) fits(cost int) bool { return c.used == 0 || c.used+cost <= c.wind
 func (c *conn) charge(id uint64, cost int) {
 	c.used += cost - c.costs[id]
 	c.costs[id] = cost
+	c.awaits.Store(true)
 }
 
 // serve hands over replies until the connection ends, and returns why it did.
@@ -197,6 +196,7 @@ func (c *conn) settle(batch []*wire.Reply) ([]*wire.Reply, error) {
 		c.used -= cost
 		keep = append(keep, r)
 	}
+	c.awaits.Store(c.used > 0)
 	released := false
 	for len(c.held) > 0 && c.fits(c.held[0].cost) {
 		f := c.held[0]
@@ -210,63 +210,6 @@ func (c *conn) settle(batch []*wire.Reply) ([]*wire.Reply, error) {
 		c.out.Flush()
 	}
 	return keep, nil
-}
-
-// watch pings, also while requests are outstanding: a store that is slow to
-// answer is not a dead peer. It ends a connection that brought no byte since
-// silentPings pings. It counts its own ticks and not the clock, so that a
-// process which was suspended itself does not blame its peers. While an answer
-// is awaited it also pings between: only what is sent can go unacknowledged, and
-// show the link layer that the path is gone.
-func (c *conn) watch(every time.Duration, quit <-chan struct{}) {
-	t := time.NewTicker(every / ticksPerPing)
-	defer t.Stop()
-	var seen, last uint64
-	silent := 0 // pings sent since the last byte
-	for tick := 1; ; tick++ {
-		select {
-		case <-quit:
-			return
-		case <-t.C:
-		}
-		if tick%ticksPerPing != 0 {
-			if now := c.received.Load(); now == last && c.waiting.Load() && c.awaits() {
-				c.ping()
-			} else {
-				last = now
-			}
-			continue
-		}
-		got := c.received.Load()
-		if got != seen || !c.waiting.Load() {
-			seen, silent = got, 0
-		}
-		if silent == silentPings {
-			c.fail(status.Errorf(status.Timeout, "no byte for %v after a ping", silentPings*every))
-			return
-		}
-		silent++
-		if err := c.out.Err(); err != nil {
-			c.fail(fmt.Errorf("cannot send: %w", err))
-			return
-		}
-		c.ping()
-	}
-}
-
-// ticksPerPing is how often watch looks between two pings.
-const ticksPerPing = 3
-
-func (c *conn) ping() {
-	c.out.Requests(&wire.Request{Kind: wire.Ping, ID: pingID})
-	c.out.Flush()
-}
-
-// awaits reports whether a request is unanswered.
-func (c *conn) awaits() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.used > 0
 }
 
 // fail ends the connection because of err, at once and once. Sends that come

@@ -46,6 +46,7 @@ type File struct {
 	crews  [crews]crew
 	queue  [lanes]fifo
 	busy   [lanes]int // operations under way
+	inline inline
 	closed bool
 }
 
@@ -76,7 +77,7 @@ var crewOf = [lanes]int{laneWrite: crewLog, laneSync: crewLog, laneSpace: crewSp
 // operation that may begin, while another is in a Done.
 type crew struct {
 	idle *sync.Cond
-	done int // members in a Done: each looks for work once it is back
+	done int // members in a Done, and callers who have corked: each looks for work once it is back
 }
 
 var (
@@ -91,6 +92,8 @@ type fifo struct {
 }
 
 func (q *fifo) len() int { return len(q.ops) - q.next }
+
+func (q *fifo) first() *Op { return q.ops[q.next] }
 
 func (q *fifo) take() *Op {
 	op := q.ops[q.next]
@@ -322,28 +325,39 @@ func (d *File) work(crew int) {
 	defer d.mu.Unlock()
 	for {
 		lane, ok := d.ready(crew)
-		if !ok && d.closed {
+		if !ok && d.closed && (crew != crewLog || d.inline.callers == 0) {
 			return
 		}
 		if !ok {
 			d.crews[crew].idle.Wait()
 			continue
 		}
-		op, keep := d.queue[lane].take(), d.keep
-		d.busy[lane]++
-		if _, more := d.ready(crew); more {
-			d.crews[crew].idle.Signal()
-		}
-		d.mu.Unlock()
-		err := explain(op, d.run(op, keep))
-		d.mu.Lock()
-		d.busy[lane]--
-		d.crews[crew].done++
-		d.mu.Unlock()
-		op.Done(err)
-		d.mu.Lock()
-		d.crews[crew].done--
+		op, err := d.perform(lane)
+		d.finish(crew, op, err)
 	}
+}
+
+// perform does the next operation of a lane. It lets go of the lock meanwhile.
+func (d *File) perform(lane int) (*Op, error) {
+	op, keep := d.queue[lane].take(), d.keep
+	d.busy[lane]++
+	if _, more := d.ready(crewOf[lane]); more {
+		d.crews[crewOf[lane]].idle.Signal()
+	}
+	d.mu.Unlock()
+	err := explain(op, d.run(op, keep))
+	d.mu.Lock()
+	d.busy[lane]--
+	return op, err
+}
+
+// finish calls Done, without the lock. The caller looks for work afterwards.
+func (d *File) finish(crew int, op *Op, err error) {
+	d.crews[crew].done++
+	d.mu.Unlock()
+	op.Done(err)
+	d.mu.Lock()
+	d.crews[crew].done--
 }
 
 // explain gives a system's error a kind and a place.

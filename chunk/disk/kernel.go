@@ -6,6 +6,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	system "github.com/cairnstore/cairn/proto/linux"
 )
 
 // kernel is every call to the operating system that a File makes and that can
@@ -69,14 +71,36 @@ func (linux) remove(path string) error           { return os.Remove(path) }
 func (linux) close(f *os.File) error             { return f.Close() }
 
 func (linux) read(fd int, bufs [][]byte, off int64) (int, error) {
-	return unix.Preadv(fd, bufs, off)
+	return waitFor(unix.SYS_PREADV, fd, bufs, off)
 }
 
 func (linux) write(fd int, bufs [][]byte, off int64) (int, error) {
+	if total(bufs) >= largeBytes {
+		return waitFor(unix.SYS_PWRITEV, fd, bufs, off)
+	}
 	return unix.Pwritev(fd, bufs, off)
 }
 
-func (linux) fdatasync(fd int) error { return again(func() error { return unix.Fdatasync(fd) }) }
+func (linux) fdatasync(fd int) error {
+	return again(func() error {
+		_, err := waitFor(unix.SYS_FDATASYNC, fd, nil, 0)
+		return err
+	})
+}
+
+// waitFor makes a call that takes what preadv does, or less, and waits for the disk.
+func waitFor(call uintptr, fd int, bufs [][]byte, off int64) (int, error) {
+	iov := make([]unix.Iovec, len(bufs))
+	for i, b := range bufs {
+		iov[i].Base = unsafe.SliceData(b)
+		iov[i].SetLen(len(b))
+	}
+	n, errno := system.Blocking(call, uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(iov))), uintptr(len(iov)), uintptr(off), uintptr(off>>32))
+	if errno != 0 {
+		return 0, errno
+	}
+	return int(n), nil
+}
 
 func (linux) allocate(fd int, off, n int64) error {
 	return again(func() error { return unix.Fallocate(fd, unix.FALLOC_FL_KEEP_SIZE, off, n) })

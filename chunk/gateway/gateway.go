@@ -11,7 +11,7 @@
 //	Submit, Replies, …   the caller's goroutine: lock, Step, unlock, carry out
 //	link worker          one per volume: opens and closes links     (links.go)
 //	metadata call        one goroutine per call in flight: ≤ 2 per volume
-//	renewal, ticks       one goroutine each per gateway            (lease.go)
+//	renewal, ticks       one goroutine each per gateway            (lease.go, tick.go)
 package gateway
 
 import (
@@ -82,6 +82,7 @@ type Gateway struct {
 	members *memberBatch
 	budget  *copyBudget
 	sealed  sealedEpochs
+	watch   client.Watch  // of all links
 	kick    chan struct{} // renew now
 	ctx     context.Context
 	cancel  context.CancelFunc

@@ -13,7 +13,6 @@ import (
 )
 
 const (
-	tickEvery    = 50 * time.Millisecond
 	renewTimeout = 2 * time.Second // of one renewal; the next follows at once
 	renewals     = 4               // that fall into a lease: reads go on if some are lost
 )
@@ -154,56 +153,4 @@ func (v *Volume) extend() {
 func (g *Gateway) fenced(v *Volume, why string) {
 	g.log.Warn("volume fenced", "volume", v.name, "epoch", v.epoch, "why", why)
 	v.step(&volume.Fence{Why: why, Fenced: true})
-}
-
-// tickLoop lets time pass for every engine and drops the exports of those that
-// have ended.
-func (g *Gateway) tickLoop() {
-	told := map[*Volume]bool{}
-	var shares sharing
-	for linux.Sleep(g.ctx, tickEvery) == nil {
-		mine := g.Volumes()
-		exported := append(mine, g.Shown()...)
-		for _, v := range exported {
-			switch {
-			case v.State() != volume.Ended:
-				v.extend()
-				v.step(&volume.Tick{})
-				v.followAddr()
-			case !told[v]:
-				told[v] = true
-				g.cfg.OnClosed(v.name)
-			}
-		}
-		for _, v := range g.withoutExports() { // they have no exports to drop
-			if v.State() != volume.Ended {
-				v.extend()
-				v.step(&volume.Tick{})
-				v.followAddr()
-			}
-		}
-		shares.step(mine)
-		for v := range told {
-			if !slices.Contains(exported, v) {
-				delete(told, v)
-			}
-		}
-	}
-}
-
-// followAddr dials anew where a lost replica's host has moved.
-func (v *Volume) followAddr() {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	var moved []volume.LinkAction
-	for _, p := range v.peers {
-		if p == nil || p.local || p.link == nil || p.live {
-			continue
-		}
-		if r := v.engine.Replica(p.replica); r.Addr != p.addr {
-			p.addr = r.Addr
-			moved = append(moved, volume.LinkAction{Replica: p.replica, Open: true})
-		}
-	}
-	v.links.add(moved)
 }

@@ -18,9 +18,9 @@ type peer struct {
 	replica int
 
 	// guarded by v.mu
-	local bool
-	link  client.Link // nil while closed
-	addr  string      // it dials
+	local client.Submitter // its store, if that is in this process
+	link  client.Link      // nil while closed
+	addr  string           // it dials
 	base  uint64
 	live  bool   // the link has a connection
 	last  uint64 // highest engine generation used
@@ -193,7 +193,7 @@ func (p *peer) open() {
 	p.base = p.last
 	h := &handler{p: p, base: p.base}
 	sub, local := v.g.cfg.Local[r.Store]
-	p.local, p.addr = local, r.Addr
+	p.local, p.addr = sub, r.Addr
 	v.mu.Unlock()
 	var l client.Link
 	if local {
@@ -201,7 +201,7 @@ func (p *peer) open() {
 	} else {
 		d := v.g.cfg.Dialer
 		d.Prefer = uint64(v.id) + uint64(p.replica) // replicas of a volume take different paths, volumes too
-		l = client.Dial(client.Config{Addr: r.Addr, Cluster: v.g.cfg.Cluster, Host: r.Host, Keys: v.g.cfg.Keys, Grants: v.grants.all, Dialer: d}, h)
+		l = client.Dial(client.Config{Addr: r.Addr, Cluster: v.g.cfg.Cluster, Host: r.Host, Keys: v.g.cfg.Keys, Grants: v.grants.all, Dialer: d, Watch: &v.g.watch}, h)
 	}
 	v.mu.Lock()
 	p.link = l

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/client"
+	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/placement"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -47,6 +48,7 @@ type Volume struct {
 
 	size     atomic.Uint64
 	state    atomic.Uint32 // volume.State
+	resting  atomic.Bool   // as the engine says
 	leased   atomic.Int64  // by metadata, until then on CLOCK_BOOTTIME
 	extended atomic.Int64  // what the engine was told last
 
@@ -103,21 +105,24 @@ type actions struct {
 
 type outbox struct {
 	link  client.Link
-	local bool
-	gen   uint64          // of the link
-	reqs  []*wire.Request // a link has copied what it needs when Send returns
+	local client.Submitter // its store, if that is in this process
+	gen   uint64           // of the link
+	reqs  []*wire.Request  // a link has copied what it needs when Send returns
 }
 
 var actionPool = sync.Pool{New: func() any { return new(actions) }}
 
 // step lets an event happen and carries out what follows, on this goroutine.
-func (v *Volume) step(ev volume.Event) {
+func (v *Volume) step(ev volume.Event) { v.perform(v.decide(ev)) }
+
+// decide lets an event happen and returns what follows.
+func (v *Volume) decide(ev volume.Event) *actions {
 	a := actionPool.Get().(*actions)
 	v.mu.Lock()
 	v.engine.Step(linux.SinceBoot(), ev, &a.out)
 	v.after(a)
 	v.mu.Unlock()
-	v.perform(a)
+	return a
 }
 
 // after notes, under the lock, what the actions depend on: which connection
@@ -148,6 +153,7 @@ func (v *Volume) after(a *actions) {
 	v.links.add(a.out.Links)
 	v.wg.Add(len(a.out.Meta))
 	v.size.Store(v.engine.Size())
+	v.resting.Store(v.engine.Resting())
 	st := v.engine.State()
 	if volume.State(v.state.Swap(uint32(st))) != volume.Ended && st == volume.Ended {
 		v.g.sealed.note(v.name, v.engine.Above())
@@ -158,13 +164,33 @@ func (v *Volume) after(a *actions) {
 // perform carries out the actions: sends to remote stores first, so that they
 // work while the local one does.
 func (v *Volume) perform(a *actions) {
-	for _, local := range [...]bool{false, true} {
-		for i := range a.sends {
-			if b := &a.sends[i]; len(b.reqs) > 0 && b.local == local {
-				b.link.Send(b.gen, b.reqs)
+	a.send(false)
+	v.performHere(a)
+}
+
+func (a *actions) send(local bool) {
+	for i := range a.sends {
+		if b := &a.sends[i]; len(b.reqs) > 0 && (b.local != nil) == local {
+			b.link.Send(b.gen, b.reqs)
+		}
+	}
+}
+
+// written returns the disk of a local store that is sent a write, or nil.
+func (a *actions) written() disk.Corker {
+	for i := range a.sends {
+		if b := &a.sends[i]; len(b.reqs) > 0 && b.reqs[0].Kind == wire.Write {
+			if d, ok := b.local.(disk.Corker); ok {
+				return d
 			}
 		}
 	}
+	return nil
+}
+
+// performHere carries out all but the sends to remote stores.
+func (v *Volume) performHere(a *actions) {
+	a.send(true)
 	for _, n := range a.out.Freezes {
 		v.freezeNews(n)
 	}
@@ -296,6 +322,19 @@ func (v *Volume) State() volume.State { return volume.State(v.state.Load()) }
 func (v *Volume) Submit(ops []*volume.Op) {
 	v.count(ops)
 	v.step(&volume.Submit{Ops: ops})
+}
+
+// SubmitCorked implements volume.Corking.
+func (v *Volume) SubmitCorked(ops []*volume.Op) disk.Corker {
+	v.count(ops)
+	a := v.decide(&volume.Submit{Ops: ops})
+	a.send(false)
+	d := a.written()
+	if d != nil {
+		d.Cork()
+	}
+	v.performHere(a)
+	return d
 }
 
 // Extents describes a range by the thin map.

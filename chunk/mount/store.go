@@ -45,14 +45,15 @@ func (c *Config) beside(name string) string {
 // Store is an open store with its disk, its index pages, and what was last seen of it.
 type Store struct {
 	*store.Store
-	cfg    Config
-	kind   string
-	disk   disk.Disk
-	pages  *Pages
-	record *record
-	older  string // why it may be an older copy and is not served; "": it is none
-	saved  time.Time
-	below  atomic.Pointer[Below] // nil: its space is its own
+	disk.Corker // its file
+	cfg         Config
+	kind        string
+	disk        disk.Disk
+	pages       *Pages
+	record      *record
+	older       string // why it may be an older copy and is not served; "": it is none
+	saved       time.Time
+	below       atomic.Pointer[Below] // nil: its space is its own
 
 	mu       sync.Mutex // guards the fields below
 	scrub    ScrubState
@@ -76,7 +77,7 @@ func Open(cfg Config) (_ *Store, err error) {
 	if err != nil {
 		return nil, err
 	}
-	s.disk = f
+	s.disk, s.Corker = f, f
 	undo = append(undo, func() error { return s.disk.Close() })
 	switch {
 	case f.Device():

@@ -9,14 +9,15 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/chunk/stream"
 	"github.com/cairnstore/cairn/netplane/keyring"
+	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
-// conn is one connection. Its reader is the goroutine of run; replies come from
-// any.
+// conn is one connection. One goroutine at a time is its reader; replies come from any.
 type conn struct {
 	s   *Server
 	nc  net.Conn
@@ -31,6 +32,8 @@ type conn struct {
 	batch  []*wire.Request // the reader's: gathered for store, not submitted
 	now    time.Duration   // the reader's: since the server's start, when the frames at hand were read
 	store  Store           // of batch
+	relief func()          // goes on as the reader
+	ended  chan error      // the reader's last word
 	closer sync.Once
 
 	mu    sync.Mutex // guards the fields below; taken before the outbox's own
@@ -56,7 +59,7 @@ var _ wire.Sink = (*conn)(nil)
 
 func newConn(s *Server, nc net.Conn) (*conn, error) {
 	out, err := stream.NewOutbox(nc)
-	if err != nil {
+	if err = errors.Join(err, link.Pinged(nc)); err != nil {
 		return nil, err
 	}
 	c := &conn{s: s, nc: nc, out: out, in: stream.NewReader(nc)}
@@ -174,22 +177,36 @@ func (c *conn) judge(q *wire.Request) error {
 	return nil
 }
 
-// serve decodes all frames that are buffered, then waits for more. Replies that
-// come while it works wait until it is through (Cork): one write for all.
+// serve reads until the connection ends, and says why it did.
 func (c *conn) serve() error {
-	for {
+	c.ended = make(chan error, 1)
+	c.relief = func() { c.read(c.in.Fill()) }
+	go c.read(nil)
+	return <-c.ended
+}
+
+// read decodes all frames that are buffered, then waits for more. Replies that
+// come while it works wait until it is through (Cork): one write for all. Last of all it
+// writes to the disk itself; if that takes long, another goroutine is the reader.
+func (c *conn) read(err error) {
+	for err == nil {
 		c.out.Cork()
 		c.now = time.Since(c.s.start)
-		err := c.decode()
+		err = c.decode()
+		d, corks := c.store.(disk.Corker)
+		if corks = corks && err == nil && len(c.batch) > 0 && c.batch[0].Kind == wire.Write; corks {
+			d.Cork()
+		}
 		c.submit()
 		c.out.Uncork()
+		if corks && d.Uncork(c.relief) {
+			return
+		}
 		if err == nil {
 			err = c.in.Fill()
 		}
-		if err != nil {
-			return err
-		}
 	}
+	c.ended <- err
 }
 
 // decode takes every whole frame of what is buffered.

@@ -8,6 +8,20 @@ import (
 	"github.com/cairnstore/cairn/proto/ids"
 )
 
+// Resting reports whether nothing waits for time to pass but what is due in seconds: a Tick
+// may then come every RestingTick only.
+func (e *Engine) Resting() bool {
+	if e.state != Serving || e.openJobs > 0 || e.dirty() || e.throttle.asked != e.throttle.answered ||
+		e.freeze != nil || e.reclaim != nil || len(e.heldCopies) > 0 || len(e.relocations.backfills) > 0 {
+		return false
+	}
+	return !slices.ContainsFunc(e.replicas, func(r *replica) bool { return r.busy > 0 || !r.gone && !r.readable() })
+}
+
+// RestingTick is less than half of the default Stall, after which an engine thinks that its
+// process stood still.
+const RestingTick = 400 * time.Millisecond
+
 // Info is what people want to know about an engine.
 type Info struct {
 	State     State

@@ -1,5 +1,7 @@
 package volume
 
+import "github.com/cairnstore/cairn/chunk/disk"
+
 // Target is what clients of a volume read and write: the volume itself on the
 // host that has it, or what stands for it there. Its methods are called from many
 // goroutines.
@@ -15,6 +17,13 @@ type Target interface {
 	// write may have been acknowledged. How single blocks are stored, a read with
 	// States tells.
 	Extents(off, n uint64) []Extent
+}
+
+// Corking is a Target that may have a disk in this process.
+type Corking interface {
+	// SubmitCorked is Submit for a caller who will have nothing else to do. It returns the
+	// disk that it has corked, or nil: the caller uncorks it without waiting for anything.
+	SubmitCorked(ops []*Op) disk.Corker
 }
 
 // Exports finds targets by name. The error kinds of Open reach the client:

@@ -18,7 +18,7 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// conn is one client's connection. The reader goroutine (run) owns what has no
+// conn is one client's connection. Its reader, one goroutine at a time, owns what has no
 // other owner named.
 type conn struct {
 	s    *Server
@@ -44,6 +44,8 @@ type conn struct {
 	batch    []*request   // decoded, to be submitted
 	ops      []*volume.Op // scratch: the batch's operations
 	answered []*request   // decoded and settled by the validator
+	relief   func()       // goes on as the reader
+	ended    chan error   // the reader's last word
 
 	mu       sync.Mutex // guards what follows
 	changed  sync.Cond  // L is mu: something was released or completed

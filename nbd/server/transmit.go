@@ -1,10 +1,12 @@
 package server
 
 import (
+	"cmp"
 	"io"
 	"sync"
 	"time"
 
+	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/nbd/socket"
@@ -14,7 +16,7 @@ import (
 
 // Stages of transmission; the functions stand in this order.
 //
-//  1. transmit   the reader's loop: everything received becomes one batch
+//  1. read       the reader's loop: everything received becomes one batch
 //  2. decode     headers and payloads leave the receive buffer
 //  3. validator  a request is checked once, and finds room in the budget
 //  4. submit     the batch goes to the volume in one call
@@ -64,20 +66,28 @@ var zeros [provisionPiece]byte
 
 var requests = sync.Pool{New: func() any { return new(request) }}
 
-// transmit is the reader: it returns when the connection is to end.
+// transmit returns when the connection is to end.
 func (c *conn) transmit() error {
-	for {
-		err := c.decode()
-		if serr := c.submit(); serr != nil {
-			return serr
+	c.ended = make(chan error, 1)
+	c.relief = func() { c.read(c.fill()) }
+	go c.read(nil)
+	return <-c.ended
+}
+
+// read is the reader's loop. Before it waits for the socket it writes to the volume's local
+// disk itself; if that takes long, another goroutine is the reader.
+func (c *conn) read(err error) {
+	for err == nil {
+		err = c.decode()
+		d, serr := c.submitLast(err == nil)
+		if d != nil && d.Uncork(c.relief) {
+			return
 		}
-		if err != nil {
-			return err
-		}
-		if err := c.fill(); err != nil {
-			return err
+		if err = cmp.Or(serr, err); err == nil {
+			err = c.fill()
 		}
 	}
+	c.ended <- err
 }
 
 // decode takes every request off the receive buffer whose header is there.
@@ -296,13 +306,20 @@ func (r *request) provision() {
 // Requests that lay in the socket while the process stood still are not
 // submitted: their client may have given them up.
 func (c *conn) submit() error {
+	_, err := c.submitLast(false)
+	return err
+}
+
+// submitLast is submit, which may cork a disk and return it if the batch is the last one
+// before the reader waits.
+func (c *conn) submitLast(last bool) (corked disk.Corker, err error) {
 	c.sendAnswered()
 	if len(c.batch) == 0 {
-		return nil
+		return nil, nil
 	}
 	now := c.s.now()
 	if c.s.frozeSince(c.freezes, now) {
-		return status.Errorf(status.Timeout, "the server stood still for longer than %v: the client must send its requests again", c.s.cfg.Unread)
+		return nil, status.Errorf(status.Timeout, "the server stood still for longer than %v: the client must send its requests again", c.s.cfg.Unread)
 	}
 	c.mu.Lock()
 	c.active = now
@@ -315,10 +332,14 @@ func (c *conn) submit() error {
 	c.mu.Unlock()
 	clear(c.batch)
 	c.batch = c.batch[:0]
-	c.vol.Submit(c.ops)
+	if v, ok := c.vol.(volume.Corking); ok && last {
+		corked = v.SubmitCorked(c.ops)
+	} else {
+		c.vol.Submit(c.ops)
+	}
 	clear(c.ops)
 	c.ops = c.ops[:0]
-	return nil
+	return corked, nil
 }
 
 // enter notes an operation as in flight; c.mu is held.

@@ -239,6 +239,20 @@ func keepAlive() net.KeepAliveConfig {
 	return net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 1}
 }
 
+// Pinged says that the owner of a connection's dialing end pings by itself, if seldom. The
+// kernel then asks after 10 s of silence only: a host has thousands of such connections.
+func Pinged(c net.Conn) error {
+	tc, ok := c.(interface {
+		SetKeepAliveConfig(net.KeepAliveConfig) error
+	})
+	if !ok {
+		return nil
+	}
+	seldom := keepAlive()
+	seldom.Idle = 10 * time.Second
+	return tc.SetKeepAliveConfig(seldom)
+}
+
 func tune(tc *net.TCPConn, dscp int) error {
 	if err := tc.SetNoDelay(true); err != nil {
 		return fmt.Errorf("set TCP_NODELAY: %w", err)

@@ -15,6 +15,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/host"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/metanode"
 	"github.com/cairnstore/cairn/netplane/agent"
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -31,7 +32,11 @@ func hostCommand(c *command.Cluster) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			h, err := host.Start(cmd.Context(), cfg, command.Log(cfg.LogFormat))
+			log := command.Log(cfg.LogFormat)
+			if err := linux.CalmWatchdog(); err != nil {
+				log.Info("each request costs more processor time than it could", "err", err)
+			}
+			h, err := host.Start(cmd.Context(), cfg, log)
 			if err != nil {
 				return err
 			}
