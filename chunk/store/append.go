@@ -25,6 +25,8 @@ const (
 	groupBytes = 1 << 20
 	// largeGroup is the mean size from which on groups go around the page cache.
 	largeGroup = 512 << 10
+	// wayGroups is how many groups that mean is of.
+	wayGroups = 64
 	// maxStaged bounds the bytes staged and not written; writes beyond it wait.
 	maxStaged = 32 << 20
 	// maxWaiting bounds the bytes of writes that wait; more are refused.
@@ -216,19 +218,21 @@ func (s *Store) openSegment() error {
 	s.pruneDrops()
 	s.pruneGaps()
 	s.group = nil
-	s.chooseWay(g)
 	g.state, g.gen, g.opening, g.tail, g.written, g.markRecords, g.stuck = segOpen, s.lsn+1, s.opening, 0, 0, 0, false
 	s.open = g
 	return s.writeHead()
 }
 
-// chooseWay decides how a segment is written. Where nearly every write is
-// flushed at once, a way around the page cache saves the sync from writing the
-// page cache out, and where writes are large it saves the copy; where neither,
-// the page cache answers sooner, and reads later.
-func (s *Store) chooseWay(g *segment) {
-	g.direct = s.groups > 0 && (s.flushes*2 > s.groups || (s.logged-s.openFrom)/int64(s.groups) >= largeGroup)
-	s.groups, s.flushes, s.openFrom = 0, 0, s.logged
+// chooseWay decides by the last groups how the next are written. Where nearly every write is
+// flushed at once, a way around the page cache saves the sync from writing the page cache out,
+// and where writes are large it saves the copy; where neither, the page cache answers sooner,
+// and reads later. It decides seldom: where the two ways meet, the kernel writes its cache out first.
+func (s *Store) chooseWay() {
+	if s.groups++; s.groups < wayGroups {
+		return
+	}
+	s.direct = s.flushes*2 > s.groups || (s.logged-s.wayFrom)/wayGroups >= largeGroup
+	s.groups, s.flushes, s.wayFrom = 0, 0, s.logged
 }
 
 // takeSpare takes what an earlier group has left, if there is one.
@@ -258,9 +262,10 @@ func (s *Store) pump(out *outbox) {
 		}
 		s.writing, s.marked = g, s.durable
 		s.logged += int64(len(g.buf))
-		s.groups++
+		s.chooseWay()
+		s.habit.wrote()
 		g.bufs[0] = g.buf
-		g.op = disk.Op{Kind: disk.Write, Direct: g.seg.direct, Off: offset(s.base(g.seg) + g.start), Bufs: g.bufs[:],
+		g.op = disk.Op{Kind: disk.Write, Direct: s.direct, Off: offset(s.base(g.seg) + g.start), Bufs: g.bufs[:],
 			Done: func(err error) { s.wrote(g, err) }}
 		out.ops = append(out.ops, &g.op)
 	}

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/wire"
 )
 
 // What was overwritten here and there lies all over the log, in the order it
@@ -42,6 +43,13 @@ type defragmenter struct {
 	at        uint32   // next block of it to look at
 	first     ids.Block
 	scattered // the window's blocks
+}
+
+// asked notes a request for data. A large one counts as several: a stream of them is no quiet.
+func (t *defragmenter) asked(q *wire.Request) {
+	if t.requests++; q.Kind != wire.Zero {
+		t.requests += int(q.Count) / defragRun
+	}
 }
 
 // wrote notes n blocks of new data in a chunk.

@@ -77,6 +77,12 @@ func TestDefragmentation(t *testing.T) {
 		}
 		s.Step(time.Duration(i))
 	}
+	for i := range 20 { // as busy, by few large requests
+		for range 3 {
+			mustOK(t, ask(s, readOf(1, 0, wire.MaxIO, 0)))
+		}
+		s.Step(time.Duration(20 + i))
+	}
 	if s.defrag.moved > 0 {
 		t.Fatalf("%d blocks were moved while guests read", s.defrag.moved)
 	}

@@ -28,9 +28,34 @@ func (s *Store) flush(c *caller, q *wire.Request, out *outbox) error {
 		}
 		v.durable = q.Durable
 	}
+	s.habit.flushed()
 	s.durably(c, &wire.Reply{Kind: q.Kind, ID: q.ID}, out)
 	return nil
 }
+
+// habit tells whether each write is followed by a flush, as a database's log is. Then the
+// sync begins right behind the write, while the answer and the flush are on their way.
+type habit struct {
+	unflushed bool // a group was written since the last flush
+	streak    int  // groups in a row that a flush has followed: ≤ habitAfter
+}
+
+const habitAfter = 4
+
+func (h *habit) wrote() {
+	if h.unflushed {
+		h.streak = 0
+	}
+	h.unflushed = true
+}
+
+func (h *habit) flushed() {
+	if h.unflushed {
+		h.streak, h.unflushed = min(h.streak+1, habitAfter), false
+	}
+}
+
+func (h *habit) expectsFlush() bool { return h.unflushed && h.streak == habitAfter }
 
 // durably answers rep when all that was staged before is durable.
 func (s *Store) durably(c *caller, rep *wire.Reply, out *outbox) {
@@ -67,7 +92,7 @@ const syncEvery = 64 << 20
 // startSync starts a sync if somebody waits for what is written by now. One
 // runs at a time: the next covers all who come meanwhile, of all volumes.
 func (s *Store) startSync(out *outbox) {
-	wanted := len(s.syncs) > 0 && s.syncs[0].lsn <= s.written
+	wanted := len(s.syncs) > 0 && s.syncs[0].lsn <= s.written || s.habit.expectsFlush() && s.durable < s.written
 	if s.syncing || !wanted && s.logged-s.syncedFrom < syncEvery {
 		return
 	}

@@ -20,17 +20,17 @@ type option struct {
 	rules  string // of the disk
 	hidden bool   // reads have to be submitted
 	file   string // "", thin, reserved
-	way    string // "" as the store chooses, direct, cached
+	way    string // "" as the store chooses, direct, cached, both in turn
 }
 
 // oneWay sends everything through the page cache, or around it.
 type oneWay struct {
 	disk.Disk
-	direct bool
+	way string
 }
 
 func (d oneWay) Submit(op *disk.Op) {
-	op.Direct = d.direct
+	op.Direct = d.way == "direct" || d.way == "both" && op.Off/blockBytes%3 == 0
 	d.Disk.Submit(op)
 }
 
@@ -51,6 +51,7 @@ func TestOneHistoryOneAnswer(t *testing.T) {
 		{name: "lost discards", seg: testSeg, steps: 4, reopen: 50, rules: "discard lost"},
 		{name: "a thin file", seg: testSeg, steps: 2, reopen: 90, file: "thin"},
 		{name: "around the page cache", seg: testSeg, steps: 2, reopen: 70, file: "reserved", way: "direct"},
+		{name: "around the page cache and through it", seg: testSeg, steps: 2, reopen: 70, file: "thin", way: "both"},
 		{name: "around the page cache, thin", seg: 2 * testSeg, index: 3 * pageBytes, ckpt: 1 << 19, steps: 2, reopen: 40, file: "thin", way: "direct"},
 		{name: "through the page cache", seg: testSeg, steps: 2, reopen: 70, file: "thin", way: "cached"},
 		{name: "a reserved file", seg: testSeg, steps: 2, reopen: 90, file: "reserved"},
@@ -95,7 +96,7 @@ func (o *option) disk(t *testing.T) disk.Disk {
 	if !f.HasDirect() {
 		t.Fatal("the file system of the test's directory has no way around the page cache: set TMPDIR")
 	}
-	return oneWay{f, o.way == "direct"}
+	return oneWay{f, o.way}
 }
 
 func (o *option) run(t *testing.T, seed uint64) {

@@ -50,7 +50,8 @@ func (w *window) block(at, end uint32) []byte {
 		if w.hops {
 			w.count = min(w.count, hopWindow/blockBytes)
 		}
-		if disk.ReadAt(w.d, w.buf[:w.count*blockBytes], offset(at)) != nil {
+		b := w.buf[:w.count*blockBytes]
+		if now, ok := w.d.(disk.Immediate); (!ok || !now.ReadNow(b, offset(at))) && disk.ReadAt(w.d, b, offset(at)) != nil {
 			w.count = 1
 			if disk.ReadAt(w.d, w.buf[:blockBytes], offset(at)) != nil {
 				w.count = 0

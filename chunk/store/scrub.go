@@ -195,7 +195,7 @@ func (c *scrubber) more(s *Store, out *outbox) error {
 			}
 			continue
 		}
-		c.read(s, out)
+		c.readWindow(s, out)
 		return nil
 	}
 	return nil
@@ -227,8 +227,8 @@ func (c *scrubber) next(s *Store, out *outbox) (bool, error) {
 	return false, nil
 }
 
-// read reads the next window.
-func (c *scrubber) read(s *Store, out *outbox) {
+// readWindow reads the next window.
+func (c *scrubber) readWindow(s *Store, out *outbox) {
 	n := min(windowBlocks, c.seg.tail-c.at)
 	if c.buf == nil {
 		c.buf = disk.Aligned(int(min(windowBlocks, s.super.segBlocks)) * blockBytes)

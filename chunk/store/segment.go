@@ -36,7 +36,6 @@ type segment struct {
 	written uint32 // blocks on the disk
 	live    uint32
 	marks   uint32
-	direct  bool // written around the page cache: all of it, or nothing
 	// markRecords is how many records those marks began as.
 	markRecords uint32
 	score       float64 // of the last look for victims

@@ -130,9 +130,10 @@ type Store struct {
 	marked          uint64 // the durable LSN the log itself knows
 	markAt          time.Duration
 	syncedFrom      int64  // logged, when the last sync began
-	groups, flushes int    // written and synced since the open segment was opened
+	groups, flushes int    // written and synced since the way was last chosen
 	logged          int64  // bytes of log written since the opening
-	openFrom        int64  // logged, when the open segment was opened
+	wayFrom         int64  // logged, when the way was last chosen
+	direct          bool   // that way: around the page cache
 	copied          uint64 // blocks compaction appended since then
 	replayed        int64  // bytes of log the opening read behind its checkpoint
 	badSums         atomic.Uint64
@@ -146,6 +147,7 @@ type Store struct {
 
 	syncing bool
 	syncs   []syncWait
+	habit   habit
 
 	waiting      []*held // writes that wait for space or for the disk
 	waitingBytes int64   // ≤ maxWaiting

@@ -326,7 +326,7 @@ func (s *Store) handle(c *caller, q *wire.Request, out *outbox) error {
 		}
 		return s.change(c, q, out)
 	case wire.Read:
-		s.defrag.requests++
+		s.defrag.asked(q)
 		return s.read(c, v, q, out)
 	case wire.Flush:
 		return s.flush(c, q, out)
@@ -489,7 +489,7 @@ func (s *Store) change(c *caller, q *wire.Request, out *outbox) error {
 		return err
 	}
 	s.compact.idle = false // something has died by it, perhaps
-	s.defrag.requests++
+	s.defrag.asked(q)
 	s.afterAppends(c, &wire.Reply{Kind: q.Kind, ID: q.ID}, out)
 	return nil
 }

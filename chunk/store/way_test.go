@@ -8,43 +8,79 @@ import (
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
-// lastWay notes how the last write went.
+// lastWay notes how the last write went, and counts syncs.
 type lastWay struct {
 	disk.Disk
 	direct bool
+	syncs  int
 }
 
 func (d *lastWay) Submit(op *disk.Op) {
-	if op.Kind == disk.Write {
+	switch op.Kind {
+	case disk.Write:
 		d.direct = op.Direct
+	case disk.Sync:
+		d.syncs++
 	}
 	d.Disk.Submit(op)
 }
 
-// After two segments of a load the third is written the way that suits it:
+// wayStore has segments that no test here fills with small writes.
+func wayStore(t *testing.T) (d *lastWay, write func(blocks int), flush func()) {
+	const seg = 16 << 20
+	d = &lastWay{Disk: disk.NewMem(logStart*blockBytes + 24*seg)}
+	if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: seg}); err != nil {
+		t.Fatal(err)
+	}
+	s, n := open(t, d, testBoot), uint64(0)
+	write = func(blocks int) {
+		n++
+		mustOK(t, ask(s, put(1, 0, blocks, ids.MakeVersion(1, n), 1)))
+	}
+	return d, write, func() { mustOK(t, ask(s, wire.Request{Kind: wire.Flush, Volume: 1})) }
+}
+
+// Soon after a load has changed it is written the way that suits it, also inside a segment:
 // around the page cache what is large or flushed at once, else through it.
 func TestTheWayFollowsTheLoad(t *testing.T) {
-	const seg = 4 << 20
+	d, write, flush := wayStore(t)
 	for _, l := range []struct {
 		blocks        int
 		flush, direct bool
-	}{{1, false, false}, {1, true, true}, {32, false, false}, {wire.MaxIO, false, true}} {
-		d := &lastWay{Disk: disk.NewMem(logStart*blockBytes + 20*seg)}
-		if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: seg}); err != nil {
-			t.Fatal(err)
-		}
-		s := open(t, d, testBoot)
-		for i, sent := 0, 0; sent < 2*seg/blockBytes+seg/blockBytes/2; i, sent = i+1, sent+l.blocks {
-			mustOK(t, ask(s, put(1, ids.Block(i%4*l.blocks), l.blocks, ids.MakeVersion(1, uint64(i+1)), 1)))
-			if l.flush {
-				mustOK(t, ask(s, wire.Request{Kind: wire.Flush, Volume: 1}))
+	}{{1, true, true}, {1, false, false}, {largeGroup / blockBytes * 5 / 4, false, true}, {1, false, false}, {32, false, false}} {
+		for range 2 * wayGroups {
+			if write(l.blocks); l.flush {
+				flush()
 			}
 		}
 		if d.direct != l.direct {
 			t.Errorf("%d blocks at a time, flushed at once %v: around the page cache %v", l.blocks, l.flush, d.direct)
 		}
-		if err := s.Close(); err != nil {
-			t.Fatal(err)
-		}
+	}
+}
+
+// Where each write has been flushed the sync does not wait for the flush, and there is one
+// for both; one sync is lost when that ends.
+func TestASyncAnticipatesItsFlush(t *testing.T) {
+	d, write, flush := wayStore(t)
+	for range habitAfter + 1 {
+		write(1)
+		flush()
+	}
+	before := d.syncs
+	if write(1); d.syncs != before+1 {
+		t.Errorf("%d syncs behind a write", d.syncs-before)
+	}
+	if flush(); d.syncs != before+1 {
+		t.Errorf("%d syncs for a write and its flush", d.syncs-before)
+	}
+	for range 20 {
+		write(1)
+	}
+	if d.syncs != before+2 {
+		t.Errorf("%d syncs for writes that nobody flushes", d.syncs-before-1)
+	}
+	if flush(); d.syncs != before+3 {
+		t.Error("their flush is answered without a sync")
 	}
 }
