@@ -15,10 +15,11 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"text/tabwriter"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // Config says what to measure. Zero fields get the defaults named.
@@ -90,61 +91,39 @@ func columns(write func(w io.Writer)) string {
 	return b.String()
 }
 
-// Run measures a cluster beside qemu-nbd, and what a server's death costs.
-func Run(ctx context.Context, cfg Config) error {
-	if err := cfg.defaults("fio", "qemu-nbd"); err != nil {
-		return err
-	}
-	b := &bench{cfg: cfg}
-	return cfg.within(ctx, func(dir string) (result, error) {
-		if err := b.measure(ctx, dir); err != nil {
-			return nil, err
-		}
-		return b.result(), nil
-	})
-}
-
 // bench is a benchmark of several servers in progress.
 type bench struct {
 	cfg     Config
 	samples map[string][][]sample // of each job, by side
-	calm    []float64             // longest write of each run without a kill, µs
-	stalls  []float64             // longest write of each run with a kill, µs
-}
-
-func (b *bench) measure(ctx context.Context, dir string) (err error) {
-	b.cfg.talk("starting qemu-nbd and a cluster of 3 metadata nodes and 3 hosts")
-	qemu, err := startQemu(ctx, dir, b.cfg.SizeBytes)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, qemu.close()) }()
-	cairn, err := startCairn(ctx, b.cfg, filepath.Join(dir, "c"), twin{})
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, cairn.close()) }()
-	if err := b.rounds(ctx, []side{cairn, qemu}, jobs); err != nil {
-		return err
-	}
-	for round := range b.cfg.Rounds {
-		b.cfg.talk("kill -9 of %s, %d of %d", victimHost, round+1, b.cfg.Rounds)
-		if err := b.killRound(ctx, cairn); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // rounds fills all sides, so that none serves holes, and runs every job on them in turn, so
 // that whatever else the machine does falls on all; who goes first changes every round.
 func (b *bench) rounds(ctx context.Context, sides []side, jobs []job) error {
+	if err := b.fill(ctx, sides, jobs); err != nil {
+		return err
+	}
+	return b.turns(ctx, sides, jobs)
+}
+
+func (b *bench) fill(ctx context.Context, sides []side, jobs []job) error {
+	fills := []job{fill}
+	if len(diskSizes(b.cfg.SizeBytes, jobs)) > 1 {
+		fills = append(fills, fill)
+		fills[1].several = true
+	}
 	for _, s := range sides {
 		b.cfg.talk("filling %s", s.label())
-		if _, err := b.run(ctx, s, fill, 0); err != nil {
-			return err
+		for _, j := range fills {
+			if _, err := runFio(ctx, j, s, b.cfg.SizeBytes, 0); err != nil {
+				return fmt.Errorf("%s: %w", s.label(), err)
+			}
 		}
 	}
+	return nil
+}
+
+func (b *bench) turns(ctx context.Context, sides []side, jobs []job) error {
 	b.samples = map[string][][]sample{}
 	for round := range b.cfg.Rounds {
 		for _, j := range jobs {
@@ -154,9 +133,12 @@ func (b *bench) rounds(ctx context.Context, sides []side, jobs []job) error {
 			}
 			for i := range sides {
 				k := (i + round) % len(sides)
-				s, err := b.run(ctx, sides[k], j, b.cfg.Each)
-				if err != nil {
+				if err := b.settle(); err != nil {
 					return err
+				}
+				s, err := runFio(ctx, j, sides[k], b.cfg.SizeBytes, b.cfg.Each)
+				if err != nil {
+					return fmt.Errorf("%s: %w", sides[k].label(), err)
 				}
 				b.samples[j.name][k] = append(b.samples[j.name][k], s)
 			}
@@ -165,49 +147,11 @@ func (b *bench) rounds(ctx context.Context, sides []side, jobs []job) error {
 	return nil
 }
 
-func (b *bench) run(ctx context.Context, s side, j job, d time.Duration) (sample, error) {
-	pids, err := s.pids()
-	if err != nil {
-		return sample{}, err
-	}
-	return runFio(ctx, j, s.uri(), b.cfg.SizeBytes, d, pids)
-}
-
-// killJob is the load during a kill: enough in flight that a stall is seen by
-// some write, little enough that the queue itself is none.
-var killJob = job{name: "random write, depth 4", rw: "randwrite", block: "4k", depth: 4}
-
-// killAfter is how long the load runs before the kill, within a run of killFor.
-const (
-	killAfter = time.Second
-	killFor   = 4 * time.Second
-)
-
-// catchUpMaxWait bounds the killed server's way back.
-const catchUpMaxWait = 2 * time.Minute
-
-// killRound measures the longest write without a kill, then with one, and
-// waits until the killed server is in-sync again.
-func (b *bench) killRound(ctx context.Context, c *cairnSide) (err error) {
-	calm, err := runFio(ctx, killJob, c.uri(), b.cfg.SizeBytes, killFor, nil)
+// settle writes out what the last run has left in the page cache: the next would pay for it.
+func (b *bench) settle() error {
+	d, err := os.Open(cmp.Or(b.cfg.Dir, os.TempDir()))
 	if err != nil {
 		return err
 	}
-	if err := c.Hold(victimHost); err != nil {
-		return err
-	}
-	killed := make(chan error, 1)
-	timer := time.AfterFunc(killAfter, func() { killed <- c.Kill(victimHost) })
-	broken, err := runFio(ctx, killJob, c.uri(), b.cfg.SizeBytes, killFor, nil)
-	if !timer.Stop() {
-		err = errors.Join(err, <-killed)
-	}
-	if err = errors.Join(err, c.Release(victimHost)); err != nil {
-		return err
-	}
-	b.calm = append(b.calm, calm.LongestUs)
-	b.stalls = append(b.stalls, broken.LongestUs)
-	ctx, cancel := context.WithTimeout(ctx, catchUpMaxWait)
-	defer cancel()
-	return c.WaitInSync(ctx, volumeName)
+	return errors.Join(os.NewSyscallError("syncfs", unix.Syncfs(int(d.Fd()))), d.Close())
 }

@@ -4,21 +4,21 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"strings"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 func TestProcessorTime(t *testing.T) {
-	for used := time.Duration(0); used == 0; { // burns until a tick is counted
-		var err error
-		if used, err = cpuOf([]int{os.Getpid()}); err != nil {
-			t.Fatal(err)
-		}
+	if used, err := cpuOf([]int{os.Getpid()}); err != nil || used <= 0 {
+		t.Fatalf("this process has used %v: %v", used, err)
 	}
-	if _, err := cpuOf([]int{os.Getpid(), 1 << 30}); err == nil {
+	if _, err := cpuOf([]int{os.Getpid(), 1 << 23}); err == nil {
 		t.Error("a process that ended is counted as using nothing")
 	}
 }
@@ -45,6 +45,9 @@ func TestParseFio(t *testing.T) {
 	if side, err = parseFio(fmt.Appendf(nil, report, 0, 4), job{rw: "randwrite"}); err != nil || side.IOPS != 3 {
 		t.Errorf("got %+v, %v", side, err)
 	}
+	if side, err = parseFio(fmt.Appendf(nil, report, 0, 4), job{rw: "randrw"}); err != nil || side.IOPS != 8 || side.TotalIOs != 14 || side.p99() != 7000 {
+		t.Errorf("got %+v, %v", side, err)
+	}
 	for _, bad := range []struct{ out, says string }{
 		{"fio: connection refused", "no report"},
 		{"{]", "cannot be read"},
@@ -66,46 +69,40 @@ func TestReferenceSide(t *testing.T) {
 		}
 	}
 	const size = 8 << 20
-	q, err := startQemu(t.Context(), t.TempDir(), size)
+	q, err := startExporters(t.Context(), "qemu-nbd", t.TempDir()+"/q", diskSizes(size, jobs), qemuNBD)
 	if err != nil {
 		t.Fatal(err)
 	}
-	pids, err := q.pids()
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, j := range append([]job{fill}, jobs...) {
-		s, err := runFio(t.Context(), j, q.uri(), size, 200*time.Millisecond, pids)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if s.IOPerS <= 0 || s.P99Us <= 0 || s.LongestUs <= 0 || s.ClientCPUUs <= 0 {
-			t.Errorf("%s: %+v", j.name, s)
+	for _, j := range jobs {
+		s, err := runFio(t.Context(), j, q, size, 0)
+		if err != nil || s.IOPerS <= 0 || s.P99Us <= 0 || s.ServerCPUUs <= 0 || s.ClientCPUUs <= 0 {
+			t.Errorf("%s: %+v, %v", j.name, s, err)
 		}
 	}
 	if err := q.close(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := runFio(t.Context(), jobs[0], q.uri(), size, 200*time.Millisecond, nil); err == nil {
+	if _, _, err := fio(t.Context(), jobs[0], jobs[0].args(q, size, time.Second)...); err == nil {
 		t.Error("fio against a server that is gone is no error")
 	}
 }
 
 func TestResult(t *testing.T) {
-	b := &bench{cfg: Config{Rounds: 3, Each: time.Second, SizeBytes: 1 << 30}, samples: map[string][][]sample{}}
+	b := &volumes{bench: bench{cfg: Config{Rounds: 3, Each: time.Second, SizeBytes: 1 << 30}, samples: map[string][][]sample{}}, jobs: jobs, others: []string{"ceph"}}
 	for _, j := range jobs {
 		b.samples[j.name] = [][]sample{
 			{{IOPerS: 90}, {IOPerS: 10}, {IOPerS: 110}},
 			{{IOPerS: 100}, {IOPerS: 100}, {IOPerS: 100}},
+			{{IOPerS: 3}, {IOPerS: 4}, {IOPerS: 5}},
 		}
 	}
-	b.stalls, b.calm = []float64{40_000, 501_000, 30_000}, []float64{2000, 1000, 3000}
+	b.stalls, b.calm = []float64{40, 501, 30}, []float64{2, 1, 3}
 	r := b.result()
-	if j := r.Jobs[0]; j.Ratio != 0.9 || !j.Met || j.Cairn.IOPerSMin != 10 || j.Cairn.IOPerSMax != 110 {
-		t.Errorf("first job: %+v", j)
+	if j := r.Jobs[2]; j.Ratio != 0.9 || j.Others[0].Ratio != 0.04 || !j.Met || j.Cairn.IOPerSMin != 10 || j.Cairn.IOPerSMax != 110 {
+		t.Errorf("single writes: %+v", j)
 	}
-	if r.Jobs[1].Met || !r.Jobs[2].Met {
-		t.Errorf("0.9 against 1.5 counts as met, or a job without a target as missed: %+v", r.Jobs)
+	if r.Jobs[1].Met || !r.Jobs[5].Met {
+		t.Errorf("0.9 against 4 counts as met, or a job without a target as missed: %+v", r.Jobs)
 	}
 	if r.Kill.LongestWriteMs != 40 || r.Kill.WithoutAKillMs != 2 || r.Kill.Met {
 		t.Errorf("one kill of 501 ms: %+v", r.Kill)
@@ -118,7 +115,7 @@ func TestResult(t *testing.T) {
 	if err := json.Unmarshal(out.Bytes(), &again); err != nil || again.Jobs[0].Ratio != 0.9 {
 		t.Errorf("the JSON does not read back: %v, %s", err, out.String())
 	}
-	for _, want := range []string{"0.90", "≥ 0.8", "missed", "longest write 40 ms (each: 40, 501, 30)"} {
+	for _, want := range []string{"0.90", "≥ 0.8", "missed", "Ceph, 3 replicas", "longest write 40 ms (each: 40, 501, 30)"} {
 		if !strings.Contains(r.table(), want) {
 			t.Errorf("the table lacks %q:\n%s", want, r.table())
 		}
@@ -155,7 +152,59 @@ func TestRunNBD(t *testing.T) {
 	}
 }
 
-// The whole of it, short: both sides, every job, a kill, and nothing left.
+// A write that wakes a server, which waits for its disk, then wakes the client; beside them
+// a thread that nobody waits for.
+const oneWrite = `# tracer: nop
+ fio-10 [000] ..... 1.000100: sys_enter: NR %[1]d (3)
+ fio-10 [000] d..2. 1.000104: sched_waking: comm=a b pid=20 prio=120 target_cpu=001
+ fio-10 [000] d..2. 1.000110: sched_switch: prev_comm=fio prev_pid=10 prev_prio=120 prev_state=S ==> next_comm=other next_pid=21 next_prio=120
+ <idle>-0 [001] d..2. 1.000120: sched_switch: prev_comm=swapper/1 prev_pid=0 prev_prio=120 prev_state=R ==> next_comm=a b next_pid=20 next_prio=120
+ a b-20 [001] ..... 1.000125: sys_enter: NR %[2]d (4)
+ a b-20 [001] d..2. 1.000127: sched_switch: prev_comm=a b prev_pid=20 prev_prio=120 prev_state=D ==> next_comm=swapper/1 next_pid=0 next_prio=120
+ other-21 [000] ..... 1.000130: sys_enter: NR %[1]d (5)
+ other-21 [000] d.h2. 1.000177: sched_waking: comm=a b pid=20 prio=120 target_cpu=001
+ <idle>-0 [001] d..2. 1.000180: sched_switch: prev_comm=swapper/1 prev_pid=0 prev_prio=120 prev_state=R ==> next_comm=a b next_pid=20 next_prio=120
+ a b-20 [001] ..... 1.000181: sys_exit: NR %[2]d = 0
+ a b-20 [001] ..... 1.000183: sys_enter: NR %[1]d (3)
+ a b-20 [001] d.s2. 1.000190: sched_waking: comm=fio pid=10 prio=120 target_cpu=000
+ other-21 [000] d..2. 1.000199: sched_switch: prev_comm=other prev_pid=21 prev_prio=120 prev_state=R ==> next_comm=fio next_pid=10 next_prio=120
+`
+
+func TestTheCriticalPath(t *testing.T) {
+	l, err := readTrace(strings.NewReader(fmt.Sprintf(oneWrite, unix.SYS_WRITE, unix.SYS_FDATASYNC)))
+	must(t, err)
+	roles, got := map[*thread]role{l["10"]: ofClient, l["20"]: ofGateway, l["21"]: ofOtherHost}, map[string]int64{}
+	walk(l["10"], 1_000100, 1_000200, func(t *thread, d doing, us int64) { got[stages[stageOf(roles[t], d)]] += us })
+	want := map[string]int64{"the client": 4 + 1, "a woken thread does not run yet": 16 + 3 + 9, "gateway: own code": 5 + 2,
+		"gateway: calls of the disk": 2 + 1, "the disk works": 50, "gateway: sockets": 7}
+	if !maps.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+// What a host costs idle, and its restart by stages, short.
+func TestIdleAndRestart(t *testing.T) {
+	var out bytes.Buffer
+	cfg := Config{Bin: os.Getenv("CAIRN_BIN"), Dir: t.TempDir(), Out: &out, JSON: true, Rounds: 1, Each: 500 * time.Millisecond, SizeBytes: 16 << 20}
+	var idle IdleResult
+	must(t, RunIdle(t.Context(), IdleConfig{cfg, 2}))
+	if must(t, json.Unmarshal(out.Bytes(), &idle)); idle.EmptyPercent <= 0 || idle.GatewayPercent <= 0 || idle.OtherPercent <= 0 {
+		t.Errorf("%+v", idle)
+	}
+	out.Reset()
+	var r RestartResult
+	must(t, RunRestart(t.Context(), cfg, nil))
+	if must(t, json.Unmarshal(out.Bytes(), &r)); len(r.Restarts) != 2 {
+		t.Fatalf("%+v", r)
+	}
+	for _, x := range r.Restarts {
+		if len(x.StagesMs) != len(restartStages) || x.TotalMs <= 0 {
+			t.Errorf("%+v", x)
+		}
+	}
+}
+
+// The whole of it, short: four sides, several disks, a kill, and nothing left.
 func TestRun(t *testing.T) {
 	bin := os.Getenv("CAIRN_BIN")
 	if bin == "" {
@@ -164,18 +213,18 @@ func TestRun(t *testing.T) {
 	dir := t.TempDir()
 	var out, talk bytes.Buffer
 	cfg := Config{Bin: bin, Dir: dir, Out: &out, Talk: &talk, JSON: true, Rounds: 1, Each: 300 * time.Millisecond, SizeBytes: 64 << 20}
-	if err := Run(t.Context(), cfg); err != nil {
+	if err := Run(t.Context(), VolumesConfig{Config: cfg, Beside: []string{"degraded", "nbdkit"}, Only: "4 disks"}); err != nil {
 		t.Fatalf("%v\n%s", err, talk.String())
 	}
 	var r Result
 	if err := json.Unmarshal(out.Bytes(), &r); err != nil {
 		t.Fatal(err)
 	}
-	if len(r.Jobs) != len(jobs) || len(r.Kill.EachMs) != 1 || r.Kill.LongestWriteMs <= 0 {
+	if len(r.Jobs) != 1 || len(r.Kill.EachMs) != 1 || r.Kill.LongestWriteMs <= 0 {
 		t.Errorf("%+v", r)
 	}
 	for _, j := range r.Jobs {
-		if j.Ratio <= 0 || j.Cairn.ServerCPUUs <= 0 || j.Reference.ServerCPUUs <= 0 {
+		if j.Ratio <= 0 || j.Cairn.ServerCPUUs <= 0 || j.Reference.ServerCPUUs <= 0 || len(j.Others) != 2 || j.Others[0].Ratio <= 0 || j.Others[1].Ratio <= 0 {
 			t.Errorf("%+v", j)
 		}
 	}

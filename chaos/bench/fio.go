@@ -5,32 +5,46 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
-
-	"github.com/cairnstore/cairn/proto/linux"
 )
 
 // job is one kind of load, the same for every side.
 type job struct {
-	name   string
-	rw     string  // fio's --rw
-	block  string  // fio's --bs
-	depth  int     // operations in flight
-	fsync  bool    // a flush after every write, as a database's log does
-	target float64 // smallest ratio of I/O per second to another server's that is good enough; 0: none set
-	cpu    float64 // largest such ratio of the server's processor time per I/O; 0: none set
+	name    string
+	rw      string   // fio's --rw; randrw reads 70 %
+	block   string   // fio's --bs
+	depth   int      // operations in flight, on each disk
+	fsync   bool     // a flush after every write, as a database's log does
+	several bool     // on all of a side's small disks at once
+	env     []string // of fio, beside ours
+	target  float64  // smallest ratio of I/O per second to another server's that is good enough; 0: none set
+	cpu     float64  // largest such ratio of the server's processor time per I/O; 0: none set
 }
 
-// jobs are what a round measures, in this order.
-var jobs = []job{
-	{name: "random write, depth 32", rw: "randwrite", block: "4k", depth: 32, target: 0.8},
-	{name: "random read, depth 32", rw: "randread", block: "4k", depth: 32, target: 1.5},
-	{name: "random write, depth 1", rw: "randwrite", block: "4k", depth: 1},
-	{name: "write + flush, depth 1", rw: "randwrite", block: "4k", depth: 1, fsync: true},
+// A side has a disk of the whole size, and for some jobs severalDisks that share as much.
+const severalDisks = 4
+
+// diskName names a side's disks: 0 is the whole one.
+func diskName(i int) string {
+	if i == 0 {
+		return volumeName
+	}
+	return volumeName + strconv.Itoa(i)
+}
+
+// diskSizes are those of the disks that some jobs need.
+func diskSizes(sizeBytes uint64, jobs []job) []uint64 {
+	sizes := []uint64{sizeBytes}
+	if slices.ContainsFunc(jobs, func(j job) bool { return j.several }) {
+		sizes = append(sizes, slices.Repeat([]uint64{sizeBytes / severalDisks}, severalDisks)...)
+	}
+	return sizes
 }
 
 // fill writes every block once, so that no side serves holes.
@@ -40,7 +54,6 @@ var fill = job{name: "fill", rw: "write", block: "1M", depth: 4}
 type sample struct {
 	IOPerS      float64
 	P99Us       float64
-	LongestUs   float64
 	ServerCPUUs float64 // per I/O, over all server processes
 	ClientCPUUs float64 // per I/O, fio's own
 }
@@ -65,23 +78,48 @@ type fioSide struct {
 	} `json:"clat_ns"`
 }
 
-// runFio runs a job against an NBD URI for d, or once over the whole size when
-// d is zero. pids are the side's server processes.
-func runFio(ctx context.Context, j job, uri string, sizeBytes uint64, d time.Duration, pids []int) (sample, error) {
-	args := []string{"--name=cairn", "--ioengine=nbd", "--uri=" + uri, "--rw=" + j.rw, "--bs=" + j.block,
-		"--iodepth=" + strconv.Itoa(j.depth), "--size=" + strconv.FormatUint(sizeBytes, 10),
-		"--thread", "--norandommap", "--output-format=json"}
+func (s fioSide) p99() float64 { return s.Clat.Percentile["99.000000"] }
+
+// args are fio's for the job on a side: for d, or once over the whole size when d is zero.
+func (j job) args(s side, sizeBytes uint64, d time.Duration) []string {
+	first, last := 0, 0
+	if j.several {
+		first, last, sizeBytes = 1, severalDisks, sizeBytes/severalDisks
+	}
+	args := []string{"--rw=" + j.rw, "--bs=" + j.block, "--iodepth=" + strconv.Itoa(j.depth), "--size=" + strconv.FormatUint(sizeBytes, 10),
+		"--thread", "--norandommap", "--group_reporting", "--output-format=json"}
+	if j.rw == "randrw" {
+		args = append(args, "--rwmixread=70")
+	}
 	if j.fsync {
 		args = append(args, "--fsync=1")
 	}
 	if d > 0 {
 		args = append(args, "--time_based", "--runtime="+strconv.FormatInt(d.Milliseconds(), 10)+"ms")
 	}
+	for i := first; i <= last; i++ {
+		args = append(append(args, "--name="+diskName(i)), s.engine(i)...)
+	}
+	return args
+}
+
+// nbdEngine has fio use an NBD server.
+func nbdEngine(uri string) []string { return []string{"--ioengine=nbd", "--uri=" + uri} }
+
+// runFio runs a job on a side, and measures its servers meanwhile.
+func runFio(ctx context.Context, j job, s side, sizeBytes uint64, d time.Duration) (sample, error) {
+	pids, err := s.pids()
+	if err != nil {
+		return sample{}, err
+	}
 	before, err := cpuOf(pids)
 	if err != nil {
 		return sample{}, err
 	}
-	side, own, err := fio(ctx, j, args...)
+	if c, ok := s.(*ceph); ok {
+		j.env = c.env()
+	}
+	side, own, err := fio(ctx, j, j.args(s, sizeBytes, d)...)
 	if err != nil {
 		return sample{}, err
 	}
@@ -89,12 +127,10 @@ func runFio(ctx context.Context, j job, uri string, sizeBytes uint64, d time.Dur
 	if err != nil {
 		return sample{}, err
 	}
-	used := max(after-before, linux.Tick) // what is too short to be seen is counted as what can be
 	return sample{
 		IOPerS:      side.IOPS,
-		P99Us:       side.Clat.Percentile["99.000000"] / 1000,
-		LongestUs:   side.Lat.MaxNs / 1000,
-		ServerCPUUs: float64(used.Microseconds()) / side.TotalIOs,
+		P99Us:       side.p99() / 1000,
+		ServerCPUUs: float64((after - before).Microseconds()) / side.TotalIOs,
 		ClientCPUUs: float64(own.Microseconds()) / side.TotalIOs,
 	}, nil
 }
@@ -103,7 +139,7 @@ func runFio(ctx context.Context, j job, uri string, sizeBytes uint64, d time.Dur
 func fio(ctx context.Context, j job, args ...string) (side fioSide, own time.Duration, err error) {
 	var stdout, stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, "fio", args...)
-	cmd.Stdout, cmd.Stderr = &stdout, &stderr
+	cmd.Stdout, cmd.Stderr, cmd.Env = &stdout, &stderr, append(os.Environ(), j.env...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	// A cancelled fio ends its job and reports; killed, it may leave threads waiting on a socket.
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
@@ -134,9 +170,12 @@ func parseFio(out []byte, j job) (fioSide, error) {
 	if e := r.Jobs[0].Error; e != 0 {
 		return fioSide{}, fmt.Errorf("fio (%s) was answered with an error: %w", j.name, syscall.Errno(e))
 	}
-	side := r.Jobs[0].Write
-	if strings.HasSuffix(j.rw, "read") {
-		side = r.Jobs[0].Read
+	side, other := r.Jobs[0].Write, r.Jobs[0].Read
+	if strings.HasSuffix(j.rw, "read") || j.rw == "randrw" && other.p99() > side.p99() {
+		side, other = other, side
+	}
+	if j.rw == "randrw" {
+		side.IOPS, side.TotalIOs = side.IOPS+other.IOPS, side.TotalIOs+other.TotalIOs
 	}
 	if side.TotalIOs == 0 {
 		return fioSide{}, fmt.Errorf("fio (%s) did no I/O at all", j.name)

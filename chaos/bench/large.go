@@ -113,7 +113,7 @@ func (b *largeBench) volume(ctx context.Context) error {
 	if v, err = b.allocate(ctx, v, 0, 1); err != nil { // it finds the stores
 		return err
 	}
-	if err := together(largeFlights, int(chunks-1), largeChunks, func(from, to int) error {
+	if err := inParts(largeFlights, int(chunks-1), largeChunks, func(from, to int) error {
 		_, err := b.allocate(ctx, v, uint32(from)+1, uint32(to)+1)
 		return err
 	}); err != nil {
@@ -143,8 +143,8 @@ func (b *largeBench) allocate(ctx context.Context, v *pb.Volume, from, to uint32
 	return res.GetVolume(), err
 }
 
-// together has some workers do n things, so many at a time.
-func together(workers, n, atOnce int, do func(from, to int) error) error {
+// inParts has some workers do n things, so many at a time.
+func inParts(workers, n, atOnce int, do func(from, to int) error) error {
 	var next atomic.Int64
 	errs := make([]error, workers)
 	var wg sync.WaitGroup
@@ -198,7 +198,7 @@ func (b *largeBench) use(ctx context.Context, uri string) (err error) {
 func (b *largeBench) volumes(ctx context.Context) error {
 	b.cfg.talk("creating %d volumes", b.cfg.Volumes)
 	begin := time.Now()
-	if err := together(largeFlights, b.cfg.Volumes, largeVolumes, func(from, to int) error {
+	if err := inParts(largeFlights, b.cfg.Volumes, largeVolumes, func(from, to int) error {
 		op := &pb.CreateVolumes{Like: &pb.CreateVolume{SizeBytes: 1 << 30, Replicas: replicas}}
 		for ; from < to; from++ {
 			op.Names = append(op.Names, fmt.Sprintf("volume-%07d", from))

@@ -68,7 +68,7 @@ func startRAM(dir string, sizeBytes uint64) (*ramSide, error) {
 }
 
 func (s *ramSide) label() string        { return "cairn, memory" }
-func (s *ramSide) uri() string          { return nbd.UnixURI("v", s.socket) }
+func (s *ramSide) engine(int) []string  { return nbdEngine(nbd.UnixURI("v", s.socket)) }
 func (s *ramSide) pids() ([]int, error) { return []int{os.Getpid()}, nil }
 
 func (s *ramSide) close() error {
@@ -104,17 +104,17 @@ func (b *bench) nbd(ctx context.Context, dir string) (r *NBDResult, err error) {
 			err = errors.Join(err, s.close())
 		}
 	}()
-	kit := filepath.Join(dir, "kit.sock")
-	p, err := startExport(ctx, "nbdkit memory, its defaults", kit, "nbdkit", "-f", "-U", kit, "-e", "v", "memory", fmt.Sprint(b.cfg.SizeBytes))
+	sizes := []uint64{b.cfg.SizeBytes}
+	p, err := startExporters(ctx, "nbdkit memory, its defaults", filepath.Join(dir, "kit"), sizes, func(socket, _ string) []string {
+		return []string{"nbdkit", "-f", "-U", socket, "-e", "v", "memory", fmt.Sprint(b.cfg.SizeBytes)}
+	})
 	if err != nil {
 		return nil, err
 	}
 	sides = append(sides, p)
-	// Its defaults, spelled out: the page cache, and a pool of threads.
-	if p, err = startQemu(ctx, dir, b.cfg.SizeBytes); err != nil {
+	if p, err = startExporters(ctx, "qemu-nbd on a raw file, cache=writeback aio=threads", filepath.Join(dir, "qemu"), sizes, qemuNBD); err != nil {
 		return nil, err
 	}
-	p.name = "qemu-nbd on a raw file, cache=writeback aio=threads"
 	sides = append(sides, p)
 	if err := b.rounds(ctx, sides, nbdJobs); err != nil {
 		return nil, err

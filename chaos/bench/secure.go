@@ -80,12 +80,12 @@ func (b *bench) firstIOs(ctx context.Context, dir string, r *FirstIO) error {
 
 func (b *bench) firstIO(ctx context.Context, dir string, args []string) (ms float64, err error) {
 	begun := time.Now()
-	s, err := startCairn(ctx, b.cfg, dir, twin{args: args})
+	s, err := startCairn(ctx, b.cfg, dir, twin{args: args}, b.cfg.SizeBytes)
 	if err != nil {
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, s.close()) }()
-	c, err := nbdclient.Dial(ctx, s.uri(), nil)
+	c, err := nbdclient.Dial(ctx, s.uris[0], nil)
 	if err != nil {
 		return 0, err
 	}

@@ -14,15 +14,17 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/nbd"
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/together"
 )
 
 // side is one of the servers compared.
 type side interface {
 	label() string
-	uri() string
+	engine(disk int) []string // how fio reaches one of its disks
 	pids() ([]int, error)
 	close() error
 }
@@ -32,45 +34,68 @@ const startMaxWait = 10 * time.Second
 
 // program is a server of somebody else's.
 type program struct {
-	name string
-	at   string // its export's URI
 	cmd  *exec.Cmd
 	gone chan struct{} // closed when it ended
 }
 
-// startQemu starts the reference: qemu-nbd with its defaults on a raw file.
-func startQemu(ctx context.Context, dir string, sizeBytes uint64) (*program, error) {
-	raw := filepath.Join(dir, "disk.raw")
-	f, err := os.Create(raw)
-	if err != nil {
-		return nil, fmt.Errorf("the reference's raw file: %w", err)
-	}
-	if err := errors.Join(f.Truncate(int64(sizeBytes)), f.Close()); err != nil {
-		return nil, fmt.Errorf("the reference's raw file: %w", err)
-	}
-	socket := filepath.Join(dir, "qemu.sock")
-	return startExport(ctx, "qemu-nbd, one raw file", socket,
-		"qemu-nbd", "--format=raw", "--persistent", "--shared=8", "--export-name=v", "--socket="+socket, raw)
+// exporters are NBD servers of others, a process for each disk.
+type exporters struct {
+	name     string
+	programs []*program
+	sockets  []string
 }
 
-// startExport runs an NBD server that exports v at a unix socket.
-func startExport(ctx context.Context, name, socket string, argv ...string) (*program, error) {
-	q, err := startProgram(ctx, name, "unix", socket, argv...)
-	if err == nil {
-		q.at = nbd.UnixURI("v", socket)
+// qemuNBD is the reference: its defaults, which are the page cache and a pool of threads.
+func qemuNBD(socket, raw string) []string {
+	return []string{"qemu-nbd", "--format=raw", "--persistent", "--shared=8", "--export-name=v", "--socket=" + socket, raw}
+}
+
+func nbdkitFile(socket, raw string) []string {
+	return []string{"nbdkit", "-f", "-U", socket, "-e", "v", "file", raw}
+}
+
+// startExporters makes a raw file for each disk in a new folder, and runs a server that
+// exports it as v at a unix socket.
+func startExporters(ctx context.Context, name, dir string, sizes []uint64, argv func(socket, raw string) []string) (*exporters, error) {
+	x := &exporters{name: name}
+	if err := os.Mkdir(dir, 0o700); err != nil {
+		return nil, err
 	}
-	return q, err
+	for i, size := range sizes {
+		raw := filepath.Join(dir, diskName(i))
+		if err := errors.Join(os.WriteFile(raw, nil, 0o600), os.Truncate(raw, int64(size))); err != nil {
+			return nil, errors.Join(fmt.Errorf("the raw file of %s: %w", name, err), x.close())
+		}
+		p, err := startProgram(ctx, name, "unix", raw+".sock", argv(raw+".sock", raw)...)
+		if err != nil {
+			return nil, errors.Join(err, x.close())
+		}
+		x.programs, x.sockets = append(x.programs, p), append(x.sockets, raw+".sock")
+	}
+	return x, nil
+}
+
+func (x *exporters) label() string            { return x.name }
+func (x *exporters) engine(disk int) []string { return nbdEngine(nbd.UnixURI("v", x.sockets[disk])) }
+func (x *exporters) pids() ([]int, error)     { return pidsOf(x.programs), nil }
+func (x *exporters) close() error             { return together.Do(x.programs, (*program).close) }
+
+func pidsOf(programs []*program) (pids []int) {
+	for _, p := range programs {
+		pids = append(pids, p.cmd.Process.Pid)
+	}
+	return pids
 }
 
 // startProgram runs a server until close, and returns once it accepts there.
 func startProgram(ctx context.Context, name, network, addr string, argv ...string) (*program, error) {
-	q := &program{name: name, gone: make(chan struct{})}
+	q := &program{gone: make(chan struct{})}
 	q.cmd = exec.Command(argv[0], argv[1:]...)
 	var said strings.Builder
 	q.cmd.Stderr = &said
 	q.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // Ctrl-C reaches us alone, and we stop it
 	if err := q.cmd.Start(); err != nil {
-		return nil, fmt.Errorf("%s does not start: %w", argv[0], err)
+		return nil, fmt.Errorf("%s does not start: %w", name, err)
 	}
 	var ended error
 	go func() {
@@ -86,17 +111,13 @@ func startProgram(ctx context.Context, name, network, addr string, argv ...strin
 		}
 		select {
 		case <-q.gone:
-			return nil, fmt.Errorf("%s ended at once: %w: %s", argv[0], ended, said.String())
+			return nil, fmt.Errorf("%s ended at once: %w: %s", name, ended, said.String())
 		case <-ctx.Done():
-			return nil, errors.Join(fmt.Errorf("%s does not serve: %w", argv[0], err), q.close())
+			return nil, errors.Join(fmt.Errorf("%s does not serve: %w", name, err), q.close())
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
 }
-
-func (q *program) label() string        { return q.name }
-func (q *program) uri() string          { return q.at }
-func (q *program) pids() ([]int, error) { return []int{q.cmd.Process.Pid}, nil }
 
 func (q *program) close() error {
 	if err := q.cmd.Process.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
@@ -118,10 +139,11 @@ func (q *program) kill() error {
 	return nil
 }
 
-// cairnSide is a cluster of three hosts with one volume of three replicas.
+// cairnSide is a cluster of three hosts with volumes of three replicas.
 type cairnSide struct {
 	*cluster.Cluster
-	at string // the volume's URI
+	name string
+	uris []string // by disk
 }
 
 // Names of what the benchmark uses of its cluster. The volume is attached on
@@ -133,34 +155,53 @@ const (
 	replicas    = 3
 )
 
-func startCairn(ctx context.Context, cfg Config, dir string, t twin) (*cairnSide, error) {
+func startCairn(ctx context.Context, cfg Config, dir string, t twin, sizes ...uint64) (_ *cairnSide, err error) {
 	c, err := cluster.Start(ctx, cluster.Config{Bin: cmp.Or(t.bin, cfg.Bin), Dir: dir, Hosts: replicas, Args: t.args})
 	if err != nil {
 		return nil, err
 	}
-	s := &cairnSide{Cluster: c}
-	if _, err := c.Cairn(ctx, append([]string{"volume", "create", volumeName, "--size", strconv.FormatUint(cfg.SizeBytes, 10), "--replicas", strconv.Itoa(replicas)}, t.volume...)...); err != nil {
-		return nil, errors.Join(err, c.Close())
-	}
-	if s.at, err = c.Attach(ctx, volumeName, gatewayHost); err != nil {
-		return nil, errors.Join(err, c.Close())
+	s := &cairnSide{Cluster: c, name: t.name}
+	for _, size := range sizes {
+		if err := s.add(ctx, size, t.volume...); err != nil {
+			return nil, errors.Join(err, c.Close())
+		}
 	}
 	return s, nil
 }
 
-func (s *cairnSide) label() string        { return "cairn, 3 replicas" }
-func (s *cairnSide) uri() string          { return s.at }
-func (s *cairnSide) pids() ([]int, error) { return s.Pids() }
-func (s *cairnSide) close() error         { return s.Close() }
+// add creates the next disk and attaches it.
+func (s *cairnSide) add(ctx context.Context, sizeBytes uint64, flags ...string) error {
+	name := diskName(len(s.uris))
+	if _, err := s.Cairn(ctx, append([]string{"volume", "create", name, "--size", strconv.FormatUint(sizeBytes, 10), "--replicas", strconv.Itoa(replicas)}, flags...)...); err != nil {
+		return err
+	}
+	uri, err := s.Attach(ctx, name, gatewayHost)
+	s.uris = append(s.uris, uri)
+	return err
+}
+
+// pid is the process of one node.
+func (s *cairnSide) pid(node string) (int, error) {
+	b, err := os.ReadFile(filepath.Join(s.Dir(), "run", node+".pid"))
+	if err != nil {
+		return 0, fmt.Errorf("%s does not run: %w", node, err)
+	}
+	return strconv.Atoi(strings.TrimSpace(string(b)))
+}
+
+func (s *cairnSide) label() string            { return s.name }
+func (s *cairnSide) engine(disk int) []string { return nbdEngine(s.uris[disk]) }
+func (s *cairnSide) pids() ([]int, error)     { return s.Pids() }
+func (s *cairnSide) close() error             { return s.Close() }
 
 // cpuOf is the processor time used so far by the processes together.
 func cpuOf(pids []int) (sum time.Duration, err error) {
 	for _, pid := range pids {
-		p, err := linux.ReadProcess(pid)
-		if err != nil {
+		var used unix.Timespec
+		if err := unix.ClockGettime(int32(^pid<<3|2), &used); err != nil { // as clock_getcpuclockid(3)
 			return 0, fmt.Errorf("a measured process ended: %w", err)
 		}
-		sum += p.CPU
+		sum += time.Duration(used.Nano())
 	}
 	return sum, nil
 }

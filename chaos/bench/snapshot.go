@@ -194,7 +194,7 @@ func (b *snapBench) fill(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	err = together(snapFillDepth, b.chunks(), 1, func(i, _ int) error {
+	err = inParts(snapFillDepth, b.chunks(), 1, func(i, _ int) error {
 		buf := make([]byte, 4096)
 		buf[0], buf[1] = byte(i), byte(i>>8)|1
 		_, err := dev.WriteAt(buf, snapPlace(i))

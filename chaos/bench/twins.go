@@ -18,14 +18,6 @@ type twin struct {
 	volume []string // of `cairn volume create`
 }
 
-// twinSide is a twin that runs.
-type twinSide struct {
-	*cairnSide
-	name string
-}
-
-func (s twinSide) label() string { return s.name }
-
 // TwinsResult compares two ways to run cairn.
 type TwinsResult struct {
 	Own       string       `json:"own"`
@@ -81,11 +73,11 @@ func (b *bench) twins(ctx context.Context, dir string, jobs []job, twins ...twin
 		}
 	}()
 	for i, t := range twins {
-		s, err := startCairn(ctx, b.cfg, filepath.Join(dir, fmt.Sprintf("c%d", i)), t)
+		s, err := startCairn(ctx, b.cfg, filepath.Join(dir, fmt.Sprintf("c%d", i)), t, b.cfg.SizeBytes)
 		if err != nil {
 			return fmt.Errorf("%s: %w", t.name, err)
 		}
-		sides = append(sides, twinSide{s, t.name})
+		sides = append(sides, s)
 	}
 	return b.rounds(ctx, sides, jobs)
 }

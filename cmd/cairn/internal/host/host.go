@@ -109,6 +109,7 @@ func Start(ctx context.Context, cfg *config.Host, log *slog.Logger) (h *Host, er
 	h = &Host{cfg: cfg, vault: vault.New(cfg.Wraps), log: log.With("host", cfg.Name), adopted: make(chan struct{}), began: linux.SinceBoot(), gone: make(chan struct{}, 1), migrations: newMigrations()}
 	h.services = h.vault.Watch()
 	h.outside.h = h
+	h.log.Info("starting")
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, h.Close())
@@ -142,6 +143,7 @@ func Start(ctx context.Context, cfg *config.Host, log *slog.Logger) (h *Host, er
 	if err := h.openStores(); err != nil {
 		return h, err
 	}
+	h.log.Info("stores open")
 	dataL, err := link.ListenPatiently(link.Config{Addr: cfg.Data, Echo: len(link.SplitAddrs(cfg.Data)) > 1, DSCP: cfg.Network.DSCP})
 	if err != nil {
 		return h, err
@@ -152,6 +154,7 @@ func Start(ctx context.Context, cfg *config.Host, log *slog.Logger) (h *Host, er
 	if err := h.register(ctx); err != nil { // before anything of a store is served
 		return h, errors.Join(err, dataL.Close())
 	}
+	h.log.Info("registered")
 	if err := config.KeepHostName(cfg.Dir, cfg.Name); err != nil {
 		return h, errors.Join(err, dataL.Close())
 	}

@@ -36,12 +36,54 @@ func measures(o *output.Flag, cfg *bench.Config, run func(ctx context.Context, a
 // Bench is `cairn bench`.
 func Bench() *cobra.Command {
 	var out output.Flag
-	var cfg bench.Config
+	var cfg bench.VolumesConfig
 	cmd := out.On(&cobra.Command{
 		Use: "bench", Short: "Measure this machine side by side with qemu-nbd", Args: cobra.NoArgs,
-		RunE: measures(&out, &cfg, func(ctx context.Context, _ []string) error { return bench.Run(ctx, cfg) }),
+		Example: "  cairn bench\n  cairn bench --beside nbdkit,ceph --only \"depth 1\"",
+		RunE:    measures(&out, &cfg.Config, func(ctx context.Context, _ []string) error { return bench.Run(ctx, cfg) }),
 	})
-	cmd.AddCommand(benchNBDCommand(), benchMetaCommand(), benchOutageCommand(), netBenchCommand(), benchStoreCommand(), benchPlaceCommand(), benchSnapshotCommand(), benchSecureCommand(), benchReleaseCommand(), benchLargeCommand(), benchVMCommand(), benchGatewayCommand(), benchVictimCommand(), benchReaderCommand())
+	loadFlags(cmd, &cfg.Config, 3, 2*time.Second)
+	cmd.Flags().StringSliceVar(&cfg.Beside, "beside", nil, "what else to measure: "+strings.Join(bench.Others, ", "))
+	cmd.Flags().StringVar(&cfg.Only, "only", "", "only the loads with this in their name")
+	cmd.AddCommand(benchPathCommand(), benchIdleCommand(), benchRestartCommand(), benchNBDCommand(), benchMetaCommand(), benchOutageCommand(), netBenchCommand(), benchStoreCommand(), benchPlaceCommand(), benchSnapshotCommand(), benchSecureCommand(), benchReleaseCommand(), benchLargeCommand(), benchVMCommand(), benchGatewayCommand(), benchVictimCommand(), benchReaderCommand())
+	return cmd
+}
+
+func benchPathCommand() *cobra.Command {
+	var out output.Flag
+	var cfg bench.Config
+	cmd := out.On(&cobra.Command{
+		Use: "path", Short: "Show where the time of a single write, flush and read goes", Args: cobra.NoArgs,
+		Long:    "Show where each microsecond and wake-up of a single write, flush and read goes, beside qemu-nbd.\nNeeds root: the kernel traces the threads that take part.",
+		Example: "  cairn bench path",
+		RunE:    measures(&out, &cfg, func(ctx context.Context, _ []string) error { return bench.RunPath(ctx, cfg) }),
+	})
+	units.SpanVar(cmd.Flags(), &cfg.Each, "each", 5*time.Second, "how long each load runs before it is traced")
+	return cmd
+}
+
+func benchIdleCommand() *cobra.Command {
+	var out output.Flag
+	var cfg bench.IdleConfig
+	cmd := out.On(&cobra.Command{
+		Use: "idle", Short: "Measure what a host costs while its volumes do nothing", Args: cobra.NoArgs,
+		Example: "  cairn bench idle\n  cairn bench idle --volumes 1000 -o json",
+		RunE:    measures(&out, &cfg.Config, func(ctx context.Context, _ []string) error { return bench.RunIdle(ctx, cfg) }),
+	})
+	cmd.Flags().IntVar(&cfg.Volumes, "volumes", 300, "how many are attached")
+	units.SpanVar(cmd.Flags(), &cfg.Each, "each", 20*time.Second, "how long the hosts are looked at")
+	return cmd
+}
+
+func benchRestartCommand() *cobra.Command {
+	var out output.Flag
+	var cfg bench.Config
+	cmd := out.On(&cobra.Command{
+		Use: "restart [PROGRAM...]", Short: "Measure the stages of a host's restart, beside other builds of cairn",
+		Example: "  cairn bench restart\n  cairn bench restart ./cairn-before --rounds 21",
+		RunE:    measures(&out, &cfg, func(ctx context.Context, args []string) error { return bench.RunRestart(ctx, cfg, args) }),
+	})
+	cmd.Flags().IntVar(&cfg.Rounds, "rounds", 11, "kills and restarts of each build; medians are shown")
 	return cmd
 }
 
@@ -158,7 +200,7 @@ func benchSecureCommand() *cobra.Command {
 		Example: "  cairn bench secure\n  cairn bench secure --rounds 9 -o json",
 		RunE:    measures(&out, &cfg, func(ctx context.Context, _ []string) error { return bench.RunSecure(ctx, cfg) }),
 	})
-	twinFlags(cmd, &cfg)
+	loadFlags(cmd, &cfg, 5, 5*time.Second)
 	return cmd
 }
 
@@ -170,14 +212,14 @@ func benchReleaseCommand() *cobra.Command {
 		Example: "  cairn bench release ./cairn-before\n  cairn bench release ./cairn-before --rounds 11 -o json",
 		RunE:    measures(&out, &cfg, func(ctx context.Context, args []string) error { return bench.RunRelease(ctx, cfg, args[0]) }),
 	})
-	twinFlags(cmd, &cfg)
+	loadFlags(cmd, &cfg, 5, 5*time.Second)
 	return cmd
 }
 
-func twinFlags(cmd *cobra.Command, cfg *bench.Config) {
+func loadFlags(cmd *cobra.Command, cfg *bench.Config, rounds int, each time.Duration) {
 	cmd.Flags().StringVar(&cfg.Dir, "dir", "", "where the stores lie (default: TMPDIR)")
-	cmd.Flags().IntVar(&cfg.Rounds, "rounds", 5, "rounds of each load; medians are shown")
-	units.SpanVar(cmd.Flags(), &cfg.Each, "each", 5*time.Second, "length of each run")
+	cmd.Flags().IntVar(&cfg.Rounds, "rounds", rounds, "rounds of each load; medians are shown")
+	units.SpanVar(cmd.Flags(), &cfg.Each, "each", each, "length of each run")
 	units.SizeVar(cmd.Flags(), &cfg.SizeBytes, "size", "1G", "of the volumes")
 }
 

@@ -1,0 +1,89 @@
+package bench
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// Figures are medians over the rounds.
+type Figures struct {
+	IOPerS      float64 `json:"ioPerSecond"`
+	IOPerSMin   float64 `json:"ioPerSecondMin"`
+	IOPerSMax   float64 `json:"ioPerSecondMax"`
+	P99Us       float64 `json:"p99Us"`
+	ServerCPUUs float64 `json:"serverCpuUsPerIO"` // all server processes
+	ClientCPUUs float64 `json:"clientCpuUsPerIO"` // fio's own
+}
+
+func (s sample) ioPerS() float64    { return s.IOPerS }
+func (s sample) serverCPU() float64 { return s.ServerCPUUs }
+
+// pick is one figure of each of several runs.
+func pick[T any](runs []T, of func(T) float64) (out []float64) {
+	for _, r := range runs {
+		out = append(out, of(r))
+	}
+	return out
+}
+
+// ratioOf pairs the rounds: all runs of a round saw the machine in about the same
+// state, so the median of ratios says more than the ratio of medians.
+func ratioOf[T any](own, other []T, of func(T) float64) float64 {
+	ratios := pick(own, of)
+	for i, v := range pick(other, of) {
+		ratios[i] /= v
+	}
+	return median(ratios)
+}
+
+func figures(ss []sample) Figures {
+	io := pick(ss, sample.ioPerS)
+	return Figures{
+		IOPerS: median(io), IOPerSMin: slices.Min(io), IOPerSMax: slices.Max(io),
+		P99Us:       median(pick(ss, func(s sample) float64 { return s.P99Us })),
+		ServerCPUUs: median(pick(ss, sample.serverCPU)),
+		ClientCPUUs: median(pick(ss, func(s sample) float64 { return s.ClientCPUUs })),
+	}
+}
+
+// median of an even count is the mean of the two in the middle; of none, zero.
+func median(v []float64) float64 {
+	if len(v) == 0 {
+		return 0
+	}
+	s := slices.Sorted(slices.Values(v))
+	return (s[(len(s)-1)/2] + s[len(s)/2]) / 2
+}
+
+// nameWidth keeps the jobs' names to the left in a table of figures that stand
+// to the right.
+const nameWidth = 26
+
+// verdict is two cells of a table: a target and whether it was met; empty without one.
+func verdict(sign string, target float64, ok bool) string {
+	if target == 0 {
+		return "\t"
+	}
+	return fmt.Sprintf("%s %g\t%s", sign, target, met(ok))
+}
+
+// String is a side's part of a table row.
+func (f Figures) String() string {
+	return fmt.Sprintf("%.0f\t%.0f\t%.1f\t%.1f", f.IOPerS, f.P99Us, f.ServerCPUUs, f.ClientCPUUs)
+}
+
+func list(ms []float64) string {
+	var out []string
+	for _, v := range ms {
+		out = append(out, fmt.Sprintf("%.0f", v))
+	}
+	return strings.Join(out, ", ")
+}
+
+func met(ok bool) string {
+	if ok {
+		return "met"
+	}
+	return "missed"
+}
