@@ -92,10 +92,10 @@ func (c *ceph) conf() string { return filepath.Join(c.dir, "ceph.conf") }
 
 // run runs commands of Ceph, one after the other.
 func (c *ceph) run(ctx context.Context, commands ...[]string) error {
-	ctx, cancel := context.WithTimeout(ctx, catchUpMaxWait) // they wait for ever for daemons that are gone
-	defer cancel()
 	for _, argv := range commands {
-		if out, err := exec.CommandContext(ctx, argv[0], append([]string{"--conf", c.conf()}, argv[1:]...)...).CombinedOutput(); err != nil {
+		ctx, cancel := context.WithTimeout(ctx, catchUpMaxWait) // it waits for ever for daemons that are gone
+		out, err := exec.CommandContext(ctx, argv[0], append([]string{"--conf", c.conf()}, argv[1:]...)...).CombinedOutput()
+		if cancel(); err != nil {
 			return fmt.Errorf("%s: %w: %s", strings.Join(argv, " "), err, lastLines(string(out)))
 		}
 	}
