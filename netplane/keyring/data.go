@@ -54,11 +54,8 @@ func (r *Ring) AcceptData(c net.Conn) (*Data, error) {
 	}
 	d.Free = r.Trust().GetMode() != Require
 	a := &accepted{Conn: c, raw: c, r: r, peer: p, free: d.Free}
-	r.mu.Lock()
-	r.conns[a] = struct{}{}
-	r.mu.Unlock()
 	d.End = a.forget
-	return d, nil
+	return d, r.keep(a)
 }
 
 // DialData is Dial for a data connection, which shows grants. It does not close it: the

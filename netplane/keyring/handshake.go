@@ -46,21 +46,20 @@ func (r *Ring) admit(c net.Conn, protocols ...string) (net.Conn, Peer, error) {
 		return c, Peer{Anybody: true}, nil
 	}
 	t, p, err := r.accept(c, protocols...)
+	a := &accepted{Conn: c, raw: c, r: r, peer: p}
+	if t != nil {
+		a.Conn = t
+	}
 	if err == nil {
 		err = c.SetDeadline(time.Time{})
+	}
+	if err == nil {
+		err = r.keep(a)
 	}
 	if err != nil {
 		r.Refused(c.RemoteAddr(), p, err)
 		return nil, Peer{}, errors.Join(fmt.Errorf("connection from %s: %w", c.RemoteAddr(), err), c.Close())
 	}
-	out := net.Conn(c)
-	if t != nil {
-		out = t
-	}
-	a := &accepted{Conn: out, raw: c, r: r, peer: p}
-	r.mu.Lock()
-	r.conns[a] = struct{}{}
-	r.mu.Unlock()
 	return a, p, nil
 }
 
@@ -158,8 +157,8 @@ func (r *Ring) Dial(ctx context.Context, c net.Conn, name string) (net.Conn, err
 }
 
 // is checks that a peer has the place in the list that it should have.
-func is(name string) func(Peer) error {
-	return func(p Peer) error {
+func is(name string) func(Peer, tls.ConnectionState) error {
+	return func(p Peer, _ tls.ConnectionState) error {
 		if !named(p.Name, name) {
 			return status.Errorf(status.Permission, "it shows the key of %q", p.Name)
 		}
@@ -167,7 +166,7 @@ func is(name string) func(Peer) error {
 	}
 }
 
-func (r *Ring) dial(ctx context.Context, c net.Conn, check func(Peer) error, protocols ...string) (*tls.Conn, error) {
+func (r *Ring) dial(ctx context.Context, c net.Conn, check func(Peer, tls.ConnectionState) error, protocols ...string) (*tls.Conn, error) {
 	conf := r.config()
 	conf.NextProtos = protocols
 	conf.VerifyConnection = func(cs tls.ConnectionState) error {
@@ -176,7 +175,7 @@ func (r *Ring) dial(ctx context.Context, c net.Conn, check func(Peer) error, pro
 			return err
 		}
 		r.noteUnknown(p)
-		return check(p)
+		return check(p, cs)
 	}
 	t := tls.Client(c, conf)
 	if err := t.HandshakeContext(ctx); err != nil {

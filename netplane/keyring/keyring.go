@@ -14,11 +14,14 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
+	"iter"
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -50,16 +53,18 @@ type Ring struct {
 	unknown atomic.Pointer[func()]                      // called when somebody shows a key that is not in the list
 	refused atomic.Pointer[func(net.Addr, Peer, error)] // called when somebody is refused
 
-	mu       sync.Mutex // guards what follows, and the writing of list
-	conns    map[*accepted]struct{}
-	gates    map[string]*gate // by address
-	entering int              // handshakes under way or waiting
+	mu        sync.Mutex // guards what follows, and the writing of list
+	conns     map[*accepted]struct{}
+	strangers []*accepted      // the last that came with an unknown key, oldest first; ≤ maxStrangers
+	gates     map[string]*gate // by address
+	entering  int              // handshakes under way or waiting
 }
 
 // list is a pb.Trust that does not change any more.
 type list struct {
 	*pb.Trust
 	byKey map[Key]*pb.Identity
+	stays map[Key]*pb.Identity // keys whose open connections go on
 }
 
 // reconnectAfter is when the first machine ends connections: by then all have the list,
@@ -130,13 +135,37 @@ func open(dir string) (*Ring, error) {
 }
 
 func newList(t *pb.Trust) *list {
-	l := &list{t, map[Key]*pb.Identity{}}
-	for _, id := range t.Keys {
-		if len(id.Key) == len(Key{}) {
-			l.byKey[Key(id.Key)] = id
+	l := &list{t, map[Key]*pb.Identity{}, map[Key]*pb.Identity{}}
+	in := map[string]bool{} // by name: its next key in the list counts
+	for _, id := range slices.Backward(t.Keys) {
+		if len(id.Key) != len(Key{}) {
+			continue
+		}
+		l.byKey[Key(id.Key)] = id
+		if !id.Replaced { // one that was replaced ends with the key that took its place
+			in[id.Name] = id.RemovedUnixNs == 0
+		}
+		if in[id.Name] {
+			l.stays[Key(id.Key)] = id
 		}
 	}
 	return l
+}
+
+// place is the entry by which somebody who is connected is known; nil: none, or none any more.
+func (l *list) place(p Peer) *pb.Identity {
+	if l.byKey[p.Key] != nil {
+		return l.stays[p.Key]
+	}
+	if id := l.byKey[p.by]; id.GetRemovedUnixNs() == 0 {
+		return id
+	}
+	return nil
+}
+
+// closed reports whether somebody who is connected had a place, and has lost it.
+func (l *list) closed(p Peer) bool {
+	return l != nil && l.place(p) == nil && (l.byKey[p.Key] != nil || l.byKey[p.by] != nil)
 }
 
 // Key is this ring's own; nil: of a nil ring.
@@ -243,12 +272,7 @@ func (r *Ring) Update(t *pb.Trust) error {
 	if t.Mode == Require && old != nil && old.Mode != Require { // they come back with grants
 		time.AfterFunc(r.turn(t), func() { r.hangUp(func(c *accepted) bool { return c.free }) })
 	}
-	time.AfterFunc(removedWait, func() {
-		r.hangUp(func(c *accepted) bool {
-			id := l.byKey[c.peer.Key]
-			return id.GetRemovedUnixNs() != 0 && !id.Replaced
-		})
-	})
+	time.AfterFunc(removedWait, func() { r.hangUp(func(c *accepted) bool { return l.closed(c.peer) }) })
 	return nil
 }
 
@@ -315,6 +339,8 @@ type Peer struct {
 	// Anybody: nobody was asked who he is, and he is whoever he says. That is so without a
 	// list, or while it lets those without a key in: an unknown key is no worse than none.
 	Anybody bool
+
+	by Key // of the list, which vouched for Key in the handshake
 }
 
 // Is reports whether a peer is of a kind: "meta", "host", "user" or "tenant".
@@ -325,13 +351,7 @@ func (r *Ring) now(p Peer) Peer {
 	if r == nil || p.Key == (Key{}) || r.list.Load() == nil {
 		return p
 	}
-	id := r.list.Load().byKey[p.Key]
-	if id == nil && p.Name != "" { // known by an older key
-		return p
-	}
-	if id.GetRemovedUnixNs() != 0 && !id.Replaced {
-		id = nil
-	}
+	id := r.list.Load().place(p)
 	p.Name, p.Role = id.GetName(), id.GetRole()
 	p.Anybody = id == nil && r.Trust().Mode != Require
 	return p
@@ -347,21 +367,35 @@ func (l *list) peer(cs tls.ConnectionState) (Peer, error) {
 	if l == nil {
 		return p, nil
 	}
-	id := l.byKey[p.Key]
-	for i, c := range cs.PeerCertificates[1:] { // it may have changed its key, and this list be older
-		if id != nil || c.CheckSignature(cs.PeerCertificates[i].SignatureAlgorithm, cs.PeerCertificates[i].RawTBSCertificate, cs.PeerCertificates[i].Signature) != nil {
-			break
-		}
-		if id = l.byKey[keyOf(c)]; id.GetRemovedUnixNs() != 0 {
-			id = nil // what that key says counts no more
-			break
+	for key := range lineage(cs) { // it may have changed its key, and this list be older
+		switch id := l.byKey[key]; {
+		case id == nil:
+		case id.RemovedUnixNs == 0:
+			return Peer{Name: id.Name, Role: id.Role, Key: p.Key, by: key}, nil
+		case key == p.Key:
+			return Peer{}, errRemoved(id.Name)
+		default: // what that key says counts no more
+			return p, nil
 		}
 	}
-	if id.GetRemovedUnixNs() != 0 {
-		return Peer{}, status.Errorf(status.Permission, "the key of %s was removed from this cluster", id.Name)
-	}
-	p.Name, p.Role = id.GetName(), id.GetRole()
 	return p, nil
+}
+
+func errRemoved(name string) error {
+	return status.Errorf(status.Permission, "the key of %s was removed from this cluster", name)
+}
+
+// lineage is a peer's key, then those before it, as far as each has signed the next one.
+func lineage(cs tls.ConnectionState) iter.Seq[Key] {
+	return func(yield func(Key) bool) {
+		var next *x509.Certificate
+		for _, c := range cs.PeerCertificates[:min(len(cs.PeerCertificates), 1+maxChain)] {
+			if next != nil && c.CheckSignature(next.SignatureAlgorithm, next.RawTBSCertificate, next.Signature) != nil || !yield(keyOf(c)) {
+				return
+			}
+			next = c
+		}
+	}
 }
 
 // accepted is a connection somebody else has opened.
@@ -371,6 +405,20 @@ type accepted struct {
 	r    *Ring
 	peer Peer
 	free bool // nobody asked it for grants
+}
+
+// keep notes a connection after its handshake, unless its key was removed meanwhile.
+func (r *Ring) keep(c *accepted) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.list.Load().closed(c.peer) {
+		return errRemoved(c.peer.Name)
+	}
+	r.conns[c] = struct{}{}
+	if r.strange(c) {
+		r.addStranger(c)
+	}
+	return nil
 }
 
 // Close implements net.Conn.

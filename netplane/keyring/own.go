@@ -29,7 +29,7 @@ type own struct {
 	key  Key
 }
 
-// maxChain bounds the older keys that are shown: four years of them.
+// maxChain bounds the older keys that are shown: more than a year of them.
 const maxChain = 16
 
 const (

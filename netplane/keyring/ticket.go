@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/rand"
+	"crypto/tls"
 	"encoding/base64"
 	"net"
 	"strings"
@@ -69,10 +70,12 @@ type ticketCredentials struct {
 
 // ClientHandshake implements credentials.TransportCredentials.
 func (g *ticketCredentials) ClientHandshake(ctx context.Context, _ string, c net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	t, err := g.r.dial(ctx, c, func(p Peer) error {
-		for _, d := range g.t.Doors {
-			if len(d.Key) >= doorKey && bytes.HasPrefix(p.Key[:], d.Key) {
-				return nil
+	t, err := g.r.dial(ctx, c, func(_ Peer, cs tls.ConnectionState) error {
+		for key := range lineage(cs) { // the node may have changed its key since
+			for _, d := range g.t.Doors {
+				if len(d.Key) >= doorKey && bytes.HasPrefix(key[:], d.Key) {
+					return nil
+				}
 			}
 		}
 		return status.Errorf(status.Permission, "it is not the cluster that the token is from")
