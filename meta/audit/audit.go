@@ -36,6 +36,10 @@ import (
 // fileBytes is how long a file gets; the one before it is kept as FILE.1.
 const fileBytes = 64 << 20
 
+// textBytes bounds what a line has of a request and of its outcome. Both may repeat what the
+// caller has sent, who could otherwise push the files out with a few requests.
+const textBytes = 1 << 10
+
 // Entry is one line.
 type Entry struct {
 	Time    string `json:"time"`
@@ -137,6 +141,7 @@ func (l *Log) Add(e Entry) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	e.Time, e.Before = time.Now().UTC().Format(time.RFC3339Nano), l.last
+	e.Of, e.Outcome = clip(e.Of), clip(e.Outcome)
 	b, err := json.Marshal(e)
 	if err == nil && l.size > l.most {
 		err = errors.Join(l.f.Close(), os.Rename(l.path, l.path+".1"), l.open())
@@ -153,6 +158,13 @@ func (l *Log) Add(e Entry) {
 	}
 	l.last, l.bad = hash(b), false
 	l.size += int64(len(b)) + 1
+}
+
+func clip(s string) string {
+	if len(s) <= textBytes {
+		return s
+	}
+	return fmt.Sprintf("%s… (%d bytes)", strings.ToValidUTF8(s[:textBytes], ""), len(s))
 }
 
 // Close ends it.
@@ -273,12 +285,16 @@ func about(req any) (what, of string) {
 		return "", ""
 	}
 	r := m.ProtoReflect()
-	if o := r.Descriptor().Oneofs().ByName("op"); o != nil {
-		set := r.WhichOneof(o)
-		if set == nil {
-			return "", ""
+	for _, name := range []protoreflect.Name{"op", "q"} { // of a command, of a question
+		if o := m.ProtoReflect().Descriptor().Oneofs().ByName(name); o != nil {
+			set := r.WhichOneof(o)
+			if set == nil {
+				return "", ""
+			}
+			if what = string(set.Name()); set.Message() != nil {
+				r = r.Get(set).Message()
+			}
 		}
-		what, r = string(set.Name()), r.Get(set).Message()
 	}
 	var names []string
 	collect(r, &names)
@@ -286,16 +302,33 @@ func about(req any) (what, of string) {
 	return what, strings.Join(names, " ")
 }
 
-var named = map[protoreflect.Name]bool{"volume": true, "name": true, "host": true, "vm": true, "tenant": true, "snapshot": true, "volume_id": true, "to": true, "from": true}
+// named are the fields that name things, or hold those that do, as in RegisterHost{host: Host{name: …}}.
+var named = map[protoreflect.Name]bool{
+	"volume": true, "volume_id": true, "snapshot": true, "name": true, "names": true, "host": true, "hosts": true, "store": true,
+	"vm": true, "disk": true, "nic": true, "network": true, "tenant": true, "to": true, "from": true,
+	"like": true, "cuts": true, "changes": true, "add": true, "remove": true, "role": true, "mode": true,
+}
 
 func collect(r protoreflect.Message, names *[]string) {
+	one := func(f protoreflect.FieldDescriptor, v protoreflect.Value) {
+		switch f.Kind() {
+		case protoreflect.MessageKind:
+			collect(v.Message(), names)
+		case protoreflect.BytesKind: // a store, by what commands show of it
+			*names = append(*names, fmt.Sprintf("%s=%.4x", f.Name(), v.Bytes()))
+		default:
+			*names = append(*names, string(f.Name())+"="+v.String())
+		}
+	}
 	r.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		switch {
-		case f.IsList() || f.IsMap():
-		case f.Message() != nil && named[f.Name()]: // as in RegisterHost{host: Host{name: …}}
-			collect(v.Message(), names)
-		case named[f.Name()] && f.Message() == nil:
-			*names = append(*names, string(f.Name())+"="+v.String())
+		case !named[f.Name()] || f.IsMap():
+		case f.IsList():
+			for i := range v.List().Len() {
+				one(f, v.List().Get(i))
+			}
+		default:
+			one(f, v)
 		}
 		return true
 	})

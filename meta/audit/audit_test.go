@@ -101,3 +101,42 @@ func TestLinesHaveNoSecrets(t *testing.T) {
 		t.Errorf("%q", of)
 	}
 }
+
+// A line says what a request was about, also where that stands in a list.
+func TestLinesNameTheirObject(t *testing.T) {
+	for want, req := range map[string]any{
+		"change_trust remove=user/ann":        &pb.Command{Op: &pb.Command_ChangeTrust{ChangeTrust: &pb.ChangeTrust{Remove: []string{"user/ann"}}}},
+		"make_token name=user/ann role=admin": &pb.Command{Op: &pb.Command_MakeToken{MakeToken: &pb.MakeToken{Name: "user/ann", Role: "admin", SecretSha256: []byte("x")}}},
+		"create_volumes names=a names=b":      &pb.Command{Op: &pb.Command_CreateVolumes{CreateVolumes: &pb.CreateVolumes{Names: []string{"a", "b"}}}},
+		"name_snapshots name=s volume_id=7":   &pb.Command{Op: &pb.Command_NameSnapshots{NameSnapshots: &pb.NameSnapshots{Name: "s", Cuts: []*pb.Cut{{VolumeId: 7}}}}},
+		"remove_store store=01020304":         &pb.Command{Op: &pb.Command_RemoveStore{RemoveStore: &pb.RemoveStore{Store: []byte{1, 2, 3, 4, 5}}}},
+		"volume volume=v":                     &pb.QueryRequest{Q: &pb.QueryRequest_Volume{Volume: "v"}},
+		"give volume=v":                       &pb.QueryRequest{Q: &pb.QueryRequest_Give{Give: &pb.GiveVolume{Volume: "v"}}},
+		"tokens ":                             &pb.QueryRequest{Q: &pb.QueryRequest_Tokens{Tokens: true}},
+	} {
+		if what, of := about(req); what+" "+of != want {
+			t.Errorf("%q and %q, want %q", what, of, want)
+		}
+	}
+}
+
+// A long name makes no long line: it would push the files out, and break the chain at the next start.
+func TestLinesAreBounded(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "audit.log")
+	long := strings.Repeat("x", 1<<20)
+	for range 2 {
+		l, err := Open(file, slog.Default())
+		if err != nil {
+			t.Fatal(err)
+		}
+		l.note(t.Context(), "/cairn.v1.Meta/Do", &pb.Command{Op: &pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{Volume: long}}},
+			&pb.Result{Status: uint32(status.NotFound), Detail: "there is no volume " + long}, nil)
+		if err := l.Close(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	b, err := os.ReadFile(file)
+	if n, _, cerr := Check(bytes.NewReader(b)); err != nil || cerr != nil || n != 2 || len(b) > 2*3*textBytes {
+		t.Errorf("%d lines of %d bytes: %v, %v", n, len(b), err, cerr)
+	}
+}
