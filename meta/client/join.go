@@ -98,12 +98,17 @@ func (c *Client) replaceKey(ctx context.Context, both time.Duration) error {
 	}
 	linux.Sleep(ctx, both)
 	// Over the new key: that it is in use is the proof that the old one is not needed.
-	fresh := New(c.cfg)
-	return errors.Join(fresh.changeKey(ctx, nil), fresh.Close())
+	return c.changeKey(ctx, nil)
 }
 
-func (c *Client) changeKey(ctx context.Context, key []byte) error {
-	return c.ask(ctx, waitTimeout, func(ctx context.Context, m pb.MetaClient) (status.Kind, string, string, error) {
+// changeKey asks over connections of its own: the client's may be of a key that was replaced,
+// which gives nobody a place.
+func (c *Client) changeKey(ctx context.Context, key []byte) (err error) {
+	cfg := c.cfg
+	cfg.Addrs = c.addrs()
+	fresh := New(cfg)
+	defer func() { err = errors.Join(err, fresh.Close()) }()
+	return fresh.ask(ctx, waitTimeout, func(ctx context.Context, m pb.MetaClient) (status.Kind, string, string, error) {
 		rep, err := m.ChangeKey(ctx, &pb.ChangeKeyRequest{Key: key})
 		if err == nil {
 			err = c.cfg.Keys.Update(rep.Trust)

@@ -80,6 +80,29 @@ func TestClusterWithKeys(t *testing.T) {
 	}
 }
 
+// A stranger with a token that the cluster does not know gets nothing into the log.
+func TestStrangersWriteNothing(t *testing.T) {
+	keys := rings(t, keyring.Require, "meta/meta-1", "meta/meta-2", "meta/meta-3", "user/ann")
+	tr := newTrio(t, func(i int, c *Config) { c.Keys = keys[keyring.AnyMeta+c.ID] })
+	ctx, ann := tr.ctx(), tr.as(keys["user/ann"])
+	tr.raised()
+	must(t, ctx, ann, &pb.Command{Op: &pb.Command_ChangeTrust{ChangeTrust: &pb.ChangeTrust{}}}) // the list is in the state
+	stranger, err := keyring.Open(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	const name = "host/a-stranger-who-knocks"
+	if _, err := client.Join(ctx, stranger, keyring.NewTicket(name, ann.Nodes(ctx)), name); !errors.Is(err, status.Permission) {
+		t.Fatalf("a wrong token: %v", err)
+	}
+	for i := range 3 {
+		tr.stop(i)
+		if b, err := os.ReadFile(filepath.Join(tr.dirs[i], "raft.db")); err != nil || bytes.Contains(b, []byte(name)) {
+			t.Errorf("the log of node %d has what a stranger sent: %v", i, err)
+		}
+	}
+}
+
 // Machines change their keys while they work: nothing is cut off, and the old keys are of
 // no use any more.
 func TestKeysChangeWhileInUse(t *testing.T) {
@@ -101,6 +124,9 @@ func TestKeysChangeWhileInUse(t *testing.T) {
 		if old := bytes.Equal(id.Key, olds[id.Name]); old != id.Replaced || old != (id.RemovedUnixNs != 0) {
 			t.Errorf("the old key of %s, or the new one: %v", id.Name, id)
 		}
+	}
+	if err := ann.ChangeKey(ctx); err != nil { // its connections are of the first key
+		t.Errorf("another change: %v", err)
 	}
 	tr.agree()
 	for i := range 3 { // a start with the new keys only

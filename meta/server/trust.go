@@ -197,12 +197,13 @@ func (s *Server) join(ctx context.Context, join *pb.Join) error {
 	if _, err := s.lead(); err != nil {
 		return err
 	}
-	kept := false
-	err := s.fsm.read(func(kv state.KV) { kept = state.TrustOf(kv) != nil })
+	var kept bool
+	var unknown error
+	err := s.fsm.read(func(kv state.KV) { kept, unknown = state.TrustOf(kv) != nil, state.MayJoin(kv, join) })
 	if err == nil && !kept && s.cfg.Keys.Trust() != nil {
 		err = status.Errorf(status.Unavailable, "the list of keys of this new cluster is not in its state yet: ask again")
 	}
-	if err != nil {
+	if err = cmp.Or(err, unknown); err != nil {
 		return err
 	}
 	op := housekeepingOf(&pb.Housekeeping{Join: join})
@@ -218,7 +219,7 @@ func (s *Server) join(ctx context.Context, join *pb.Join) error {
 // ChangeKey implements pb.MetaServer.
 func (s *Server) ChangeKey(ctx context.Context, req *pb.ChangeKeyRequest) (*pb.ChangeKeyReply, error) {
 	p := keyring.Caller(ctx)
-	op := &pb.KeyChange{Name: p.Name, Add: req.Key}
+	op := &pb.KeyChange{Name: p.Name, Add: req.Key, By: p.Key[:]}
 	if len(req.Key) == 0 {
 		op.Keep = p.Key[:]
 	}

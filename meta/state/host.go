@@ -60,13 +60,20 @@ func HashedToken(secret string) string {
 
 // token finds the token that lets a name in.
 func (a *apply) token(name string, sum []byte) (*pb.JoinToken, error) {
-	kind, host, _ := strings.Cut(name, "/")
-	t := one[pb.JoinToken](a.kv, key(tToken, sum))
-	switch {
-	case t == nil || !fits(t, name):
-		return nil, status.Errorf(status.Permission, "%s %s brings a join token this cluster does not know, or one that was revoked or used up: make another with `cairn %s`", kind, host, tokenCommands[kind])
-	case a.now > t.UntilUnixNs, Measures(a.kv) && a.told > t.UntilUnixNs: // by whichever clock says so
+	t, err := tokenFor(a.kv, name, sum)
+	if err == nil && (a.now > t.UntilUnixNs || Measures(a.kv) && a.told > t.UntilUnixNs) { // by whichever clock says so
+		kind, host, _ := strings.Cut(name, "/")
 		return nil, status.Errorf(status.Permission, "the join token of %s %s was good until %s: make another with `cairn %s`", kind, host, stamp(t.UntilUnixNs), tokenCommands[kind])
+	}
+	return t, err
+}
+
+// tokenFor is token without a look at the date.
+func tokenFor(kv KV, name string, sum []byte) (*pb.JoinToken, error) {
+	t := one[pb.JoinToken](kv, key(tToken, sum))
+	if t == nil || !fits(t, name) {
+		kind, host, _ := strings.Cut(name, "/")
+		return nil, status.Errorf(status.Permission, "%s %s brings a join token this cluster does not know, or one that was revoked or used up: make another with `cairn %s`", kind, host, tokenCommands[kind])
 	}
 	return t, nil
 }
@@ -127,7 +134,7 @@ func (a *apply) registerHost(op *pb.RegisterHost) (*pb.Result, error) {
 		return nil, badName("host", h.GetName())
 	}
 	old := HostByName(a.kv, h.Name)
-	if old == nil && !a.hasKey(HostKind+h.Name, h.Key) {
+	if old == nil && !hasKey(a.kv, HostKind+h.Name, h.Key) {
 		t, err := a.checkJoin(h.Name, op.JoinToken)
 		if err != nil {
 			return nil, err

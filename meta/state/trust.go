@@ -11,8 +11,11 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// maxIdentities bounds the list of keys, removed ones included.
-const maxIdentities = 20_000
+// Bounds of the list of keys, removed ones included.
+const (
+	maxIdentities = 20_000
+	maxOwnKeys    = 1000 // of one name, up to which it may add some by itself
+)
 
 // TrustFormat is the state version from which on there can be a list.
 const TrustFormat = 6
@@ -59,7 +62,8 @@ func (a *apply) changeTrust(op *pb.ChangeTrust) (*pb.Result, error) {
 		t.Reconnect = t.Number
 	}
 	for _, name := range op.Remove {
-		if !a.removeIdentity(t, name) {
+		invited := slices.ContainsFunc(Tokens(a.kv), func(token *pb.JoinToken) bool { return token.Name == name })
+		if !a.removeIdentity(t, name) && !invited {
 			return nil, status.Errorf(status.NotFound, "nobody is called %s", name)
 		}
 	}
@@ -68,12 +72,25 @@ func (a *apply) changeTrust(op *pb.ChangeTrust) (*pb.Result, error) {
 			return nil, err
 		}
 	}
-	if len(t.Keys) > maxIdentities {
-		return nil, status.Errorf(status.TooBig, "the cluster knows %d keys already", maxIdentities)
-	}
 	put(a.kv, trustKey, t)
 	a.tellTrust(old, t, op)
+	for _, name := range op.Remove {
+		if _, who, _ := strings.Cut(name, "/"); !IsPerson(name) || who != a.who { // who logs out may log in again
+			a.voidTokens(name)
+		}
+	}
 	return &pb.Result{}, nil
+}
+
+// voidTokens revokes the tokens with which a name could come back. A stolen host has the one
+// that it came with in its configuration.
+func (a *apply) voidTokens(name string) {
+	for _, t := range Tokens(a.kv) {
+		if fits(t, name) {
+			a.kv.Delete(key(tToken, t.SecretSha256))
+			a.event("join token %x is revoked: %s could come back with it", t.SecretSha256[:4], name)
+		}
+	}
 }
 
 // tellTrust puts into the event log what is not told elsewhere.
@@ -91,8 +108,8 @@ func (a *apply) tellTrust(old, t *pb.Trust, op *pb.ChangeTrust) {
 }
 
 // hasKey reports whether a key stands in the list under a name.
-func (a *apply) hasKey(name string, key []byte) bool {
-	return len(key) > 0 && slices.ContainsFunc(TrustOf(a.kv).GetKeys(), func(id *pb.Identity) bool {
+func hasKey(kv KV, name string, key []byte) bool {
+	return len(key) > 0 && slices.ContainsFunc(TrustOf(kv).GetKeys(), func(id *pb.Identity) bool {
 		return id.Name == name && id.RemovedUnixNs == 0 && slices.Equal(id.Key, key)
 	})
 }
@@ -124,13 +141,23 @@ func (a *apply) expel(name string) {
 // vouchedSeconds is how long the key of somebody counts who came without a token.
 const vouchedSeconds = 90 * 24 * 3600
 
+// MayJoin refuses a token that the cluster does not know, so that strangers write nothing
+// into the log. Whether it is still good is for the command to say.
+func MayJoin(kv KV, op *pb.Join) error {
+	if op.Vouched || TrustOf(kv) == nil || hasKey(kv, op.Who.GetName(), op.Who.GetKey()) {
+		return nil
+	}
+	_, err := tokenFor(kv, op.Who.GetName(), op.SecretSha256)
+	return err
+}
+
 // letIn gives a key the place that a token is for. Asked again, it is the same place.
 func (a *apply) letIn(op *pb.Join) (*pb.Result, error) {
 	old, who := TrustOf(a.kv), proto.CloneOf(op.GetWho())
 	if old == nil {
 		return nil, status.Errorf(status.Invalid, "this cluster asks nobody for a key: `cairn secure` changes that")
 	}
-	if a.hasKey(who.GetName(), who.GetKey()) {
+	if hasKey(a.kv, who.GetName(), who.GetKey()) {
 		return &pb.Result{}, nil
 	}
 	token, how := &pb.JoinToken{Role: who.Role, KeySeconds: vouchedSeconds}, "as a user of a metadata node's machine"
@@ -193,23 +220,29 @@ func (a *apply) changeKey(op *pb.KeyChange) (*pb.Result, error) {
 	if t == nil {
 		return nil, status.Errorf(status.Unavailable, "the cluster has no list of keys yet: ask again")
 	}
-	i := slices.IndexFunc(t.GetKeys(), func(id *pb.Identity) bool { return id.Name == op.Name && id.RemovedUnixNs == 0 })
-	if i < 0 {
-		return nil, status.Errorf(status.Permission, "%s has no place in the list of keys", op.Name)
+	own := slices.DeleteFunc(slices.Clone(t.Keys), func(id *pb.Identity) bool { return id.Name != op.Name })
+	i := slices.IndexFunc(own, func(id *pb.Identity) bool { return slices.Equal(id.Key, op.By) && id.RemovedUnixNs == 0 })
+	if i < 0 { // a connection may outlive its key
+		return nil, status.Errorf(status.Permission, "%s asks with a key that has no place in the list, or none any more", op.Name)
 	}
 	if len(op.Add) > 0 {
-		if a.hasKey(op.Name, op.Add) {
+		if hasKey(a.kv, op.Name, op.Add) {
 			return &pb.Result{}, nil
 		}
 		if len(op.Add) != sha256.Size || slices.ContainsFunc(t.Keys, func(id *pb.Identity) bool { return slices.Equal(id.Key, op.Add) }) {
 			return nil, status.Errorf(status.Permission, "%s cannot have this key: somebody has or had it", op.Name)
 		}
-		id := proto.CloneOf(t.Keys[i])
+		if len(own) >= maxOwnKeys {
+			return nil, status.Errorf(status.TooBig, "%s has had %d keys: only a token of an admin gives it another", op.Name, len(own))
+		}
+		id := proto.CloneOf(own[i])
 		id.Key = op.Add
-		t.Keys = append(t.Keys, id)
+		if err := appendKey(t, id); err != nil {
+			return nil, err
+		}
 	}
-	for _, id := range t.Keys {
-		if len(op.Keep) > 0 && id.Name == op.Name && id.RemovedUnixNs == 0 && !slices.Equal(id.Key, op.Keep) {
+	for _, id := range own {
+		if len(op.Keep) > 0 && id.RemovedUnixNs == 0 && !slices.Equal(id.Key, op.Keep) {
 			id.RemovedUnixNs, id.Replaced = max(1, a.now), true
 		}
 	}
@@ -238,7 +271,15 @@ func (a *apply) addIdentity(t *pb.Trust, id *pb.Identity) error {
 			return status.Errorf(status.Exists, "there is a %s %s with another key: if that was lost, `cairn %s --for %s` lets it come back with a new one", kind, name, tokenCommands[kind], name)
 		}
 	}
-	t.Keys = append(t.Keys, proto.Clone(id).(*pb.Identity))
+	return appendKey(t, proto.CloneOf(id))
+}
+
+// appendKey is the only way by which the list grows. A full one can still shut somebody out.
+func appendKey(t *pb.Trust, id *pb.Identity) error {
+	if len(t.Keys) >= maxIdentities {
+		return status.Errorf(status.TooBig, "the cluster knows %d keys already", maxIdentities)
+	}
+	t.Keys = append(t.Keys, id)
 	return nil
 }
 

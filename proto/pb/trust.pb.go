@@ -680,7 +680,8 @@ type KeyChange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Add           []byte                 `protobuf:"bytes,2,opt,name=add,proto3" json:"add,omitempty"`
-	Keep          []byte                 `protobuf:"bytes,3,opt,name=keep,proto3" json:"keep,omitempty"`
+	Keep          []byte                 `protobuf:"bytes,3,opt,name=keep,proto3" json:"keep,omitempty"` // the only one from now on
+	By            []byte                 `protobuf:"bytes,4,opt,name=by,proto3" json:"by,omitempty"`     // who asks; a key that is added gets this one's role and end
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -732,6 +733,13 @@ func (x *KeyChange) GetAdd() []byte {
 func (x *KeyChange) GetKeep() []byte {
 	if x != nil {
 		return x.Keep
+	}
+	return nil
+}
+
+func (x *KeyChange) GetBy() []byte {
+	if x != nil {
+		return x.By
 	}
 	return nil
 }
@@ -972,11 +980,12 @@ const file_proto_pb_trust_proto_rawDesc = "" +
 	"\x0eChangeKeyReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12%\n" +
-	"\x05trust\x18\x03 \x01(\v2\x0f.cairn.v1.TrustR\x05trust\"E\n" +
+	"\x05trust\x18\x03 \x01(\v2\x0f.cairn.v1.TrustR\x05trust\"U\n" +
 	"\tKeyChange\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03add\x18\x02 \x01(\fR\x03add\x12\x12\n" +
-	"\x04keep\x18\x03 \x01(\fR\x04keep\"S\n" +
+	"\x04keep\x18\x03 \x01(\fR\x04keep\x12\x0e\n" +
+	"\x02by\x18\x04 \x01(\fR\x02by\"S\n" +
 	"\tFirstKeys\x12\x1f\n" +
 	"\vprivate_key\x18\x01 \x01(\fR\n" +
 	"privateKey\x12%\n" +
