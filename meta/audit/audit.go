@@ -322,7 +322,7 @@ func collect(r protoreflect.Message, names *[]string) {
 	}
 	r.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		switch {
-		case !named[f.Name()] || f.IsMap():
+		case !named[f.Name()] || f.IsMap() || f.Kind() == protoreflect.BoolKind:
 		case f.IsList():
 			for i := range v.List().Len() {
 				one(f, v.List().Get(i))

@@ -112,7 +112,7 @@ func TestLinesNameTheirObject(t *testing.T) {
 		"remove_store store=01020304":         &pb.Command{Op: &pb.Command_RemoveStore{RemoveStore: &pb.RemoveStore{Store: []byte{1, 2, 3, 4, 5}}}},
 		"volume volume=v":                     &pb.QueryRequest{Q: &pb.QueryRequest_Volume{Volume: "v"}},
 		"give volume=v":                       &pb.QueryRequest{Q: &pb.QueryRequest_Give{Give: &pb.GiveVolume{Volume: "v"}}},
-		"tokens ":                             &pb.QueryRequest{Q: &pb.QueryRequest_Tokens{Tokens: true}},
+		"hosts ":                              &pb.QueryRequest{Q: &pb.QueryRequest_Hosts{Hosts: true}},
 	} {
 		if what, of := about(req); what+" "+of != want {
 			t.Errorf("%q and %q, want %q", what, of, want)

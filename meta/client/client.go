@@ -153,6 +153,9 @@ func (w *walk) next(ctx context.Context) (string, error) {
 		case <-t.C:
 		case <-ctx.Done():
 		}
+		if w.c.keys.ShutOut() && w.last == nil {
+			return "", errShutOut(w.c.keys.Name())
+		}
 	}
 	if err := ctx.Err(); err != nil {
 		return "", w.gaveUp(err)
@@ -200,6 +203,15 @@ func (w *walk) answered(addr string, err error, kind status.Kind, detail, leader
 	}
 	w.c.leader = addr
 	return true
+}
+
+// errShutOut tells somebody that his key counts no more, and how he gets another.
+func errShutOut(listed string) error {
+	kind, name, _ := strings.Cut(listed, "/")
+	if kind == "host" || kind == "meta" {
+		return status.Errorf(status.Permission, "the key of %s was removed from this cluster, or replaced by one that is lost: what `cairn %s token --for %s` prints lets it come back, as join_token of its configuration", listed, kind, name)
+	}
+	return status.Errorf(status.Permission, "your key was removed from this cluster, or its time is over: `cairn login` with a new token of an admin (`cairn user add`) makes you another")
 }
 
 // gaveUp is the error of a question nobody answered before ctx ended.

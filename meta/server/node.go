@@ -28,7 +28,7 @@ func (s *Server) Node(ctx context.Context, req *pb.NodeRequest) (*pb.NodeReply, 
 
 func (s *Server) node() *pb.NodeReply {
 	self := s.addrs[raft.ServerID(s.id)]
-	rep := &pb.NodeReply{Id: s.id, Name: nameOf(s.id), Addr: self.APIAddr, RaftAddr: self.RaftAddr, Cluster: s.cfg.Cluster, Format: s.cfg.format, Program: s.cfg.Program, UnixNs: s.cfg.clock().UnixNano(), Key: s.cfg.Keys.Key(), Trust: s.cfg.Keys.Number(), Plain: s.cfg.Keys.Plain()}
+	rep := &pb.NodeReply{Id: s.id, Name: nameOf(s.id), Addr: self.APIAddr, RaftAddr: self.RaftAddr, Cluster: s.cfg.Cluster, Format: s.cfg.format, Program: s.cfg.Program, UnixNs: s.cfg.clock().UnixNano(), Key: s.cfg.Keys.Key(), Trust: s.cfg.Keys.Number(), Plain: s.cfg.Keys.Plain(), Refused: s.cfg.Keys.Refusals()}
 	if used, err := s.formatInUse(); err == nil { // without it, it is shown as 0
 		rep.FormatInUse = used
 	}

@@ -109,7 +109,11 @@ func (a *apply) makeToken(op *pb.MakeToken) (*pb.Result, error) {
 	t := &pb.JoinToken{SecretSha256: op.SecretSha256, UsesLeft: op.Uses, UntilUnixNs: a.now + op.ValidSeconds*1e9, Who: a.who, Name: op.Name, Role: op.Role, KeySeconds: op.KeySeconds}
 	put(a.kv, key(tToken, t.SecretSha256), t)
 	a.kv.Set(key(tMeta, "tokens"), []byte{1}) // from now on a new host needs one
-	a.event("join token %x made for %d hosts", t.SecretSha256[:4], op.Uses)
+	whom := fmt.Sprintf("%d hosts", op.Uses)
+	if op.Name != "" {
+		whom = op.Name
+	}
+	a.event("join token %x made for %s", t.SecretSha256[:4], whom)
 	return &pb.Result{}, nil
 }
 

@@ -43,10 +43,7 @@ type gate struct {
 
 // enter waits for a handshake's turn, and returns what ends it.
 func (r *Ring) enter(from net.Addr) (leave func(), err error) {
-	host, _, err := net.SplitHostPort(from.String())
-	if err != nil {
-		host = from.String()
-	}
+	host := hostOf(from)
 	r.mu.Lock()
 	if len(r.conns)+r.entering >= maxConns {
 		r.mu.Unlock()
@@ -81,4 +78,11 @@ func (r *Ring) enter(from net.Addr) (leave func(), err error) {
 		done()
 		return nil, status.Errorf(status.TooBig, "%d others from %s have not finished their handshake", maxHandshakes, host)
 	}
+}
+
+func hostOf(a net.Addr) string {
+	if host, _, err := net.SplitHostPort(a.String()); err == nil {
+		return host
+	}
+	return a.String()
 }

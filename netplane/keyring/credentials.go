@@ -2,6 +2,7 @@ package keyring
 
 import (
 	"context"
+	"crypto/tls"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -32,7 +33,11 @@ func (authInfo) AuthType() string { return "cairn" }
 
 // ClientHandshake implements credentials.TransportCredentials.
 func (g *grpcCredentials) ClientHandshake(ctx context.Context, _ string, c net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	key := g.r.Key() // before the handshake: a later one is not to be taken for refused
 	c, err := g.r.Dial(ctx, c, g.name)
+	if _, is := c.(*tls.Conn); is && g.name == AnyMeta {
+		c = &toNode{c, g.r, Key(key)}
+	}
 	return c, authInfo{}, err
 }
 

@@ -1,6 +1,8 @@
 package keyring
 
 import (
+	"bytes"
+	"crypto/sha256"
 	"encoding/base64"
 	"errors"
 	"os"
@@ -69,4 +71,23 @@ func Begin(dir, first string) error {
 		return err
 	}
 	return errors.Join(os.MkdirAll(dir, 0o700), linux.Replace(filepath.Join(dir, listFile), list), linux.Replace(path, f.PrivateKey), os.Chtimes(path, time.Unix(1, 0), time.Unix(1, 0)))
+}
+
+// Return prepares a folder for a ticket that lets its machine come back under its name: the
+// key and the list of before go, once. The cluster refuses a key that it has removed, also at
+// a join.
+func Return(dir string, t *pb.Ticket) error {
+	sum, path := sha256.Sum256(t.Secret), filepath.Join(dir, ticketFile)
+	if b, err := os.ReadFile(path); bytes.Equal(b, sum[:]) || err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	for _, f := range []string{listFile, nextFile, keyFile} {
+		if err := os.Remove(filepath.Join(dir, f)); err != nil && !errors.Is(err, os.ErrNotExist) {
+			return err
+		}
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	return linux.Replace(path, sum[:])
 }

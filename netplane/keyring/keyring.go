@@ -53,9 +53,12 @@ type Ring struct {
 	unknown atomic.Pointer[func()]                      // called when somebody shows a key that is not in the list
 	refused atomic.Pointer[func(net.Addr, Peer, error)] // called when somebody is refused
 
+	shutOut atomic.Pointer[Key] // its own, which a metadata node has refused
+
 	mu        sync.Mutex // guards what follows, and the writing of list
 	conns     map[*accepted]struct{}
 	strangers []*accepted      // the last that came with an unknown key, oldest first; ≤ maxStrangers
+	refusals  []refusal        // the last ones, oldest first; ≤ maxRefusals
 	gates     map[string]*gate // by address
 	entering  int              // handshakes under way or waiting
 }
@@ -88,9 +91,10 @@ const (
 func HostName(host string) string { return "host/" + host }
 
 const (
-	keyFile  = "key.pem"
-	nextFile = "next.pem" // announced, or about to be
-	listFile = "trust.json"
+	keyFile    = "key.pem"
+	nextFile   = "next.pem" // announced, or about to be
+	listFile   = "trust.json"
+	ticketFile = "ticket" // SHA-256 of the secret of the ticket for which the key was made
 )
 
 // Open reads a folder with a key and a list, and makes the key if there is none.
@@ -187,20 +191,6 @@ func (r *Ring) Trust() *pb.Trust {
 // OnUnknown has f called when somebody shows a key that is not in the list: there may be a
 // newer one. It must not wait.
 func (r *Ring) OnUnknown(f func()) { r.unknown.Store(&f) }
-
-// OnRefused has f called when somebody who connects is refused. It must not wait.
-func (r *Ring) OnRefused(f func(from net.Addr, who Peer, why error)) { r.refused.Store(&f) }
-
-// Refused tells of somebody who had connected, and was refused then. Connections that
-// failed by themselves are nobody's refusal.
-func (r *Ring) Refused(from net.Addr, who Peer, why error) {
-	if r == nil || !errors.Is(why, status.Permission) {
-		return
-	}
-	if f := r.refused.Load(); f != nil {
-		(*f)(from, who, why)
-	}
-}
 
 // noteUnknown says so when a key is not in the list.
 func (r *Ring) noteUnknown(p Peer) {
@@ -373,7 +363,7 @@ func (l *list) peer(cs tls.ConnectionState) (Peer, error) {
 		case id.RemovedUnixNs == 0:
 			return Peer{Name: id.Name, Role: id.Role, Key: p.Key, by: key}, nil
 		case key == p.Key:
-			return Peer{}, errRemoved(id.Name)
+			return Peer{Name: id.Name, Key: key}, errRemoved(id.Name)
 		default: // what that key says counts no more
 			return p, nil
 		}

@@ -8260,6 +8260,7 @@ type NodeReply struct {
 	Key           []byte                 `protobuf:"bytes,200,opt,name=key,proto3" json:"key,omitempty"`                                       // as Identity.key
 	Trust         uint64                 `protobuf:"varint,201,opt,name=trust,proto3" json:"trust,omitempty"`                                  // the number of its list of keys
 	Plain         []string               `protobuf:"bytes,202,rep,name=plain,proto3" json:"plain,omitempty"`                                   // addresses of those who are connected to it without a key
+	Refused       []string               `protobuf:"bytes,203,rep,name=refused,proto3" json:"refused,omitempty"`                               // whom it has refused lately: the name that the key had, or else the IP address
 	AuditEnd      string                 `protobuf:"bytes,280,opt,name=audit_end,json=auditEnd,proto3" json:"audit_end,omitempty"`             // as AuditEnd.sha256; "": it keeps none
 	AuditLost     string                 `protobuf:"bytes,281,opt,name=audit_lost,json=auditLost,proto3" json:"audit_lost,omitempty"`          // what AuditEnds had of it, if that line is there no more
 	unknownFields protoimpl.UnknownFields
@@ -8481,6 +8482,13 @@ func (x *NodeReply) GetTrust() uint64 {
 func (x *NodeReply) GetPlain() []string {
 	if x != nil {
 		return x.Plain
+	}
+	return nil
+}
+
+func (x *NodeReply) GetRefused() []string {
+	if x != nil {
+		return x.Refused
 	}
 	return nil
 }
@@ -9804,7 +9812,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04part\x18\xa2\x02 \x03(\tR\x04part\"A\n" +
 	"\vNodeRequest\x12\x1b\n" +
 	"\tterm_only\x18\x01 \x01(\bR\btermOnly\x12\x15\n" +
-	"\x05audit\x18\x98\x02 \x01(\bR\x05audit\"\xa3\x06\n" +
+	"\x05audit\x18\x98\x02 \x01(\bR\x05audit\"\xbe\x06\n" +
 	"\tNodeReply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x16\n" +
@@ -9839,7 +9847,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\amembers\x18\x82\x01 \x03(\v2\x13.cairn.v1.NodeReplyR\amembers\x12\x11\n" +
 	"\x03key\x18\xc8\x01 \x01(\fR\x03key\x12\x15\n" +
 	"\x05trust\x18\xc9\x01 \x01(\x04R\x05trust\x12\x15\n" +
-	"\x05plain\x18\xca\x01 \x03(\tR\x05plain\x12\x1c\n" +
+	"\x05plain\x18\xca\x01 \x03(\tR\x05plain\x12\x19\n" +
+	"\arefused\x18\xcb\x01 \x03(\tR\arefused\x12\x1c\n" +
 	"\taudit_end\x18\x98\x02 \x01(\tR\bauditEnd\x12\x1e\n" +
 	"\n" +
 	"audit_lost\x18\x99\x02 \x01(\tR\tauditLost\"$\n" +

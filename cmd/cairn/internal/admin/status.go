@@ -11,7 +11,6 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	metaclient "github.com/cairnstore/cairn/meta/client"
-	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -35,7 +34,7 @@ func (s *Session) MetaViews(ctx context.Context) []health.MetaNode {
 			heard = units.Time(n.HeardUnixNs)
 		}
 		out = append(out, health.MetaNode{Heard: heard, ClockMs: clockOff(n.UnixNs, time.Now()), Program: n.Program, ID: cmp.Or(n.Name, n.Id), Name: n.Name, Member: n.Id, Role: n.Role, Addr: n.Addr, State: n.State, Leader: n.Leader, Term: n.Term, Applied: n.Applied,
-			StateHash: fmt.Sprintf("%016x", n.StateHash), FreeBytes: n.FreeBytes, Knows: n.Format, Uses: n.FormatInUse, Detail: n.Detail})
+			StateHash: fmt.Sprintf("%016x", n.StateHash), FreeBytes: n.FreeBytes, Knows: n.Format, Uses: n.FormatInUse, Detail: n.Detail, Refused: n.Refused})
 	}
 	return out
 }
@@ -120,7 +119,8 @@ func (s *Session) Cluster(ctx context.Context) (*health.Cluster, error) {
 		return nil, err
 	}
 	hosts := hrep.Hosts
-	w.LetsAnybodyIn = hrep.Trust.GetMode() == keyring.Accept
+	w.Keys = hrep.Trust
+	w.Open = hrep.Trust == nil
 	w.Witnesses = [][]string{hrep.Witnesses.GetHosts(), hrep.Witnesses.GetBefore()}
 	w.Mark, w.Late = hrep.PoolMark, time.Duration(hrep.LateMs)*time.Millisecond
 	for _, h := range hosts {

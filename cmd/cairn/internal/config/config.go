@@ -370,20 +370,34 @@ func (c *Host) checkWraps() error {
 
 // Keys opens the node's key and its list of keys.
 func (c *MetaNode) Keys() (*keyring.Ring, error) {
-	return openKeys(c.Identity, c.Dir, c.ID, c.FirstKeys)
+	return openKeys(c.Identity, c.Dir, c.ID, beginKeys(keyring.AnyMeta+c.ID, c.FirstKeys, c.JoinToken))
 }
 
 // Keys opens the host's key and its list of keys.
-func (c *Host) Keys() (*keyring.Ring, error) { return openKeys(c.Identity, c.Dir, c.Name, c.FirstKeys) }
+func (c *Host) Keys() (*keyring.Ring, error) {
+	return openKeys(c.Identity, c.Dir, c.Name, beginKeys(keyring.HostName(c.Name), c.FirstKeys, c.JoinToken))
+}
+
+// beginKeys prepares a machine's folder. A token for its very name says that it needs another key:
+// neither the one that it has, nor its first one.
+func beginKeys(name, first, token string) func(folder string) error {
+	return func(folder string) error {
+		if t, err := keyring.ReadTicket(token); err == nil && t.Name == name {
+			return keyring.Return(folder, t)
+		}
+		if first == "" {
+			return nil
+		}
+		return keyring.Begin(folder, first)
+	}
+}
 
 // openKeys opens a folder that stays when the daemon's own is put back as it was earlier:
 // beside it, or in it where nothing can be made beside it.
-func openKeys(given, dir, name, first string) (*keyring.Ring, error) {
+func openKeys(given, dir, name string, begin func(folder string) error) (*keyring.Ring, error) {
 	open := func(folder string) (*keyring.Ring, error) {
-		if first != "" {
-			if err := keyring.Begin(folder, first); err != nil {
-				return nil, err
-			}
+		if err := begin(folder); err != nil {
+			return nil, err
 		}
 		return keyring.Open(folder)
 	}

@@ -7,6 +7,7 @@ package health
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -53,6 +54,9 @@ func (f Finding) sentence() string {
 }
 
 func NoMetadata(err error) Finding {
+	if errors.Is(err, status.Permission) {
+		return Finding{Severity: Critical, What: "how the cluster is cannot be seen from here", Next: err.Error()}
+	}
 	return Finding{Critical, "the metadata service does not answer: " + strings.TrimPrefix(err.Error(), "the metadata service gives no answer: "), "",
 		"guests go on reading, and writing where space is allocated, while every store with a copy answers; nothing can be attached, allocated, excluded or changed",
 		"it comes back by itself when a majority of its nodes is up"}
@@ -73,9 +77,7 @@ func Findings(w *Cluster, now time.Time) (out []Finding) {
 	if len(w.Hosts) == 0 {
 		out = append(out, Finding{Severity: Warning, What: "no host has joined the cluster yet", Means: "no volume can be created", Next: "start `cairn host run` on each; the log of one that runs says what it waits for"})
 	}
-	if w.LetsAnybodyIn {
-		out = append(out, Finding{Severity: Notice, What: "machines show each other their keys, and who has none still gets in", Means: "whoever reaches the cluster's ports is its administrator", Next: "`cairn secure --require` ends that, and names who would be cut off"})
-	}
+	out = append(out, accessHealth(w)...)
 	for _, h := range w.Hosts {
 		out = append(out, hostHealth(w, h, now)...)
 	}
@@ -204,7 +206,11 @@ func hostHealth(w *Cluster, h Host, now time.Time) (out []Finding) {
 			means += fmt.Sprintf("; attached there and without service: %s", units.Some(held))
 			next += "; `cairn volume attach --takeover` serves a volume elsewhere"
 		}
-		out = append(out, h.announced(Finding{Warning, "host " + h.Name + " is down", since, means, next}))
+		f := Finding{Warning, "host " + h.Name + " is down", since, means, next}
+		if why, wayOut := w.keyTrouble("host", h.Name, h.Control); why != "" {
+			f.What, f.Next = f.What+": "+why, wayOut
+		}
+		out = append(out, h.announced(f))
 		return out
 	}
 	if h.Silent {

@@ -115,7 +115,7 @@ var hostTroubles = []trouble{
 		w.Hosts[1].KeyTroubles = []KeyTrouble{{"kms", "key kms: /bin/kms has not answered in 10s", "monday"}}
 	}, Warning, []string{"host host-2 cannot use key kms: /bin/kms has not answered", "since monday", "cannot be served there", "every minute"}},
 	{"VMs that are not isolated", func(w *Cluster) { w.Hosts[1].VMsOpen = "no namespaces" }, Notice, []string{"not isolated from host host-2: no namespaces", "breaks out", "as root"}},
-	{"a cluster that is half secured", func(w *Cluster) { w.LetsAnybodyIn = true }, Notice, []string{"who has none still gets in", "secure --require"}},
+	{"a cluster that is half secured", func(w *Cluster) { w.Keys = &pb.Trust{Mode: "accept"} }, Notice, []string{"who has none still gets in", "secure --require"}},
 	{"a host that hangs", func(w *Cluster) { w.Hosts[1].Silent, w.Hosts[1].Control = true, "h2:1" }, Warning, []string{"host-2 sends heartbeats and does not answer", "h2:1"}},
 	{"a host whose silence the leader has read of", func(w *Cluster) {
 		w.Hosts[0].Up, w.Hosts[0].LastSeenMs, w.Hosts[0].toldUnixNs = false, -1, now.UnixNano()

@@ -198,7 +198,8 @@ type Cluster struct {
 
 	DownVMs []DownVM `json:"-"`
 
-	LetsAnybodyIn bool `json:"-"` // though machines have keys
+	Keys *pb.Trust `json:"-"` // the list of keys
+	Open bool      `json:"-"` // the cluster says that it has none
 
 	Unguarded []string   `json:"-"` // hosts with VMs and without a guard
 	Witnesses [][]string `json:"-"` // groups of hosts whose guards have a say, beside the metadata nodes
@@ -225,6 +226,8 @@ type MetaNode struct {
 	Heard     string `json:"lastHeard,omitempty"` // of an unreachable one, by the leader
 	ClockMs   int64  `json:"clockMs"`             // ahead of this machine's
 	Program   string `json:"program"`             // the commit it was built from; empty: it does not say
+
+	Refused []string `json:"-"` // whom it has refused lately: names, or IP addresses
 }
 
 type Host struct {
