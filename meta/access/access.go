@@ -325,6 +325,9 @@ func Owner(p keyring.Peer) string {
 
 // Unary checks the calls of a server.
 func Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+	if err := pace(ctx); err != nil {
+		return nil, err
+	}
 	err := Check(keyring.Caller(ctx), info.FullMethod, req)
 	if err == nil {
 		return next(ctx, req)
@@ -340,7 +343,21 @@ func Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.U
 
 // Stream checks the calls of a server that are streams, at their first message.
 func Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+	if err := pace(ss.Context()); err != nil {
+		return err
+	}
 	return next(srv, &checked{ServerStream: ss, method: info.FullMethod})
+}
+
+// pace keeps those who do not run the cluster from keeping it busy.
+func pace(ctx context.Context) error {
+	if role := RoleOf(keyring.Caller(ctx)); role != Tenant && role != Viewer && role != Metrics {
+		return nil
+	}
+	if err := keyring.Pace(ctx); err != nil {
+		return gstatus.Error(codes.Unavailable, err.Error())
+	}
+	return nil
 }
 
 type checked struct {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -146,5 +147,21 @@ func TestASessionIsItsOpeners(t *testing.T) {
 	}
 	if kind := do("meta/meta-1", cmd); kind != status.NoSpace { // there are no stores, and it got as far as that
 		t.Errorf("a metadata node's administrator: %v", kind)
+	}
+}
+
+func TestRequestsAreBounded(t *testing.T) {
+	s, err := solo(t, t.TempDir(), func(*Config) {})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := soloClient(t, s)
+	hostUp(t, t.Context(), c, 1)
+	if _, err := c.Do(t.Context(), create(strings.Repeat("x", maxCommand))); !errors.Is(err, status.TooBig) {
+		t.Errorf("a long command: %.200v", err)
+	}
+	long := &pb.QueryRequest{Q: &pb.QueryRequest_Volume{Volume: strings.Repeat("x", maxRequest)}}
+	if _, err := apiOf(t, s).Query(t.Context(), long); grpcstatus.Code(err) != codes.ResourceExhausted {
+		t.Errorf("a long request: %.200v", err)
 	}
 }

@@ -1,10 +1,12 @@
 package keyring
 
 import (
+	"context"
 	"net"
 	"slices"
 	"time"
 
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -12,10 +14,11 @@ import (
 // has a few at a time, and its others wait for these, so that a flood from one does not
 // delay the rest. Neither those who wait nor those whom nobody knows take all the room.
 const (
-	maxConns      = 16_384 // of all its sockets together
-	maxHandshakes = 16     // of one address
-	maxWaiting    = 4096   // of one address, with those
-	maxStrangers  = 1024   // connections with a key that is not in the list: one may want to join
+	maxConns      = 16_384   // of all its sockets together
+	maxHandshakes = 16       // of one address
+	maxWaiting    = 4096     // of one address, with those
+	maxStrangers  = 256      // connections with a key that is not in the list: one may want to join
+	strangerBytes = 32 << 10 // what each of those may send
 )
 
 // strange reports whether a connection's key is one that nobody knows.
@@ -32,7 +35,58 @@ func (r *Ring) addStranger(c *accepted) {
 		}
 		r.strangers = slices.Delete(r.strangers, 0, 1)
 	}
-	r.strangers = append(r.strangers, c)
+	r.strangers, c.stranger = append(r.strangers, c), true
+}
+
+// Read implements net.Conn. gRPC takes a whole request in before anybody looks at its caller.
+func (c *accepted) Read(b []byte) (int, error) {
+	if c.stranger && c.read > strangerBytes {
+		if c.stranger = c.r.strange(c); c.stranger {
+			return 0, status.Errorf(status.TooBig, "somebody with an unknown key has sent more than %d bytes", strangerBytes)
+		}
+	}
+	n, err := c.Conn.Read(b)
+	c.read += int64(n)
+	return n, err
+}
+
+// The rate of those who are paced: so many calls at once, then one in each callEvery. One that
+// would wait longer than paceWait is refused.
+const (
+	callBurst = 1000
+	callEvery = 5 * time.Millisecond
+	paceWait  = 10 * time.Second
+)
+
+// Pace holds a call back while its caller's name is over that rate at this daemon.
+func Pace(ctx context.Context) error {
+	a, ok := authOf(ctx)
+	if !ok || a.r == nil {
+		return nil
+	}
+	return a.r.pace(ctx, a.r.now(a.peer).Name)
+}
+
+func (r *Ring) pace(ctx context.Context, name string) error {
+	r.mu.Lock()
+	now := time.Now()
+	due := now.Add(-callBurst * callEvery)
+	if last := r.paced[name]; last.After(due) {
+		due = last
+	}
+	due = due.Add(callEvery)
+	wait := due.Sub(now)
+	if wait <= paceWait {
+		r.paced[name] = due
+	}
+	r.mu.Unlock()
+	switch {
+	case wait <= 0:
+		return nil
+	case wait > paceWait:
+		return status.Errorf(status.Unavailable, "%s makes more than %d calls a second: ask again", name, time.Second/callEvery)
+	}
+	return linux.Sleep(ctx, wait)
 }
 
 // gate has the handshakes of one address.

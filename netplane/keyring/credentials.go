@@ -66,12 +66,17 @@ func (*grpcCredentials) OverrideServerName(string) error { return nil }
 
 // Caller is who has made a call that a server with these credentials handles.
 func Caller(ctx context.Context) Peer {
-	if p, ok := peer.FromContext(ctx); ok {
-		if a, ok := p.AuthInfo.(authInfo); ok {
-			return a.r.now(a.peer)
-		}
+	if a, ok := authOf(ctx); ok {
+		return a.r.now(a.peer)
 	}
 	return Peer{Anybody: true} // of a server without these credentials
+}
+
+func authOf(ctx context.Context) (a authInfo, ok bool) {
+	if p, has := peer.FromContext(ctx); has {
+		a, ok = p.AuthInfo.(authInfo)
+	}
+	return a, ok
 }
 
 // Listener accepts connections as Accept does, for servers that take one as it is: the

@@ -57,10 +57,11 @@ type Ring struct {
 
 	mu        sync.Mutex // guards what follows, and the writing of list
 	conns     map[*accepted]struct{}
-	strangers []*accepted      // the last that came with an unknown key, oldest first; ≤ maxStrangers
-	refusals  []refusal        // the last ones, oldest first; ≤ maxRefusals
-	gates     map[string]*gate // by address
-	entering  int              // handshakes under way or waiting
+	strangers []*accepted          // the last that came with an unknown key, oldest first; ≤ maxStrangers
+	refusals  []refusal            // the last ones, oldest first; ≤ maxRefusals
+	paced     map[string]time.Time // by a name of the list: when its last call was due
+	gates     map[string]*gate     // by address
+	entering  int                  // handshakes under way or waiting
 }
 
 // list is a pb.Trust that does not change any more.
@@ -115,9 +116,13 @@ func Open(dir string) (*Ring, error) {
 	return r, err
 }
 
+func newRing(dir string) *Ring {
+	return &Ring{dir: dir, conns: map[*accepted]struct{}{}, gates: map[string]*gate{}, paced: map[string]time.Time{}}
+}
+
 // open reads a folder that has a key.
 func open(dir string) (*Ring, error) {
-	r := &Ring{dir: dir, conns: map[*accepted]struct{}{}, gates: map[string]*gate{}}
+	r := newRing(dir)
 	o, err := readKey(filepath.Join(dir, keyFile))
 	if err != nil {
 		return nil, err
@@ -395,6 +400,10 @@ type accepted struct {
 	r    *Ring
 	peer Peer
 	free bool // nobody asked it for grants
+
+	// Of its one reader:
+	stranger bool // its key was unknown when that was last looked at
+	read     int64
 }
 
 // keep notes a connection after its handshake, unless its key was removed meanwhile.

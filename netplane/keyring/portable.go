@@ -48,7 +48,7 @@ func OfPortable(word string) (*Ring, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &Ring{conns: map[*accepted]struct{}{}, gates: map[string]*gate{}}
+	r := newRing("")
 	r.own.Store(o)
 	return r, nil
 }

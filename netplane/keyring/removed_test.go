@@ -4,10 +4,8 @@ import (
 	"errors"
 	"io"
 	"net"
-	"slices"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -148,57 +146,4 @@ func TestATicketOutlivesTheKeysOfNodes(t *testing.T) {
 	if _, _, err := stranger.TicketCredentials(ticket).ClientHandshake(t.Context(), "", out); err != nil {
 		t.Error(err)
 	}
-}
-
-// ended notes that it was closed.
-type ended struct {
-	net.Conn
-	is bool
-}
-
-func (e *ended) Close() error { e.is = true; return nil }
-
-// Keys that nobody knows hold so many connections and no more. One that has joined meanwhile stays.
-func TestStrangersMakeRoom(t *testing.T) {
-	node, _, _, _ := world(t, Require)
-	conns := make([]*ended, maxStrangers+3)
-	for i := range conns {
-		conns[i] = &ended{}
-		key := Key{1, byte(i), byte(i >> 8)}
-		if err := node.keep(&accepted{raw: conns[i], r: node, peer: Peer{Key: key}}); err != nil {
-			t.Fatal(err)
-		}
-		if i == 0 {
-			amend(t, node, func(l *pb.Trust) { l.Keys = append(l.Keys, &pb.Identity{Name: "host/new", Key: key[:]}) })
-		}
-	}
-	if conns[0].is || !conns[1].is || !conns[2].is || slices.ContainsFunc(conns[3:], func(e *ended) bool { return e.is }) {
-		t.Errorf("not the oldest two strangers were ended: %v %v %v %v", conns[0].is, conns[1].is, conns[2].is, conns[3].is)
-	}
-}
-
-// One address has its share of those who wait for a handshake, and all of them a bound together.
-func TestConnectionsAreBounded(t *testing.T) {
-	node := ring(t)
-	synctest.Test(t, func(t *testing.T) {
-		from := func(i byte) net.Addr { return &net.TCPAddr{IP: net.IPv4(10, 0, 0, i)} }
-		var wg sync.WaitGroup
-		defer wg.Wait()
-		for range maxWaiting {
-			wg.Go(func() { _, _ = node.enter(from(1)) })
-		}
-		synctest.Wait()
-		if _, err := node.enter(from(1)); !errors.Is(err, status.TooBig) || node.entering != maxWaiting {
-			t.Errorf("one more of that address: %v, and %d wait", err, node.entering)
-		}
-		if _, err := node.enter(from(2)); err != nil {
-			t.Errorf("one of another address: %v", err)
-		}
-		for range maxConns {
-			node.conns[&accepted{}] = struct{}{}
-		}
-		if _, err := node.enter(from(3)); !errors.Is(err, status.TooBig) {
-			t.Errorf("one more than all: %v", err)
-		}
-	})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -74,6 +75,9 @@ func callsAreBounded(t *testing.T, addr string) {
 	c, ctx := pb.NewHostControlClient(conn), t.Context()
 	if _, err := c.HostStatus(ctx, &pb.HostStatusRequest{}); err != nil { // the bound is known from here on
 		t.Fatal(err)
+	}
+	if _, err := c.VolumeStats(ctx, &pb.VolumeRef{Volume: strings.Repeat("x", 4<<20)}); status.Code(err) != codes.ResourceExhausted {
+		t.Errorf("a request of more than 4 MiB: %.200v", err)
 	}
 	for range maxCalls - 1 {
 		if _, err := c.BorrowVolume(ctx); err != nil { // it waits for a volume's name

@@ -25,7 +25,13 @@ import (
 // nothing is counted twice, and the data path does nothing for it. What each
 // metric means is in its help text; docs/samples has alerts and a dashboard.
 
-// metrics is a running HTTP server.
+// Bounds of the socket.
+const (
+	maxScrapes = 4 // at once
+	maxHeader  = 16 << 10
+)
+
+// Server is a running HTTP server.
 type Server struct{ srv *http.Server }
 
 // Collect is a collector made of one function.
@@ -48,9 +54,9 @@ func Serve(addr string, c Collect, keys *keyring.Ring, log *slog.Logger) (*Serve
 	reg := prometheus.NewRegistry()
 	reg.MustRegister(c, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	mux := http.NewServeMux()
-	mux.Handle("GET /metrics", promhttp.HandlerFor(reg, promhttp.HandlerOpts{MaxRequestsInFlight: 4, Timeout: 10 * time.Second}))
+	mux.Handle("GET /metrics", promhttp.HandlerFor(reg, promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes, Timeout: 10 * time.Second}))
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusOK) })
-	m := &Server{&http.Server{Handler: mux, ReadHeaderTimeout: 5 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 16 << 10}}
+	m := &Server{&http.Server{Handler: mux, ReadHeaderTimeout: 5 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: maxHeader}}
 	go func() {
 		if err := m.srv.Serve(keys.Listener(l, access.MayScrape)); !errors.Is(err, http.ErrServerClosed) {
 			log.Error("metrics are not served any more", "err", err)
@@ -59,6 +65,7 @@ func Serve(addr string, c Collect, keys *keyring.Ring, log *slog.Logger) (*Serve
 	return m, nil
 }
 
+// Close ends it; a nil one has nothing to end.
 func (m *Server) Close() error {
 	if m == nil {
 		return nil
@@ -129,16 +136,16 @@ var (
 	StoreRoom     = gauge("store_room_bytes", "What new blocks may still take; those that are there can be written over without any.", "store")
 	StoreOK       = gauge("store_ok", "1 when a store is well.", "store")
 	StoreFull     = gauge("store_utilisation", "Live bytes over capacity.", "store")
-	StoreLog      = counter("store_log_bytes_total", "Written to the log since the opening: data, copies of compaction, records.", "store")
-	StoreCopied   = counter("store_copied_bytes_total", "Moved by compaction since the opening.", "store")
-	StoreAmp      = gauge("store_write_amplification", "Log written since the opening over what of it was no copy of compaction.", "store")
+	StoreLog      = counter("store_log_bytes_total", "Written to the log since the store was opened: data, copies of compaction, records.", "store")
+	StoreCopied   = counter("store_copied_bytes_total", "Moved by compaction since the store was opened.", "store")
+	StoreAmp      = gauge("store_write_amplification", "Bytes written to the log since the store was opened, divided by those that compaction did not write.", "store")
 	StoreDebt     = gauge("store_compaction_debt_bytes", "Dead in closed segments: what compaction could give back.", "store")
 	StoreFree     = gauge("store_free_segments", "Segments that may be opened.", "store")
-	StoreSums     = counter("store_checksum_errors_total", "Blocks that did not match their checksum, read by users or by a scrub, since the opening.", "store")
+	StoreSums     = counter("store_checksum_errors_total", "Blocks that did not match their checksum, read by users or by a scrub, since the store was opened.", "store")
 	StoreBad      = gauge("store_bad_blocks", "Blocks known not to be readable now.", "store")
 	StoreScrubAge = gauge("store_scrub_age_seconds", "Since the last whole verification, or since they are counted.", "store")
 	StoreIndex    = gauge("store_index_bytes", "Index pages in memory.", "store")
-	StoreMisses   = counter("store_index_misses_total", "Index pages fetched, since the opening.", "store")
+	StoreMisses   = counter("store_index_misses_total", "Index pages fetched, since the store was opened.", "store")
 	StoreLag      = gauge("store_checkpoint_lag_bytes", "Log behind the last checkpoint begun.", "store")
 
 	VolServing  = gauge("volume_serving", "1 when a volume attached here serves.", "volume")
