@@ -27,8 +27,11 @@ import (
 
 const modulePath = "github.com/cairnstore/cairn"
 
-// fileMaxLines bounds hand-written Go files; generated ones are exempt.
-const fileMaxLines = 700
+// Bounds of hand-written Go files and their functions; generated ones are exempt.
+const (
+	fileMaxLines = 700
+	funcMaxLines = 80
+)
 
 // layers maps each package's path inside the module to its layer. A package
 // may import lower layers only. "chaos/*" stands for one level below chaos.
@@ -382,12 +385,22 @@ func TestReasonsForDependencies(t *testing.T) {
 
 func TestFileSizes(t *testing.T) {
 	sources(t, func(name string, src []byte) {
-		f, err := parser.ParseFile(token.NewFileSet(), name, src, parser.ParseComments|parser.PackageClauseOnly)
+		fset := token.NewFileSet()
+		f, err := parser.ParseFile(fset, name, src, parser.ParseComments|parser.SkipObjectResolution)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if n := bytes.Count(src, []byte("\n")); n > fileMaxLines && !ast.IsGenerated(f) {
+		if ast.IsGenerated(f) {
+			return
+		}
+		if n := bytes.Count(src, []byte("\n")); n > fileMaxLines {
 			t.Errorf("%s has %d lines, more than %d; split it by duty", name, n, fileMaxLines)
+		}
+		for _, d := range f.Decls {
+			n := fset.Position(d.End()).Line - fset.Position(d.Pos()).Line + 1
+			if fn, is := d.(*ast.FuncDecl); is && n > funcMaxLines {
+				t.Errorf("%s of %s has %d lines, more than %d; split it", fn.Name, name, n, funcMaxLines)
+			}
 		}
 	})
 }

@@ -416,10 +416,6 @@ func child(pid int, name string) (int, error) {
 }
 
 func rss(pid int) (uint64, error) {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
-	if err != nil {
-		return 0, err
-	}
-	n, err := strconv.ParseUint(strings.Fields(string(b))[1], 10, 64)
-	return n * uint64(os.Getpagesize()), err
+	p, err := linux.ReadProcess(pid)
+	return p.Memory, err
 }

@@ -18,9 +18,6 @@ func NewGuard(host string, epoch uint64, until time.Duration) *Guard {
 	return &Guard{host: host, epoch: epoch, granted: map[string]time.Duration{}, earlier: until}
 }
 
-// Epoch is that of the guests.
-func (g *Guard) Epoch() uint64 { return g.epoch }
-
 // Beat is what to send to all grantors now.
 func (g *Guard) Beat(now time.Duration) Beat {
 	g.said = max(g.said, now)

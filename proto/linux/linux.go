@@ -110,6 +110,7 @@ const Tick = 10 * time.Millisecond
 type Process struct {
 	Started uint64        // in Ticks since the boot
 	CPU     time.Duration // what it has used
+	Memory  uint64        // bytes of it that are in memory
 	Ended   bool          // only its exit status is left
 }
 
@@ -126,13 +127,15 @@ func ReadProcess(pid int) (Process, error) {
 // parentheses that may hold anything, parentheses too.
 func parseStat(stat string) (Process, error) {
 	f := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:])
-	if len(f) < 20 {
+	if len(f) < 22 {
 		return Process{}, status.Errorf(status.Internal, "a process's state %q has too few fields", stat)
 	}
 	user, err1 := strconv.ParseInt(f[11], 10, 64)
 	system, err2 := strconv.ParseInt(f[12], 10, 64)
 	started, err3 := strconv.ParseUint(f[19], 10, 64)
-	return Process{started, time.Duration(user+system) * Tick, f[0] == "Z" || f[0] == "X"}, errors.Join(err1, err2, err3)
+	pages, err4 := strconv.ParseUint(f[21], 10, 64)
+	p := Process{Started: started, CPU: time.Duration(user+system) * Tick, Memory: pages * uint64(os.Getpagesize()), Ended: f[0] == "Z" || f[0] == "X"}
+	return p, errors.Join(err1, err2, err3, err4)
 }
 
 // Sleep waits for a time; it returns at once, with ctx's error, when ctx ends.

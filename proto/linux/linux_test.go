@@ -82,12 +82,12 @@ func TestBoot(t *testing.T) {
 
 // A process's name may look like the fields behind it.
 func TestProcess(t *testing.T) {
-	const rest = " 1 7 7 0 -1 0 0 0 0 0 150 25 7 8 20 0 1 0 4242 0 0\n"
+	const rest = " 1 7 7 0 -1 0 0 0 0 0 150 25 7 8 20 0 1 0 4242 0 3\n"
 	for _, c := range []struct {
 		name, state string
 		ended       bool
 	}{{"qemu-nbd", "S", false}, {"a b) Z 1 (x", "R", false}, {"gone", "Z", true}, {"gone", "X", true}} {
-		want := Process{Started: 4242, CPU: 1750 * time.Millisecond, Ended: c.ended}
+		want := Process{Started: 4242, CPU: 1750 * time.Millisecond, Memory: 3 * uint64(os.Getpagesize()), Ended: c.ended}
 		if got, err := parseStat("7 (" + c.name + ") " + c.state + rest); err != nil || got != want {
 			t.Errorf("%s in state %s: %+v, %v; want %+v", c.name, c.state, got, err, want)
 		}
