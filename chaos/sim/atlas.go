@@ -89,7 +89,7 @@ const (
 	Clone       Kind = "clone"        // somebody makes a clone of a snapshot, and uses it
 	Use         Kind = "use"          // somebody uses a clone
 	Drop        Kind = "drop"         // a clone is deleted
-	Wish        Kind = "wish"         // placement wants copies elsewhere
+	Hint        Kind = "wish"         // placement wants copies elsewhere
 	RollBack    Kind = "roll-back"    // the volume becomes what a snapshot shows
 	Undelete    Kind = "undelete"     // a clone is deleted, and had back
 	Backup      Kind = "backup"       // what differs between two snapshots is told
@@ -111,7 +111,7 @@ var weights = []weight{
 
 // operations says how often each operation on snapshots is drawn; how many of them
 // there are does not depend on how many faults.
-var operations = []weight{{Snapshot, 8}, {Look, 4}, {Remove, 5}, {RollBack, 2}, {Clone, 3}, {Use, 5}, {Drop, 2}, {Wish, 3}}
+var operations = []weight{{Snapshot, 8}, {Look, 4}, {Remove, 5}, {RollBack, 2}, {Clone, 3}, {Use, 5}, {Drop, 2}, {Hint, 3}}
 
 // upkeep is drawn last, so that the rest of a seed's plan does not depend on it.
 var upkeep = []weight{{Undelete, 2}, {Backup, 3}, {Resize, 5}}
@@ -277,7 +277,7 @@ func (s shape) takesOut(k Kind) bool {
 	switch k {
 	case KillGate, PauseGate:
 		return s.local
-	case Reset, SlowNet, LeaderFalls, CutMeta, Echo, Takeover, Handover, FullDisk, Drain, Copies, HandOver, Snapshot, Look, Remove, RollBack, Clone, Use, Drop, Wish, Undelete, Backup, Resize:
+	case Reset, SlowNet, LeaderFalls, CutMeta, Echo, Takeover, Handover, FullDisk, Drain, Copies, HandOver, Snapshot, Look, Remove, RollBack, Clone, Use, Drop, Hint, Undelete, Backup, Resize:
 		return false
 	}
 	return !isRot(k)

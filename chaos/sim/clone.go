@@ -196,7 +196,7 @@ func (s *cloneSession) flatten() {
 				s.goOn(bad)
 				return
 			}
-			s.flush(s.letGo)
+			s.flush(s.release)
 		})
 	}
 	if left == 0 {
@@ -204,7 +204,7 @@ func (s *cloneSession) flatten() {
 	}
 }
 
-func (s *cloneSession) letGo() {
+func (s *cloneSession) release() {
 	s.copied = true
 	op := &pb.FlattenVolume{VolumeId: uint64(s.a.id), Epoch: s.a.epoch}
 	s.a.g.agent.do(&pb.Command{Op: &pb.Command_FlattenVolume{FlattenVolume: op}}, func(_ *pb.Result, err error) {

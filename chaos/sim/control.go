@@ -185,9 +185,9 @@ func (b *controller) copies(n int) {
 	})
 }
 
-// wish brings the writer a move that placement wants; it may be one that is not
+// hint brings the writer a move that placement wants; it may be one that is not
 // possible.
-func (b *controller) wish(f Fault) {
+func (b *controller) hint(f Fault) {
 	a, chunks := b.serving(), b.w.meta.chunks()
 	if a == nil || len(chunks) == 0 {
 		return

@@ -247,8 +247,8 @@ func (in *injector) operate(f Fault, n *node) bool {
 		w.boss.use(in.clone(f))
 	case Drop:
 		w.boss.drop(in.clone(f))
-	case Wish:
-		w.boss.wish(f)
+	case Hint:
+		w.boss.hint(f)
 	case RollBack:
 		w.boss.rollBack(in.chosen(f))
 	case Undelete:

@@ -168,7 +168,7 @@ func (n *node) serve(life int) {
 	n.store, n.opened, n.restored = n.opened, nil, false
 	n.w.faults.makeRoom(n)
 	n.steps(life)
-	n.sweeps(life)
+	n.keepCollecting(life)
 }
 
 // now has the store do something that waits for its disk, at once.

@@ -16,7 +16,7 @@
 //	link.go      a connection: ordered, cut at any request, stalled one way
 //	gateway.go   the gateway shell: what chunk/gateway does, in virtual time
 //	meta.go      the metadata service: one log, leaders that come and go
-//	sweep.go     stores forget what chunk/gc says
+//	gc.go        stores forget what chunk/gc says
 //	full.go      stores without room
 //	secrets.go   encrypted volumes: no key is used twice for one nonce
 //	session.go   its client: numbers, retries, unknown outcomes

@@ -53,7 +53,7 @@ type Heard struct {
 
 // Failover sends VMs away from hosts that are gone or drained.
 func (t *Term) Failover(now time.Duration) error {
-	var p rescue
+	var p failoverPlan
 	err := t.guards(&p, now)
 	if err == nil {
 		err = t.plan(&p, now)
@@ -86,8 +86,8 @@ func stuck(refuse map[string]uint64) error {
 	return status.Errorf(status.Unavailable, "the VMs of %s wait: most metadata nodes and most witnesses must have refused a lost host for a lease first", strings.Join(hosts, ", "))
 }
 
-// rescue is what is known of hosts that are gone, and what is to be done.
-type rescue struct {
+// failoverPlan is what is known of hosts that are gone, and what is to be done.
+type failoverPlan struct {
 	quiet map[string]time.Duration // for how long nothing was heard of a host's guard
 	over  map[string]bool          // hosts that are lost, and of which no lease can run
 
@@ -99,7 +99,7 @@ type rescue struct {
 }
 
 // guards asks for the silence of guards.
-func (t *Term) guards(p *rescue, now time.Duration) error {
+func (t *Term) guards(p *failoverPlan, now time.Duration) error {
 	if t.cfg.Grantors == nil {
 		return nil
 	}
@@ -134,7 +134,7 @@ func (t *Term) guards(p *rescue, now time.Duration) error {
 	return err
 }
 
-func (t *Term) plan(p *rescue, now time.Duration) error {
+func (t *Term) plan(p *failoverPlan, now time.Duration) error {
 	return t.cfg.State.Read(func(kv state.KV) {
 		if t.lost(kv, p, now); len(p.binds)+len(p.lose)+len(p.refuse) == 0 {
 			p.binds = t.drained(kv, now)
@@ -158,7 +158,7 @@ func (t *Term) lose(hosts []*pb.LoseHost) error {
 }
 
 // gone says why a host counts as gone; "": it does not. grace is as set; 0: by default.
-func (t *Term) gone(h *pb.Host, p *rescue, grace, now time.Duration) string {
+func (t *Term) gone(h *pb.Host, p *failoverPlan, grace, now time.Duration) string {
 	if d := p.quiet[h.Name]; state.Guarded(h) && d >= max(fence.Over, grace) {
 		return fmt.Sprintf("nothing was heard of the guard of host %s for %.1f s", h.Name, d.Seconds())
 	}
@@ -171,7 +171,7 @@ func (t *Term) gone(h *pb.Host, p *rescue, grace, now time.Duration) string {
 // lost puts the VMs of hosts that are gone into the queue, or says what is to be done
 // before. When more than half of all hosts are silent and have VMs, it is rather the
 // network, or a whole site that starts: nothing is done, and that is the error.
-func (t *Term) lost(kv state.KV, p *rescue, now time.Duration) {
+func (t *Term) lost(kv state.KV, p *failoverPlan, now time.Duration) {
 	p.lose, p.refuse, p.again, p.binds, p.many = nil, map[string]uint64{}, map[string]uint64{}, nil, nil
 	grace := time.Duration(state.PlacementOf(kv).RestartMs) * time.Millisecond
 	if grace < 0 {

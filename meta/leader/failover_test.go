@@ -59,7 +59,7 @@ func switchedVM(t *testing.T) state.KV {
 }
 
 func lostOf(tn *Term, kv state.KV, now time.Duration) ([]*pb.BindVM, error) {
-	p := &rescue{}
+	p := &failoverPlan{}
 	tn.lost(kv, p, now)
 	return p.binds, p.many
 }

@@ -73,7 +73,7 @@ func countTenant(kv KV, name string, was, is charge) {
 	put(kv, k, t)
 }
 
-// PoolOf returns what is promised and placed, without the capacity.
+// PoolOf returns logical and placed bytes, without the capacity.
 func PoolOf(kv KV) *pb.Pool {
 	p := &pb.Pool{}
 	load(kv, poolKey, p)

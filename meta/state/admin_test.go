@@ -407,7 +407,7 @@ func TestTagsAndLimits(t *testing.T) {
 	if v.Qos.GetIopsMax() != 100 || v.Tags["tier"] != "2" {
 		t.Fatalf("limits %v", v)
 	}
-	c.refused(status.Invalid, "promised more", up(&pb.UpdateVolume{Qos: &pb.Qos{IopsMax: 10, IopsMin: 11}}))
+	c.refused(status.Invalid, "above its limit", up(&pb.UpdateVolume{Qos: &pb.Qos{IopsMax: 10, IopsMin: 11}}))
 	c.refused(status.Invalid, "64K", up(&pb.UpdateVolume{Qos: &pb.Qos{BytesPerSecondMax: 5}}))
 	if v = c.ok(up(&pb.UpdateVolume{Qos: &pb.Qos{}})).Volume; v.Qos != nil {
 		t.Fatalf("limits taken away: %v", v.Qos)

@@ -44,7 +44,7 @@ func (p pool) most(replicas uint32) uint64 {
 }
 
 // checkFits refuses a volume that could never be filled. Thin volumes may
-// together promise more than there is, one alone may not.
+// together be larger than what there is, one alone may not.
 func (p pool) checkFits(size uint64, replicas uint32) error {
 	if most := p.most(replicas); size > most {
 		return status.Errorf(status.NoSpace, "a volume of %s can never be filled: the stores of %d hosts, of at most %s each, hold %s at %d replicas; add stores or make it smaller", ids.FormatSize(size), p.hosts, ids.FormatSize(p.largest), ids.FormatSize(most), replicas)

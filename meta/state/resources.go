@@ -20,7 +20,7 @@ func Capacity(h *pb.Host) Resources {
 	return Resources{uint64(h.GetCpus()) * 1000, h.GetMemoryBytes(), h.GetPromise().GetDiskBytes(), h.GetPromise().GetBandwidthBytes()}
 }
 
-// Percents returns how much of each resource may be promised, in per cent.
+// Percents returns the overcommit of each resource, in per cent.
 func Percents(h *pb.Host) (out [4]uint32) {
 	p := h.GetPromise()
 	for i, v := range []uint32{p.GetCpuPercent(), p.GetMemoryPercent(), p.GetDiskPercent(), p.GetBandwidthPercent()} {
@@ -31,7 +31,7 @@ func Percents(h *pb.Host) (out [4]uint32) {
 	return out
 }
 
-// Limit is what may be promised: capacity × per cent.
+// Limit is what VMs may have together: capacity × per cent.
 func Limit(h *pb.Host) (out Resources) {
 	pct := Percents(h)
 	for i, c := range Capacity(h) {

@@ -33,7 +33,7 @@ func checkQos(q *pb.Qos) error {
 	case q.BurstMs > maxBurstMs:
 		return status.Errorf(status.Invalid, "a burst of %d ms is not possible: at most %d", q.BurstMs, maxBurstMs)
 	case q.IopsMax > 0 && q.IopsMin > q.IopsMax, q.BytesPerSecondMax > 0 && q.BytesPerSecondMin > q.BytesPerSecondMax:
-		return status.Errorf(status.Invalid, "a volume cannot be promised more than it may have at most")
+		return status.Errorf(status.Invalid, "a volume's minimum cannot be above its limit")
 	case q.BytesPerSecondMax > 0 && q.BytesPerSecondMax < 64<<10:
 		return status.Errorf(status.Invalid, "a bandwidth of %d bytes a second is not possible: at least 64K", q.BytesPerSecondMax)
 	}

@@ -208,7 +208,7 @@ type Pool struct {
 	Reclaimable uint64       `json:"reclaimableBytes"` // used - live: comes back by compaction
 	OfVolumes   uint64       `json:"liveOfVolumesBytes"`
 	OfDeleted   uint64       `json:"liveOfDeletedBytes"`
-	OfNobody    uint64       `json:"liveOfNobodyBytes"` // removed and not swept yet, or written since
+	OfNobody    uint64       `json:"liveOfNobodyBytes"` // removed and not collected yet, or written since
 	Silent      []string     `json:"silentHosts"`       // hosts whose part is as of their last word, and has no volumes in it
 	Volumes     []PoolVolume `json:"volumes"`
 }

@@ -171,7 +171,7 @@ func TestBoundsAndPromisesForRealClients(t *testing.T) {
 			_ = fio.Wait()         // killed
 		}()
 	}
-	const held = "for what others are promised"
+	const held = "for the minimum rates of others"
 	shown := func(name string) string { return n.ok("volume", "show", name) }
 	until(t, "the neighbour is held back", func() bool { return strings.Contains(shown("other"), held) })
 	n.ok("volume", "set", "promised", "--min-iops", "0")

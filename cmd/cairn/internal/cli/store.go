@@ -284,7 +284,7 @@ func dumpText(r *store.Report) error {
 	for _, v := range r.Volumes {
 		rows = append(rows, []string{fmt.Sprint(v.ID), fmt.Sprint(v.Epoch), v.Durable, v.High, strconv.FormatBool(v.Intact), ids.FormatSize(v.Live * ids.BlockSize), fmt.Sprint(len(v.Chunks))})
 	}
-	if err := output.Table([]string{"VOLUME", "EPOCH", "FLOOR", "HIGHEST", "INTACT", "LIVE", "CHUNKS"}, rows); err != nil {
+	if err := output.Table([]string{"VOLUME", "EPOCH", "DURABLE", "HIGHEST", "INTACT", "LIVE", "CHUNKS"}, rows); err != nil {
 		return err
 	}
 	fmt.Println()

@@ -205,7 +205,7 @@ func volumeSet(c *command.Cluster) *cobra.Command {
 		Long: `Change a volume's tags, bounds and number of copies. Bounds hold within seconds, for a
 running VM too; those not given stay as they are, and 0 takes one away. A minimum (--min-iops,
 --min-bandwidth) is kept by holding back the other volumes attached on the same host while
-this one asks for more than it gets; of two minima, either keeps the promise. Copies are
+this one asks for more than it gets; of two minima, it is enough that one is met. Copies are
 made, or given up, in the background while the volume is used; a further one goes to its
 host first.`,
 		Example: "  cairn volume set db --tag tier=gold --untag old\n  cairn volume set db --tag 'note=moved, ask anna'\n  cairn volume set db --iops 5000 --bandwidth 200M\n  cairn volume set db --min-iops 1000\n  cairn volume set db --iops 0   # no such bound\n  cairn volume set db --replicas 3\n  cairn volume set db --tenant acme",
@@ -336,7 +336,7 @@ func dfCommand(c *command.Cluster) *cobra.Command {
 	var quick bool
 	cmd := out.On(&cobra.Command{
 		Example: "  cairn df\n  cairn df -o json",
-		Use:     "df", Short: "Where the space went: promised, placed, live, reclaimable, free", Args: cobra.NoArgs,
+		Use:     "df", Short: "Where the space went: logical, placed, live, reclaimable, free", Args: cobra.NoArgs,
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
 			if quick {
 				r, err := s.Room(ctx)
@@ -366,7 +366,7 @@ func printPool(p *admin.Pool) error {
 		line("  live", p.Live, "blocks that can be read, all copies"),
 		line("    of volumes", p.OfVolumes, ""),
 		line("    of deleted volumes", p.OfDeleted, "comes back when they are purged"),
-		line("    of nobody", p.OfNobody, "removed, and swept in a moment"),
+		line("    of nobody", p.OfNobody, "removed: garbage collection takes it in a moment"),
 		line("    on retired stores", p.Retired, "not of the capacity: goes to the others"),
 		line("  reclaimable", p.Reclaimable, "overwritten or removed: comes back by compaction"),
 		line("  free", p.Free, ""),

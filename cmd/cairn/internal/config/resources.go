@@ -8,12 +8,12 @@ import (
 )
 
 // Resources is what a host's file says of its VMs' resources beyond
-// processors and memory, and how often each may be promised.
+// processors and memory, and how far each may be overcommitted.
 type Resources struct {
 	VMDisk           string   `toml:"vm_disk"`           // local disk for VMs
 	VMBandwidth      string   `toml:"vm_bandwidth"`      // of disk traffic a second, for VMs
 	Networks         []string `toml:"networks"`          // storage networks it reaches
-	CPUPercent       uint32   `toml:"cpu_percent"`       // of the processors that may be promised (100)
+	CPUPercent       uint32   `toml:"cpu_percent"`       // overcommit of processors (100)
 	MemoryPercent    uint32   `toml:"memory_percent"`    // (100)
 	DiskPercent      uint32   `toml:"disk_percent"`      // (100)
 	BandwidthPercent uint32   `toml:"bandwidth_percent"` // (100)
@@ -45,7 +45,8 @@ func (c *Resources) check() (err error) {
 	return nil
 }
 
-func (c *Resources) Promise() *pb.HostPromise {
+// Offer is the same as metadata keeps it.
+func (c *Resources) Offer() *pb.HostPromise {
 	return &pb.HostPromise{DiskBytes: c.disk, BandwidthBytes: c.bandwidth, Networks: c.Networks, CpuPercent: c.CPUPercent,
 		MemoryPercent: c.MemoryPercent, DiskPercent: c.DiskPercent, BandwidthPercent: c.BandwidthPercent}
 }

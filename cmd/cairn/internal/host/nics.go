@@ -60,7 +60,7 @@ func (h *Host) gateLater(ctx context.Context) {
 
 // promise is what this host has for VMs.
 func (h *Host) promise() *pb.HostPromise {
-	p := h.cfg.Promise()
+	p := h.cfg.Offer()
 	p.Bridges = append(p.Bridges, h.network.Bridges...)
 	if h.network.User {
 		p.Bridges = append(p.Bridges, state.UserMode)

@@ -37,7 +37,7 @@ the first time, Debian's package archive for the guest's kernel. Leaves nothing 
 
 // Chaos is `cairn chaos`.
 func Chaos() *cobra.Command {
-	cmd := &cobra.Command{Use: "chaos", Short: "Break things on purpose, and check every promise"}
+	cmd := &cobra.Command{Use: "chaos", Short: "Break things on purpose, and check every guarantee"}
 	cmd.AddCommand(chaosRunCommand(), chaosListCommand(), chaosCheckCommand(), chaosSimCommand(), chaosReplayCommand())
 	return cmd
 }
@@ -50,7 +50,7 @@ func chaosSimCommand() *cobra.Command {
 		Use:   "sim",
 		Short: "Run a whole cluster in virtual time, with faults drawn from a seed",
 		Long: `Run a whole cluster in virtual time on one thread: the real engine, stores and metadata
-state, with faults drawn from the seed. A broken promise is made smaller, written to a
+state, with faults drawn from the seed. A broken guarantee is made smaller, written to a
 file and traced. The same seed gives the same state hash, always.`,
 		Example: "  cairn chaos sim --seed 7 --steps 2000\n  cairn chaos sim --seed 1 --forever",
 		Args:    cobra.NoArgs,
@@ -119,6 +119,6 @@ func replaySim(cfg sim.Config, faults []sim.Fault, file string) error {
 	if r.Failure != nil {
 		return status.Errorf(status.Internal, "seed %d breaks %s at %v of virtual time: %s; `cairn chaos replay %s` shows it again", cfg.Seed, r.Failure.Guarantee, r.Failure.At, r.Failure.Text, ids.ShellWord(file))
 	}
-	fmt.Printf("seed %d keeps every promise: hash %016x\n", cfg.Seed, r.Hash)
+	fmt.Printf("seed %d keeps every guarantee: hash %016x\n", cfg.Seed, r.Hash)
 	return nil
 }

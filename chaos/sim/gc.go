@@ -15,27 +15,27 @@ import (
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
-const sweepEvery = 700 * time.Millisecond
+const gcEvery = 700 * time.Millisecond
 
-// sweeps has a host's process look again and again for what its store has to forget.
-func (n *node) sweeps(life int) {
-	n.w.after(n.w.span(sweepEvery/2, sweepEvery), func() {
+// keepCollecting has a host's process look again and again for what its store has to forget.
+func (n *node) keepCollecting(life int) {
+	n.w.after(n.w.span(gcEvery/2, gcEvery), func() {
 		switch {
 		case n.life != life || !n.up():
 		case n.pausedUntil > n.w.now:
-			n.sweeps(life)
+			n.keepCollecting(life)
 		default:
 			r, do := gc.Begin(n.id, n.held())
-			n.sweep(life, r, do)
+			n.collect(life, r, do)
 		}
 	})
 }
 
-// sweep carries out what a round wants, as a host's collectStore does.
-func (n *node) sweep(life int, r *gc.Round, do gc.Do) {
+// collect carries out what a round wants, as a host's collectStore does.
+func (n *node) collect(life int, r *gc.Round, do gc.Do) {
 	on := func(f func() gc.Do) {
 		if n.life == life && n.up() {
-			n.sweep(life, r, f())
+			n.collect(life, r, f())
 		}
 	}
 	if len(do.Drop) > 0 {
@@ -53,14 +53,14 @@ func (n *node) sweep(life int, r *gc.Round, do gc.Do) {
 	}
 	if do.Ask != nil {
 		if n.w.meta.leader == nil {
-			n.sweeps(life)
+			n.keepCollecting(life)
 			return
 		}
 		rep := n.w.meta.forgotten(do.Ask)
 		n.w.after(n.w.span(time.Millisecond, 100*time.Millisecond), func() { on(func() gc.Do { return r.Answered(rep) }) })
 	}
 	if do.Over {
-		n.sweeps(life) // what a store has refused is told again
+		n.keepCollecting(life) // what a store has refused is told again
 	}
 }
 
@@ -107,7 +107,7 @@ func (n *node) held() []ids.VolumeID {
 	return slices.DeleteFunc(slices.Collect(maps.Keys(n.store.Volumes())), func(id ids.VolumeID) bool { return id >= firstBallast })
 }
 
-// forgotten answers the questions of a sweep.
+// forgotten answers the questions of the garbage collector.
 func (m *meta) forgotten(q *pb.QueryRequest) *pb.QueryReply {
 	switch q := q.Q.(type) {
 	case *pb.QueryRequest_Gone:
@@ -117,7 +117,7 @@ func (m *meta) forgotten(q *pb.QueryRequest) *pb.QueryReply {
 	case *pb.QueryRequest_LayersOf:
 		return &pb.QueryReply{Layers: state.LayersOf(m.kv, q.LayersOf.VolumeIds)}
 	}
-	panic("a sweep asks nothing else")
+	panic("the garbage collector asks nothing else")
 }
 
 // sinkFunc is a wire.Sink.
