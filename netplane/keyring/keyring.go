@@ -14,11 +14,14 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
+	"iter"
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -50,16 +53,22 @@ type Ring struct {
 	unknown atomic.Pointer[func()]                      // called when somebody shows a key that is not in the list
 	refused atomic.Pointer[func(net.Addr, Peer, error)] // called when somebody is refused
 
-	mu       sync.Mutex // guards what follows, and the writing of list
-	conns    map[*accepted]struct{}
-	gates    map[string]*gate // by address
-	entering int              // handshakes under way or waiting
+	shutOut atomic.Pointer[Key] // its own, which a metadata node has refused
+
+	mu        sync.Mutex // guards what follows, and the writing of list
+	conns     map[*accepted]struct{}
+	strangers []*accepted          // the last that came with an unknown key, oldest first; ≤ maxStrangers
+	refusals  []refusal            // the last ones, oldest first; ≤ maxRefusals
+	paced     map[string]time.Time // by a name of the list: when its last call was due
+	gates     map[string]*gate     // by address
+	entering  int                  // handshakes under way or waiting
 }
 
 // list is a pb.Trust that does not change any more.
 type list struct {
 	*pb.Trust
 	byKey map[Key]*pb.Identity
+	stays map[Key]*pb.Identity // keys whose open connections go on
 }
 
 // reconnectAfter is when the first machine ends connections: by then all have the list,
@@ -83,9 +92,10 @@ const (
 func HostName(host string) string { return "host/" + host }
 
 const (
-	keyFile  = "key.pem"
-	nextFile = "next.pem" // announced, or about to be
-	listFile = "trust.json"
+	keyFile    = "key.pem"
+	nextFile   = "next.pem" // announced, or about to be
+	listFile   = "trust.json"
+	ticketFile = "ticket" // SHA-256 of the secret of the ticket for which the key was made
 )
 
 // Open reads a folder with a key and a list, and makes the key if there is none.
@@ -106,9 +116,13 @@ func Open(dir string) (*Ring, error) {
 	return r, err
 }
 
+func newRing(dir string) *Ring {
+	return &Ring{dir: dir, conns: map[*accepted]struct{}{}, gates: map[string]*gate{}, paced: map[string]time.Time{}}
+}
+
 // open reads a folder that has a key.
 func open(dir string) (*Ring, error) {
-	r := &Ring{dir: dir, conns: map[*accepted]struct{}{}, gates: map[string]*gate{}}
+	r := newRing(dir)
 	o, err := readKey(filepath.Join(dir, keyFile))
 	if err != nil {
 		return nil, err
@@ -130,13 +144,37 @@ func open(dir string) (*Ring, error) {
 }
 
 func newList(t *pb.Trust) *list {
-	l := &list{t, map[Key]*pb.Identity{}}
-	for _, id := range t.Keys {
-		if len(id.Key) == len(Key{}) {
-			l.byKey[Key(id.Key)] = id
+	l := &list{t, map[Key]*pb.Identity{}, map[Key]*pb.Identity{}}
+	in := map[string]bool{} // by name: its next key in the list counts
+	for _, id := range slices.Backward(t.Keys) {
+		if len(id.Key) != len(Key{}) {
+			continue
+		}
+		l.byKey[Key(id.Key)] = id
+		if !id.Replaced { // one that was replaced ends with the key that took its place
+			in[id.Name] = id.RemovedUnixNs == 0
+		}
+		if in[id.Name] {
+			l.stays[Key(id.Key)] = id
 		}
 	}
 	return l
+}
+
+// place is the entry by which somebody who is connected is known; nil: none, or none any more.
+func (l *list) place(p Peer) *pb.Identity {
+	if l.byKey[p.Key] != nil {
+		return l.stays[p.Key]
+	}
+	if id := l.byKey[p.by]; id.GetRemovedUnixNs() == 0 {
+		return id
+	}
+	return nil
+}
+
+// closed reports whether somebody who is connected had a place, and has lost it.
+func (l *list) closed(p Peer) bool {
+	return l != nil && l.place(p) == nil && (l.byKey[p.Key] != nil || l.byKey[p.by] != nil)
 }
 
 // Key is this ring's own; nil: of a nil ring.
@@ -158,20 +196,6 @@ func (r *Ring) Trust() *pb.Trust {
 // OnUnknown has f called when somebody shows a key that is not in the list: there may be a
 // newer one. It must not wait.
 func (r *Ring) OnUnknown(f func()) { r.unknown.Store(&f) }
-
-// OnRefused has f called when somebody who connects is refused. It must not wait.
-func (r *Ring) OnRefused(f func(from net.Addr, who Peer, why error)) { r.refused.Store(&f) }
-
-// Refused tells of somebody who had connected, and was refused then. Connections that
-// failed by themselves are nobody's refusal.
-func (r *Ring) Refused(from net.Addr, who Peer, why error) {
-	if r == nil || !errors.Is(why, status.Permission) {
-		return
-	}
-	if f := r.refused.Load(); f != nil {
-		(*f)(from, who, why)
-	}
-}
 
 // noteUnknown says so when a key is not in the list.
 func (r *Ring) noteUnknown(p Peer) {
@@ -243,12 +267,7 @@ func (r *Ring) Update(t *pb.Trust) error {
 	if t.Mode == Require && old != nil && old.Mode != Require { // they come back with grants
 		time.AfterFunc(r.turn(t), func() { r.hangUp(func(c *accepted) bool { return c.free }) })
 	}
-	time.AfterFunc(removedWait, func() {
-		r.hangUp(func(c *accepted) bool {
-			id := l.byKey[c.peer.Key]
-			return id.GetRemovedUnixNs() != 0 && !id.Replaced
-		})
-	})
+	time.AfterFunc(removedWait, func() { r.hangUp(func(c *accepted) bool { return l.closed(c.peer) }) })
 	return nil
 }
 
@@ -315,6 +334,8 @@ type Peer struct {
 	// Anybody: nobody was asked who he is, and he is whoever he says. That is so without a
 	// list, or while it lets those without a key in: an unknown key is no worse than none.
 	Anybody bool
+
+	by Key // of the list, which vouched for Key in the handshake
 }
 
 // Is reports whether a peer is of a kind: "meta", "host", "user" or "tenant".
@@ -325,13 +346,7 @@ func (r *Ring) now(p Peer) Peer {
 	if r == nil || p.Key == (Key{}) || r.list.Load() == nil {
 		return p
 	}
-	id := r.list.Load().byKey[p.Key]
-	if id == nil && p.Name != "" { // known by an older key
-		return p
-	}
-	if id.GetRemovedUnixNs() != 0 && !id.Replaced {
-		id = nil
-	}
+	id := r.list.Load().place(p)
 	p.Name, p.Role = id.GetName(), id.GetRole()
 	p.Anybody = id == nil && r.Trust().Mode != Require
 	return p
@@ -347,21 +362,35 @@ func (l *list) peer(cs tls.ConnectionState) (Peer, error) {
 	if l == nil {
 		return p, nil
 	}
-	id := l.byKey[p.Key]
-	for i, c := range cs.PeerCertificates[1:] { // it may have changed its key, and this list be older
-		if id != nil || c.CheckSignature(cs.PeerCertificates[i].SignatureAlgorithm, cs.PeerCertificates[i].RawTBSCertificate, cs.PeerCertificates[i].Signature) != nil {
-			break
-		}
-		if id = l.byKey[keyOf(c)]; id.GetRemovedUnixNs() != 0 {
-			id = nil // what that key says counts no more
-			break
+	for key := range lineage(cs) { // it may have changed its key, and this list be older
+		switch id := l.byKey[key]; {
+		case id == nil:
+		case id.RemovedUnixNs == 0:
+			return Peer{Name: id.Name, Role: id.Role, Key: p.Key, by: key}, nil
+		case key == p.Key:
+			return Peer{Name: id.Name, Key: key}, errRemoved(id.Name)
+		default: // what that key says counts no more
+			return p, nil
 		}
 	}
-	if id.GetRemovedUnixNs() != 0 {
-		return Peer{}, status.Errorf(status.Permission, "the key of %s was removed from this cluster", id.Name)
-	}
-	p.Name, p.Role = id.GetName(), id.GetRole()
 	return p, nil
+}
+
+func errRemoved(name string) error {
+	return status.Errorf(status.Permission, "the key of %s was removed from this cluster", name)
+}
+
+// lineage is a peer's key, then those before it, as far as each has signed the next one.
+func lineage(cs tls.ConnectionState) iter.Seq[Key] {
+	return func(yield func(Key) bool) {
+		var next *x509.Certificate
+		for _, c := range cs.PeerCertificates[:min(len(cs.PeerCertificates), 1+maxChain)] {
+			if next != nil && c.CheckSignature(next.SignatureAlgorithm, next.RawTBSCertificate, next.Signature) != nil || !yield(keyOf(c)) {
+				return
+			}
+			next = c
+		}
+	}
 }
 
 // accepted is a connection somebody else has opened.
@@ -371,6 +400,24 @@ type accepted struct {
 	r    *Ring
 	peer Peer
 	free bool // nobody asked it for grants
+
+	// Of its one reader:
+	stranger bool // its key was unknown when that was last looked at
+	read     int64
+}
+
+// keep notes a connection after its handshake, unless its key was removed meanwhile.
+func (r *Ring) keep(c *accepted) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.list.Load().closed(c.peer) {
+		return errRemoved(c.peer.Name)
+	}
+	r.conns[c] = struct{}{}
+	if r.strange(c) {
+		r.addStranger(c)
+	}
+	return nil
 }
 
 // Close implements net.Conn.
