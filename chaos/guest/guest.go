@@ -30,7 +30,8 @@ const MemoryBytes = 160 << 20
 
 // Append is the kernel command line the initrd is made for: its shell is on
 // the first serial port, and a panic ends the machine instead of hanging it.
-const Append = "console=ttyS0 quiet panic=-1 random.trust_cpu=on"
+// The kernel's tests of its ciphers would take an eighth of an emulated boot.
+const Append = "console=ttyS0 quiet panic=-1 random.trust_cpu=on cryptomgr.notests"
 
 // Config says where Ensure keeps things.
 type Config struct {
