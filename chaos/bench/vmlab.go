@@ -56,7 +56,8 @@ type vmLab struct {
 const (
 	vmWait   = 2 * time.Minute // for whatever a VM or the cluster is to do
 	lookEach = 10 * time.Millisecond
-	wrongMax = 3 // rounds that go wrong, and the rest is not tried
+	askEach  = 250 * time.Millisecond // by commands, which cost the processors that are measured
+	wrongMax = 3                      // rounds that go wrong, and the rest is not tried
 )
 
 func startVMs(ctx context.Context, cfg *VMConfig, out *VMFigure) (*vmLab, error) {
@@ -191,12 +192,17 @@ func runs(ctx context.Context, socket string) bool {
 	return errors.Join(err, c.Close()) == nil && is.Running
 }
 
-// until waits for something.
+// until waits for something that is timed.
 func (l *vmLab) until(ctx context.Context, what string, ok func() bool) error {
+	return l.await(ctx, lookEach, what, ok)
+}
+
+// await waits for something, and looks so often.
+func (l *vmLab) await(ctx context.Context, each time.Duration, what string, ok func() bool) error {
 	ctx, cancel := context.WithTimeout(ctx, vmWait)
 	defer cancel()
 	for !ok() {
-		if linux.Sleep(ctx, lookEach) != nil {
+		if linux.Sleep(ctx, each) != nil {
 			return fmt.Errorf("waited in vain until %s", what)
 		}
 	}
@@ -214,7 +220,7 @@ func (l *vmLab) runsAgain(ctx context.Context, name string, last int) (pid int, 
 
 // settled waits until a VM runs and is on nobody's way.
 func (l *vmLab) settled(ctx context.Context, name string) (v vmState, err error) {
-	err = l.until(ctx, "VM "+name+" is settled", func() bool {
+	err = l.await(ctx, askEach, "VM "+name+" is settled", func() bool {
 		var err error
 		v, err = l.vm(ctx, name)
 		return err == nil && v.State == "running" && v.Step == ""

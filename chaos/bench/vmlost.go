@@ -52,7 +52,7 @@ func (l *vmLab) lose(ctx context.Context, leader bool) error {
 
 // whole waits until all hosts are there, with their guards.
 func (l *vmLab) whole(ctx context.Context) error {
-	return l.until(ctx, "all hosts and guards answer", func() bool {
+	return l.await(ctx, askEach, "all hosts and guards answer", func() bool {
 		hosts, err := l.Hosts(ctx)
 		var witnesses []struct {
 			Heard bool `json:"heard"`

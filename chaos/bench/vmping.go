@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -119,15 +120,11 @@ func (p *pings) receive() {
 }
 
 // since are the answers from a moment on.
-func (p *pings) since(t time.Time) (out []pong) {
+func (p *pings) since(t time.Time) []pong {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, a := range p.pongs {
-		if !a.at.Before(t) {
-			out = append(out, a)
-		}
-	}
-	return out
+	first, _ := slices.BinarySearchFunc(p.pongs, t, func(a pong, t time.Time) int { return a.at.Compare(t) })
+	return slices.Clone(p.pongs[first:])
 }
 
 // silence is the longest time between two answers, or since the last one.
