@@ -159,7 +159,7 @@ func checkVM(vm *pb.VM) error {
 		}
 	}
 	for volume, role := range vm.Roles {
-		if !slices.Contains(vm.Disks, volume) || !slices.Contains([]string{"cdrom", "seed", "firmware"}, role) {
+		if !slices.Contains(vm.Disks, volume) || !slices.Contains([]string{"cdrom", "seed", "firmware", "tpm"}, role) {
 			return status.Errorf(status.Invalid, "VM %s cannot have volume %.40q as its %.40q", vm.Name, volume, role)
 		}
 	}
@@ -168,7 +168,7 @@ func checkVM(vm *pb.VM) error {
 			return status.Errorf(status.Invalid, "VM %s cannot boot from %.40q, which is none of its disks", vm.Name, volume)
 		}
 	}
-	if vm.Firmware != "" && vm.Firmware != "uefi" || vm.Display != "" && vm.Display != "vnc" || len(vm.Boot) > maxHandOver {
+	if !slices.Contains([]string{"", "uefi", "uefi-secure"}, vm.Firmware) || vm.Display != "" && vm.Display != "vnc" || len(vm.Boot) > maxHandOver {
 		return status.Errorf(status.Invalid, "VM %s cannot have firmware %.40q and display %.40q", vm.Name, vm.Firmware, vm.Display)
 	}
 	if n.GetDurationMs() < 0 {

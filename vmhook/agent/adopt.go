@@ -117,6 +117,9 @@ func (a *Agent) reattach(ctx context.Context, e *vm) error {
 			failed = errors.Join(failed, status.Errorf(status.Conflict, "volume %s is now at %s, and the VM looks for it at %s; stop and start the VM", d.Name, uri, d.URI))
 		}
 	}
+	if failed == nil {
+		e.served.Store(true)
+	}
 	return failed
 }
 

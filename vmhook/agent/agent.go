@@ -112,7 +112,8 @@ type vm struct {
 	started chan struct{}
 	err     error // what went wrong after the end; set before gone is closed
 
-	fate atomic.Pointer[string] // why this agent ends it; nil: it does not
+	fate   atomic.Pointer[string] // why this agent ends it; nil: it does not
+	served atomic.Bool            // it was given its disks, which nobody else has written since it began
 
 	attaching sync.Mutex // guards detached, and keeps Attach and Detach apart
 	detached  bool       // it has ended: nothing is attached for it any more
@@ -147,6 +148,7 @@ func (a *Agent) Start(ctx context.Context, v *pb.VM) error {
 		a.wg.Done()
 		return err
 	}
+	e.served.Store(true)
 	a.watch(e, m)
 	return nil
 }
@@ -210,10 +212,14 @@ func (a *Agent) start(ctx context.Context, v *pb.VM, e *vm) (*machine.Machine, e
 		attached++
 		d := diskOf(v, name, uri)
 		d.Epoch = a.epoch(name)
-		if d.Kind == machine.Firmware {
-			if err := fillUEFI(ctx, uri); err != nil {
-				return fail(fmt.Errorf("VM %s: %w", e.name, err))
-			}
+		switch d.Kind {
+		case machine.Firmware:
+			err = fillUEFI(ctx, uri, spec.Firmware)
+		case machine.TPM:
+			spec.TPMState, err = loadTPM(ctx, uri)
+		}
+		if err != nil {
+			return fail(fmt.Errorf("VM %s: %w", e.name, err))
 		}
 		spec.Disks = append(spec.Disks, d)
 	}
@@ -276,6 +282,7 @@ func (a *Agent) watch(e *vm, m *machine.Machine) {
 	close(e.started)
 	go func() {
 		defer a.wg.Done()
+		unkept := a.keepTPM(e)
 		select {
 		case <-m.Done():
 		case <-a.ctx.Done():
@@ -292,7 +299,7 @@ func (a *Agent) watch(e *vm, m *machine.Machine) {
 		}
 		e.attaching.Lock()
 		e.detached = true
-		err := errors.Join(a.shut(e), a.detach(e.volumes.all()), m.Forget())
+		err := errors.Join(unkept, a.shut(e), a.detach(e.volumes.all()), m.Forget())
 		e.attaching.Unlock()
 		m.Release()
 		a.drop(e, err)

@@ -19,7 +19,7 @@ const (
 )
 
 // fillUEFI makes a new volume what UEFI remembers in a machine that has never run.
-func fillUEFI(ctx context.Context, uri string) (err error) {
+func fillUEFI(ctx context.Context, uri, kind string) (err error) {
 	dev, err := nbdclient.Dial(ctx, uri, nil)
 	if err != nil {
 		return status.Errorf(status.Of(err), "what its UEFI remembers cannot be read: %w", err)
@@ -29,7 +29,7 @@ func fillUEFI(ctx context.Context, uri string) (err error) {
 	if _, err := dev.ReadAt(head, 0); err != nil || strings.HasPrefix(string(head[flashMarkAt:]), flashMark) {
 		return err
 	}
-	blank, err := machine.BlankUEFI()
+	blank, err := machine.BlankUEFI(kind)
 	if err != nil {
 		return err
 	}

@@ -27,6 +27,7 @@ type Cage struct {
 	Write    []string // the same, not read-only
 	Boot     []string // files, opened by OpenBoot
 	BootDirs []string // for OpenBoot
+	Dir      string   // it works in; "": the root
 	Files    int      // it is given beyond its standard ones (exec.Cmd.ExtraFiles): it inherits no other
 	Network  bool     // the host's, and then it ends with the thread that starts it
 }

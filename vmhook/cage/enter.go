@@ -38,6 +38,9 @@ func (c *Cage) enter() error {
 	if err := turn(); err != nil {
 		return fmt.Errorf("leave the host's files: %w", err)
 	}
+	if err := unix.Chdir("/" + c.Dir); err != nil {
+		return fmt.Errorf("work in %s: %w", c.Dir, err)
+	}
 	unix.Umask(0o022)
 	if err := c.drop(); err != nil || !c.Network {
 		return err

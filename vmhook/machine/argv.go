@@ -95,11 +95,15 @@ func argv(s *Spec, f files, accel Accel, sandbox bool) ([]string, error) {
 	if s.Layout.Version > 1 {
 		args = append(args, "-object", "rng-builtin,id=random", "-device", "virtio-rng-pci,rng=random")
 	}
+	if s.Layout.Version > 2 {
+		args = append(args, "-device", "i6300esb", "-device", "virtio-balloon-pci,free-page-reporting=on")
+	}
 	firmware, err := s.firmwareArgs()
 	if err != nil {
 		return nil, err
 	}
 	args = append(append(args, firmware...), s.screenArgs(f)...)
+	args = append(args, s.tpmArgs()...)
 	for i, d := range s.Disks {
 		disk, err := s.diskArgs(i, d)
 		if err != nil {
@@ -154,7 +158,7 @@ func socketChardev(id string, fd int) string {
 // diskArgs are the two nodes and the device of a disk that a machine starts with.
 func (s *Spec) diskArgs(i int, d Disk) ([]string, error) {
 	at, err := parseURI(d.URI)
-	if err != nil {
+	if err != nil || d.Kind == TPM {
 		return nil, err
 	}
 	nbd, raw := nbdBlockdev(nbdNode(d.Slot, 0), at, 0), rawBlockdev(rawNode(d.Slot, 0), nbdNode(d.Slot, 0))

@@ -29,15 +29,17 @@ func TestArgv(t *testing.T) {
 		Disks: []Disk{{Name: "boot", URI: "nbd+unix:///boot?socket=/c/a,b/nbd.sock"}},
 	}
 	whole := Spec{
-		Name: "win", CPUs: 2, MemoryBytes: 2 << 30, Dir: "/c/host-1/vm", Firmware: UEFI, Display: VNC, Boot: []string{"setup"},
-		Layout: Layout{Version: 2, Ports: 2, CPUsMax: 4},
+		Name: "win", CPUs: 2, MemoryBytes: 2 << 30, Dir: "/c/host-1/vm", Firmware: SecureUEFI, Display: VNC, Boot: []string{"setup"},
+		Layout: Layout{Version: 3, Ports: 2, CPUsMax: 4},
 		Disks: []Disk{
 			{Name: "c", URI: "nbd+unix:///c?socket=/s"}, {Name: "setup", URI: "nbd+unix:///setup?socket=/s", Slot: 1, Kind: CDROM},
 			{Name: "seed", URI: "nbd+unix:///seed?socket=/s", Slot: 2, Kind: Seed}, {Name: "vars", URI: "nbd+unix:///vars?socket=/s", Slot: 3, Kind: Firmware},
+			{Name: "tpm", URI: "nbd+unix:///tpm?socket=/s", Slot: 4, Kind: TPM},
 		},
 	}
-	factory := t.TempDir()
-	uefi = []struct{ code, vars string }{{factory + "/code", factory + "/vars"}}
+	factory, was := t.TempDir(), uefi
+	defer func() { uefi = was }()
+	uefi = map[string][]flash{SecureUEFI: {{factory + "/code", factory + "/vars"}}}
 	for name, size := range map[string]int{"code": 1, "vars": MemoryOfUEFI} {
 		if err := os.WriteFile(filepath.Join(factory, name), make([]byte, size), 0o600); err != nil {
 			t.Fatal(err)

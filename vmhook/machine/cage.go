@@ -148,6 +148,9 @@ func command(s *Spec, program string, args []string, f files) (*exec.Cmd, error)
 		return nil, err
 	}
 	c.UID, c.BootDirs, c.Files = s.Cage.UID, s.BootDirs, nicFD-monitorFD+len(s.nicFiles())
+	if s.hasTPM() {
+		c.Files++
+	}
 	c.Read = append(c.Read, f.reach)
 	c.Write = []string{f.pid, f.consoleLog}
 	if s.Incoming || s.Display != "" {

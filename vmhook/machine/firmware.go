@@ -15,31 +15,39 @@ import (
 // order in which to boot, which is a small volume of the VM's own and so goes where the VM
 // goes. Both are read and written as flash memory.
 
-// uefi are where distributions have it, in its size of 4 MiB in all; VARS is the second part
-// as it leaves the factory.
-var uefi = []struct{ code, vars string }{
-	{"/usr/share/OVMF/OVMF_CODE_4M.fd", "/usr/share/OVMF/OVMF_VARS_4M.fd"},         // Debian, Ubuntu
-	{"/usr/share/edk2/x64/OVMF_CODE.4m.fd", "/usr/share/edk2/x64/OVMF_VARS.4m.fd"}, // Arch
-	{"/usr/share/OVMF/OVMF_CODE.fd", "/usr/share/OVMF/OVMF_VARS.fd"},               // where that size is the only one
+// flash are the files of a UEFI; vars is the second part as it leaves the factory.
+type flash struct{ code, vars string }
+
+// uefi are where distributions have each kind, in its size of 4 MiB in all.
+var uefi = map[string][]flash{
+	UEFI: {
+		{"/usr/share/OVMF/OVMF_CODE_4M.fd", "/usr/share/OVMF/OVMF_VARS_4M.fd"},         // Debian, Ubuntu
+		{"/usr/share/edk2/x64/OVMF_CODE.4m.fd", "/usr/share/edk2/x64/OVMF_VARS.4m.fd"}, // Arch
+		{"/usr/share/OVMF/OVMF_CODE.fd", "/usr/share/OVMF/OVMF_VARS.fd"},               // where that size is the only one
+	},
+	SecureUEFI: {
+		{"/usr/share/OVMF/OVMF_CODE_4M.secboot.fd", "/usr/share/OVMF/OVMF_VARS_4M.ms.fd"},
+		{"/usr/share/OVMF/OVMF_CODE.secboot.fd", "/usr/share/OVMF/OVMF_VARS.secboot.fd"},
+	},
 }
 
 // MemoryOfUEFI is the size of what UEFI remembers, in bytes.
 const MemoryOfUEFI = 528 << 10
 
-// findUEFI returns the files of this host's UEFI.
-func findUEFI() (code, vars string, err error) {
-	for _, f := range uefi {
+// findUEFI returns the files of this host's UEFI of a kind.
+func findUEFI(kind string) (code, vars string, err error) {
+	for _, f := range uefi[kind] {
 		st, err := os.Stat(f.vars)
 		if _, cerr := os.Stat(f.code); cerr == nil && err == nil && st.Size() == MemoryOfUEFI {
 			return f.code, f.vars, nil
 		}
 	}
-	return "", "", status.Errorf(status.NotFound, "this host has no UEFI for VMs: apt-get install ovmf")
+	return "", "", status.Errorf(status.NotFound, "this host has no firmware %q for VMs: apt-get install ovmf", kind)
 }
 
-// BlankUEFI is what UEFI remembers in a machine that has never run.
-func BlankUEFI() ([]byte, error) {
-	_, vars, err := findUEFI()
+// BlankUEFI is what a kind of UEFI remembers in a machine that has never run.
+func BlankUEFI(kind string) ([]byte, error) {
+	_, vars, err := findUEFI(kind)
 	if err != nil {
 		return nil, err
 	}
@@ -50,18 +58,25 @@ func BlankUEFI() ([]byte, error) {
 	return b, nil
 }
 
-// firmwareArgs are the flash memory of a machine with UEFI.
+// firmwareArgs are the flash memory of a machine with UEFI. The BIOS of a machine without a
+// screen is told to speak on the serial console, as UEFI does anyway: a failed boot shows there.
 func (s *Spec) firmwareArgs() ([]string, error) {
-	if s.Firmware != UEFI {
+	if s.Firmware == "" {
+		if s.Kernel == "" && s.Display == "" {
+			return []string{"-machine", "graphics=off"}, nil
+		}
 		return nil, nil
 	}
-	code, _, err := findUEFI()
+	code, _, err := findUEFI(s.Firmware)
 	if err != nil {
 		return nil, err
 	}
 	for _, d := range s.Disks {
 		if d.Kind == Firmware {
 			args, err := partArgs([]part{{"-blockdev", object{"driver": "file", "node-name": "uefi", "filename": code, "read-only": true}}})
+			if s.Firmware == SecureUEFI { // only the firmware itself may write to its keys
+				args = append(args, "-machine", "smm=on", "-global", "driver=cfi.pflash01,property=secure,value=on")
+			}
 			return append(args, "-machine", fmt.Sprintf("pflash0=uefi,pflash1=%s", rawNode(d.Slot, 0))), err
 		}
 	}

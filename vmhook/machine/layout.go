@@ -17,6 +17,7 @@ import (
 //	1  a port for each disk and for some more, places for processors, a channel to the
 //	   guest's agent
 //	2  a source of random numbers: a guest that has just been made waits for none
+//	3  a watchdog, and a balloon by which the guest gives back memory that it does not use
 type Layout struct {
 	Version int   `json:"version,omitempty"`
 	Ports   int   `json:"ports,omitempty"`    // for disks; ≤ disksMax
@@ -25,7 +26,7 @@ type Layout struct {
 }
 
 // LayoutNow is the newest version that this program knows.
-const LayoutNow = 2
+const LayoutNow = 3
 
 const (
 	portsMin   = 8  // of disks: fewer make no machine simpler

@@ -73,7 +73,9 @@ func LastLines(dir, name string, n int) (out []string) {
 		if err != nil {
 			continue // it has never run here, or said nothing
 		}
-		lines := strings.Split(strings.TrimSpace(string(text)), "\n")
+		var said strings.Builder
+		_, _ = (&Text{To: &said}).Write(text) // memory takes everything
+		lines := strings.Split(strings.TrimSpace(said.String()), "\n")
 		for _, l := range lines[max(0, len(lines)-n):] {
 			if l = strings.TrimSpace(strings.Map(printable, l)); l != "" {
 				out = append(out, l)

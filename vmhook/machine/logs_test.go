@@ -8,6 +8,22 @@ import (
 	"testing"
 )
 
+func TestText(t *testing.T) {
+	const said = "\x1bc\x1b[?7l\x1b[2JSeaBIOS\a\r\n\x1b(B\x1b[0;32m[ ok ]\x1b[0m\tgrün\x1b[\ncut"
+	for part := 1; part <= len(said); part++ {
+		var out strings.Builder
+		text := &Text{To: &out}
+		for p := range slices.Chunk([]byte(said), part) {
+			if n, err := text.Write(p); n != len(p) || err != nil {
+				t.Fatal(n, err)
+			}
+		}
+		if want := "SeaBIOS\r\n[ ok ]\tgrün\ncut"; out.String() != want {
+			t.Errorf("in parts of %d: %q, want %q", part, out.String(), want)
+		}
+	}
+}
+
 // LastLines has the end of both logs, and nothing that steers a terminal.
 func TestLastLines(t *testing.T) {
 	dir := t.TempDir()
@@ -26,7 +42,7 @@ func TestLastLines(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if got, want := LastLines(dir, "a", 2), []string{"[2Jpanic", "halted", "qemu: out of memory"}; !slices.Equal(got, want) {
+	if got, want := LastLines(dir, "a", 2), []string{"panic", "halted", "qemu: out of memory"}; !slices.Equal(got, want) {
 		t.Errorf("%q, want %q", got, want)
 	}
 }

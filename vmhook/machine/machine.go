@@ -10,7 +10,7 @@
 // The machine's files are in DIR/NAME: machine.json (how to find it again),
 // qemu.pid (locked by QEMU while it runs, so that there is one at most),
 // monitor.sock (ours), qmp.sock (a second monitor, for people and tools), console.sock and console.log (serial
-// port), qemu.log (what QEMU says).
+// port), qemu.log (what QEMU says), tpm (what its TPM remembers while it runs).
 package machine
 
 import (
@@ -178,7 +178,7 @@ func launch(ctx context.Context, spec Spec, program string, sandbox bool) (*Mach
 	if err := prepareDir(f, &rec); err != nil {
 		return nil, err
 	}
-	proc, err := spawn(&spec, program, args, f)
+	proc, err := spawn(&rec, program, args, f)
 	if err != nil {
 		return nil, errors.Join(err, Forget(spec.Dir, spec.Name))
 	}
@@ -384,7 +384,7 @@ func Forget(dir, name string) error {
 	f := filesOf(dir, name)
 	var left error
 	if rec, err := loadRecord(dir, name); err == nil {
-		left = rec.Spec.Cage.remove()
+		left = errors.Join(rec.endTPM(f), rec.Spec.Cage.remove())
 	}
 	for _, file := range []string{f.record, f.pid, f.monitor, f.qmp, f.console, f.agent, f.memory, f.screen} {
 		if err := os.Remove(file); err != nil && !errors.Is(err, os.ErrNotExist) {

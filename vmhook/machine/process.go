@@ -39,6 +39,9 @@ type record struct {
 	Frozen   bool `json:"frozen,omitempty"` // the guest's file systems may stand still
 	// Before is what it had used when it came from another host.
 	Before Usage `json:"before,omitzero"`
+
+	TPMPID   int    `json:"tpm_pid,omitempty"` // the process of its TPM
+	TPMStart uint64 `json:"tpm_start_ticks,omitempty"`
 }
 
 func (r *record) save(f files) error {
@@ -82,21 +85,24 @@ func loadRecord(dir, name string) (*record, error) {
 
 // livePID returns the pid of the recorded process, 0 when it is gone.
 func (r *record) livePID(f files) (int, error) {
-	boot, err := linux.BootID()
-	if err != nil {
+	if r.PID != 0 {
+		return r.alive(r.PID, r.Start)
+	}
+	if boot, err := linux.BootID(); err != nil || r.BootID != boot {
 		return 0, err
 	}
-	if r.BootID != boot {
-		return 0, nil
-	}
-	if r.PID == 0 {
-		return scanForPID(f)
-	}
-	start, err := startTicks(r.PID)
-	if err != nil || start == 0 || start != r.Start {
+	return scanForPID(f)
+}
+
+// alive returns pid if that is still the process that started then, else 0.
+func (r *record) alive(pid int, started uint64) (int, error) {
+	if boot, err := linux.BootID(); err != nil || r.BootID != boot || pid == 0 {
 		return 0, err
 	}
-	return r.PID, nil
+	if start, err := startTicks(pid); err != nil || start == 0 || start != started {
+		return 0, err
+	}
+	return pid, nil
 }
 
 // startTicks returns when a process started, in clock ticks since boot; 0 for
@@ -146,7 +152,8 @@ type process struct {
 
 // spawn starts QEMU in a session of its own, so that nothing that ends the
 // host process ends the machine.
-func spawn(s *Spec, program string, args []string, f files) (*process, error) {
+func spawn(rec *record, program string, args []string, f files) (*process, error) {
+	s := &rec.Spec
 	log, err := os.OpenFile(f.log, os.O_CREATE|os.O_WRONLY|os.O_TRUNC|os.O_APPEND, 0o600)
 	if err != nil {
 		return nil, status.Errorf(status.IO, "QEMU's log: %w", err)
@@ -155,9 +162,17 @@ func spawn(s *Spec, program string, args []string, f files) (*process, error) {
 	if err != nil {
 		return nil, errors.Join(err, log.Close())
 	}
+	tpm, err := startTPM(rec, f, log)
+	if err != nil {
+		return nil, errors.Join(err, log.Close())
+	}
 	cmd.Dir = f.dir
 	cmd.Stdout, cmd.Stderr = log, log
-	if cmd.ExtraFiles, err = sockets(s, f); err == nil {
+	cmd.ExtraFiles, err = sockets(s, f)
+	if tpm != nil {
+		cmd.ExtraFiles = append(cmd.ExtraFiles, tpm)
+	}
+	if err == nil {
 		err = cmd.Start()
 	}
 	for _, file := range cmd.ExtraFiles {

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -423,7 +424,8 @@ func TestServerThatSaysNothing(t *testing.T) {
 var bootSector = []byte{
 	0x31, 0xc0, 0x8e, 0xd8, 0x8e, 0xc0, // ds = es = 0
 	0xb8, 0x01, 0x02, 0xb9, 0x02, 0x00, 0xb6, 0x00, 0xbb, 0x00, 0x7e, // one sector, number 2, to 0x7e00
-	0xcd, 0x13, 0x72, 0x0e, // int 13h; jc end
+	0xcd, 0x13, 0x72, 0x0f, // int 13h; jc end
+	0xfa,             // cli: the BIOS writes to the port too, from its timer
 	0xbe, 0x00, 0x7e, // si = 0x7e00
 	0xac, 0x84, 0xc0, 0x74, 0x06, // next: lodsb; test al,al; jz end
 	0xba, 0xf8, 0x03, 0xee, 0xeb, 0xf5, // out 0x3f8,al; jmp next
@@ -467,6 +469,21 @@ func TestBootsFromItsDisk(t *testing.T) {
 			t.Errorf("run %d: the log of the run before: %v", run, err)
 		}
 	}
+}
+
+// A machine that finds nothing to boot says so on its console.
+func TestAFailedBootShows(t *testing.T) {
+	ctx := testContext(t)
+	spec := bare(t, "empty")
+	spec.Paused = false
+	m, err := Start(ctx, spec)
+	if err != nil {
+		t.Fatal(err)
+	}
+	end(t, m)
+	await(t, ctx, "the BIOS's complaint on the console", func() bool {
+		return slices.Contains(LastLines(spec.Dir, spec.Name, 20), "No bootable device.")
+	})
 }
 
 // TestLogsAreBounded fills a log by a writer that has it open, as QEMU has.

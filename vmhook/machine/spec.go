@@ -48,6 +48,7 @@ const (
 	CDROM    Kind = "cdrom"    // a drive that every installer knows, with a disc that is only read
 	Seed     Kind = "seed"     // the same where cloud images look: many of their kernels know no other
 	Firmware Kind = "firmware" // no disk: what UEFI remembers
+	TPM      Kind = "tpm"      // no disk: what its TPM remembers (tpm.go)
 )
 
 // Spec is everything a machine is started from.
@@ -61,7 +62,7 @@ type Spec struct {
 	Initrd      string   `json:"initrd"`
 	Append      string   `json:"append"`
 	Boot        []string `json:"boot,omitempty"`     // names of disks to boot from, in this order, before the others
-	Firmware    string   `json:"firmware,omitempty"` // UEFI; "": BIOS
+	Firmware    string   `json:"firmware,omitempty"` // UEFI or SecureUEFI; "": BIOS
 	Display     string   `json:"display,omitempty"`  // VNC; "": the machine has no screen
 	Layout      Layout   `json:"layout,omitzero"`
 	Cage        *Cage    `json:"cage,omitempty"` // nil: QEMU runs as the host's process does
@@ -78,12 +79,15 @@ type Spec struct {
 	// Incoming waits for the memory of a machine of the same spec elsewhere
 	// (migrate.go); Land runs it then.
 	Incoming bool `json:"-"`
+	// TPMState is what its TPM remembers, if it has one; none: the TPM is new.
+	TPMState []byte `json:"-"`
 }
 
 // The words of Spec.Firmware and Spec.Display.
 const (
-	UEFI = "uefi"
-	VNC  = "vnc"
+	UEFI       = "uefi"
+	SecureUEFI = "uefi-secure" // boots only what is signed by the keys that PCs come with
+	VNC        = "vnc"
 )
 
 // Accel is what executes the guest's instructions.
@@ -139,8 +143,8 @@ func (s *Spec) check() error {
 	if s.Accel.Name != "" && s.Accel.Name != "kvm" && s.Accel.Name != "tcg" {
 		return status.Errorf(status.Invalid, "VM %s: accelerator %q; want kvm or tcg", s.Name, s.Accel.Name)
 	}
-	if s.Firmware != "" && s.Firmware != UEFI || s.Display != "" && s.Display != VNC {
-		return status.Errorf(status.Invalid, "VM %s: firmware %q and display %q; want uefi or none, and vnc or none", s.Name, s.Firmware, s.Display)
+	if s.Firmware != "" && s.Firmware != UEFI && s.Firmware != SecureUEFI || s.Display != "" && s.Display != VNC {
+		return status.Errorf(status.Invalid, "VM %s: firmware %q and display %q; want uefi, uefi-secure or none, and vnc or none", s.Name, s.Firmware, s.Display)
 	}
 	for i, d := range s.Disks {
 		if len(d.Serial) > 20 {
@@ -210,6 +214,7 @@ type files struct {
 	own, memory       string // a socket that QEMU makes: its memory comes in by it
 	screen            string // the same: its screen
 	agent             string // the guest's agent
+	tpm               string // a folder that only its TPM sees
 }
 
 func filesOf(dir, name string) files {
@@ -230,5 +235,6 @@ func filesOf(dir, name string) files {
 		memory:     filepath.Join(d, "own", "in.sock"),
 		screen:     filepath.Join(d, "own", "vnc.sock"),
 		agent:      filepath.Join(d, "agent.sock"),
+		tpm:        filepath.Join(d, "tpm"),
 	}
 }

@@ -11,12 +11,13 @@ import (
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/vmhook/agent"
 	"github.com/cairnstore/cairn/vmhook/machine"
 	"github.com/cairnstore/cairn/vmhook/seed"
 )
 
 // seedTag marks a volume that only its VM has a use for: what tells a guest who it is, what
-// its UEFI remembers, the disc in its drive. Its value is the VM, with which it goes.
+// its UEFI and its TPM remember, the disc in its drive. Its value is the VM, with which it goes.
 const seedTag = "cairn.seed"
 
 // VMFrom is what is made for a new VM.
@@ -25,10 +26,11 @@ type VMFrom struct {
 	Size  uint64     // of that disk; 0: the image's
 	Seed  *seed.Seed // nil: none
 	CDROM string     // golden image in its drive; "": it has none
+	TPM   bool
 }
 
 // CreateVMFrom makes a VM with what only it has: a first disk that is a clone of an image,
-// grown to its size, and a seed with an instance of its own; a disc; the memory of its UEFI.
+// grown to its size, and a seed with an instance of its own; a disc; the memory of its UEFI and TPM.
 // Each step that fails takes back those before it.
 func (s *Session) CreateVMFrom(ctx context.Context, vm *pb.VM, from VMFrom) (err error) {
 	if _, err := s.Vm(ctx, vm.Name); status.Of(err) != status.NotFound {
@@ -72,12 +74,18 @@ func (s *Session) CreateVMFrom(ctx context.Context, vm *pb.VM, from VMFrom) (err
 			return err
 		})
 	}
-	if err == nil && vm.Firmware == machine.UEFI {
-		err = own(vm, "-uefi", machine.Firmware, func(name string) error { // its host fills it
+	empty := func(sizeBytes uint64) func(name string) error { // its host fills it; it is as secret as the disk
+		return func(name string) error {
 			ctx, cancel := uncut(ctx)
 			defer cancel()
-			return s.Do(ctx, &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: name, SizeBytes: machine.MemoryOfUEFI, Tenant: disk.Tenant}}})
-		})
+			return s.Do(ctx, &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: name, SizeBytes: sizeBytes, Tenant: disk.Tenant, WrappedBy: disk.WrappedBy}}})
+		}
+	}
+	if err == nil && vm.Firmware != "" {
+		err = own(vm, "-uefi", machine.Firmware, empty(machine.MemoryOfUEFI))
+	}
+	if err == nil && from.TPM {
+		err = own(vm, "-tpm", machine.TPM, empty(agent.TPMVolumeBytes))
 	}
 	if err != nil {
 		return err

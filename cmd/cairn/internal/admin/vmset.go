@@ -12,29 +12,31 @@ import (
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/vmhook/machine"
 )
 
 // changes are what `vm set` can change, by flag: each takes over what to says.
 var changes = map[string]func(vm, to *pb.VM){
-	"cpus":       func(vm, to *pb.VM) { vm.Cpus = to.Cpus },
-	"memory":     func(vm, to *pb.VM) { vm.MemoryBytes = to.MemoryBytes },
-	"kernel":     func(vm, to *pb.VM) { vm.Kernel = to.Kernel },
-	"initrd":     func(vm, to *pb.VM) { vm.Initrd = to.Initrd },
-	"append":     func(vm, to *pb.VM) { vm.Append = to.Append },
-	"boot":       func(vm, to *pb.VM) { vm.Boot = given(to.Boot) },
-	"display":    func(vm, to *pb.VM) { vm.Display = to.Display },
-	"local-disk": func(vm, to *pb.VM) { vm.Needs.DiskBytes = to.Needs.DiskBytes },
-	"bandwidth":  func(vm, to *pb.VM) { vm.Needs.BandwidthBytes = to.Needs.BandwidthBytes },
-	"network":    func(vm, to *pb.VM) { vm.Needs.Networks = given(to.Needs.Networks) },
-	"group":      func(vm, to *pb.VM) { vm.Needs.Group = to.Needs.Group },
-	"near":       func(vm, to *pb.VM) { vm.Needs.Near = to.Needs.Near },
-	"apart":      func(vm, to *pb.VM) { vm.Needs.Apart = to.Needs.Apart },
-	"domain":     func(vm, to *pb.VM) { vm.Needs.Domain = to.Needs.Domain },
-	"tenant":     func(vm, to *pb.VM) { vm.Needs.Tenant = to.Needs.Tenant },
-	"class":      func(vm, to *pb.VM) { vm.Needs.Batch = to.Needs.Batch },
-	"restart":    func(vm, to *pb.VM) { vm.Needs.Restart = to.Needs.Restart },
-	"priority":   func(vm, to *pb.VM) { vm.Needs.Priority = to.Needs.Priority },
-	"duration":   func(vm, to *pb.VM) { vm.Needs.DurationMs = to.Needs.DurationMs },
+	"cpus":            func(vm, to *pb.VM) { vm.Cpus = to.Cpus },
+	"memory":          func(vm, to *pb.VM) { vm.MemoryBytes = to.MemoryBytes },
+	"kernel":          func(vm, to *pb.VM) { vm.Kernel = to.Kernel },
+	"initrd":          func(vm, to *pb.VM) { vm.Initrd = to.Initrd },
+	"append":          func(vm, to *pb.VM) { vm.Append = to.Append },
+	"boot":            func(vm, to *pb.VM) { vm.Boot = given(to.Boot) },
+	"display":         func(vm, to *pb.VM) { vm.Display = to.Display },
+	"local-disk":      func(vm, to *pb.VM) { vm.Needs.DiskBytes = to.Needs.DiskBytes },
+	"bandwidth":       func(vm, to *pb.VM) { vm.Needs.BandwidthBytes = to.Needs.BandwidthBytes },
+	"network":         func(vm, to *pb.VM) { vm.Needs.Networks = given(to.Needs.Networks) },
+	"storage-network": func(vm, to *pb.VM) { vm.Needs.Networks = given(to.Needs.Networks) },
+	"group":           func(vm, to *pb.VM) { vm.Needs.Group = to.Needs.Group },
+	"near":            func(vm, to *pb.VM) { vm.Needs.Near = to.Needs.Near },
+	"apart":           func(vm, to *pb.VM) { vm.Needs.Apart = to.Needs.Apart },
+	"domain":          func(vm, to *pb.VM) { vm.Needs.Domain = to.Needs.Domain },
+	"tenant":          func(vm, to *pb.VM) { vm.Needs.Tenant = to.Needs.Tenant },
+	"class":           func(vm, to *pb.VM) { vm.Needs.Batch = to.Needs.Batch },
+	"restart":         func(vm, to *pb.VM) { vm.Needs.Restart = to.Needs.Restart },
+	"priority":        func(vm, to *pb.VM) { vm.Needs.Priority = to.Needs.Priority },
+	"duration":        func(vm, to *pb.VM) { vm.Needs.DurationMs = to.Needs.DurationMs },
 	"label": func(vm, to *pb.VM) {
 		labels := maps.Clone(vm.Needs.Labels)
 		if labels == nil {
@@ -133,6 +135,9 @@ func (s *Session) RemoveVMDisk(ctx context.Context, name, volume string) error {
 			return status.Errorf(status.Invalid, "volume %s is the first disk of VM %s, which it cannot do without", volume, name)
 		}
 		return status.Errorf(status.NotFound, "volume %s is no disk of VM %s: `cairn vm show %s` lists them", volume, name, name)
+	}
+	if machine.Kind(vm.Roles[volume]) == machine.Firmware {
+		return status.Errorf(status.Invalid, "volume %s is what the UEFI of VM %s remembers, which it cannot do without", volume, name)
 	}
 	if vm.Host != "" {
 		err := metaclient.TellHost(ctx, s.Meta, vm.Host, pb.HostControlClient.UnplugVM, &pb.UnplugVMRequest{Vm: name, Disk: volume})

@@ -22,6 +22,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/command/vm"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/proto/linux"
 )
 
 // vmGuest is a VM whose guest a test talks to.
@@ -126,7 +127,7 @@ func (g *vmGuest) typed(text, until string) {
 // nothing here opens a file or a socket of it.
 func TestSeeingAVM(t *testing.T) {
 	g := bootVM(t, 2)
-	g.sh("true") // it has booted
+	g.sh("grep -q 0x25ab /sys/bus/pci/devices/*/device", "grep -q 0x0005 /sys/bus/virtio/devices/*/device") // its watchdog and balloon
 	g.typed("\necho answer-$((6*7))\n", "answer-42")
 	if out := g.ok("vm", "logs", "m"); !strings.Contains(out, "answer-42") {
 		t.Errorf("the log has nothing of the console: %q", out)
@@ -300,6 +301,45 @@ func TestUEFIAndScreen(t *testing.T) {
 	}
 	if !bytes.Contains(g.image("m-uefi"), want) {
 		t.Error("its UEFI has not written down in which order it boots")
+	}
+	g.refuses("cannot do without", "vm", "disk", "rm", "m", "m-uefi")
+	g.ok("vm", "set", "m", "--storage-network", "red")
+	g.refuses("red", "vm", "start", "m", "--queue=false")
+	g.ok("vm", "rm", "m")
+	if is := g.volumes(); is != "[v]" {
+		t.Errorf("without the VM there are %s", is)
+	}
+}
+
+// Secure Boot does not start the kernel that plain UEFI starts: only its distribution has signed it.
+func TestSecureBoot(t *testing.T) {
+	g := bootVM(t, 1, "--firmware", "uefi-secure")
+	for !strings.Contains(g.ok("vm", "logs", "m"), "No bootable option") {
+		if err := linux.Sleep(g.ctx, 200*time.Millisecond); err != nil || strings.Contains(g.ok("vm", "logs", "m"), "guest ready") {
+			t.Fatalf("the firmware has not refused it:\n%s", g.ok("vm", "logs", "m"))
+		}
+	}
+}
+
+// What a guest puts into its TPM moves with it, and is in the TPM's volume.
+func TestTPM(t *testing.T) {
+	g := bootVM(t, 2, "--tpm")
+	// TPM2_NV_DefineSpace of an index with a password of 6 bytes; the answer is its status.
+	define := func(index int, password string) string {
+		return g.sh(fmt.Sprintf("echo 8002000000330000012a40000001000000094000000900000000000006%x000e015000%02x000b0006000600000008 | xxd -r -p >/tmp/ask", password, index),
+			"exec 3<>/dev/tpm0; dd if=/tmp/ask >&3 2>/dev/null; dd count=1 <&3 2>/dev/null | xxd -p | cut -c13-20")
+	}
+	const done, there = "00000000", "0000014c"
+	if is := define(1, "before"); is != done {
+		t.Fatalf("the TPM answers %q", is)
+	}
+	g.move("host-2")
+	if old, next := define(1, "before"), define(2, "behind"); old != there || next != done {
+		t.Errorf("after the move the TPM answers %q for what it had, and %q for more", old, next)
+	}
+	g.ok("vm", "stop", "m", "--force")
+	if !bytes.Contains(g.image("m-tpm"), []byte("behind")) {
+		t.Error("its volume lacks the TPM's last change")
 	}
 	g.ok("vm", "rm", "m")
 	if is := g.volumes(); is != "[v]" {

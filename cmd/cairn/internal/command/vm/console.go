@@ -12,6 +12,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/command"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/vmhook/machine"
 )
 
 // EscapeKey leaves the console: Ctrl-].
@@ -94,7 +95,9 @@ func logs(c *command.Cluster) *cobra.Command {
 		Example: "  cairn vm logs web\n  cairn vm logs web --follow\n  cairn vm logs web --qemu --previous",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ask.Vm = args[0]
-			return c.Forever(cmd.Context(), func(ctx context.Context, s *admin.Session) error { return s.VMLog(ctx, ask, os.Stdout) })
+			return c.Forever(cmd.Context(), func(ctx context.Context, s *admin.Session) error {
+				return s.VMLog(ctx, ask, &machine.Text{To: os.Stdout})
+			})
 		},
 	}
 	f := cmd.Flags()

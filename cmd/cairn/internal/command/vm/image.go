@@ -20,6 +20,7 @@ type imageFlags struct {
 	image, hostname, userData, cdrom string
 	size                             uint64
 	keys                             []string
+	tpm                              bool
 }
 
 func (i *imageFlags) register(cmd *cobra.Command) {
@@ -29,6 +30,7 @@ func (i *imageFlags) register(cmd *cobra.Command) {
 	f.StringArrayVar(&i.keys, "ssh-key", nil, "with --image: file with public SSH keys that may log in; may be repeated")
 	f.StringVar(&i.userData, "user-data", "", "with --image: file that cloud-init acts on at the first boot")
 	f.StringVar(&i.cdrom, "cdrom", "", "image of a disc, as of an installer, that it finds in its drive")
+	f.BoolVar(&i.tpm, "tpm", false, "give it a TPM 2.0; hosts need swtpm")
 	f.StringVar(&i.hostname, "hostname", "", "with --image: the guest's name (default: the VM's)")
 }
 
@@ -39,12 +41,15 @@ func (i *imageFlags) more(vm *pb.VM) (n int) {
 			n++
 		}
 	}
+	if i.tpm {
+		n++
+	}
 	return n
 }
 
 // create makes the VM, and what it needs that is not there.
 func (i *imageFlags) create(cmd *cobra.Command, c *command.Cluster, vm *pb.VM) error {
-	from := admin.VMFrom{Image: i.image, Size: i.size, CDROM: i.cdrom}
+	from := admin.VMFrom{Image: i.image, Size: i.size, CDROM: i.cdrom, TPM: i.tpm}
 	if i.image == "" {
 		for _, only := range []string{"size", "ssh-key", "user-data", "hostname"} {
 			if cmd.Flags().Changed(only) {

@@ -69,18 +69,21 @@ func (n *needFlags) into(v *pb.VMNeeds) error {
 
 func start(c *command.Cluster) *cobra.Command {
 	var host string
-	var noWait bool
+	var noWait, queue bool
 	cmd := &cobra.Command{
 		Use: "start NAME", Short: "Start a VM on the best host, or on the one named", Args: cobra.ExactArgs(1),
 		Long: `Start a VM on the best host, or on the one named. Where no host has room it waits in the
 queue, in the order of ` + "`cairn place policy`" + `, and is started when its turn comes.`,
 		Example: "  cairn vm start web\n  cairn vm start web --host host-2\n  cairn vm start night-job --no-wait",
 		RunE: c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.StartVM(ctx, args[0], host, noWait)
+			return s.StartVM(ctx, args[0], host, noWait || !queue)
 		}),
 	}
 	cmd.Flags().StringVar(&host, "host", "", "host (default: where most of its data is and it fits)")
+	cmd.Flags().BoolVar(&queue, "queue", true, "wait in the queue where no host has room")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "fail instead of waiting in the queue")
 	cmd.Flags().BoolVar(&noWait, "no-queue", false, "the same")
+	cmd.MarkFlagsMutuallyExclusive("queue", "no-queue")
+	cmd.MarkFlagsMutuallyExclusive("queue", "no-wait")
 	return cmd
 }

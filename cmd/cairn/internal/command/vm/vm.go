@@ -88,7 +88,7 @@ func create(c *command.Cluster) *cobra.Command {
 	}
 	v.register(cmd)
 	cmd.Flags().StringVar(&v.vm.Volume, "volume", "", "volume that is its first disk")
-	cmd.Flags().StringVar(&v.vm.Firmware, "firmware", "", "uefi (default: BIOS)")
+	cmd.Flags().StringVar(&v.vm.Firmware, "firmware", "", "uefi, or uefi-secure for Secure Boot (default: BIOS)")
 	cmd.Flags().StringArrayVar(&v.vm.Disks, "disk", nil, "further volume; may be repeated")
 	cmd.Flags().StringArrayVar(&nics, "nic", nil, "network card: bridge=BRIDGE[,vlan=N][,mac=MAC][,ip=ADDRESS][,allow=tcp:PORT], network=NETWORK, or user[,forward=PORT:PORT] for trying; may be repeated")
 	from.register(cmd)

@@ -1,0 +1,124 @@
+package agent
+
+import (
+	"bytes"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// cutVolume takes so many blocks of a write, and fails then.
+type cutVolume struct {
+	data   []byte
+	blocks int
+}
+
+func (v *cutVolume) ReadAt(p []byte, off int64) (int, error) { return copy(p, v.data[off:]), nil }
+func (v *cutVolume) Flush() error                            { return nil }
+
+func (v *cutVolume) WriteAt(p []byte, off int64) (int, error) {
+	n := copy(v.data[off:], p[:min(len(p), v.blocks*ids.BlockSize)])
+	if n < len(p) {
+		return n, errors.New("the power is off")
+	}
+	return n, nil
+}
+
+// A write that is cut at any block leaves the state before it, also the very first one.
+func TestATPMsStateIsWholeAfterACrash(t *testing.T) {
+	v := &cutVolume{data: make([]byte, TPMVolumeBytes)}
+	var before []byte
+	for _, b := range []byte("abc") {
+		state := bytes.Repeat([]byte{b}, 2*ids.BlockSize+1)
+		for v.blocks = 0; writeTPM(v, state) != nil && v.blocks < 3; v.blocks++ {
+			if is, _, err := readTPM(v); err != nil || !bytes.Equal(is, before) {
+				t.Fatalf("%c, cut after %d blocks: %.8q, %v", b, v.blocks, is, err)
+			}
+		}
+		if is, _, err := readTPM(v); err != nil || !bytes.Equal(is, state) {
+			t.Fatalf("%c: %.8q, %v", b, is, err)
+		}
+		before = state
+	}
+	v.data[tpmHead]++
+	v.data[tpmHalf+tpmHead]++
+	if _, _, err := readTPM(v); !errors.Is(err, status.Corrupt) {
+		t.Errorf("a damaged volume is taken for a new one: %v", err)
+	}
+}
+
+// A TPM outlives its host's process, is the same after a stop and a start, and leaves nothing
+// on the host.
+func TestATPMIsKeptInItsVolume(t *testing.T) {
+	ctx := testContext(t)
+	x := newExports(t, "a", "t")
+	vm := vmOf("vm", "a", "t")
+	vm.Roles = map[string]string{"t": "tpm"}
+	file, dir := filepath.Join(x.dir, "disks", "t"), filepath.Join(x.dir, "vm", "vm", "tpm")
+	kept := func() []byte {
+		data, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		state, _, err := readTPM(bytes.NewReader(data))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return state
+	}
+	first := newFixture(t, x)
+	if err := first.Start(ctx, vm); err != nil {
+		t.Fatal(err)
+	}
+	await(t, "the new TPM's keys are in its volume", func() bool { return len(kept()) > 0 })
+	keys := kept()
+	first.Close()
+
+	if err := os.WriteFile(file, make([]byte, TPMVolumeBytes), 0o600); err != nil { // as if that process had not come to it
+		t.Fatal(err)
+	}
+	second := newFixture(t, x)
+	if _, err := second.Adopt(ctx); err != nil {
+		t.Fatal(err)
+	}
+	for run := range 2 {
+		if err := second.Stop(ctx, "vm", true); err != nil {
+			t.Fatal(err)
+		}
+		if !bytes.Equal(kept(), keys) {
+			t.Errorf("after run %d the TPM has other keys", run)
+		}
+		if _, err := os.Stat(dir); !errors.Is(err, os.ErrNotExist) {
+			t.Errorf("its folder stays: %v", err)
+		}
+		if err := second.Start(ctx, vm); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// A QEMU that ends before it has spoken to its TPM leaves none behind.
+func TestAFailedStartLeavesNoTPM(t *testing.T) {
+	x := newExports(t, "t")
+	vm := vmOf("vm", "nowhere", "t")
+	vm.Roles = map[string]string{"t": "tpm"}
+	f := newFixture(t, x)
+	f.cfg.QEMU = "false"
+	if err := f.Start(testContext(t), vm); err == nil || !strings.Contains(err.Error(), "QEMU") {
+		t.Fatalf("the start: %v", err)
+	}
+	dirs, err := filepath.Glob("/proc/[0-9]*/cwd")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, link := range dirs {
+		if dir, _ := os.Readlink(link); strings.HasPrefix(dir, x.dir) { // most are others'
+			t.Errorf("%s works in %s", filepath.Dir(link), dir)
+		}
+	}
+}

@@ -1,0 +1,144 @@
+package machine
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// A machine with a disk of the kind TPM has a TPM 2.0. That is a second process, swtpm, in a
+// cage of its own; like QEMU it outlives the host's process. It remembers in one file, which
+// it replaces whole. The file begins as Spec.TPMState, and the machine's owner keeps what
+// TPMState says from then on: swtpm cannot speak NBD. In a live migration QEMU carries it.
+
+const (
+	swtpm   = "swtpm"
+	tpmFile = "tpm2-00.permall" // swtpm's name for it
+
+	// TPMStateMax bounds what a TPM remembers, in bytes; its memory is smaller.
+	TPMStateMax = 256 << 10
+)
+
+func (s *Spec) hasTPM() bool {
+	return slices.ContainsFunc(s.Disks, func(d Disk) bool { return d.Kind == TPM })
+}
+
+// tpmFD is QEMU's number for its socket to the TPM: it follows the cards' files.
+func (s *Spec) tpmFD() int { return nicFD + len(s.nicFiles()) }
+
+func (s *Spec) tpmArgs() []string {
+	if !s.hasTPM() {
+		return nil
+	}
+	return []string{"-chardev", fmt.Sprintf("socket,id=tpm,fd=%d", s.tpmFD()), "-tpmdev", "emulator,id=tpm,chardev=tpm", "-device", "tpm-crb,tpmdev=tpm"}
+}
+
+// startTPM starts a machine's TPM, notes it in the record, and returns QEMU's end of the
+// socket to it; nil: the machine has none. Forget ends it.
+func startTPM(rec *record, f files, log *os.File) (qemu *os.File, err error) {
+	s := &rec.Spec
+	if !s.hasTPM() {
+		return nil, nil
+	}
+	cmd, err := s.tpmCommand(f)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.furnishTPM(f); err != nil {
+		return nil, status.Errorf(status.IO, "the TPM of VM %s: %w", s.Name, err)
+	}
+	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, status.Errorf(status.IO, "the TPM of VM %s: %w", s.Name, err)
+	}
+	qemu, own := os.NewFile(uintptr(fds[0]), "to the TPM"), os.NewFile(uintptr(fds[1]), "to QEMU")
+	cmd.ExtraFiles, cmd.Stdout, cmd.Stderr = []*os.File{own}, log, log
+	if err = cmd.Start(); err == nil {
+		rec.TPMPID = cmd.Process.Pid
+		rec.TPMStart, err = startTicks(rec.TPMPID)
+		err = cmp.Or(err, rec.save(f), s.limit(rec.TPMPID, log))
+		go func() { _ = cmd.Wait() }() // the log says why it ended
+	}
+	if err = errors.Join(err, own.Close()); err != nil {
+		return nil, errors.Join(status.Errorf(status.IO, "the TPM of VM %s: %w", s.Name, err), qemu.Close())
+	}
+	return qemu, nil
+}
+
+func (s *Spec) tpmCommand(f files) (*exec.Cmd, error) {
+	program, err := exec.LookPath(swtpm)
+	if err != nil {
+		return nil, status.Errorf(status.NotFound, "VM %s: this host has no TPM for VMs: apt-get install swtpm", s.Name)
+	}
+	args := []string{"socket", "--tpm2", "--tpmstate", "dir=.", "--ctrl", "type=unixio,clientfd=3", "--terminate"}
+	if s.Cage == nil {
+		cmd := exec.Command(program, args...)
+		cmd.Dir, cmd.Env, cmd.SysProcAttr = f.tpm, []string{}, &syscall.SysProcAttr{Setsid: true}
+		return cmd, nil
+	}
+	c, program, err := caged(program)
+	if err != nil {
+		return nil, err
+	}
+	c.UID, c.Files, c.Write, c.Dir = s.Cage.UID, 1, []string{f.tpm}, f.tpm
+	return c.Command(program, args...)
+}
+
+// furnishTPM makes the TPM's folder anew, with what it remembers.
+func (s *Spec) furnishTPM(f files) error {
+	if err := cmp.Or(os.RemoveAll(f.tpm), os.Mkdir(f.tpm, 0o700)); err != nil {
+		return err
+	}
+	if file := filepath.Join(f.tpm, tpmFile); len(s.TPMState) > 0 {
+		if err := cmp.Or(os.WriteFile(file, s.TPMState, 0o600), s.Cage.give(file)); err != nil {
+			return err
+		}
+	}
+	return s.Cage.give(f.tpm)
+}
+
+// endTPM ends the TPM of a machine that has ended. It ends by itself, unless QEMU never
+// spoke to it.
+func (r *record) endTPM(f files) error {
+	pid, err := r.alive(r.TPMPID, r.TPMStart)
+	if err != nil || pid == 0 {
+		return errors.Join(err, os.RemoveAll(f.tpm))
+	}
+	if p, err := adopt(pid); err == nil { // else it has ended meanwhile
+		if err := p.kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
+			return status.Errorf(status.IO, "end the TPM of VM %s: %w", r.Spec.Name, err)
+		}
+		<-p.done
+	}
+	return os.RemoveAll(f.tpm)
+}
+
+// TPMState is what the machine's TPM remembers now, until Forget; nil: nothing yet. The
+// folder is swtpm's, so nothing is followed or waited for.
+func (m *Machine) TPMState() (state []byte, err error) {
+	file, err := os.OpenFile(filepath.Join(m.files.tpm, tpmFile), os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil, nil
+	}
+	if err == nil {
+		state, err = io.ReadAll(io.NewSectionReader(file, 0, TPMStateMax+1))
+		err = errors.Join(err, file.Close())
+	}
+	if err != nil {
+		return nil, status.Errorf(status.IO, "the TPM of VM %s: %w", m.spec.Name, err)
+	}
+	if len(state) > TPMStateMax {
+		return nil, status.Errorf(status.TooBig, "the TPM of VM %s remembers more than %d bytes", m.spec.Name, TPMStateMax)
+	}
+	return state, nil
+}
