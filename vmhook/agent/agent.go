@@ -356,6 +356,10 @@ func (a *Agent) find(ctx context.Context, name string) (*vm, error) {
 		select {
 		case <-e.started:
 		case <-ctx.Done():
+		}
+		select {
+		case <-e.started:
+		default:
 			return nil, status.Errorf(status.Timeout, "VM %s is still starting: %w", name, ctx.Err())
 		}
 	}

@@ -21,6 +21,7 @@ type Ran struct {
 const (
 	execFirst = 10 * time.Millisecond // between two questions whether it has ended; they become rarer
 	execMost  = time.Second
+	execWait  = 10 * time.Second // for an answer: the program may keep the guest busy
 )
 
 // Exec has the guest's agent run a program, and waits for its end. When ctx ends first the
@@ -36,14 +37,23 @@ func (m *Machine) Exec(ctx context.Context, argv []string, input []byte) (r Ran,
 	if len(input) > 0 {
 		ask["input-data"] = input
 	}
-	if err := m.askAgent(ctx, "guest-exec", ask, &started); err != nil {
+	// The end of ctx cuts no question: the agent tells of a start, and of an end, only once.
+	tell := func(command string, args, result any) error {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), execWait)
+		defer cancel()
+		if err := m.hasAgent(ctx); err != nil {
+			return err
+		}
+		return m.tellAgent(ctx, command, args, result)
+	}
+	if err := tell("guest-exec", ask, &started); err != nil {
 		return r, err
 	}
 	for wait := execFirst; ; wait = min(2*wait, execMost) {
 		if linux.Sleep(ctx, wait) != nil {
 			return r, status.Errorf(status.Timeout, "%s still runs in the guest of VM %s, as process %d: give it a longer --timeout", argv[0], m.spec.Name, started.PID)
 		}
-		if err := m.askAgent(ctx, "guest-exec-status", object{"pid": started.PID}, &r); err != nil || r.Exited {
+		if err := tell("guest-exec-status", object{"pid": started.PID}, &r); err != nil || r.Exited {
 			return r, err
 		}
 	}

@@ -205,14 +205,14 @@ func TestGuestAgent(t *testing.T) {
 	g.sh(`mkdir -p /run /var/run; qemu-ga -d -m virtio-serial -p /dev/$(basename $(dirname $(grep -l org.qemu.guest_agent.0 /sys/class/virtio-ports/*/name))) -f /tmp/ga.pid -t /tmp -l /tmp/ga.log`)
 	until(t, "the agent is there", func() bool { return fmt.Sprint(g.show().IPs) == "[192.0.2.7]" })
 
-	inside := func(shell string) []string {
-		return []string{"vm", "exec", "m", "--timeout", "2s", "--dir", g.dir, "--", "sh", "-c", shell}
+	inside := func(timeout, shell string) []string {
+		return []string{"vm", "exec", "m", "--timeout", timeout, "--dir", g.dir, "--", "sh", "-c", shell}
 	}
-	if r := g.cairn(inside("echo here; echo there >&2")...); r.status != 0 || strings.TrimSpace(r.out) != "here" || strings.TrimSpace(r.err) != "there" {
+	if r := g.cairn(inside("1m", "echo here; echo there >&2")...); r.status != 0 || strings.TrimSpace(r.out) != "here" || strings.TrimSpace(r.err) != "there" {
 		t.Errorf("a program in the guest: %+v", r)
 	}
-	g.refuses("with status 3", inside("exit 3")...)
-	g.refuses("still runs", inside("sleep 60")...)
+	g.refuses("with status 3", inside("1m", "exit 3")...)
+	g.refuses("still runs", inside("1ms", "sleep 600")...)
 
 	g.sh("echo unsynced > /mnt/file")
 	if taken := decodeJSON[admin.Taken](t, g.ok("volume", "snapshot", "v", "--name", "now", "-o", "json")); fmt.Sprint(taken.Frozen) != "[m]" {
