@@ -91,10 +91,15 @@ func (s *Spec) screenArgs(f files) (args []string) {
 			break
 		}
 	}
-	if s.Display != VNC {
-		return args
+	switch {
+	case s.Display == VNC:
+		return append(args, "-vnc", "unix:"+chardevPath(f.screen), "-device", "VGA,id=screen", "-device", "qemu-xhci,id=usb", "-device", "usb-tablet,bus=usb.0")
+	case s.Layout.Version > 2 && s.Kernel == "":
+		// Nobody sees it. Without one, GRUB as Debian's cloud images set it up resets the
+		// machine for ever.
+		return append(args, "-device", "VGA,id=screen")
 	}
-	return append(args, "-vnc", "unix:"+chardevPath(f.screen), "-device", "VGA,id=screen", "-device", "qemu-xhci,id=usb", "-device", "usb-tablet,bus=usb.0")
+	return args
 }
 
 // Screen connects a viewer to the machine's screen. The socket is in the folder that QEMU can

@@ -17,7 +17,8 @@ import (
 //	1  a port for each disk and for some more, places for processors, a channel to the
 //	   guest's agent
 //	2  a source of random numbers: a guest that has just been made waits for none
-//	3  a watchdog, and a balloon by which the guest gives back memory that it does not use
+//	3  a watchdog; a balloon by which the guest gives back memory that it does not use; a
+//	   graphics card for every boot loader
 type Layout struct {
 	Version int   `json:"version,omitempty"`
 	Ports   int   `json:"ports,omitempty"`    // for disks; ≤ disksMax

@@ -471,7 +471,8 @@ func TestBootsFromItsDisk(t *testing.T) {
 	}
 }
 
-// A machine that finds nothing to boot says so on its console.
+// A machine without a screen that finds nothing to boot says so on its console. It has a
+// graphics card all the same, which boot loaders count on.
 func TestAFailedBootShows(t *testing.T) {
 	ctx := testContext(t)
 	spec := bare(t, "empty")
@@ -484,6 +485,10 @@ func TestAFailedBootShows(t *testing.T) {
 	await(t, ctx, "the BIOS's complaint on the console", func() bool {
 		return slices.Contains(LastLines(spec.Dir, spec.Name, 20), "No bootable device.")
 	})
+	var devices json.RawMessage
+	if err := m.do(ctx, "query-pci", nil, &devices); err != nil || !strings.Contains(string(devices), "VGA controller") {
+		t.Errorf("its devices: %s, %v", devices, err)
+	}
 }
 
 // TestLogsAreBounded fills a log by a writer that has it open, as QEMU has.
