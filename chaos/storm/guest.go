@@ -19,28 +19,33 @@ const (
 	guestWait   = 6 * time.Minute // emulated guests are slow; until the guest answers, on whatever host
 	consoleWait = 20 * time.Second
 	lookEvery   = 300 * time.Millisecond
-	minTrades   = 3 // transactions after the last fault, before it is judged
+	minTrades   = 3  // transactions after the last fault, before it is judged
+	tellerRate  = 20 // transactions a second at most, if the scenario does not say
 )
 
 // tellerScript commits one transaction after the other to a database on each of two file
 // systems, and says which was acknowledged last. The machine's disks are made at its first
-// boot and checked at each later one. It may be cut off, and given again.
+// boot. At each later one they are mounted, which replays their journals, and then checked.
+// It may be cut off, and given again. $gap is the pause between two transactions, in µs.
 const tellerScript = `
 mkdir -p /a /b
 begin() {
   if ! grep -q " $2 " /proc/mounts; then
     blkid $1 >/dev/null 2>&1 || $3 $1 >/dev/null 2>&1 || exit 4
+    mount $1 $2 && umount $2 || exit 3
+    $4 $1 >/tmp/checked 2>&1 || { cat /tmp/checked; exit 7; }
     mount $1 $2 || exit 3
   fi
   sqlite3 $2/db 'create table if not exists t(n integer primary key)' || exit 5
 }
-begin /dev/vda /a 'mkfs.ext4 -q -F'
-begin /dev/vdb /b 'mkfs.xfs -q -f'
+begin /dev/vda /a 'mkfs.ext4 -q -F' 'e2fsck -fn'
+begin /dev/vdb /b 'mkfs.xfs -q -f' 'xfs_repair -n'
 for d in /a /b; do sqlite3 $d/db 'pragma integrity_check; select ifnull(max(n),0) from t'; done
 mkdir /tmp/begun || exit 6
 (i=$(sqlite3 /a/db 'select ifnull(max(n),0) from t'); while i=$((i+1)); do
   for d in /a /b; do sqlite3 $d/db "pragma synchronous=full; insert or ignore into t values($i)" || exit; done
   echo $i >/tmp/n && mv /tmp/n /tmp/acked
+  usleep $gap
 done) </dev/null >/dev/null 2>/tmp/err &
 `
 
@@ -48,6 +53,7 @@ done) </dev/null >/dev/null 2>/tmp/err &
 type teller struct {
 	*commands
 	image    guest.Image
+	rate     int // transactions a second, at most
 	con      *guest.Console
 	at       string // its console's socket
 	acked    int    // acknowledged to a client outside
@@ -133,7 +139,7 @@ func (g *teller) look(ctx context.Context) error {
 func (g *teller) boot(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, guestWait)
 	defer cancel()
-	out, err := g.con.Run(ctx, tellerScript)
+	out, err := g.con.Run(ctx, fmt.Sprint("gap=", 1_000_000/g.rate, tellerScript))
 	if err != nil {
 		g.hangUp()
 		return away(err)

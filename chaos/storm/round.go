@@ -12,7 +12,6 @@ import (
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/report"
 	"github.com/cairnstore/cairn/chaos/scenario"
-	"github.com/cairnstore/cairn/proto/ids"
 )
 
 // A round has stages:
@@ -37,7 +36,7 @@ func (s *storm) round(ctx context.Context, most time.Duration) (*report.Round, e
 	}
 	held := s.state.Held
 	s.state.Round, s.state.Held = n, nil
-	if err := s.save(s.cfg.Dir); err != nil { // if this round is cut off, nobody knows what blocks hold
+	if err := s.save(); err != nil { // so the next slice knows if this round is cut off
 		return nil, err
 	}
 	err = s.boot(ctx, sc)
@@ -86,10 +85,8 @@ func (s *storm) newPlay(sc *scenario.Scenario, x *report.Round, held map[uint64]
 	p := &play{storm: s, sc: sc, x: x, rec: report.NewRecorder()}
 	blocks, _ := sc.Has("blocks")
 	first := x.Number * clientsOfRound
-	l := check.NewLoad(check.Config{Dial: s.rig.dial(p.rec), Seed: s.state.Content, Base: areaBase, Blocks: areaBlocks, Conns: conns, Depth: depth, Rate: blocks.Rate, FirstClient: first})
-	if held != nil {
-		l.AfterPowerLoss(held)
-	}
+	l := check.NewLoad(check.Config{Dial: s.rig.dial(p.rec), Seed: s.state.Content, Base: areaBase, Blocks: areaBlocks, Conns: conns, Depth: depth, Rate: cmp.Or(s.cfg.Rate, blocks.Rate), FirstClient: first})
+	l.AfterPowerLoss(held)
 	p.clients = &clients{load: l, judged: linearizable}
 	s.rig.clients = p.clients
 	if _, ok := sc.Has("metadata"); ok {
@@ -109,12 +106,14 @@ func (s *storm) newPlay(sc *scenario.Scenario, x *report.Round, held map[uint64]
 
 // boot starts the guest, if the scenario has one.
 func (s *storm) boot(ctx context.Context, sc *scenario.Scenario) error {
-	if _, ok := sc.Has("guest"); !ok {
+	l, ok := sc.Has("guest")
+	if !ok {
 		return nil
 	}
 	if s.teller == nil {
 		s.teller = &teller{commands: newCommands(s.rig, 0), image: s.cfg.Guest}
 	}
+	s.teller.rate = cmp.Or(l.Rate, tellerRate)
 	if err := s.teller.begin(ctx); err != nil {
 		return broken{"P2", err}
 	}
@@ -203,15 +202,13 @@ func (b broken) Unwrap() error { return b.error }
 // blame says whose fault a round's end was: that of a promise, or of the run itself.
 func (s *storm) blame(x *report.Round, err error, h *check.History) {
 	x.Failure = err.Error()
+	s.rep.Replay = fmt.Sprintf("%s --round %d", s.cfg.Replay, x.Number)
 	id := promiseOf(err)
 	if id == "" {
 		s.rep.Trouble = x.Failure
 		return
 	}
 	s.rep.Promise(id).Broken = x.Failure
-	if len(s.rounds) > 1 || x.Number > 1 {
-		s.rep.Replay = fmt.Sprintf("cairn chaos run %s --seed %d", ids.ShellWord(x.Scenario), x.Seed)
-	}
 	if s.cfg.History == "" {
 		return
 	}

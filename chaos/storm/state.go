@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/cairnstore/cairn/chaos/cell"
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/report"
 	"github.com/cairnstore/cairn/chaos/scenario"
@@ -17,10 +18,12 @@ import (
 
 // A run that may be continued has a folder:
 //
+//	DIR/lock           held by the slice that runs
 //	DIR/c/             the cluster, stopped
 //	DIR/state.json     what the next slice must know
 //	DIR/report.*       what all slices together have found
 const (
+	clusterDir = "c"
 	stateFile  = "state.json"
 	reportName = "report"
 )
@@ -32,11 +35,30 @@ type state struct {
 	Held    map[uint64]check.Value `json:"held"`        // by register; nil: not known, a round was cut off
 }
 
-// load reads what earlier slices have left, or begins a new run.
-func (s *storm) load(dir string) (err error) {
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("no folder for the run: %w", err)
+// folder is where a run keeps its cluster, until leave is called: in the folder of a run
+// that may be continued, or in one that goes with the run.
+func folder(kept string) (dir string, leave func() error, err error) {
+	if kept == "" {
+		return cell.Scratch()
 	}
+	if dir, err = filepath.Abs(kept); err == nil {
+		err = os.MkdirAll(dir, 0o700)
+	}
+	if err != nil {
+		return "", nil, fmt.Errorf("no folder for the run: %w", err)
+	}
+	lock, err := linux.LockFile(filepath.Join(dir, "lock"))
+	if status.Of(err) == status.Held {
+		return "", nil, status.Errorf(status.Held, "another slice of the run in %s is at work: wait for it, or name another folder", kept)
+	}
+	return dir, lock.Close, err
+}
+
+// load reads what earlier slices have left, or begins a new run.
+//
+// A round that was cut off leaves faults in the middle of their work, and nobody knows what
+// its blocks hold. So its cluster is thrown away, and the counts go on with a new one.
+func (s *storm) load(dir string) (err error) {
 	if s.rep, err = report.Read(filepath.Join(dir, reportName+".json")); err != nil {
 		return err
 	}
@@ -57,13 +79,24 @@ func (s *storm) load(dir string) (err error) {
 	if err != nil {
 		return status.Errorf(status.Corrupt, "the run in %s cannot be continued: %w: name another folder", dir, err)
 	}
-	return nil
+	if s.state.Held != nil {
+		return nil
+	}
+	fmt.Fprintf(s.cfg.Faults, "# round %d was cut off and does not count: the run goes on with a new cluster\n", s.state.Round)
+	s.state.Held = map[uint64]check.Value{}
+	return os.RemoveAll(filepath.Join(dir, clusterDir))
 }
 
 func (s *storm) newReport() *report.Report {
 	sc := s.cfg.Scenario
 	r := &report.Report{Version: report.Version, Subject: s.cfg.Subject, Scenario: sc.Name, Question: sc.Question, Text: sc.Text, Seed: s.cfg.Seed, Began: time.Now().Round(time.Second),
 		Replay: s.cfg.Replay, NeedOperations: sc.Ops, NeedFaults: sc.Faults}
+	switch {
+	case s.cfg.Round > 0:
+		r.Replay += fmt.Sprintf(" --round %d", s.cfg.Round)
+	case s.cfg.For > 0:
+		r.Replay += fmt.Sprintf(" --for %v", s.cfg.For)
+	}
 	for _, p := range scenario.Promises {
 		r.Promises = append(r.Promises, &report.Promise{ID: p[0], Says: p[1]})
 	}
@@ -74,9 +107,10 @@ func (s *storm) newReport() *report.Report {
 }
 
 // save judges what there is so far, and writes state and report of a run that may be continued.
-func (s *storm) save(dir string) error {
+func (s *storm) save() error {
 	s.rep.Judge()
-	if s.cfg.Dir == "" {
+	dir := s.cfg.Dir
+	if dir == "" {
 		return nil
 	}
 	b, err := json.Marshal(s.state)

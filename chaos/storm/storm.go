@@ -7,11 +7,11 @@
 package storm
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"path/filepath"
 	"strings"
 	"time"
@@ -51,14 +51,16 @@ type Config struct {
 	Other    string // another build of it, for upgrades
 	Scenario *scenario.Scenario
 	Seed     uint64        // decides what the scenario leaves open, and the load
-	For      time.Duration // under attack, in all; 0: one round
+	For      time.Duration // under attack, in all; 0: one round of each scenario
+	Round    int           // play this round alone, as a longer run would; 0: from the first on
+	Rate     int           // block operations a second; 0: as the scenario says
 	Dir      string        // of a run that may be continued, and then is; "": none
 	Faults   io.Writer     // gets each fault as a line of a script, which repeats them
 	Talk     io.Writer     // gets the cluster's logs when the run fails
 	History  string        // file for what the clients saw, when that is impossible
 	Guest    guest.Image   // for scenarios with a guest
 	Subject  string        // what the report calls this build
-	Replay   string        // the command that does the same again, without seed and time
+	Replay   string        // the command that does the same again, without --for and --round
 }
 
 // storm is a run.
@@ -81,47 +83,61 @@ func Run(ctx context.Context, cfg Config) (_ *report.Report, err error) {
 	if err := s.possible(); err != nil {
 		return nil, err
 	}
-	dir := cfg.Dir
-	if dir == "" {
-		var remove func() error
-		if dir, remove, err = cell.Scratch(); err != nil {
-			return nil, err
-		}
-		defer func() { err = errors.Join(err, remove()) }()
+	dir, leave, err := folder(cfg.Dir)
+	if err != nil {
+		return nil, err
 	}
+	defer func() { err = errors.Join(err, leave()) }()
 	if err := s.load(dir); err != nil {
 		return nil, err
 	}
-	if err := s.begin(ctx, filepath.Join(dir, "c")); err != nil {
+	if err := s.begin(ctx, filepath.Join(dir, clusterDir)); err != nil {
 		return nil, err
 	}
-	failed := false
 	defer func() {
-		if (failed || err != nil) && ctx.Err() == nil {
+		if (s.rep.Verdict == report.Failed || err != nil) && ctx.Err() == nil {
 			fmt.Fprintln(cfg.Talk, s.rig.Tail())
 		}
 		err = errors.Join(err, s.rig.close())
 	}()
-	for left := cmp.Or(cfg.For, s.rounds[0].For); left >= shortRound || len(s.rep.Rounds) == 0; {
-		x, err := s.round(ctx, left)
-		if err != nil {
-			return nil, err
-		}
-		if left -= time.Duration(x.LengthMs) * time.Millisecond; cfg.For == 0 {
-			left = 0
-		}
-		if err := s.save(dir); err != nil {
-			return nil, err
-		}
-		if failed = x.Failure != ""; failed {
-			break
-		}
+	if err := s.play(ctx); err != nil {
+		return nil, err
 	}
 	return s.rep, nil
 }
 
+// play plays rounds until the time is over, or one fails.
+func (s *storm) play(ctx context.Context) error {
+	left, rounds := s.cfg.For, math.MaxInt
+	if left == 0 {
+		left, rounds = math.MaxInt64, len(s.rounds)
+	}
+	if s.cfg.Round > 0 {
+		s.state.Round, rounds = s.cfg.Round-1, 1
+	}
+	for ; rounds > 0; rounds-- {
+		x, err := s.round(ctx, left)
+		if err == nil {
+			err = s.save()
+		}
+		if err != nil {
+			return err
+		}
+		if left -= time.Duration(x.LengthMs) * time.Millisecond; left < shortRound || x.Failure != "" {
+			break
+		}
+	}
+	return nil
+}
+
 // possible refuses what cannot be done here, before anything starts.
 func (s *storm) possible() error {
+	if s.cfg.Round < 0 || s.cfg.Rate < 0 {
+		return status.Errorf(status.Invalid, "--round and --rate are numbers from 1 on")
+	}
+	if s.cfg.Round > 0 && s.cfg.Dir != "" {
+		return status.Errorf(status.Invalid, "--round plays one round on a new cluster: leave --continue out")
+	}
 	for _, sc := range s.rounds {
 		if sc.NeedsCell() && !cell.Inside() {
 			return status.Errorf(status.Unsupported, "%s breaks networks, disks or power, which needs a cell of its own: run it by `cairn chaos run`", sc.Name)

@@ -64,8 +64,10 @@ left, also when it is killed.`,
 				cfg.For = 0
 			}
 			cfg.Replay = fmt.Sprintf("cairn chaos run %s --seed %d", ids.ShellWord(what), cfg.Seed)
-			if cfg.For > 0 {
-				cfg.Replay += fmt.Sprintf(" --for %v", cfg.For)
+			for _, name := range []string{"rate", "other"} {
+				if f := cmd.Flags().Lookup(name); f.Changed {
+					cfg.Replay += " --" + name + " " + ids.ShellWord(f.Value.String())
+				}
 			}
 			if err := prepareGuest(cmd.Context(), &cfg); err != nil {
 				return err
@@ -83,7 +85,9 @@ left, also when it is killed.`,
 	f := cmd.Flags()
 	f.StringVar(&script, "script", "", "file with the faults, as FILE")
 	f.Uint64Var(&cfg.Seed, "seed", 1, "decides what the scenario leaves open, and what is read and written")
-	units.SpanVar(f, &cfg.For, "for", time.Minute, "time under attack, in rounds; not given: one round of the scenario")
+	units.SpanVar(f, &cfg.For, "for", time.Minute, "time under attack, in rounds; not given: one round of each scenario")
+	f.IntVar(&cfg.Round, "round", 0, "play only this round of a longer run, with the same faults")
+	f.IntVar(&cfg.Rate, "rate", 0, "block operations a second, instead of the scenario's")
 	f.StringVar(&cfg.History, "out", "cairn-chaos.json", "file for what the clients saw, when that is impossible")
 	f.StringVar(&name, "report", "cairn-chaos-report", "the report's name, without .html, .json and .xml; \"\": none")
 	f.StringVar(&cfg.Dir, "continue", "", "folder of a run that goes on where it was; a new one begins it")
