@@ -211,12 +211,14 @@ func TestLoadCatchesPlantedBugs(t *testing.T) {
 	} {
 		t.Run(c.bug, func(t *testing.T) {
 			l := testLoad(newMemory(c.bug, testBlocks), 2, 0)
-			err := l.Run(t.Context())
-			if err == nil {
-				_, err = l.ReadAll(t.Context())
-			}
-			if err == nil {
-				err = linearizable(t, l)
+			var err error
+			for run := 0; err == nil && run < 20; run++ { // the order of the clients decides whether a bug shows
+				if err = l.Run(t.Context()); err == nil {
+					_, err = l.ReadAll(t.Context())
+				}
+				if err == nil {
+					err = linearizable(t, l)
+				}
 			}
 			if err == nil || !strings.Contains(err.Error(), c.says) {
 				t.Fatalf("got %v, want %q", err, c.says)
@@ -289,7 +291,11 @@ func TestPowerLoss(t *testing.T) {
 			l := NewLoad(Config{Dial: m.dial(0), Seed: 4, Blocks: testBlocks, Rate: 1_000_000, Ops: 300})
 			rng := rand.New(rand.NewPCG(4, 4))
 			var found error
-			for range 15 {
+			cuts := 15
+			if c.want != nil {
+				cuts = 500 // at most: the order of the clients decides whether a cut shows the bug
+			}
+			for range cuts {
 				if err := l.Run(t.Context()); err != nil {
 					t.Fatal(err)
 				}

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cairnstore/cairn/chaos/fault"
 )
@@ -33,11 +34,15 @@ func TestExampleModule(t *testing.T) {
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	out, err := exec.Command(filepath.Join(dir, "break"), "-for", "4s", "--", "sleep", "60").CombinedOutput()
-	if err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	if s, err := fault.Parse(string(out)); err != nil || len(s.Rules) < 2 {
-		t.Errorf("it printed no script: %v\n%s", err, out)
+	for length, faults := 2*time.Second, 0; faults < 2; length *= 2 { // a busy machine does less in a given time
+		out, err := exec.Command(filepath.Join(dir, "break"), "-for", length.String(), "--", "sleep", "600").CombinedOutput()
+		if err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		s, err := fault.Parse(string(out))
+		if err != nil || length > time.Minute {
+			t.Fatalf("it printed no script: %v\n%s", err, out)
+		}
+		faults = len(s.Rules)
 	}
 }

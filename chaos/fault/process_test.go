@@ -1,6 +1,7 @@
 package fault
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"os"
@@ -70,17 +71,26 @@ func TestKillWaitsForTheEnd(t *testing.T) {
 func TestPauseStopsAndGoesOn(t *testing.T) {
 	p := processes(t)
 	cmd := child(t, p, "host-1")
-	done := make(chan error, 1)
-	go func() { done <- p.Pause("host-1", 50*time.Millisecond) }()
-	var ws unix.WaitStatus
-	if _, err := unix.Wait4(cmd.Process.Pid, &ws, unix.WUNTRACED, nil); err != nil || !ws.Stopped() {
-		t.Fatalf("%v, %v", ws, err)
+	stopped := func() bool {
+		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", cmd.Process.Pid))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return bytes.Contains(b, []byte(") T "))
 	}
-	if _, err := unix.Wait4(cmd.Process.Pid, &ws, unix.WCONTINUED, nil); err != nil || !ws.Continued() {
-		t.Fatalf("%v, %v", ws, err)
-	}
-	if err := <-done; err != nil {
-		t.Fatal(err)
+	// A busy machine may miss a short pause: then a longer one follows.
+	for d, seen := 20*time.Millisecond, false; !seen; d *= 2 {
+		if d > time.Minute {
+			t.Fatal("it was never stopped")
+		}
+		done := make(chan error, 1)
+		go func() { done <- p.Pause("host-1", d) }()
+		for len(done) == 0 && !seen {
+			seen = stopped()
+		}
+		if err := <-done; err != nil || stopped() {
+			t.Fatalf("it does not go on: %v", err)
+		}
 	}
 }
 

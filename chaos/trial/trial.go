@@ -267,6 +267,7 @@ func (t *trial) account(x *report.Round) {
 // blame finds the promise that an error breaks.
 func (t *trial) blame(x *report.Round, err error) {
 	x.Failure = err.Error()
+	t.rep.Replay += " --overwrite" // the export stays as the failure has left it
 	var other notTested
 	id := "P7"
 	switch {

@@ -33,7 +33,7 @@ be gone. A report is written as by "cairn chaos run".`,
 				return status.Errorf(status.Invalid, "name the server's export, as in --uri nbd://storage:10809/test")
 			}
 			cfg.Log = os.Stdout
-			cfg.Replay = fmt.Sprintf("cairn chaos check --uri %s --seed %d --for %v", ids.ShellWord(cfg.URI), cfg.Seed, cfg.For)
+			cfg.Replay = fmt.Sprintf("cairn chaos check --uri %s --seed %d --for %v --rate %d", ids.ShellWord(cfg.URI), cfg.Seed, cfg.For, cfg.Rate)
 			if cfg.Kill != "" {
 				cfg.Replay += fmt.Sprintf(" --gap %v --kill %s", cfg.Gap, ids.ShellWord(cfg.Kill))
 			}
