@@ -49,6 +49,8 @@ type Cluster struct {
 	own bool // the directory is ours to remove
 
 	up *upProcess // nil: not up
+
+	command []string // runs the command line of a cluster that somebody else has started
 }
 
 // Start starts a cluster, or starts again one that was stopped, and returns

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -26,6 +27,12 @@ func (e *CommandError) Error() string {
 	return fmt.Sprintf("`cairn %s` ended with status %d: %s", strings.Join(e.Args, " "), e.Status, e.Stderr)
 }
 
+// Reach is a cluster that somebody else has started: only its commands work. command runs
+// its command line, as "ssh", "10.0.0.1", "cairn" does. dir is what Dir returns.
+func Reach(dir string, command []string) *Cluster {
+	return &Cluster{cfg: Config{Dir: dir}, command: command}
+}
+
 // Cairn runs one command on this cluster and returns its stdout.
 func (c *Cluster) Cairn(ctx context.Context, args ...string) (string, error) {
 	return c.CairnWithin(ctx, commandMaxWait, args...)
@@ -36,7 +43,11 @@ func (c *Cluster) CairnWithin(ctx context.Context, most time.Duration, args ...s
 	ctx, cancel := context.WithTimeout(ctx, most)
 	defer cancel()
 	var stdout, stderr bytes.Buffer
-	cmd := exec.CommandContext(ctx, c.cfg.Bin, append(args[:len(args):len(args)], "--dir", c.cfg.Dir)...)
+	line := slices.Concat([]string{c.cfg.Bin}, args, []string{"--dir", c.cfg.Dir})
+	if c.command != nil {
+		line = slices.Concat(c.command, args)
+	}
+	cmd := exec.CommandContext(ctx, line[0], line[1:]...)
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	err := cmd.Run()
 	var exit *exec.ExitError
@@ -148,12 +159,14 @@ const askEvery = 200 * time.Millisecond
 // Await asks again and again until ok is true, and says what it last saw when
 // ctx ends first. A failed question is asked again too.
 func (c *Cluster) Await(ctx context.Context, what string, ok func(context.Context) (bool, string, error)) error {
-	for {
-		done, saw, err := ok(ctx)
-		if err == nil && done {
+	for saw := ""; ; {
+		done, now, err := ok(ctx)
+		switch {
+		case err == nil && done:
 			return nil
-		}
-		if err != nil && ctx.Err() == nil {
+		case err == nil:
+			saw = now
+		case ctx.Err() == nil: // else the question was cut short, and the answer before it says more
 			saw = err.Error()
 		}
 		select {

@@ -42,13 +42,14 @@ type Breaker interface {
 // "gateway". Unavailable: none.
 type Gatewayed interface{ Gateway() (string, error) }
 
-// The kinds of process.
+// The kinds of target.
 const (
-	KindHost = "host"
-	KindMeta = "meta"
+	KindHost  = "host"
+	KindMeta  = "meta"
+	KindSpine = "spine" // a switch between hosts: only its packets break
 )
 
-var kinds = []string{KindHost, KindMeta}
+var kinds = []string{KindHost, KindMeta, KindSpine}
 
 // leader is the target that is known only when the fault is due.
 const leader = "meta leader"

@@ -27,6 +27,7 @@ import (
 //	check P1 P5 P7                            the promises that must have been put to the test
 //	need 1000 operations                      fewer of them, or of faults, prove nothing
 //	for 1m                                    how long a round of it takes
+//	then restart host-2                       a fault without a time: once the one before is over, and all is well
 //	play crashes network                      nothing of its own: rounds of others, in turn
 type Scenario struct {
 	Name     string
@@ -43,6 +44,7 @@ type Scenario struct {
 	For      time.Duration
 	Play     []string
 	Script   fault.Script
+	InTurn   bool // the script's rules have no times: each waits for the one before
 }
 
 // Load is one kind of client.
@@ -57,7 +59,7 @@ var Loads = [][2]string{
 	{"snapshots", "takes snapshots meanwhile, reads each of them and a clone of it, and grows the volume"},
 	{"metadata", "changes and lists volumes by the command line, and repeats what fails"},
 	{"fio", "fio writes and verifies, through QEMU's NBD client"},
-	{"guest", "a VM whose file system acknowledges transactions"},
+	{"guest", "a VM whose databases, on ext4 and on xfs, acknowledge transactions"},
 }
 
 // Promises are what a run can check, each in a few words (docs/concepts.md).
@@ -88,7 +90,7 @@ func Parse(name, text string) (*Scenario, error) {
 	}
 	s := &Scenario{Name: name, Text: text}
 	var faults strings.Builder // with the lines where they were
-	n := 0
+	n, turns := 0, 0
 	for line := range strings.Lines(text) {
 		n++
 		code, comment, _ := strings.Cut(line, "#")
@@ -100,7 +102,12 @@ func Parse(name, text string) (*Scenario, error) {
 		if err != nil {
 			return nil, status.Errorf(status.Invalid, "line %d, %q: %w", n, strings.Join(words, " "), err)
 		}
-		if !own {
+		switch {
+		case own:
+		case len(words) > 0 && words[0] == "then":
+			turns++
+			faults.WriteString("at 0s " + strings.Join(words[1:], " "))
+		default:
 			faults.WriteString(strings.TrimSpace(code))
 		}
 		faults.WriteByte('\n')
@@ -108,6 +115,9 @@ func Parse(name, text string) (*Scenario, error) {
 	var err error
 	if s.Script, err = fault.Parse(faults.String()); err != nil {
 		return nil, err
+	}
+	if s.InTurn = turns > 0; s.InTurn && turns < len(s.Script.Rules) {
+		return nil, status.Errorf(status.Invalid, "faults come in turn or at times: write then before all of them, or before none")
 	}
 	return s, s.complete()
 }
@@ -226,6 +236,9 @@ func (s *Scenario) complete() error {
 	}
 	s.Hosts, s.Metas = cmp.Or(s.Hosts, 3), cmp.Or(s.Metas, 3)
 	s.Bytes, s.Copies = cmp.Or(s.Bytes, defaultBytes), cmp.Or(s.Copies, min(3, s.Hosts))
+	if s.InTurn {
+		s.For = cmp.Or(s.For, time.Hour) // it ends with its last fault
+	}
 	s.For = cmp.Or(s.For, time.Minute)
 	s.Ops, s.Faults = cmp.Or(s.Ops, 1000), cmp.Or(s.Faults, 1)
 	if len(s.Loads) == 0 {

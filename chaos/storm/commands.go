@@ -35,7 +35,7 @@ type commands struct {
 }
 
 func newCommands(r *rig, round int) *commands {
-	return &commands{r: r, prefix: fmt.Sprintf("tagged-%d-", round), history: check.NewHistory()}
+	return &commands{r: r, prefix: fmt.Sprintf("%stagged-%d-", r.prefix, round), history: check.NewHistory()}
 }
 
 // run works until ctx ends, and then looks whether what it made is there, once, and can go.

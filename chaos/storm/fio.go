@@ -17,7 +17,6 @@ import (
 )
 
 const (
-	fioVolume = "fio"
 	fioBytes  = 64 << 20
 	fioRate   = 400 // operations a second, if the scenario does not say
 	daemonMax = 20 * time.Second
@@ -31,15 +30,16 @@ type fio struct {
 	dir  string // for sockets
 }
 
+func (f *fio) volume() string { return f.r.prefix + "fio" }
+
 // run writes and verifies, again and again, until ctx ends.
 func (f *fio) run(ctx context.Context) (err error) {
 	rest := context.WithoutCancel(ctx)
-	if _, err := f.ask(rest, "volume", "create", fioVolume, "--size", "128M"); err != nil {
+	if _, err := f.ask(rest, "volume", "create", f.volume(), "--size", "128M"); err != nil {
 		return err
 	}
-	var uri string
 	hosts := f.r.Names(fault.KindHost)
-	if _, err := f.asking(rest, &uri, "volume", "attach", fioVolume, "--host", hosts[len(hosts)-1]); err != nil {
+	if _, err := f.ask(rest, "volume", "attach", f.volume(), "--host", hosts[len(hosts)-1]); err != nil {
 		return err
 	}
 	stop, own, err := f.between(rest, hosts[len(hosts)-1])
@@ -51,8 +51,8 @@ func (f *fio) run(ctx context.Context) (err error) {
 		f.done.Add(1)
 	}
 	err = errors.Join(err, stop())
-	_, derr := f.ask(rest, "volume", "detach", fioVolume, "--force")
-	_, rerr := f.ask(rest, "volume", "rm", fioVolume, "--now")
+	_, derr := f.ask(rest, "volume", "detach", f.volume(), "--force")
+	_, rerr := f.ask(rest, "volume", "rm", f.volume(), "--now")
 	return errors.Join(err, derr, rerr)
 }
 
@@ -74,8 +74,8 @@ func (f *fio) between(ctx context.Context, host string) (stop func() error, uri 
 		return nil, "", err
 	}
 	cmd := exec.Command("qemu-storage-daemon",
-		"--blockdev", "driver=nbd,node-name=n,server.type=unix,server.path="+filepath.Join(f.r.Dir(), host, "nbd.sock")+",export="+fioVolume+",reconnect-delay=120",
-		"--nbd-server", "addr.type=unix,addr.path="+own, "--export", "type=nbd,id=e,node-name=n,name="+fioVolume+",writable=on")
+		"--blockdev", "driver=nbd,node-name=n,server.type=unix,server.path="+f.r.socket(host)+",export="+f.volume()+",reconnect-delay=120",
+		"--nbd-server", "addr.type=unix,addr.path="+own, "--export", "type=nbd,id=e,node-name=n,name="+f.volume()+",writable=on")
 	var said strings.Builder
 	cmd.Stderr = &said
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
@@ -95,7 +95,7 @@ func (f *fio) between(ctx context.Context, host string) (stop func() error, uri 
 	for end := time.Now().Add(daemonMax); ; _ = linux.Sleep(ctx, 20*time.Millisecond) {
 		c, err := net.Dial("unix", own)
 		if err == nil {
-			return stop, "nbd+unix:///" + fioVolume + "?socket=" + own, c.Close()
+			return stop, "nbd+unix:///" + f.volume() + "?socket=" + own, c.Close()
 		}
 		if time.Now().After(end) {
 			return nil, "", errors.Join(fmt.Errorf("qemu-storage-daemon does not serve: %w", err), stop())

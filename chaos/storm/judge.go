@@ -33,7 +33,7 @@ func (p *play) rest(ctx context.Context) error {
 func (r *rig) heal(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, healWait)
 	defer cancel()
-	if err := r.WaitInSync(ctx, volumeName); err != nil {
+	if err := r.WaitInSync(ctx, r.volume()); err != nil {
 		return broken{"P5", fmt.Errorf("service does not return by itself: %w", err)}
 	}
 	return nil
@@ -45,9 +45,9 @@ func (r *rig) serveBy(ctx context.Context, host string) error {
 	ctx, cancel := context.WithTimeout(ctx, healWait)
 	defer cancel()
 	return r.Await(ctx, "the volume is on "+host, func(ctx context.Context) (bool, string, error) {
-		v, err := r.ShowVolume(ctx, volumeName)
+		v, err := r.ShowVolume(ctx, r.volume())
 		if err == nil && v.Holder != "" && v.Holder != host {
-			err = r.Detach(ctx, volumeName)
+			err = r.Detach(ctx, r.volume())
 		}
 		if err == nil {
 			err = r.give(ctx, host)
@@ -92,6 +92,9 @@ func linearizable(ctx context.Context, h *check.History) error {
 // verify has every store read all that it holds, until nothing bad is left: what is found
 // is repaired by the volume's gateway.
 func (r *rig) verify(ctx context.Context) error {
+	if r.far != nil {
+		return nil // no disk was broken, and the cluster's other users would feel it
+	}
 	ctx, cancel := context.WithTimeout(ctx, healWait)
 	defer cancel()
 	stores, err := r.stores(ctx, "")

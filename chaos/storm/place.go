@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -36,14 +37,14 @@ func (r *rig) place() place {
 
 // look asks the metadata where the volume is. An older answer that comes late is ignored.
 func (r *rig) look(ctx context.Context) error {
-	v, err := r.ShowVolume(ctx, volumeName)
+	v, err := r.ShowVolume(ctx, r.volume())
 	if err != nil {
 		return err
 	}
 	if v.URI == "" {
 		return errNowhere
 	}
-	next := &place{v.URI, v.Holder, v.Epoch}
+	next := &place{nbd.UnixURI(r.volume(), r.socket(v.Holder)), v.Holder, v.Epoch}
 	for {
 		old := r.where.at.Load()
 		if old != nil && old.epoch > next.epoch || r.where.at.CompareAndSwap(old, next) {
@@ -66,13 +67,13 @@ func (r *rig) give(ctx context.Context, host string, how ...string) error {
 	r.where.busy.Add(1)
 	r.where.moves.Add(1)
 	defer func() { r.where.moves.Add(1); r.where.busy.Add(-1) }()
-	_, err := r.CairnWithin(ctx, moveWait, append([]string{"volume", "attach", volumeName, "--host", host}, how...)...)
+	_, err := r.CairnWithin(ctx, moveWait, append([]string{"volume", "attach", r.volume(), "--host", host}, how...)...)
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), moveWait)
 	defer cancel()
 	looked := r.Await(ctx, "some host serves the volume", func(ctx context.Context) (bool, string, error) {
 		lerr := r.look(ctx)
 		if errors.Is(lerr, errNowhere) { // a takeover that stopped half-way: whoever wants the volume asks again
-			_, lerr = r.Cairn(ctx, "volume", "attach", volumeName, "--host", host, "--takeover", "--force")
+			_, lerr = r.Cairn(ctx, "volume", "attach", r.volume(), "--host", host, "--takeover", "--force")
 			return false, "", lerr
 		}
 		return lerr == nil, "", lerr

@@ -29,6 +29,9 @@ type rig struct {
 	hub   *hub.Hub // nil: outside a cell, where only processes break
 	disks disks
 
+	far    *far   // nil: the cluster is the run's own
+	prefix string // of the names of the run's volumes
+
 	where whereabouts
 
 	clients *clients // of this round
@@ -40,8 +43,8 @@ var (
 	_ fault.Gatewayed = (*rig)(nil)
 )
 
-// newRig starts the cluster of a folder, or starts it again.
-func newRig(ctx context.Context, cfg cluster.Config, metas int, other string, seed uint64) (r *rig, err error) {
+// startRig starts the cluster of a folder, or starts it again.
+func startRig(ctx context.Context, cfg cluster.Config, metas int, other string, seed uint64) (r *rig, err error) {
 	r = &rig{other: other, disks: disks{file: filepath.Join(cfg.Dir, "run", "disks")}}
 	run := filepath.Join(cfg.Dir, "run")
 	if err := os.MkdirAll(run, 0o700); err != nil {
@@ -219,8 +222,38 @@ func (r *rig) close() error {
 	if r.hub != nil {
 		err = errors.Join(err, r.hub.Close())
 	}
+	if r.far != nil {
+		err = errors.Join(err, r.far.Close())
+	}
 	return err
 }
+
+// Names lists the nodes of a kind.
+func (r *rig) Names(kind string) []string {
+	if r.far != nil {
+		return r.far.Names(kind)
+	}
+	return r.Cluster.Names(kind)
+}
+
+// targets are all nodes, by kind.
+func (r *rig) targets() map[string][]string {
+	return map[string][]string{fault.KindHost: r.Names(fault.KindHost), fault.KindMeta: r.Names(fault.KindMeta), fault.KindSpine: r.Names(fault.KindSpine)}
+}
+
+// breaker is what does the faults.
+func (r *rig) breaker() fault.Cluster {
+	if r.far != nil {
+		return r.far
+	}
+	return r
+}
+
+// volume is the name of the volume under test.
+func (r *rig) volume() string { return r.prefix + "v" }
+
+// socket is where programs on this machine reach a host's NBD server.
+func (r *rig) socket(host string) string { return filepath.Join(r.Dir(), host, "nbd.sock") }
 
 // Gateway is the host that serves the volume.
 func (r *rig) Gateway() (string, error) { return r.place().host, nil }

@@ -30,19 +30,15 @@ func (s *storm) round(ctx context.Context, most time.Duration) (*report.Round, e
 	if len(s.rounds) > 1 || n > 1 {
 		fmt.Fprintf(s.cfg.Faults, "# round %d: %s, seed %d\n", n, sc.Name, x.Seed)
 	}
-	scheduler, err := fault.NewScheduler(sc.Script, x.Seed, map[string][]string{fault.KindHost: s.rig.Names(fault.KindHost), fault.KindMeta: s.rig.Names(fault.KindMeta)})
-	if err != nil {
-		return nil, err
-	}
 	held := s.state.Held
 	s.state.Round, s.state.Held = n, nil
 	if err := s.save(); err != nil { // so the next slice knows if this round is cut off
 		return nil, err
 	}
-	err = s.boot(ctx, sc)
+	err := s.boot(ctx, sc)
 	p := s.newPlay(sc, x, held)
 	if err == nil {
-		err = p.attack(ctx, scheduler, min(most, sc.For))
+		err = p.attack(ctx, min(most, sc.For))
 	}
 	if err == nil {
 		err = p.rest(ctx)
@@ -121,7 +117,7 @@ func (s *storm) boot(ctx context.Context, sc *scenario.Scenario) error {
 }
 
 // attack breaks the cluster under the load until the time is over, or the faults are.
-func (p *play) attack(round context.Context, s *fault.Scheduler, most time.Duration) error {
+func (p *play) attack(round context.Context, most time.Duration) error {
 	ctx, failed := context.WithCancelCause(round)
 	defer failed(nil)
 	p.clients.fail.Store(&failed)
@@ -148,7 +144,12 @@ func (p *play) attack(round context.Context, s *fault.Scheduler, most time.Durat
 	if p.teller != nil {
 		beside("P2", func() error { return p.teller.run(storm) })
 	}
-	err := fault.Run(storm, fault.Config{Scheduler: s, Cluster: p.rig, Log: p.note})
+	var err error
+	if p.sc.InTurn {
+		err = p.inTurn(storm)
+	} else {
+		err = p.strike(storm, p.sc.Script, p.x.Seed, p.note)
+	}
 	over()
 	others.Wait()
 	p.x.LengthMs = p.rec.Since().Milliseconds()
@@ -156,6 +157,44 @@ func (p *play) attack(round context.Context, s *fault.Scheduler, most time.Durat
 		return cause
 	}
 	return err
+}
+
+// strike does the faults of a script, and undoes them.
+func (p *play) strike(ctx context.Context, script fault.Script, seed uint64, log func(fault.Done)) error {
+	s, err := fault.NewScheduler(script, seed, p.rig.targets())
+	if err != nil {
+		return err
+	}
+	return fault.Run(ctx, fault.Config{Scheduler: s, Cluster: p.rig.breaker(), Log: log})
+}
+
+// inTurn does one fault after the other, however slow the machine is. Between two, clients
+// work and all copies catch up. A fault that finds nobody to hit is tried again.
+func (p *play) inTurn(ctx context.Context) error {
+	for i, rule := range p.sc.Script.Rules {
+		for try, missed := 0, true; missed && try < turnTries; try++ {
+			missed = false
+			began := p.rec.Since().Round(time.Millisecond)
+			err := p.strike(ctx, fault.Script{Rules: []fault.Rule{rule}}, p.x.Seed+uint64(i)<<32, func(d fault.Done) {
+				d.At += began
+				missed = missed || d.Note != ""
+				p.note(d)
+			})
+			if err != nil {
+				return err
+			}
+			if err = p.clients.calm(ctx, turnOps); err == nil {
+				err = p.rig.heal(ctx)
+			}
+			if ctx.Err() != nil {
+				return nil
+			}
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // note prints a fault and puts it on the time line.

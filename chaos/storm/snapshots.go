@@ -10,6 +10,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/fault"
+	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 )
@@ -44,11 +45,11 @@ func (s *snapshots) run(ctx context.Context) error {
 }
 
 func (s *snapshots) one(ctx context.Context, name string, rng *rand.Rand) error {
-	full := ids.SnapshotName(volumeName, name)
+	full := ids.SnapshotName(s.r.volume(), name)
 	h := s.clients.load.History()
 	began := h.NowNs()
 	var said string
-	if _, err := s.asking(ctx, &said, "volume", "snapshot", "create", volumeName, "--name", name); err != nil {
+	if _, err := s.asking(ctx, &said, "volume", "snapshot", "create", s.r.volume(), "--name", name); err != nil {
 		return err
 	}
 	ended := h.NowNs()
@@ -61,7 +62,7 @@ func (s *snapshots) one(ctx context.Context, name string, rng *rand.Rand) error 
 			h.Add(check.Op{Client: s.client, Kind: check.Read, Block: block, Value: v, InvokeNs: began, ReturnNs: ended})
 		}
 	}
-	if err := s.clone(ctx, full, "clone-"+name, held, rng); err != nil {
+	if err := s.clone(ctx, full, s.r.prefix+"clone-"+name, held, rng); err != nil {
 		return err
 	}
 	if _, err := s.ask(ctx, "volume", "snapshot", "rm", full); err != nil {
@@ -77,14 +78,14 @@ func (s *snapshots) attach(ctx context.Context, name string, rng *rand.Rand) (ur
 	ctx, cancel := context.WithTimeout(ctx, commandWait)
 	defer cancel()
 	err = s.r.Await(ctx, name+" is attached", func(ctx context.Context) (bool, string, error) {
-		out, err := s.r.Cairn(ctx, "volume", "attach", name, "--host", hosts[rng.IntN(len(hosts))])
+		host := hosts[rng.IntN(len(hosts))]
+		_, err := s.r.Cairn(ctx, "volume", "attach", name, "--host", host)
 		if err != nil && strings.Contains(err.Error(), "attached on") { // it was, and nobody heard of it
-			v, serr := s.r.ShowVolume(ctx, name)
-			if out = v.URI; serr == nil && out != "" {
-				err = nil
+			if v, serr := s.r.ShowVolume(ctx, name); serr == nil && v.URI != "" {
+				host, err = v.Holder, nil
 			}
 		}
-		uri = strings.TrimSpace(out)
+		uri = nbd.UnixURI(name, s.r.socket(host))
 		return err == nil, "", err
 	})
 	return uri, err
@@ -133,10 +134,10 @@ func (s *snapshots) clone(ctx context.Context, snapshot, name string, held map[u
 
 // grow enlarges the volume while it is in use.
 func (s *snapshots) grow(ctx context.Context) error {
-	v, err := s.r.ShowVolume(ctx, volumeName)
+	v, err := s.r.ShowVolume(ctx, s.r.volume())
 	if err != nil || v.SizeBytes >= growMost*minVolume {
 		return nil // it is asked next time
 	}
-	_, err = s.ask(ctx, "volume", "resize", volumeName, "--size", fmt.Sprint(v.SizeBytes+growBytes))
+	_, err = s.ask(ctx, "volume", "resize", s.r.volume(), "--size", fmt.Sprint(v.SizeBytes+growBytes))
 	return err
 }

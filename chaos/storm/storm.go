@@ -13,6 +13,7 @@ import (
 	"io"
 	"math"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -21,13 +22,13 @@ import (
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/guest"
+	"github.com/cairnstore/cairn/chaos/remote"
 	"github.com/cairnstore/cairn/chaos/report"
 	"github.com/cairnstore/cairn/chaos/scenario"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
 const (
-	volumeName = "v"
 	minVolume  = 128 << 20
 	storeSize  = "512M" // fills several times in a minute: space is won back all the while
 	largeStore = "2G"   // where a guest has disks too
@@ -39,6 +40,8 @@ const (
 	clientsOfRound = 256 // numbers: for the load, and for what snapshots and clones do
 
 	calmOps    = 1000 // answered after the last fault, before the load ends
+	turnOps    = 300  // answered between two faults that come in turn
+	turnTries  = 10   // of such a fault
 	shortRound = 3 * time.Second
 	moveWait   = 90 * time.Second
 	healWait   = 3 * time.Minute
@@ -50,17 +53,18 @@ type Config struct {
 	Bin      string // the cairn binary; "": the environment's CAIRN_BIN
 	Other    string // another build of it, for upgrades
 	Scenario *scenario.Scenario
-	Seed     uint64        // decides what the scenario leaves open, and the load
-	For      time.Duration // under attack, in all; 0: one round of each scenario
-	Round    int           // play this round alone, as a longer run would; 0: from the first on
-	Rate     int           // block operations a second; 0: as the scenario says
-	Dir      string        // of a run that may be continued, and then is; "": none
-	Faults   io.Writer     // gets each fault as a line of a script, which repeats them
-	Talk     io.Writer     // gets the cluster's logs when the run fails
-	History  string        // file for what the clients saw, when that is impossible
-	Guest    guest.Image   // for scenarios with a guest
-	Subject  string        // what the report calls this build
-	Replay   string        // the command that does the same again, without --for and --round
+	Seed     uint64         // decides what the scenario leaves open, and the load
+	For      time.Duration  // under attack, in all; 0: one round of each scenario
+	Round    int            // play this round alone, as a longer run would; 0: from the first on
+	Rate     int            // block operations a second; 0: as the scenario says
+	Dir      string         // of a run that may be continued, and then is; "": none
+	Remote   *remote.Config // the machines of a cluster that runs; nil: the run starts its own
+	Faults   io.Writer      // gets each fault as a line of a script, which repeats them
+	Talk     io.Writer      // gets the cluster's logs when the run fails
+	History  string         // file for what the clients saw, when that is impossible
+	Guest    guest.Image    // for scenarios with a guest
+	Subject  string         // what the report calls this build
+	Replay   string         // the command that does the same again, without --for and --round
 }
 
 // storm is a run.
@@ -94,12 +98,7 @@ func Run(ctx context.Context, cfg Config) (_ *report.Report, err error) {
 	if err := s.begin(ctx, filepath.Join(dir, clusterDir)); err != nil {
 		return nil, err
 	}
-	defer func() {
-		if (s.rep.Verdict == report.Failed || err != nil) && ctx.Err() == nil {
-			fmt.Fprintln(cfg.Talk, s.rig.Tail())
-		}
-		err = errors.Join(err, s.rig.close())
-	}()
+	defer func() { err = errors.Join(err, s.end(ctx, err)) }()
 	if err := s.play(ctx); err != nil {
 		return nil, err
 	}
@@ -108,6 +107,9 @@ func Run(ctx context.Context, cfg Config) (_ *report.Report, err error) {
 
 // play plays rounds until the time is over, or one fails.
 func (s *storm) play(ctx context.Context) error {
+	if err := s.rig.serveBy(ctx, s.rig.Names(fault.KindHost)[0]); err != nil {
+		return err
+	}
 	left, rounds := s.cfg.For, math.MaxInt
 	if left == 0 {
 		left, rounds = math.MaxInt64, len(s.rounds)
@@ -138,7 +140,19 @@ func (s *storm) possible() error {
 	if s.cfg.Round > 0 && s.cfg.Dir != "" {
 		return status.Errorf(status.Invalid, "--round plays one round on a new cluster: leave --continue out")
 	}
+	if s.cfg.Remote != nil && s.cfg.Dir != "" {
+		return status.Errorf(status.Invalid, "only a run with a cluster of its own is continued: leave --continue out")
+	}
 	for _, sc := range s.rounds {
+		if s.cfg.Remote != nil {
+			if err := possibleFar(sc); err != nil {
+				return err
+			}
+			continue
+		}
+		if slices.ContainsFunc(sc.Script.Rules, func(r fault.Rule) bool { return strings.HasPrefix(r.Target, fault.KindSpine) }) {
+			return status.Errorf(status.Invalid, "%s breaks spines: start `cairn net lab up`, and name its directory with --lab", sc.Name)
+		}
 		if sc.NeedsCell() && !cell.Inside() {
 			return status.Errorf(status.Unsupported, "%s breaks networks, disks or power, which needs a cell of its own: run it by `cairn chaos run`", sc.Name)
 		}
@@ -159,16 +173,23 @@ func (s *storm) possible() error {
 	return nil
 }
 
-// begin starts the cluster, and has its first host serve the volume.
-func (s *storm) begin(ctx context.Context, dir string) (err error) {
+// newRig starts the cluster, or finds it.
+func (s *storm) newRig(ctx context.Context, dir string) (*rig, error) {
+	if s.cfg.Remote != nil {
+		return reachRig(ctx, *s.cfg.Remote, dir)
+	}
 	sc, size := s.cfg.Scenario, storeSize
 	for _, r := range s.rounds {
 		if _, ok := r.Has("guest"); ok {
 			size = largeStore
 		}
 	}
-	s.rig, err = newRig(ctx, cluster.Config{Bin: s.cfg.Bin, Dir: dir, Hosts: sc.Hosts, Args: []string{"--store-size", size}}, sc.Metas, s.cfg.Other, s.cfg.Seed)
-	if err != nil {
+	return startRig(ctx, cluster.Config{Bin: s.cfg.Bin, Dir: dir, Hosts: sc.Hosts, Args: []string{"--store-size", size}}, sc.Metas, s.cfg.Other, s.cfg.Seed)
+}
+
+// begin sees that there is a cluster with the volume.
+func (s *storm) begin(ctx context.Context, dir string) (err error) {
+	if s.rig, err = s.newRig(ctx, dir); err != nil {
 		return err
 	}
 	defer func() {
@@ -176,13 +197,33 @@ func (s *storm) begin(ctx context.Context, dir string) (err error) {
 			err = errors.Join(err, s.rig.close())
 		}
 	}()
-	if _, err := s.rig.ShowVolume(ctx, volumeName); err == nil { // the run goes on
-		return s.rig.serveBy(ctx, firstHost)
+	for _, sc := range s.rounds { // other machines have been heard of only now
+		if _, err := fault.NewScheduler(sc.Script, s.cfg.Seed, s.rig.targets()); err != nil {
+			return err
+		}
 	}
-	if err := s.rig.CreateVolume(ctx, volumeName, sc.Bytes, sc.Copies); err != nil {
-		return err
+	if _, err := s.rig.ShowVolume(ctx, s.rig.volume()); err != nil { // else the run goes on
+		if err := s.rig.CreateVolume(ctx, s.rig.volume(), s.cfg.Scenario.Bytes, s.cfg.Scenario.Copies); err != nil {
+			return err
+		}
 	}
-	return s.rig.give(ctx, firstHost)
+	if s.rig.far != nil {
+		fmt.Fprintf(s.cfg.Faults, "# the names of this run's volumes begin with %s\n", s.rig.prefix)
+	}
+	return nil
 }
 
-const firstHost = "host-1"
+// end stops the cluster, or takes the volume out of one that is not the run's.
+func (s *storm) end(ctx context.Context, failure error) (err error) {
+	failed := (s.rep.Verdict == report.Failed || failure != nil) && ctx.Err() == nil
+	switch {
+	case s.rig.far == nil && failed:
+		fmt.Fprintln(s.cfg.Talk, s.rig.Tail())
+	case s.rig.far == nil:
+	case s.rep.Verdict == report.Failed && s.rep.Trouble == "":
+		fmt.Fprintf(s.cfg.Talk, "the volume %s stays, to be looked at\n", s.rig.volume())
+	default:
+		err = s.rig.far.removeVolume(context.WithoutCancel(ctx))
+	}
+	return errors.Join(err, s.rig.close())
+}

@@ -1,11 +1,14 @@
 package storm
 
 import (
+	"context"
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
+	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/report"
 )
 
@@ -40,5 +43,22 @@ func TestRecorder(t *testing.T) {
 	}
 	if len(x.Slots) > 480 || sum != 100_000 {
 		t.Errorf("%d slots with %d operations", len(x.Slots), sum)
+	}
+}
+
+// A wait that ends in the middle of a question tells the answer before it.
+func TestAVainWaitSaysWhy(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	asked := 0
+	err := cluster.Reach("", nil).Await(ctx, "all is well", func(context.Context) (bool, string, error) {
+		if asked++; asked == 1 {
+			return false, "", errors.New("nobody leads")
+		}
+		cancel()
+		return false, "", ctx.Err()
+	})
+	if err == nil || !strings.HasSuffix(err.Error(), "last: nobody leads") {
+		t.Error(err)
 	}
 }

@@ -1,12 +1,17 @@
 package cli
 
 import (
+	"bufio"
 	"bytes"
+	"cmp"
 	"encoding/xml"
+	"errors"
+	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -100,63 +105,169 @@ func TestEveryFault(t *testing.T) {
 	}
 }
 
-// A run that is killed, at any moment, leaves no process; its files go with the next run.
+// processesWith are those with this in their environment.
+func processesWith(t *testing.T, variable string) (out []string) {
+	t.Helper()
+	all, err := filepath.Glob("/proc/[0-9]*")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, dir := range all {
+		if env, _ := os.ReadFile(dir + "/environ"); bytes.Contains(env, []byte(variable+"\x00")) { // none if it has ended
+			args, _ := os.ReadFile(dir + "/cmdline")
+			out = append(out, strings.ReplaceAll(string(args), "\x00", " "))
+		}
+	}
+	return out
+}
+
+// A run that is interrupted or killed, at any moment, leaves no process, and so no mount and
+// no network. The files of a killed one go with the next run. CAIRN_CHAOS_INTERRUPTS says
+// how often.
 func TestAKilledRunLeavesNothing(t *testing.T) {
+	times, err := strconv.Atoi(cmp.Or(os.Getenv("CAIRN_CHAOS_INTERRUPTS"), "3"))
+	if err != nil {
+		t.Fatal(err)
+	}
 	tmp := t.TempDir()
-	left := func() (out []string) {
-		all, err := os.ReadDir("/proc")
+	runs := func() (locked []string) { // a folder without a lock is empty, and goes when it is a minute old
+		locked, err := filepath.Glob(filepath.Join(tmp, "*", "lock"))
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, e := range all {
-			if b, err := os.ReadFile("/proc/" + e.Name() + "/cmdline"); err == nil && bytes.Contains(b, []byte(tmp)) {
-				out = append(out, string(bytes.ReplaceAll(b, []byte{0}, []byte{' '})))
-			}
-		}
-		return out
+		return locked
 	}
-	begin := func(args ...string) *exec.Cmd {
-		cmd := exec.Command(bin(t), append([]string{"chaos", "run", "network", "--report", ""}, args...)...)
-		cmd.Env = append(os.Environ(), "TMPDIR="+tmp)
+	underFaults := 0
+	for i := range times {
+		sig, after := []syscall.Signal{syscall.SIGKILL, syscall.SIGINT, syscall.SIGTERM}[i%3], rand.N(6*time.Second)
+		before := runs()
+		cmd := exec.Command(bin(t), "chaos", "run", "testdata/all-at-once.txt", "--report", "", "--seed", strconv.Itoa(i))
+		var out bytes.Buffer
+		cmd.Env, cmd.Stdout = append(os.Environ(), "TMPDIR="+tmp), &out
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
-		return cmd
-	}
-	for i, sig := range []syscall.Signal{syscall.SIGKILL, syscall.SIGTERM, syscall.SIGKILL} {
-		cmd := begin()
-		time.Sleep(time.Duration(i*i+1) * time.Second) // not a wait: which moment is hit
+		time.Sleep(after) // not a wait: which moment is hit
 		if err := cmd.Process.Signal(sig); err != nil {
 			t.Fatal(err)
 		}
 		_ = cmd.Wait() // it was ended
-		for end := time.Now().Add(commandWait); len(left()) > 0; time.Sleep(20 * time.Millisecond) {
+		if out.Len() > 0 {
+			underFaults++
+		}
+		for end := time.Now().Add(commandWait); len(processesWith(t, "TMPDIR="+tmp)) > 0; time.Sleep(20 * time.Millisecond) {
 			if time.Now().After(end) {
-				t.Fatalf("signal %v leaves %q", sig, left())
+				t.Fatalf("%v after %v leaves %q", sig, after, processesWith(t, "TMPDIR="+tmp))
+			}
+		}
+		if mounts, err := os.ReadFile("/proc/self/mounts"); err != nil || bytes.Contains(mounts, []byte(tmp)) {
+			t.Fatalf("%v after %v leaves mounts: %v\n%s", sig, after, err, mounts)
+		}
+		for _, lock := range runs() {
+			old := slices.Contains(before, lock)
+			if old && out.Len() > 0 || !old && sig != syscall.SIGKILL {
+				t.Fatalf("%v after %v leaves %s; of an earlier run: %v", sig, after, filepath.Dir(lock), old)
 			}
 		}
 	}
-	for range 2 { // the first one may meet a process that is still dying, and has its lock
-		if err := begin("--for", "3s").Wait(); err != nil {
-			t.Log(err) // three seconds may be too few to pass
-		}
+	t.Logf("%d runs were ended, %d of them under faults", times, underFaults)
+}
+
+// Slices of a run add up, also after one was killed in the middle of a fault. A round of them
+// is played again by its number, with the same faults.
+func TestChaosContinues(t *testing.T) {
+	dir, file := filepath.Join(t.TempDir(), "d"), filepath.Join(t.TempDir(), "short.txt")
+	if err := os.WriteFile(file, []byte("hosts 4\nat 100ms..900ms full host 1s\n"), 0o600); err != nil {
+		t.Fatal(err)
 	}
-	files, err := os.ReadDir(tmp)
-	if err != nil || len(files) > 0 {
-		t.Errorf("left in %s: %v, %v", tmp, files, err)
+	slice := func(args ...string) string {
+		t.Helper()
+		r, _ := chaos(t, append([]string{file, "--seed", "5"}, args...)...)
+		if r.status != exitOK {
+			t.Fatalf("%v: status %d: %s\n%s", args, r.status, r.out, r.err)
+		}
+		return r.out
+	}
+	slice("--continue", dir)
+
+	killed := exec.Command(bin(t), "chaos", "run", file, "--seed", "5", "--for", "1h", "--continue", dir)
+	killed.Env = append(os.Environ(), "KILLED="+dir)
+	out, err := killed.StdoutPipe()
+	if err == nil {
+		err = killed.Start()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	for lines := bufio.NewScanner(out); lines.Scan() && !strings.Contains(lines.Text(), " full host-"); {
+	}
+	beside, _ := chaos(t, file, "--continue", dir)
+	_, _ = killed.Process.Kill(), killed.Wait() // it was killed
+	if beside.status == exitOK || !strings.Contains(beside.err, "another slice") {
+		t.Errorf("a second slice at once: status %d: %s", beside.status, beside.err)
+	}
+	for len(processesWith(t, "KILLED="+dir)) > 0 {
+		time.Sleep(20 * time.Millisecond)
+	}
+
+	slice("--continue", dir)
+	rep, err := report.Read(filepath.Join(dir, "report.json"))
+	if err != nil || rep == nil || len(rep.Rounds) < 2 || rep.Faults != len(rep.Rounds) || rep.Operations <= rep.Rounds[len(rep.Rounds)-1].Operations {
+		t.Fatalf("%+v, %v", rep, err)
+	}
+	last := rep.Rounds[len(rep.Rounds)-1]
+	if again := slice("--round", strconv.Itoa(last.Number)); !strings.Contains(again, last.Events[0].Line+"\n") {
+		t.Errorf("round %d had %q, and again:\n%s", last.Number, last.Events[0].Line, again)
 	}
 }
 
-// Slices of a run add up.
-func TestChaosContinues(t *testing.T) {
-	dir := filepath.Join(t.TempDir(), "d")
-	for slice := 1; slice <= 2; slice++ {
-		if r, _ := chaos(t, "crashes", "--for", "6s", "--continue", dir); !strings.Contains(r.out, "# round") && slice == 2 {
-			t.Fatalf("slice %d, status %d: %s\n%s", slice, r.status, r.out, r.err)
+// A cluster that runs elsewhere, here in a lab, bears every fault that is done to other
+// machines, and keeps nothing of the run. Without the consent of each machine nothing happens.
+func TestChaosElsewhere(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root makes a lab")
+	}
+	dir := t.TempDir()
+	lab := exec.Command(bin(t), "net", "lab", "up", "--dir", dir, "--hosts", "3")
+	lab.Stderr = t.Output()
+	out, err := lab.StdoutPipe()
+	if err == nil {
+		err = lab.Start()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() {
+		if err := errors.Join(lab.Process.Signal(syscall.SIGTERM), lab.Wait()); err != nil {
+			t.Error(err)
+		}
+	}()
+	if line, err := bufio.NewReader(out).ReadString('\n'); err != nil {
+		t.Fatalf("no lab: %q, %v", line, err)
+	}
+	on := func(host string, args ...string) string {
+		t.Helper()
+		out, err := exec.Command(bin(t), append([]string{"net", "lab", "exec", "--dir", dir, host, "cairn"}, args...)...).CombinedOutput()
+		if err != nil {
+			t.Fatalf("%v: %v: %s", args, err, out)
+		}
+		return string(out)
+	}
+	on("host-2", "chaos", "allow", "--end")
+	machines := []string{"--machines", "host-1,host-2,host-3", "--via", bin(t) + " net lab exec --dir " + dir}
+	for scenario, says := range map[string]string{
+		"crashes":   "host-2: this machine does not let a run break it",
+		"power-cut": "needs a cluster of the run's own",
+	} {
+		if r, _ := chaos(t, append(machines, scenario)...); r.status == exitOK || r.out != "" || !strings.Contains(r.err, says) {
+			t.Errorf("%s: status %d: %s%s", scenario, r.status, r.out, r.err)
 		}
 	}
-	rep, err := report.Read(filepath.Join(dir, "report.json"))
-	if err != nil || rep == nil || len(rep.Rounds) != 2 || rep.Operations != rep.Rounds[0].Operations+rep.Rounds[1].Operations || rep.Verdict == report.Failed {
-		t.Fatalf("%+v, %v", rep, err)
+	on("host-2", "chaos", "allow", "--for", "1h")
+	if r, _ := chaos(t, "testdata/elsewhere.txt", "--lab", dir); r.status != exitOK {
+		t.Fatalf("status %d: %s\n%s", r.status, r.out, r.err)
+	}
+	if list := on("host-1", "volume", "ls"); strings.Contains(list, "chaos-") {
+		t.Errorf("volumes are left:\n%s", list)
 	}
 }

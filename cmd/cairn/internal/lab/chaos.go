@@ -38,7 +38,7 @@ the first time, Debian's package archive for the guest's kernel. Leaves nothing 
 // Chaos is `cairn chaos`.
 func Chaos() *cobra.Command {
 	cmd := &cobra.Command{Use: "chaos", Short: "Break things on purpose, and check every promise"}
-	cmd.AddCommand(chaosRunCommand(), chaosListCommand(), chaosCheckCommand(), chaosSimCommand(), chaosReplayCommand())
+	cmd.AddCommand(chaosRunCommand(), chaosListCommand(), chaosCheckCommand(), chaosAllowCommand(), chaosAgentCommand(), chaosSimCommand(), chaosReplayCommand())
 	return cmd
 }
 

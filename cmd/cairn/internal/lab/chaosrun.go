@@ -12,6 +12,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/cell"
 	"github.com/cairnstore/cairn/chaos/fault"
+	"github.com/cairnstore/cairn/chaos/remote"
 	"github.com/cairnstore/cairn/chaos/report"
 	"github.com/cairnstore/cairn/chaos/scenario"
 	"github.com/cairnstore/cairn/chaos/storm"
@@ -19,6 +20,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/text"
 )
 
@@ -27,7 +29,7 @@ const defaultScenario = "crashes"
 
 func chaosRunCommand() *cobra.Command {
 	cfg := storm.Config{}
-	var script, name string
+	var script, name, lab, machines, via string
 	cmd := &cobra.Command{
 		Use:   "run [SCENARIO|FILE]",
 		Short: "Break a cluster of real processes under load, and check what its clients saw",
@@ -46,37 +48,41 @@ scenarios; a FILE, which has a dot or a slash in its name, holds one of yours:
 The seed decides what the scenario leaves open. Each fault is printed as a line of a scenario,
 so that a file with these lines repeats them. A report for people (.html), programs (.json) and
 CI (.xml) is written. The run has processes, mounts and networks of its own: nothing of it is
-left, also when it is killed.`,
-		Example: "  cairn chaos run power-cut --seed 7\n  cairn chaos run my-night.txt --for 10m\n  cairn chaos run mixed --for 1h --continue /srv/chaos   # again, and the hours add up",
-		Args:    cobra.MaximumNArgs(1),
+left, also when it is killed.
+
+With --lab or --machines the run breaks a cluster that is there already: its processes and its
+packets, never its disks. Each machine must have given its consent, by "cairn chaos allow".`,
+		Example: "  cairn chaos run power-cut --seed 7\n  cairn chaos run my-night.txt --for 10m\n  cairn chaos run mixed --for 1h --continue /srv/chaos   # again, and the hours add up\n" +
+			"  cairn chaos run fabric --lab /tmp/lab\n  cairn chaos run crashes --machines 10.0.0.1,10.0.0.2,10.0.0.3",
+		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			what := defaultScenario
 			if len(args) == 1 {
 				what = args[0]
 			}
 			if script != "" {
-				what = script
+				if what = script; !strings.ContainsAny(what, "./") {
+					what = "./" + what
+				}
 			}
-			if cfg.Scenario, err = findScenario(what, script != ""); err != nil {
+			if cfg.Scenario, err = findScenario(what); err != nil {
 				return err
 			}
 			if !cmd.Flags().Changed("for") && cfg.Scenario.For > 0 {
 				cfg.For = 0
 			}
-			cfg.Replay = fmt.Sprintf("cairn chaos run %s --seed %d", ids.ShellWord(what), cfg.Seed)
-			for _, name := range []string{"rate", "other"} {
-				if f := cmd.Flags().Lookup(name); f.Changed {
-					cfg.Replay += " --" + name + " " + ids.ShellWord(f.Value.String())
-				}
+			cfg.Replay = replayOf(cmd, what, cfg.Seed)
+			switch {
+			case lab != "":
+				cfg.Remote, err = labMachines(cmd.Context(), lab)
+			case machines == "":
+				err = enterCell(cmd.Context(), &cfg)
+			case strings.TrimSpace(via) == "":
+				err = status.Errorf(status.Invalid, "--via is a command, as ssh")
+			default:
+				cfg.Remote = &remote.Config{Via: strings.Fields(via), Machines: strings.Split(machines, ",")}
 			}
-			if err := prepareGuest(cmd.Context(), &cfg); err != nil {
-				return err
-			}
-			in, code, err := cell.Enter(cmd.Context())
-			if !in && err == nil {
-				os.Exit(code) // the run has taken place, and has said what there is to say
-			}
-			if err != nil && cfg.Scenario.NeedsCell() {
+			if err != nil {
 				return err
 			}
 			return runStorm(cmd.Context(), cfg, name)
@@ -92,7 +98,37 @@ left, also when it is killed.`,
 	f.StringVar(&name, "report", "cairn-chaos-report", "the report's name, without .html, .json and .xml; \"\": none")
 	f.StringVar(&cfg.Dir, "continue", "", "folder of a run that goes on where it was; a new one begins it")
 	f.StringVar(&cfg.Other, "other", "", "program of another build of cairn, for upgrades")
+	f.StringVar(&lab, "lab", "", "break the cluster of the \"cairn net lab\" that runs in this directory")
+	f.StringVar(&machines, "machines", "", "break the cluster on these machines, with commas between them")
+	f.StringVar(&via, "via", "ssh -l root", "runs a command on one of the machines: its name and the command follow")
+	cmd.MarkFlagsMutuallyExclusive("lab", "machines")
 	return cmd
+}
+
+// replayOf is the command that plays the same again, however long.
+func replayOf(cmd *cobra.Command, what string, seed uint64) string {
+	line := fmt.Sprintf("cairn chaos run %s --seed %d", ids.ShellWord(what), seed)
+	for _, name := range []string{"rate", "other", "lab", "machines", "via"} {
+		if f := cmd.Flags().Lookup(name); f.Changed {
+			line += " --" + name + " " + ids.ShellWord(f.Value.String())
+		}
+	}
+	return line
+}
+
+// enterCell returns in a cell, or outside where there is none and none is needed.
+func enterCell(ctx context.Context, cfg *storm.Config) error {
+	if err := prepareGuest(ctx, cfg); err != nil {
+		return err
+	}
+	in, code, err := cell.Enter(ctx)
+	if !in && err == nil {
+		os.Exit(code) // the run has taken place, and has said what there is to say
+	}
+	if cfg.Scenario.NeedsCell() {
+		return err
+	}
+	return nil
 }
 
 // prepareGuest makes what a guest boots, if one takes part.
@@ -111,8 +147,8 @@ func prepareGuest(ctx context.Context, cfg *storm.Config) error {
 }
 
 // findScenario reads a file, or finds one of cairn's own.
-func findScenario(what string, isFile bool) (*scenario.Scenario, error) {
-	if !isFile && !strings.ContainsAny(what, "./") {
+func findScenario(what string) (*scenario.Scenario, error) {
+	if !strings.ContainsAny(what, "./") {
 		return scenario.Find(what)
 	}
 	b, err := text.ReadFile(what)
@@ -180,7 +216,11 @@ func chaosListCommand() *cobra.Command {
 					Seconds  float64  `json:"roundSeconds"`
 					Text     string   `json:"text"`
 				}{s.Name, s.Question, append([]string{}, s.Check...), s.For.Seconds(), s.Text}
-				l.Add(row, s.Name, s.Question, units.Dash(strings.Join(s.Check, " ")), s.For.String())
+				round := s.For.String()
+				if s.InTurn || len(s.Play) > 0 {
+					round = "" // it has no fixed length
+				}
+				l.Add(row, s.Name, s.Question, units.Dash(strings.Join(s.Check, " ")), units.Dash(round))
 			}
 			return l.End(nil)
 		},

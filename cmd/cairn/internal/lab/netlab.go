@@ -28,7 +28,8 @@ func Network(dir func() string) *cobra.Command {
 		Short: "A leaf-spine network with a cairn cluster in it, on this machine, to cut and look at",
 		Long: `A leaf-spine network of namespaces with a real cairn cluster in it, on this machine.
 Needs root, BIRD and nft. Nothing outside its directory is touched, and nothing is left
-when it ends. --dir names the directory; one lab runs in each.`,
+when it ends. --dir names the directory; one lab runs in each. A host or metadata node that
+ends is started again. "cairn chaos run --lab DIR" breaks a lab by a scenario.`,
 		Example: `  cairn net lab up --dir /tmp/lab                  in one terminal
   cairn net lab exec --dir /tmp/lab host-1 cairn volume create v --size 1G
   cairn net lab exec --dir /tmp/lab host-1 cairn volume attach v --host host-1
@@ -114,7 +115,10 @@ func labUp(ctx context.Context, cfg netlab.Config) (err error) {
 		return err
 	}
 	fmt.Printf("the lab is ready: %d spines, %d hosts in %s (%.1f s)\n", cfg.Spines, cfg.Hosts, cfg.Dir, time.Since(began).Seconds())
-	return l.Serve(ctx, cluster)
+	if cluster == nil {
+		return l.Serve(ctx, nil)
+	}
+	return serveLab(ctx, l, cluster)
 }
 
 func labExecCommand(dir func() string) *cobra.Command {
