@@ -45,6 +45,7 @@ type Scenario struct {
 	Play     []string
 	Script   fault.Script
 	InTurn   bool // the script's rules have no times: each waits for the one before
+	Again    bool // they begin anew until the time is over
 }
 
 // Load is one kind of client.
@@ -237,7 +238,8 @@ func (s *Scenario) complete() error {
 	s.Hosts, s.Metas = cmp.Or(s.Hosts, 3), cmp.Or(s.Metas, 3)
 	s.Bytes, s.Copies = cmp.Or(s.Bytes, defaultBytes), cmp.Or(s.Copies, min(3, s.Hosts))
 	if s.InTurn {
-		s.For = cmp.Or(s.For, time.Hour) // it ends with its last fault
+		s.Again = s.For > 0
+		s.For = cmp.Or(s.For, time.Hour) // without a length it ends with its last fault
 	}
 	s.For = cmp.Or(s.For, time.Minute)
 	s.Ops, s.Faults = cmp.Or(s.Ops, 1000), cmp.Or(s.Faults, 1)
@@ -252,7 +254,7 @@ func (s *Scenario) complete() error {
 
 // Ends reports whether the faults end by themselves.
 func (s *Scenario) Ends() bool {
-	return len(s.Play) == 0 && !slices.ContainsFunc(s.Script.Rules, func(r fault.Rule) bool { return r.Every })
+	return len(s.Play) == 0 && !s.Again && !slices.ContainsFunc(s.Script.Rules, func(r fault.Rule) bool { return r.Every })
 }
 
 // Has reports whether clients of a kind take part.

@@ -60,6 +60,16 @@ for 90s
 	}
 }
 
+// Faults in turn end with the last one, or come again for as long as the round is said to be.
+func TestInTurn(t *testing.T) {
+	for text, again := range map[string]bool{"": false, "for 5s": true} {
+		s, err := Parse("x", "then kill host\nthen cut host-2 1s in\n"+text)
+		if err != nil || !s.InTurn || s.Again != again || s.Ends() == again || len(s.Script.Rules) != 2 || s.Script.Rules[1].How != "in" {
+			t.Errorf("%q: %+v, %v", text, s, err)
+		}
+	}
+}
+
 // A bad file gets one sentence with the line.
 func TestParseSaysWhatIsWrong(t *testing.T) {
 	for text, want := range map[string]string{

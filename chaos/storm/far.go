@@ -35,10 +35,21 @@ func reachRig(ctx context.Context, cfg remote.Config, dir string) (*rig, error) 
 	}
 	r := &rig{Cluster: cluster.Reach(dir, c.Command()), prefix: "chaos-" + strings.ToLower(rand.Text()[:6]) + "-"}
 	r.far = &far{c, r}
-	if err := os.MkdirAll(r.run(), 0o700); err != nil {
+	if err := errors.Join(os.MkdirAll(r.run(), 0o700), allUp(ctx, r.Cluster)); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
 	return r, nil
+}
+
+// allUp refuses a cluster that has a fault already: one more might stop its users' volumes.
+func allUp(ctx context.Context, c *cluster.Cluster) error {
+	hosts, err := c.Hosts(ctx)
+	for _, h := range hosts {
+		if !h.Up {
+			return status.Errorf(status.Unavailable, "%s is down already: bring it back or remove it, before a run breaks more", h.Name)
+		}
+	}
+	return err
 }
 
 // possibleFar refuses a scenario that is not played on other machines.

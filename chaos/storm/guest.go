@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/guest"
@@ -55,9 +56,9 @@ type teller struct {
 	image    guest.Image
 	rate     int // transactions a second, at most
 	con      *guest.Console
-	at       string // its console's socket
-	acked    int    // acknowledged to a client outside
-	restarts int    // it was booted again, wherever
+	at       string       // its console's socket
+	acked    atomic.Int64 // acknowledged to a client outside
+	restarts int          // it was booted again, wherever
 }
 
 // GuestImage makes what the guest boots. The first time it needs Debian's packages, which a
@@ -123,14 +124,14 @@ func (g *teller) look(ctx context.Context) error {
 		return g.boot(whole)
 	}
 	first, rest, _ := strings.Cut(strings.TrimSpace(out.Text), "\n")
-	n, err := strconv.Atoi(strings.TrimSpace(first))
+	n, err := strconv.ParseInt(strings.TrimSpace(first), 10, 64)
 	switch {
 	case err != nil || strings.TrimSpace(rest) != "":
 		return fmt.Errorf("the guest saw errors: %s", out.Text)
-	case n > 0 && n < g.acked:
-		return fmt.Errorf("the guest acknowledged transaction %d, and has only %d now", g.acked, n)
+	case n > 0 && n < g.acked.Load():
+		return fmt.Errorf("the guest acknowledged transaction %d, and has only %d now", g.acked.Load(), n)
 	}
-	g.acked = max(g.acked, n)
+	g.acked.Store(max(g.acked.Load(), n))
 	g.done.Add(1)
 	return nil
 }
@@ -150,12 +151,12 @@ func (g *teller) boot(ctx context.Context) error {
 	}
 	f = f[len(f)-4:] // ok N ok N
 	for i, name := range []string{"ext4", "xfs"} {
-		n, err := strconv.Atoi(f[2*i+1])
-		if err != nil || f[2*i] != "ok" || n < g.acked {
-			return fmt.Errorf("the database on %s is %s with transaction %s, and %d were acknowledged", name, f[2*i], f[2*i+1], g.acked)
+		n, err := strconv.ParseInt(f[2*i+1], 10, 64)
+		if err != nil || f[2*i] != "ok" || n < g.acked.Load() {
+			return fmt.Errorf("the database on %s is %s with transaction %s, and %d were acknowledged", name, f[2*i], f[2*i+1], g.acked.Load())
 		}
 	}
-	if g.acked > 0 {
+	if g.acked.Load() > 0 {
 		g.restarts++
 	}
 	return nil
@@ -193,10 +194,10 @@ func (g *teller) hangUp() {
 }
 
 // await waits until the guest has acknowledged so many more.
-func (g *teller) await(ctx context.Context, what string, more int) error {
+func (g *teller) await(ctx context.Context, what string, more int64) error {
 	ctx, cancel := context.WithTimeout(ctx, guestWait)
 	defer cancel()
-	want := g.acked + more
+	want := g.acked.Load() + more
 	var broke error
 	err := g.r.Await(ctx, what, func(ctx context.Context) (bool, string, error) {
 		err := g.look(ctx)
@@ -204,7 +205,7 @@ func (g *teller) await(ctx context.Context, what string, more int) error {
 			broke = err
 			return true, "", nil
 		}
-		return g.acked >= want, fmt.Sprintf("%d acknowledged, %v", g.acked, err), nil
+		return g.acked.Load() >= want, fmt.Sprintf("%d acknowledged, %v", g.acked.Load(), err), nil
 	})
 	return errors.Join(broke, err)
 }

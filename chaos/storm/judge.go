@@ -143,9 +143,9 @@ func (p *play) credit(hosts int) {
 	p.rep.PowerCuts += p.clients.cuts
 	if p.teller != nil {
 		add("P2", p.teller.restarts, "losses of power or of a guest's host; all that was flushed was there")
-		add("P9", p.teller.restarts, "starts of a guest on another host; its databases whole after each")
+		add("P9", p.teller.restarts, "starts of a guest that had lost its host; its file systems and databases whole after each")
 		p.teller.restarts = 0
-		p.rep.Transactions = p.teller.acked
+		p.rep.Transactions = int(p.teller.acked.Load())
 	}
 	if p.command != nil {
 		add("P8", int(p.command.done.Load()), "changes and reads of metadata, repeated when they failed")

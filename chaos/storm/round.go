@@ -12,6 +12,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/report"
 	"github.com/cairnstore/cairn/chaos/scenario"
+	"github.com/cairnstore/cairn/proto/linux"
 )
 
 // A round has stages:
@@ -168,14 +169,15 @@ func (p *play) strike(ctx context.Context, script fault.Script, seed uint64, log
 	return fault.Run(ctx, fault.Config{Scheduler: s, Cluster: p.rig.breaker(), Log: log})
 }
 
-// inTurn does one fault after the other, however slow the machine is. Between two, clients
-// work and all copies catch up. A fault that finds nobody to hit is tried again.
+// inTurn does one fault after the other, however slow the machine is. A fault that finds
+// nobody to hit is tried again.
 func (p *play) inTurn(ctx context.Context) error {
-	for i, rule := range p.sc.Script.Rules {
+	rules := p.sc.Script.Rules
+	for i := 0; i < len(rules) || p.sc.Again; i++ {
 		for try, missed := 0, true; missed && try < turnTries; try++ {
 			missed = false
 			began := p.rec.Since().Round(time.Millisecond)
-			err := p.strike(ctx, fault.Script{Rules: []fault.Rule{rule}}, p.x.Seed+uint64(i)<<32, func(d fault.Done) {
+			err := p.strike(ctx, fault.Script{Rules: []fault.Rule{rules[i%len(rules)]}}, p.x.Seed+uint64(i)<<32, func(d fault.Done) {
 				d.At += began
 				missed = missed || d.Note != ""
 				p.note(d)
@@ -183,10 +185,7 @@ func (p *play) inTurn(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
-			if err = p.clients.calm(ctx, turnOps); err == nil {
-				err = p.rig.heal(ctx)
-			}
-			if ctx.Err() != nil {
+			if err = p.recovered(ctx); ctx.Err() != nil {
 				return nil
 			}
 			if err != nil {
@@ -195,6 +194,21 @@ func (p *play) inTurn(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// recovered waits until clients and the guest work, and all copies have caught up.
+func (p *play) recovered(ctx context.Context) error {
+	if p.teller != nil {
+		for want := p.teller.acked.Load() + minTrades; p.teller.acked.Load() < want; {
+			if err := linux.Sleep(ctx, lookEvery); err != nil {
+				return err
+			}
+		}
+	}
+	if err := p.clients.calm(ctx, turnOps); err != nil {
+		return err
+	}
+	return p.rig.heal(ctx)
 }
 
 // note prints a fault and puts it on the time line.

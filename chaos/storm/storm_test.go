@@ -10,6 +10,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/report"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // Each failure is a promise's, or the run's own.
@@ -43,6 +44,15 @@ func TestRecorder(t *testing.T) {
 	}
 	if len(x.Slots) > 480 || sum != 100_000 {
 		t.Errorf("%d slots with %d operations", len(x.Slots), sum)
+	}
+}
+
+func TestABrokenClusterIsLeftAlone(t *testing.T) {
+	for up, want := range map[string]status.Kind{"true": status.OK, "false": status.Unavailable} {
+		c := cluster.Reach("", []string{"sh", "-c", `echo '[{"name":"a","up":true},{"name":"b","up":` + up + `}]'`})
+		if err := allUp(t.Context(), c); status.Of(err) != want {
+			t.Errorf("b is up: %s: %v", up, err)
+		}
 	}
 }
 

@@ -217,7 +217,7 @@ func chaosListCommand() *cobra.Command {
 					Text     string   `json:"text"`
 				}{s.Name, s.Question, append([]string{}, s.Check...), s.For.Seconds(), s.Text}
 				round := s.For.String()
-				if s.InTurn || len(s.Play) > 0 {
+				if s.InTurn && !s.Again || len(s.Play) > 0 {
 					round = "" // it has no fixed length
 				}
 				l.Add(row, s.Name, s.Question, units.Dash(strings.Join(s.Check, " ")), units.Dash(round))
