@@ -115,7 +115,7 @@ func (s *snapshots) clone(ctx context.Context, snapshot, name string, held map[u
 	if err != nil {
 		return err
 	}
-	l := check.NewLoad(check.Config{Dial: check.NBD(uri, nil), Seed: s.seed, Base: areaBase, Blocks: areaBlocks, Ops: cloneOps, Conns: 1, Depth: 4,
+	l := check.NewLoad(check.Config{Dial: withoutTrim(check.NBD(uri, nil)), Seed: s.seed, Base: areaBase, Blocks: areaBlocks, Ops: cloneOps, Conns: 1, Depth: 4,
 		FirstClient: s.client + 1})
 	l.AfterPowerLoss(held)
 	if _, err = l.ReadAll(ctx); err == nil {
@@ -131,6 +131,19 @@ func (s *snapshots) clone(ctx context.Context, snapshot, name string, held map[u
 	_, rerr := s.ask(ctx, "volume", "rm", name, "--now")
 	return errors.Join(derr, rerr)
 }
+
+// withoutTrim writes zeros where the load would trim. The load expects zeros after a trim, which
+// NBD does not promise: a clone shows its origin's blocks until it has a chunk of its own.
+func withoutTrim(dial func(context.Context) (check.Device, error)) func(context.Context) (check.Device, error) {
+	return func(ctx context.Context) (check.Device, error) {
+		d, err := dial(ctx)
+		return zeroing{d}, err
+	}
+}
+
+type zeroing struct{ check.Device }
+
+func (d zeroing) Trim(off, n int64) error { return d.WriteZeroes(off, n) }
 
 // grow enlarges the volume while it is in use.
 func (s *snapshots) grow(ctx context.Context) error {

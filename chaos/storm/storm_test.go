@@ -47,6 +47,27 @@ func TestRecorder(t *testing.T) {
 	}
 }
 
+// newClone is a block of a clone without a chunk of its own: a trim leaves the origin's data.
+type newClone struct {
+	check.Device
+	zeros bool
+}
+
+func (c *newClone) Trim(_, _ int64) error        { return nil }
+func (c *newClone) WriteZeroes(_, _ int64) error { c.zeros = true; return nil }
+
+// What the history enters as zeros are zeros, on a clone too.
+func TestATrimOfACloneLeavesZeros(t *testing.T) {
+	c := &newClone{}
+	d, err := withoutTrim(func(context.Context) (check.Device, error) { return c, nil })(t.Context())
+	if err == nil {
+		err = d.Trim(0, check.BlockBytes)
+	}
+	if err != nil || !c.zeros {
+		t.Errorf("zeros: %v, %v", c.zeros, err)
+	}
+}
+
 func TestABrokenClusterIsLeftAlone(t *testing.T) {
 	for up, want := range map[string]status.Kind{"true": status.OK, "false": status.Unavailable} {
 		c := cluster.Reach("", []string{"sh", "-c", `echo '[{"name":"a","up":true},{"name":"b","up":` + up + `}]'`})
