@@ -28,6 +28,9 @@ const (
 // systems, and says which was acknowledged last. The machine's disks are made at its first
 // boot. At each later one they are mounted, which replays their journals, and then checked.
 // It may be cut off, and given again. $gap is the pause between two transactions, in µs.
+//
+// SQLite commits by removing its journal, and only "extra" syncs that: with "full" a power cut
+// takes the last transaction back on any disk.
 const tellerScript = `
 mkdir -p /a /b
 begin() {
@@ -44,7 +47,7 @@ begin /dev/vdb /b 'mkfs.xfs -q -f' 'xfs_repair -n'
 for d in /a /b; do sqlite3 $d/db 'pragma integrity_check; select ifnull(max(n),0) from t'; done
 mkdir /tmp/begun || exit 6
 (i=$(sqlite3 /a/db 'select ifnull(max(n),0) from t'); while i=$((i+1)); do
-  for d in /a /b; do sqlite3 $d/db "pragma synchronous=full; insert or ignore into t values($i)" || exit; done
+  for d in /a /b; do sqlite3 $d/db "pragma synchronous=extra; insert or ignore into t values($i)" || exit; done
   echo $i >/tmp/n && mv /tmp/n /tmp/acked
   usleep $gap
 done) </dev/null >/dev/null 2>/tmp/err &
