@@ -19,6 +19,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/report"
+	"github.com/cairnstore/cairn/proto/linux"
 )
 
 // chaos runs `cairn chaos run` in a folder of its own, which has its report.
@@ -121,6 +122,12 @@ func processesWith(t *testing.T, variable string) (out []string) {
 	return out
 }
 
+// lockIsHeld tells a run that is still dying: its environment goes before its files are closed.
+func lockIsHeld(file string) bool {
+	f, err := linux.LockFile(file)
+	return err != nil || f.Close() != nil
+}
+
 // A run that is interrupted or killed, at any moment, leaves no process, and so no mount and
 // no network. The files of a killed one go with the next run. CAIRN_CHAOS_INTERRUPTS says
 // how often.
@@ -137,14 +144,20 @@ func TestAKilledRunLeavesNothing(t *testing.T) {
 		}
 		return locked
 	}
-	underFaults := 0
 	for i := range times {
-		sig, after := []syscall.Signal{syscall.SIGKILL, syscall.SIGINT, syscall.SIGTERM}[i%3], rand.N(6*time.Second)
+		sig, after := []syscall.Signal{syscall.SIGKILL, syscall.SIGINT, syscall.SIGTERM}[i%3], rand.N(3*time.Second)
 		before := runs()
 		cmd := exec.Command(bin(t), "chaos", "run", "testdata/all-at-once.txt", "--report", "", "--seed", strconv.Itoa(i))
-		var out bytes.Buffer
-		cmd.Env, cmd.Stdout = append(os.Environ(), "TMPDIR="+tmp), &out
-		if err := cmd.Start(); err != nil {
+		cmd.Env = append(os.Environ(), "TMPDIR="+tmp)
+		out, err := cmd.StdoutPipe()
+		if err == nil {
+			err = cmd.Start()
+		}
+		underFaults := i%2 == 1 // else the moment counts from its start
+		if err == nil && underFaults {
+			_, err = bufio.NewReader(out).ReadString('\n')
+		}
+		if err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(after) // not a wait: which moment is hit
@@ -152,10 +165,7 @@ func TestAKilledRunLeavesNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 		_ = cmd.Wait() // it was ended
-		if out.Len() > 0 {
-			underFaults++
-		}
-		for end := time.Now().Add(commandWait); len(processesWith(t, "TMPDIR="+tmp)) > 0; time.Sleep(20 * time.Millisecond) {
+		for end := time.Now().Add(commandWait); len(processesWith(t, "TMPDIR="+tmp)) > 0 || slices.ContainsFunc(runs(), lockIsHeld); time.Sleep(20 * time.Millisecond) {
 			if time.Now().After(end) {
 				t.Fatalf("%v after %v leaves %q", sig, after, processesWith(t, "TMPDIR="+tmp))
 			}
@@ -165,12 +175,11 @@ func TestAKilledRunLeavesNothing(t *testing.T) {
 		}
 		for _, lock := range runs() {
 			old := slices.Contains(before, lock)
-			if old && out.Len() > 0 || !old && sig != syscall.SIGKILL {
+			if old && underFaults || !old && sig != syscall.SIGKILL {
 				t.Fatalf("%v after %v leaves %s; of an earlier run: %v", sig, after, filepath.Dir(lock), old)
 			}
 		}
 	}
-	t.Logf("%d runs were ended, %d of them under faults", times, underFaults)
 }
 
 // Slices of a run add up, also after one was killed in the middle of a fault. A round of them
@@ -206,7 +215,7 @@ func TestChaosContinues(t *testing.T) {
 	if beside.status == exitOK || !strings.Contains(beside.err, "another slice") {
 		t.Errorf("a second slice at once: status %d: %s", beside.status, beside.err)
 	}
-	for len(processesWith(t, "KILLED="+dir)) > 0 {
+	for len(processesWith(t, "KILLED="+dir)) > 0 || lockIsHeld(filepath.Join(dir, "lock")) {
 		time.Sleep(20 * time.Millisecond)
 	}
 
