@@ -60,25 +60,36 @@ for 90s
 	}
 }
 
+// Faults in turn end with the last one, or come again for as long as the round is said to be.
+func TestInTurn(t *testing.T) {
+	for text, again := range map[string]bool{"": false, "for 5s": true} {
+		s, err := Parse("x", "then kill host\nthen cut host-2 1s in\n"+text)
+		if err != nil || !s.InTurn || s.Again != again || s.Ends() == again || len(s.Script.Rules) != 2 || s.Script.Rules[1].How != "in" {
+			t.Errorf("%q: %+v, %v", text, s, err)
+		}
+	}
+}
+
 // A bad file gets one sentence with the line.
 func TestParseSaysWhatIsWrong(t *testing.T) {
 	for text, want := range map[string]string{
-		"hosts many":                `line 3, "hosts many": write a number from 1 to 16`,
-		"metas 2":                   `metadata nodes are 1, 3 or 5`,
-		"volume 1G":                 `as in volume 256M 3`,
-		"volume 1M 3":               `at least 128M`,
-		"load coffee":               `the loads are blocks`,
-		"load blocks fast":          `write a number from 1`,
-		"load guest\nload guest":    `line 4, "load guest": this load is there already`,
-		"check P12":                 `"P12" is no promise`,
-		"need some operations":      `write need NUMBER operations`,
-		"for ever":                  `write a time from 1s to 1h`,
-		"play":                      `name the scenarios`,
-		"play crashes\nload blocks": `no faults or loads of its own`,
-		"every 3s melt host":        `line 3, "every 3s melt host": "melt" is no fault`,
-		"kill host":                 `line 3, "kill host": write at|every TIME`,
-		"at 3s wipe meta":           `wipe is for hosts`,
-		"hosts 2\nvolume 1G 3":      `3 copies need as many hosts`,
+		"hosts many":                      `line 3, "hosts many": write a number from 1 to 16`,
+		"metas 2":                         `metadata nodes are 1, 3 or 5`,
+		"volume 1G":                       `as in volume 256M 3`,
+		"volume 1M 3":                     `at least 128M`,
+		"load coffee":                     `the loads are blocks`,
+		"load blocks fast":                `write a number from 1`,
+		"load guest\nload guest":          `line 4, "load guest": this load is there already`,
+		"check P12":                       `"P12" is no promise`,
+		"need some operations":            `write need NUMBER operations`,
+		"for ever":                        `write a time from 1s to 1h`,
+		"play":                            `name the scenarios`,
+		"play crashes\nload blocks":       `no faults or loads of its own`,
+		"every 3s melt host":              `line 3, "every 3s melt host": "melt" is no fault`,
+		"kill host":                       `line 3, "kill host": write at|every TIME`,
+		"at 3s wipe meta":                 `wipe is for hosts`,
+		"then kill host\nat 3s kill meta": `write then before all of them`,
+		"hosts 2\nvolume 1G 3":            `3 copies need as many hosts`,
 	} {
 		_, err := Parse("x", "# ?\n\n"+text)
 		if !errors.Is(err, status.Invalid) || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "\n") {

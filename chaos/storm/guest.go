@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/guest"
@@ -19,28 +20,36 @@ const (
 	guestWait   = 6 * time.Minute // emulated guests are slow; until the guest answers, on whatever host
 	consoleWait = 20 * time.Second
 	lookEvery   = 300 * time.Millisecond
-	minTrades   = 3 // transactions after the last fault, before it is judged
+	minTrades   = 3  // transactions after the last fault, before it is judged
+	tellerRate  = 20 // transactions a second at most, if the scenario does not say
 )
 
 // tellerScript commits one transaction after the other to a database on each of two file
 // systems, and says which was acknowledged last. The machine's disks are made at its first
-// boot and checked at each later one. It may be cut off, and given again.
+// boot. At each later one they are mounted, which replays their journals, and then checked.
+// It may be cut off, and given again. $gap is the pause between two transactions, in µs.
+//
+// SQLite commits by removing its journal, and only "extra" syncs that: with "full" a power cut
+// takes the last transaction back on any disk.
 const tellerScript = `
 mkdir -p /a /b
 begin() {
   if ! grep -q " $2 " /proc/mounts; then
     blkid $1 >/dev/null 2>&1 || $3 $1 >/dev/null 2>&1 || exit 4
+    mount $1 $2 && umount $2 || exit 3
+    $4 $1 >/tmp/checked 2>&1 || { cat /tmp/checked; exit 7; }
     mount $1 $2 || exit 3
   fi
   sqlite3 $2/db 'create table if not exists t(n integer primary key)' || exit 5
 }
-begin /dev/vda /a 'mkfs.ext4 -q -F'
-begin /dev/vdb /b 'mkfs.xfs -q -f'
+begin /dev/vda /a 'mkfs.ext4 -q -F' 'e2fsck -fn'
+begin /dev/vdb /b 'mkfs.xfs -q -f' 'xfs_repair -n'
 for d in /a /b; do sqlite3 $d/db 'pragma integrity_check; select ifnull(max(n),0) from t'; done
 mkdir /tmp/begun || exit 6
 (i=$(sqlite3 /a/db 'select ifnull(max(n),0) from t'); while i=$((i+1)); do
-  for d in /a /b; do sqlite3 $d/db "pragma synchronous=full; insert or ignore into t values($i)" || exit; done
+  for d in /a /b; do sqlite3 $d/db "pragma synchronous=extra; insert or ignore into t values($i)" || exit; done
   echo $i >/tmp/n && mv /tmp/n /tmp/acked
+  usleep $gap
 done) </dev/null >/dev/null 2>/tmp/err &
 `
 
@@ -48,10 +57,11 @@ done) </dev/null >/dev/null 2>/tmp/err &
 type teller struct {
 	*commands
 	image    guest.Image
+	rate     int // transactions a second, at most
 	con      *guest.Console
-	at       string // its console's socket
-	acked    int    // acknowledged to a client outside
-	restarts int    // it was booted again, wherever
+	at       string       // its console's socket
+	acked    atomic.Int64 // acknowledged to a client outside
+	restarts int          // it was booted again, wherever
 }
 
 // GuestImage makes what the guest boots. The first time it needs Debian's packages, which a
@@ -117,14 +127,14 @@ func (g *teller) look(ctx context.Context) error {
 		return g.boot(whole)
 	}
 	first, rest, _ := strings.Cut(strings.TrimSpace(out.Text), "\n")
-	n, err := strconv.Atoi(strings.TrimSpace(first))
+	n, err := strconv.ParseInt(strings.TrimSpace(first), 10, 64)
 	switch {
 	case err != nil || strings.TrimSpace(rest) != "":
 		return fmt.Errorf("the guest saw errors: %s", out.Text)
-	case n > 0 && n < g.acked:
-		return fmt.Errorf("the guest acknowledged transaction %d, and has only %d now", g.acked, n)
+	case n > 0 && n < g.acked.Load():
+		return fmt.Errorf("the guest acknowledged transaction %d, and has only %d now", g.acked.Load(), n)
 	}
-	g.acked = max(g.acked, n)
+	g.acked.Store(max(g.acked.Load(), n))
 	g.done.Add(1)
 	return nil
 }
@@ -133,7 +143,7 @@ func (g *teller) look(ctx context.Context) error {
 func (g *teller) boot(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, guestWait)
 	defer cancel()
-	out, err := g.con.Run(ctx, tellerScript)
+	out, err := g.con.Run(ctx, fmt.Sprint("gap=", 1_000_000/g.rate, tellerScript))
 	if err != nil {
 		g.hangUp()
 		return away(err)
@@ -144,12 +154,12 @@ func (g *teller) boot(ctx context.Context) error {
 	}
 	f = f[len(f)-4:] // ok N ok N
 	for i, name := range []string{"ext4", "xfs"} {
-		n, err := strconv.Atoi(f[2*i+1])
-		if err != nil || f[2*i] != "ok" || n < g.acked {
-			return fmt.Errorf("the database on %s is %s with transaction %s, and %d were acknowledged", name, f[2*i], f[2*i+1], g.acked)
+		n, err := strconv.ParseInt(f[2*i+1], 10, 64)
+		if err != nil || f[2*i] != "ok" || n < g.acked.Load() {
+			return fmt.Errorf("the database on %s is %s with transaction %s, and %d were acknowledged", name, f[2*i], f[2*i+1], g.acked.Load())
 		}
 	}
-	if g.acked > 0 {
+	if g.acked.Load() > 0 {
 		g.restarts++
 	}
 	return nil
@@ -187,10 +197,10 @@ func (g *teller) hangUp() {
 }
 
 // await waits until the guest has acknowledged so many more.
-func (g *teller) await(ctx context.Context, what string, more int) error {
+func (g *teller) await(ctx context.Context, what string, more int64) error {
 	ctx, cancel := context.WithTimeout(ctx, guestWait)
 	defer cancel()
-	want := g.acked + more
+	want := g.acked.Load() + more
 	var broke error
 	err := g.r.Await(ctx, what, func(ctx context.Context) (bool, string, error) {
 		err := g.look(ctx)
@@ -198,7 +208,7 @@ func (g *teller) await(ctx context.Context, what string, more int) error {
 			broke = err
 			return true, "", nil
 		}
-		return g.acked >= want, fmt.Sprintf("%d acknowledged, %v", g.acked, err), nil
+		return g.acked.Load() >= want, fmt.Sprintf("%d acknowledged, %v", g.acked.Load(), err), nil
 	})
 	return errors.Join(broke, err)
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/report"
 	"github.com/cairnstore/cairn/chaos/scenario"
-	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/linux"
 )
 
 // A round has stages:
@@ -31,19 +31,15 @@ func (s *storm) round(ctx context.Context, most time.Duration) (*report.Round, e
 	if len(s.rounds) > 1 || n > 1 {
 		fmt.Fprintf(s.cfg.Faults, "# round %d: %s, seed %d\n", n, sc.Name, x.Seed)
 	}
-	scheduler, err := fault.NewScheduler(sc.Script, x.Seed, map[string][]string{fault.KindHost: s.rig.Names(fault.KindHost), fault.KindMeta: s.rig.Names(fault.KindMeta)})
-	if err != nil {
-		return nil, err
-	}
 	held := s.state.Held
 	s.state.Round, s.state.Held = n, nil
-	if err := s.save(s.cfg.Dir); err != nil { // if this round is cut off, nobody knows what blocks hold
+	if err := s.save(); err != nil { // so the next slice knows if this round is cut off
 		return nil, err
 	}
-	err = s.boot(ctx, sc)
+	err := s.boot(ctx, sc)
 	p := s.newPlay(sc, x, held)
 	if err == nil {
-		err = p.attack(ctx, scheduler, min(most, sc.For))
+		err = p.attack(ctx, min(most, sc.For))
 	}
 	if err == nil {
 		err = p.rest(ctx)
@@ -86,10 +82,8 @@ func (s *storm) newPlay(sc *scenario.Scenario, x *report.Round, held map[uint64]
 	p := &play{storm: s, sc: sc, x: x, rec: report.NewRecorder()}
 	blocks, _ := sc.Has("blocks")
 	first := x.Number * clientsOfRound
-	l := check.NewLoad(check.Config{Dial: s.rig.dial(p.rec), Seed: s.state.Content, Base: areaBase, Blocks: areaBlocks, Conns: conns, Depth: depth, Rate: blocks.Rate, FirstClient: first})
-	if held != nil {
-		l.AfterPowerLoss(held)
-	}
+	l := check.NewLoad(check.Config{Dial: s.rig.dial(p.rec), Seed: s.state.Content, Base: areaBase, Blocks: areaBlocks, Conns: conns, Depth: depth, Rate: cmp.Or(s.cfg.Rate, blocks.Rate), FirstClient: first})
+	l.AfterPowerLoss(held)
 	p.clients = &clients{load: l, judged: linearizable}
 	s.rig.clients = p.clients
 	if _, ok := sc.Has("metadata"); ok {
@@ -109,12 +103,14 @@ func (s *storm) newPlay(sc *scenario.Scenario, x *report.Round, held map[uint64]
 
 // boot starts the guest, if the scenario has one.
 func (s *storm) boot(ctx context.Context, sc *scenario.Scenario) error {
-	if _, ok := sc.Has("guest"); !ok {
+	l, ok := sc.Has("guest")
+	if !ok {
 		return nil
 	}
 	if s.teller == nil {
 		s.teller = &teller{commands: newCommands(s.rig, 0), image: s.cfg.Guest}
 	}
+	s.teller.rate = cmp.Or(l.Rate, tellerRate)
 	if err := s.teller.begin(ctx); err != nil {
 		return broken{"P2", err}
 	}
@@ -122,7 +118,7 @@ func (s *storm) boot(ctx context.Context, sc *scenario.Scenario) error {
 }
 
 // attack breaks the cluster under the load until the time is over, or the faults are.
-func (p *play) attack(round context.Context, s *fault.Scheduler, most time.Duration) error {
+func (p *play) attack(round context.Context, most time.Duration) error {
 	ctx, failed := context.WithCancelCause(round)
 	defer failed(nil)
 	p.clients.fail.Store(&failed)
@@ -149,7 +145,12 @@ func (p *play) attack(round context.Context, s *fault.Scheduler, most time.Durat
 	if p.teller != nil {
 		beside("P2", func() error { return p.teller.run(storm) })
 	}
-	err := fault.Run(storm, fault.Config{Scheduler: s, Cluster: p.rig, Log: p.note})
+	var err error
+	if p.sc.InTurn {
+		err = p.inTurn(storm)
+	} else {
+		err = p.strike(storm, p.sc.Script, p.x.Seed, p.note)
+	}
 	over()
 	others.Wait()
 	p.x.LengthMs = p.rec.Since().Milliseconds()
@@ -157,6 +158,57 @@ func (p *play) attack(round context.Context, s *fault.Scheduler, most time.Durat
 		return cause
 	}
 	return err
+}
+
+// strike does the faults of a script, and undoes them.
+func (p *play) strike(ctx context.Context, script fault.Script, seed uint64, log func(fault.Done)) error {
+	s, err := fault.NewScheduler(script, seed, p.rig.targets())
+	if err != nil {
+		return err
+	}
+	return fault.Run(ctx, fault.Config{Scheduler: s, Cluster: p.rig.breaker(), Log: log})
+}
+
+// inTurn does one fault after the other, however slow the machine is. A fault that finds
+// nobody to hit is tried again.
+func (p *play) inTurn(ctx context.Context) error {
+	rules := p.sc.Script.Rules
+	for i := 0; i < len(rules) || p.sc.Again; i++ {
+		for try, missed := 0, true; missed && try < turnTries; try++ {
+			missed = false
+			began := p.rec.Since().Round(time.Millisecond)
+			err := p.strike(ctx, fault.Script{Rules: []fault.Rule{rules[i%len(rules)]}}, p.x.Seed+uint64(i)<<32, func(d fault.Done) {
+				d.At += began
+				missed = missed || d.Note != ""
+				p.note(d)
+			})
+			if err != nil {
+				return err
+			}
+			if err = p.recovered(ctx); ctx.Err() != nil {
+				return nil
+			}
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// recovered waits until clients and the guest work, and all copies have caught up.
+func (p *play) recovered(ctx context.Context) error {
+	if p.teller != nil {
+		for want := p.teller.acked.Load() + minTrades; p.teller.acked.Load() < want; {
+			if err := linux.Sleep(ctx, lookEvery); err != nil {
+				return err
+			}
+		}
+	}
+	if err := p.clients.calm(ctx, turnOps); err != nil {
+		return err
+	}
+	return p.rig.heal(ctx)
 }
 
 // note prints a fault and puts it on the time line.
@@ -203,15 +255,13 @@ func (b broken) Unwrap() error { return b.error }
 // blame says whose fault a round's end was: that of a promise, or of the run itself.
 func (s *storm) blame(x *report.Round, err error, h *check.History) {
 	x.Failure = err.Error()
+	s.rep.Replay = fmt.Sprintf("%s --round %d", s.cfg.Replay, x.Number)
 	id := promiseOf(err)
 	if id == "" {
 		s.rep.Trouble = x.Failure
 		return
 	}
 	s.rep.Promise(id).Broken = x.Failure
-	if len(s.rounds) > 1 || x.Number > 1 {
-		s.rep.Replay = fmt.Sprintf("cairn chaos run %s --seed %d", ids.ShellWord(x.Scenario), x.Seed)
-	}
 	if s.cfg.History == "" {
 		return
 	}

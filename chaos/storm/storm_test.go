@@ -1,12 +1,16 @@
 package storm
 
 import (
+	"context"
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
+	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/report"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // Each failure is a promise's, or the run's own.
@@ -40,5 +44,52 @@ func TestRecorder(t *testing.T) {
 	}
 	if len(x.Slots) > 480 || sum != 100_000 {
 		t.Errorf("%d slots with %d operations", len(x.Slots), sum)
+	}
+}
+
+// newClone is a block of a clone without a chunk of its own: a trim leaves the origin's data.
+type newClone struct {
+	check.Device
+	zeros bool
+}
+
+func (c *newClone) Trim(_, _ int64) error        { return nil }
+func (c *newClone) WriteZeroes(_, _ int64) error { c.zeros = true; return nil }
+
+// What the history enters as zeros are zeros, on a clone too.
+func TestATrimOfACloneLeavesZeros(t *testing.T) {
+	c := &newClone{}
+	d, err := withoutTrim(func(context.Context) (check.Device, error) { return c, nil })(t.Context())
+	if err == nil {
+		err = d.Trim(0, check.BlockBytes)
+	}
+	if err != nil || !c.zeros {
+		t.Errorf("zeros: %v, %v", c.zeros, err)
+	}
+}
+
+func TestABrokenClusterIsLeftAlone(t *testing.T) {
+	for up, want := range map[string]status.Kind{"true": status.OK, "false": status.Unavailable} {
+		c := cluster.Reach("", []string{"sh", "-c", `echo '[{"name":"a","up":true},{"name":"b","up":` + up + `}]'`})
+		if err := allUp(t.Context(), c); status.Of(err) != want {
+			t.Errorf("b is up: %s: %v", up, err)
+		}
+	}
+}
+
+// A wait that ends in the middle of a question tells the answer before it.
+func TestAVainWaitSaysWhy(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	asked := 0
+	err := cluster.Reach("", nil).Await(ctx, "all is well", func(context.Context) (bool, string, error) {
+		if asked++; asked == 1 {
+			return false, "", errors.New("nobody leads")
+		}
+		cancel()
+		return false, "", ctx.Err()
+	})
+	if err == nil || !strings.HasSuffix(err.Error(), "last: nobody leads") {
+		t.Error(err)
 	}
 }
