@@ -179,7 +179,11 @@ func (d *driver) create(ctx context.Context, op *pb.CreateVolume, from *origin) 
 			}
 		}
 	}
-	res, err := d.s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_CloneVolume{CloneVolume: &pb.CloneVolume{Volume: from.volume.Name, Snapshot: name, Name: op.Name}}})
+	clone := &pb.CloneVolume{Volume: from.volume.Name, Snapshot: name, Name: op.Name, WrappedBy: op.WrappedBy}
+	if op.Tenant != "" {
+		clone.Tenant = &op.Tenant
+	}
+	res, err := d.s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_CloneVolume{CloneVolume: clone}})
 	if err != nil {
 		return nil, err
 	}

@@ -42,7 +42,6 @@ type Config struct {
 	Cluster  *admin.Session // of the controller; nil: this is no controller
 	Node     string         // this machine's name in Kubernetes; "": this is no node
 	Device   string         // folder of this machine's service for volumes
-	Zones    map[string]string
 	Log      *slog.Logger
 }
 

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/kubernetes-csi/csi-test/v5/pkg/sanity"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -54,6 +56,19 @@ func TestSanityOfController(t *testing.T) {
 		t.Fatal(err)
 	}
 	sanity.Test(t, cfg)
+
+	conn, err := grpc.NewClient(cfg.Address, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := conn.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	k := &kubernetes{c, conn}
+	t.Run("changed blocks", k.changedBlocks)
+	t.Run("class of a clone", k.classOfAClone)
 }
 
 // serve runs the program until the test ends, and returns when it listens.

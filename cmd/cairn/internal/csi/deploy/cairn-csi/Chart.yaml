@@ -2,6 +2,6 @@ apiVersion: v2
 name: cairn-csi
 description: Volumes of a cairn cluster for pods
 type: application
-version: 0.1.0
+version: 0.2.0
 kubeVersion: ">=1.30.0-0"
 home: https://github.com/cairnstore/cairn

@@ -16,11 +16,16 @@ sidecars:
   attacher: registry.k8s.io/sig-storage/csi-attacher:v4.8.0
   resizer: registry.k8s.io/sig-storage/csi-resizer:v1.13.1
   snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.2.0
+  snapshotMetadata: registry.k8s.io/sig-storage/csi-snapshot-metadata:v1.0.0
   registrar: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.13.0
 
 # Needs the snapshot-controller and its CRDs in the cluster.
 snapshots: true
 groupSnapshots: false
+
+# Tells backup programs which blocks of a snapshot have changed. Needs the CRD
+# SnapshotMetadataService (v1beta1) in the cluster.
+changedBlocks: false
 
 storageClass:
   create: true

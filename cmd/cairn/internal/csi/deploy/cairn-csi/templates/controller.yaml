@@ -55,7 +55,19 @@ spec:
           args: ["--csi-address=/csi/csi.sock", --leader-election{{ if .Values.groupSnapshots }}, --feature-gates=CSIVolumeGroupSnapshot=true{{ end }}]
           volumeMounts: [{name: socket, mountPath: /csi}]
         {{- end }}
+        {{- if .Values.changedBlocks }}
+        - name: snapshot-metadata
+          image: {{ .Values.sidecars.snapshotMetadata }}
+          args: ["--csi-address=/csi/csi.sock", --port=50051, --tls-cert=/tls/tls.crt, --tls-key=/tls/tls.key]
+          volumeMounts:
+            - {name: socket, mountPath: /csi}
+            - {name: tls, mountPath: /tls, readOnly: true}
+        {{- end }}
       volumes:
+        {{- if .Values.changedBlocks }}
+        - name: tls
+          secret: {secretName: cairn-csi-changed-blocks}
+        {{- end }}
         - name: socket
           emptyDir: {}
         - name: home
