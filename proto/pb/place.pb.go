@@ -760,6 +760,8 @@ type PlaceQuestion struct {
 	CarryOut      bool                   `protobuf:"varint,5,opt,name=carry_out,json=carryOut,proto3" json:"carry_out,omitempty"` // rebalance: and begin it
 	NoVms         bool                   `protobuf:"varint,6,opt,name=no_vms,json=noVms,proto3" json:"no_vms,omitempty"`          // rebalance: data only
 	BytesMax      uint64                 `protobuf:"varint,7,opt,name=bytes_max,json=bytesMax,proto3" json:"bytes_max,omitempty"` // rebalance: of chunks; 0: the setting
+	Heat          bool                   `protobuf:"varint,320,opt,name=heat,proto3" json:"heat,omitempty"`                       // instead of all else: the hottest volumes' chunks
+	HeatOf        uint64                 `protobuf:"varint,321,opt,name=heat_of,json=heatOf,proto3" json:"heat_of,omitempty"`     // heat: of this volume alone
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -839,6 +841,20 @@ func (x *PlaceQuestion) GetNoVms() bool {
 func (x *PlaceQuestion) GetBytesMax() uint64 {
 	if x != nil {
 		return x.BytesMax
+	}
+	return 0
+}
+
+func (x *PlaceQuestion) GetHeat() bool {
+	if x != nil {
+		return x.Heat
+	}
+	return false
+}
+
+func (x *PlaceQuestion) GetHeatOf() uint64 {
+	if x != nil {
+		return x.HeatOf
 	}
 	return 0
 }
@@ -1079,10 +1095,12 @@ type PlaceAnswer struct {
 	Text          string                 `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`
 	Moves         []*PlaceMove           `protobuf:"bytes,2,rep,name=moves,proto3" json:"moves,omitempty"`
 	Settings      *Placement             `protobuf:"bytes,3,opt,name=settings,proto3" json:"settings,omitempty"`
-	Host          string                 `protobuf:"bytes,4,opt,name=host,proto3" json:"host,omitempty"`     // of one VM: where it would go now; "": it would wait
-	Reason        string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"` // why there, or what it would wait for
-	Scores        []*PlaceScore          `protobuf:"bytes,6,rep,name=scores,proto3" json:"scores,omitempty"` // best first; those that do not fit last
-	Steps         []*PlaceStep           `protobuf:"bytes,7,rep,name=steps,proto3" json:"steps,omitempty"`   // of one that has a host: what staying and moving cost, the cheapest first
+	Host          string                 `protobuf:"bytes,4,opt,name=host,proto3" json:"host,omitempty"`                            // of one VM: where it would go now; "": it would wait
+	Reason        string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`                        // why there, or what it would wait for
+	Scores        []*PlaceScore          `protobuf:"bytes,6,rep,name=scores,proto3" json:"scores,omitempty"`                        // best first; those that do not fit last
+	Steps         []*PlaceStep           `protobuf:"bytes,7,rep,name=steps,proto3" json:"steps,omitempty"`                          // of one that has a host: what staying and moving cost, the cheapest first
+	Heat          []*VolumeHeat          `protobuf:"bytes,320,rep,name=heat,proto3" json:"heat,omitempty"`                          // as of now, the hottest volume first, its chunks by index
+	HeatSaid      bool                   `protobuf:"varint,321,opt,name=heat_said,json=heatSaid,proto3" json:"heat_said,omitempty"` // an older leader does not know the question
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1164,6 +1182,20 @@ func (x *PlaceAnswer) GetSteps() []*PlaceStep {
 		return x.Steps
 	}
 	return nil
+}
+
+func (x *PlaceAnswer) GetHeat() []*VolumeHeat {
+	if x != nil {
+		return x.Heat
+	}
+	return nil
+}
+
+func (x *PlaceAnswer) GetHeatSaid() bool {
+	if x != nil {
+		return x.HeatSaid
+	}
+	return false
 }
 
 // PlaceScore is how a host scores: the sum over its terms of weight × value.
@@ -1461,7 +1493,7 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12+\n" +
 	"\x06chunks\x18\x02 \x03(\v2\x13.cairn.v1.ChunkHeatR\x06chunks\x12\x12\n" +
 	"\x04used\x18\x03 \x01(\fR\x04used\x12\x12\n" +
-	"\x04said\x18\x04 \x01(\bR\x04said\"\xc7\x01\n" +
+	"\x04said\x18\x04 \x01(\bR\x04said\"\xf6\x01\n" +
 	"\rPlaceQuestion\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x1c\n" +
 	"\trebalance\x18\x02 \x01(\bR\trebalance\x12\x1b\n" +
@@ -1469,7 +1501,9 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	"\bsettings\x18\x04 \x01(\bR\bsettings\x12\x1b\n" +
 	"\tcarry_out\x18\x05 \x01(\bR\bcarryOut\x12\x15\n" +
 	"\x06no_vms\x18\x06 \x01(\bR\x05noVms\x12\x1b\n" +
-	"\tbytes_max\x18\a \x01(\x04R\bbytesMax\"W\n" +
+	"\tbytes_max\x18\a \x01(\x04R\bbytesMax\x12\x13\n" +
+	"\x04heat\x18\xc0\x02 \x01(\bR\x04heat\x12\x18\n" +
+	"\aheat_of\x18\xc1\x02 \x01(\x04R\x06heatOf\"W\n" +
 	"\tChunkWish\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\fR\x04from\x12\x0e\n" +
@@ -1489,7 +1523,7 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	"move_bytes\x18\x06 \x01(\x01R\tmoveBytes\x12\x12\n" +
 	"\x04step\x18\a \x01(\tR\x04step\x12\x16\n" +
 	"\x06volume\x18\b \x01(\tR\x06volume\x12)\n" +
-	"\x05chunk\x18\t \x01(\v2\x13.cairn.v1.ChunkWishR\x05chunk\"\x82\x02\n" +
+	"\x05chunk\x18\t \x01(\v2\x13.cairn.v1.ChunkWishR\x05chunk\"\xcb\x02\n" +
 	"\vPlaceAnswer\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12)\n" +
 	"\x05moves\x18\x02 \x03(\v2\x13.cairn.v1.PlaceMoveR\x05moves\x12/\n" +
@@ -1497,7 +1531,9 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	"\x04host\x18\x04 \x01(\tR\x04host\x12\x16\n" +
 	"\x06reason\x18\x05 \x01(\tR\x06reason\x12,\n" +
 	"\x06scores\x18\x06 \x03(\v2\x14.cairn.v1.PlaceScoreR\x06scores\x12)\n" +
-	"\x05steps\x18\a \x03(\v2\x13.cairn.v1.PlaceStepR\x05steps\"w\n" +
+	"\x05steps\x18\a \x03(\v2\x13.cairn.v1.PlaceStepR\x05steps\x12)\n" +
+	"\x04heat\x18\xc0\x02 \x03(\v2\x14.cairn.v1.VolumeHeatR\x04heat\x12\x1c\n" +
+	"\theat_said\x18\xc1\x02 \x01(\bR\bheatSaid\"w\n" +
 	"\n" +
 	"PlaceScore\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x18\n" +
@@ -1564,12 +1600,13 @@ var file_proto_pb_place_proto_depIdxs = []int32{
 	4,  // 8: cairn.v1.PlaceAnswer.settings:type_name -> cairn.v1.Placement
 	13, // 9: cairn.v1.PlaceAnswer.scores:type_name -> cairn.v1.PlaceScore
 	15, // 10: cairn.v1.PlaceAnswer.steps:type_name -> cairn.v1.PlaceStep
-	14, // 11: cairn.v1.PlaceScore.terms:type_name -> cairn.v1.PlaceTerm
-	12, // [12:12] is the sub-list for method output_type
-	12, // [12:12] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	7,  // 11: cairn.v1.PlaceAnswer.heat:type_name -> cairn.v1.VolumeHeat
+	14, // 12: cairn.v1.PlaceScore.terms:type_name -> cairn.v1.PlaceTerm
+	13, // [13:13] is the sub-list for method output_type
+	13, // [13:13] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_place_proto_init() }

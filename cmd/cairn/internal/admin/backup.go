@@ -32,8 +32,8 @@ func WithLock(ctx context.Context, repo *backup.Repo, volume, who string, say fu
 	return errors.Join(err, l.Unlock())
 }
 
-// BackupVolume makes a backup, or goes on with the one that was cut short.
-func (s *Session) BackupVolume(ctx context.Context, repo *backup.Repo, name string, full bool) error {
+// BackupVolume makes a backup, or goes on with the one that was cut short, and tells made of it.
+func (s *Session) BackupVolume(ctx context.Context, repo *backup.Repo, name string, full bool, made func(*backup.Index)) error {
 	v, err := s.Meta.Volume(ctx, name)
 	if err != nil {
 		return err
@@ -82,7 +82,7 @@ func (s *Session) BackupVolume(ctx context.Context, repo *backup.Repo, name stri
 	if err != nil {
 		return err
 	}
-	fmt.Println(x.Name())
+	made(x)
 	how := "encrypted"
 	if !repo.Encrypted() {
 		how = "not encrypted"

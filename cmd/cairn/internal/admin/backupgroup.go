@@ -11,8 +11,9 @@ import (
 
 // BackupVolumes makes backups of volumes as they were at one moment, all with one ID. Each is
 // begun with its part of one snapshot, and then gone on with like one that was cut short.
-// begin: only that much is done, and the next call does the rest.
-func (s *Session) BackupVolumes(ctx context.Context, repo *backup.Repo, names []string, begin, full, breakLock bool) error {
+// begin: only that much is done, and the next call does the rest. made is told of each
+// that is complete.
+func (s *Session) BackupVolumes(ctx context.Context, repo *backup.Repo, names []string, begin, full, breakLock bool, made func(*backup.Index)) error {
 	if slices.Sort(names); len(slices.Compact(slices.Clone(names))) != len(names) { // sorted, no two commands wait for each other
 		return status.Errorf(status.Invalid, "a volume is named twice")
 	}
@@ -25,7 +26,7 @@ func (s *Session) BackupVolumes(ctx context.Context, repo *backup.Repo, names []
 			}
 		}
 		for _, name := range todo {
-			if err := s.BackupVolume(ctx, repo, name, full); err != nil {
+			if err := s.BackupVolume(ctx, repo, name, full, made); err != nil {
 				return err
 			}
 		}

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"time"
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -66,4 +67,38 @@ func AtHome(path string) string {
 		return path
 	}
 	return filepath.Join(home, rest)
+}
+
+// Backup is a backup as `-o json` shows it.
+type Backup struct {
+	Volume    string `json:"volume"`
+	ID        string `json:"id"`
+	Complete  bool   `json:"complete"`
+	Created   string `json:"created"` // when the volume was so
+	SizeBytes uint64 `json:"sizeBytes"`
+	Chunks    int    `json:"chunks"`       // that are not all zeros, 64 MiB each
+	Read      uint64 `json:"readBytes"`    // from the volume
+	Written   uint64 `json:"writtenBytes"` // that were not there yet
+	Base      string `json:"base,omitempty"`
+	Snapshot  string `json:"snapshot"`
+}
+
+// ViewBackup puts a backup into that form.
+func ViewBackup(x *backup.Index, complete bool) Backup {
+	return Backup{x.Volume, x.ID, complete, x.Created().Format(time.RFC3339), x.SizeBytes, len(x.Chunks), x.Read, x.Written, x.Base, x.Snapshot}
+}
+
+// Backups lists those of a volume, or of all with "": the complete ones, oldest first, then
+// the others.
+func Backups(ctx context.Context, repo *backup.Repo, volume string) ([]Backup, error) {
+	complete, err := repo.Backups(ctx, volume)
+	if err != nil {
+		return nil, err
+	}
+	running, err := repo.Running(ctx, volume)
+	out := []Backup{}
+	for i, x := range append(complete, running...) {
+		out = append(out, ViewBackup(x, i < len(complete)))
+	}
+	return out, err
 }

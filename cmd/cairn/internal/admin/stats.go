@@ -75,6 +75,7 @@ func (s *Session) VolumeStats(ctx context.Context, name string) (*VolumeStats, e
 type Activity struct {
 	Counts map[string]history.Counts // by volume
 	Out    []history.Copy
+	Stores []history.Store
 }
 
 func (s *Session) Activity(ctx context.Context) (*Activity, error) {
@@ -83,12 +84,17 @@ func (s *Session) Activity(ctx context.Context) (*Activity, error) {
 		return nil, err
 	}
 	out := &Activity{Counts: map[string]history.Counts{}}
-	var mu sync.Mutex // guards out
+	var mu sync.Mutex // guards out.Counts and out.Out
 	var wg sync.WaitGroup
 	turns := make(chan struct{}, health.HostsAtOnce)
 	for _, h := range hosts {
 		if !h.Up {
 			continue
+		}
+		for _, st := range h.Stores {
+			if st.Up && st.Usage != nil {
+				out.Stores = append(out.Stores, history.Store{Host: h.Host.Name, ID: fmt.Sprintf("%x", st.Store.Id), Leaves: h.Host.Drained || st.Store.Retired, Live: st.Usage.LiveBytes})
+			}
 		}
 		turns <- struct{}{}
 		wg.Go(func() {

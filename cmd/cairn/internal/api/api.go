@@ -54,6 +54,7 @@ type Server struct {
 	wg     sync.WaitGroup
 
 	terminals terminals
+	encrypted openRepo
 }
 
 // Serve serves what a node's configuration says; nothing without an address.

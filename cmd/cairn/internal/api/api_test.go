@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/cookiejar"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -17,6 +18,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/local"
 	metaclient "github.com/cairnstore/cairn/meta/client"
+	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -183,7 +185,11 @@ func TestAPerson(t *testing.T) {
 		t.Errorf("tasks: %+v", tasks)
 	}
 	var events []admin.Event
-	if b.want(200, "GET", "/events?last=1", nil, &events); len(events) != 1 || events[0].Who != me.Name {
+	if b.want(200, "GET", "/events?last=1", nil, &events); len(events) != 1 {
+		t.Errorf("the last event is %+v", events)
+	}
+	b.want(200, "GET", "/events", nil, &events) // hosts add theirs at any time
+	if !slices.ContainsFunc(events, func(e admin.Event) bool { return strings.Contains(e.What, "rolled back") && e.Who == me.Name }) {
 		t.Errorf("%s did it, and the log says %+v", me.Name, events)
 	}
 
@@ -206,6 +212,79 @@ func TestAPerson(t *testing.T) {
 		}
 	}
 	own.want(401, "GET", "/volumes", nil, nil)
+}
+
+// What was written lies in chunks, goes into the node's repository and comes back from there
+// as another volume.
+func TestChunksAndBackups(t *testing.T) {
+	c := up(t, false)
+	b := c.browser(t, c.token(t, "ann", "operator"))
+	open := func(name string) *nbdclient.Client {
+		var on admin.Attached
+		b.want(200, "POST", "/volumes/"+name+"/attach", struct{}{}, &on)
+		dev, err := nbdclient.Dial(t.Context(), on.URI, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return dev
+	}
+	b.want(200, "POST", "/volumes", api.NewVolume{Name: "v", Size: 256 << 20}, nil)
+	data, dev := bytes.Repeat([]byte{7}, 4096), open("v")
+	for _, off := range []int64{0, 128 << 20, 192 << 20} {
+		if _, err := dev.WriteAt(data, off); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := errors.Join(dev.Flush(), dev.Close()); err != nil {
+		t.Fatal(err)
+	}
+	var chunks []admin.Chunk
+	if b.want(200, "GET", "/volumes/v/map?from=1&limit=1", nil, &chunks); len(chunks) != 1 || chunks[0].Offset != 128<<20 || chunks[0].Copies[0].Host != "host-1" {
+		t.Errorf("the second chunk is %+v", chunks)
+	}
+
+	var all []admin.Backup
+	if b.want(200, "GET", "/backups", nil, &all); len(all) != 0 {
+		t.Errorf("before the first backup: %+v", all)
+	}
+	var made admin.Backup
+	b.want(200, "POST", "/volumes/v/backups", struct{}{}, &made)
+	viewer := c.browser(t, c.token(t, "bob", "viewer"))
+	if viewer.want(200, "GET", "/backups?volume=v", nil, &all); len(all) != 1 || all[0] != made || made.Chunks != 3 {
+		t.Errorf("made %+v, listed %+v", made, all)
+	}
+	again := map[string]any{"backup": "v@" + made.ID, "name": "w"}
+	viewer.want(403, "POST", "/volumes/v/backups", struct{}{}, nil)
+	viewer.want(403, "POST", "/backups/restore", again, nil)
+	b.want(400, "GET", "/backups?volume=..", nil, nil)
+	b.want(400, "POST", "/backups/restore", map[string]any{"backup": "v@../v", "name": "w"}, nil)
+	b.want(400, "POST", "/volumes/v/backups", map[string]any{"Where": t.TempDir()}, nil)
+	b.want(200, "POST", "/backups/restore", again, nil)
+	got, dev := make([]byte, len(data)), open("w")
+	_, err := dev.ReadAt(got, 128<<20)
+	if err = errors.Join(err, dev.Close()); err != nil || !bytes.Equal(got, data) {
+		t.Errorf("the restored volume has %x…, %v", got[:4], err)
+	}
+}
+
+// A browser asks for several things at once, with one key. The race detector judges this too.
+func TestRequestsAtOnce(t *testing.T) {
+	c := up(t, false)
+	token := c.token(t, "ann", "viewer")
+	t.Run("all", func(t *testing.T) {
+		for range 2 {
+			t.Run("one", func(t *testing.T) {
+				t.Parallel()
+				b := c.browser(t, token)
+				for range 50 {
+					var me api.Me
+					if b.want(200, "GET", "/me", nil, &me); me.Name != "ann" {
+						t.Errorf("ann is %+v", me)
+					}
+				}
+			})
+		}
+	})
 }
 
 // ownToken is another one, made with somebody's key as `cairn login` keeps it.
@@ -254,7 +333,12 @@ func TestATenant(t *testing.T) {
 		t.Errorf("he sees %+v", vs)
 	}
 	bob.want(404, "GET", "/volumes/secret", nil, nil)
+	bob.want(404, "GET", "/volumes/secret/map", nil, nil)
 	bob.want(403, "GET", "/summary", nil, nil)
+	bob.want(403, "GET", "/heat", nil, nil)
+	bob.want(403, "GET", "/backups", nil, nil)
+	bob.want(403, "POST", "/volumes/acme.v/backups", struct{}{}, nil)
+	bob.want(403, "POST", "/backups/restore", map[string]any{"backup": "secret", "name": "acme.w"}, nil)
 	bob.want(403, "POST", "/hosts/host-1/drain", struct{}{}, nil)
 	var tasks []api.Task
 	if bob.want(200, "GET", "/tasks", nil, &tasks); len(tasks) != 1 {

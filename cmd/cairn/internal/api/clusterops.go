@@ -27,6 +27,13 @@ var clusterOps = []op{
 			ans, err := s.Place(ctx, &pb.PlaceQuestion{Rebalance: true})
 			return append([]*pb.PlaceMove{}, ans.GetMoves()...), err
 		}),
+	look("/heat", "heat", "The chunks that are used most, of the hottest volumes or of one", []ask{asksQuery(&pb.QueryRequest_Place{Place: &pb.PlaceQuestion{}})},
+		func(in ofVolume) []string {
+			return append(with([]string{"top", "--chunks"}, in.Volume != "", in.Volume), "-o", "json")
+		},
+		func(ctx context.Context, s *admin.Session, in ofVolume) (*admin.Heat, error) {
+			return s.Heat(ctx, in.Volume)
+		}),
 	look("/incidents", "incidents", "When hosts were away, and what came of it", seeCluster, words[none]("events", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) ([]admin.Incident, error) { return s.Incidents(ctx) }),
 	look("/meta", "metaNodes", "The metadata nodes and who leads", seeCluster, words[none]("meta", "ls", "-o", "json"),

@@ -66,6 +66,7 @@ func (s *Server) remember() {
 			at := time.Now()
 			s.past.Take(float64(at.UnixMilli())/1000, now.Counts)
 			s.past.Copies(at.Unix(), now.Out, func(volume string) bool { _, known := now.Counts[volume]; return known })
+			s.past.Stores(at.Unix(), now.Stores)
 		}
 		cancel()
 	}
@@ -101,7 +102,7 @@ func (s *Server) history(w http.ResponseWriter, r *http.Request) {
 	reply(w, http.StatusOK, s.past.Points(volume, time.Now().Unix(), seconds))
 }
 
-// rebuilds are the copies that this node has seen catch up.
+// rebuilds are the copies that this node has seen catch up, and the stores it has seen emptied.
 func (s *Server) rebuilds(w http.ResponseWriter, r *http.Request) {
 	who, done := s.caller(w, r)
 	if who == nil {

@@ -16,6 +16,13 @@ type page struct {
 	Deleted bool   `json:"-" query:"deleted" doc:"those that can be had back instead"`
 }
 
+// chunkPage is a part of a volume's chunks.
+type chunkPage struct {
+	named
+	From  uint64 `json:"-" query:"from" doc:"only those at this offset or beyond"`
+	Limit uint64 `json:"-" query:"limit" doc:"at most so many; default and at most 4096"`
+}
+
 // NewVolume is a volume to be made.
 type NewVolume struct {
 	Name     string            `json:"name" doc:"its name"`
@@ -69,7 +76,7 @@ type newSnapshot struct {
 	Name    string   `json:"name,omitempty" doc:"default: the time"`
 }
 
-type snapshotsOf struct {
+type ofVolume struct {
 	Volume string `json:"-" query:"volume" doc:"only this one's"`
 }
 

@@ -41,8 +41,9 @@ type Me struct {
 	Role    string          `json:"role"`
 	Tenant  string          `json:"tenant,omitempty"`
 	Cluster string          `json:"cluster"`
-	Node    string          `json:"node"` // that serves this
-	May     map[string]bool `json:"may"`  // by the operation's name
+	Node    string          `json:"node"`              // that serves this
+	May     map[string]bool `json:"may"`               // by the operation's name
+	Backups string          `json:"backups,omitempty"` // this node's repository
 }
 
 // cookie is the name of the one with a login: browsers do not tell ports apart, so it is the
@@ -141,6 +142,9 @@ func (s *Server) seen(who *person) *Me {
 	}
 	for _, o := range table {
 		m.May[o.name] = o.allowed(who.peer) == nil
+	}
+	if m.May["backups"] {
+		m.Backups = s.cfg.HTTPBackups
 	}
 	return m
 }

@@ -127,6 +127,12 @@ func (s *Server) answer(w http.ResponseWriter, r *http.Request, o op) {
 		refuse(w, err)
 		return
 	}
+	if in, is := in.(configured); is {
+		if err := in.configure(s); err != nil {
+			refuse(w, err)
+			return
+		}
+	}
 	if o.method != http.MethodGet {
 		s.begin(w, r, who, o, in)
 		return

@@ -45,7 +45,7 @@ var Document = sync.OnceValue(func() object {
 	past := answer("history", "How fast a volume, or the whole cluster, was read and written; gaps were not seen", []history.Rate{})
 	past["parameters"] = []any{object{"name": "volume", "in": "query", "schema": object{"type": "string"}}, object{"name": "seconds", "in": "query", "description": "so far back; default 3600", "schema": object{"type": "integer"}}}
 	add("GET", "/history", past)
-	add("GET", "/rebuilds", answer("rebuilds", "Copies that catch up, and how right the estimates for those that have were", []history.Rebuild{}))
+	add("GET", "/rebuilds", answer("rebuilds", "Copies that catch up and stores that are emptied; of those that are over, how right the estimate was", []history.Rebuild{}))
 	stream := func(name, does string) object {
 		return object{"operationId": name, "summary": does, "responses": object{"200": object{"description": "until the connection ends", "content": object{"text/event-stream": object{"schema": object{"type": "string"}}}}}}
 	}
@@ -83,7 +83,7 @@ func (d *document) operation(o *op) object {
 			where, name = "query", f.Tag.Get("query")
 		}
 		if name == "" {
-			body = body || !f.Anonymous
+			body = body || !f.Anonymous && f.Tag.Get("json") != "-"
 			continue
 		}
 		params = append(params, object{"name": name, "in": where, "required": where == "path", "description": f.Tag.Get("doc"), "schema": d.schema(f.Type)})

@@ -24,7 +24,12 @@ const (
 // person is a caller with a way to the cluster of his own: all he asks for goes under his
 // key, and meets the checks of whoever is asked.
 type person struct {
-	peer keyring.Peer
+	peer keyring.Peer // whose the key was when this request came
+	*way
+}
+
+// way is what all requests with one key share.
+type way struct {
 	keys *keyring.Ring
 	meta *metaclient.Client
 
@@ -38,13 +43,13 @@ type people struct {
 	list    *keyring.Ring // this node's, which says whose a key is
 	nobody  string        // the key of who shows none: it has no place in any list
 	mu      sync.Mutex    // guards what follows
-	by      map[string]*person
+	by      map[string]*way
 	closing error
 }
 
 func newPeople(addrs []string, list *keyring.Ring) (*people, error) {
 	nobody, err := keyring.NewPortable()
-	return &people{addrs: addrs, list: list, nobody: nobody, by: map[string]*person{}}, err
+	return &people{addrs: addrs, list: list, nobody: nobody, by: map[string]*way{}}, err
 }
 
 // errNoLogin is answered with 401: a console asks for a login then.
@@ -68,9 +73,9 @@ func (p *people) come(word string) (who *person, done func(), err error) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	who = p.by[word]
-	if who == nil {
-		if who, err = p.newPerson(word); err != nil {
+	who = &person{way: p.by[word]}
+	if who.way == nil {
+		if who.way, err = newWay(word); err != nil {
 			return nil, nil, err
 		}
 	}
@@ -82,7 +87,7 @@ func (p *people) come(word string) (who *person, done func(), err error) {
 			return nil, nil, err
 		}
 		who.meta = metaclient.New(metaclient.Config{Addrs: p.addrs, Who: "console", Keys: who.keys, GiveUp: giveUp})
-		p.by[word] = who
+		p.by[word] = who.way
 	}
 	if t := p.list.Trust(); t.GetNumber() > who.keys.Number() {
 		if err := who.keys.Update(access.ListFor(access.TenantOf(who.peer), t)); err != nil {
@@ -98,12 +103,12 @@ func (p *people) come(word string) (who *person, done func(), err error) {
 	}, nil
 }
 
-func (p *people) newPerson(word string) (*person, error) {
+func newWay(word string) (*way, error) {
 	keys, err := keyring.OfPortable(word)
 	if err != nil {
 		return nil, errors.Join(errNoLogin, err)
 	}
-	return &person{keys: keys}, nil
+	return &way{keys: keys}, nil
 }
 
 // room lets those go who have not asked for a while, and, if it must, who has asked least

@@ -15,7 +15,7 @@ func (in oneSnapshot) full() string { return ids.SnapshotName(in.Name, in.Snapsh
 
 var snapshotOps = []op{
 	look("/snapshots", "snapshots", "The snapshots of all volumes, or of one", seeVolumes,
-		func(in snapshotsOf) []string {
+		func(in ofVolume) []string {
 			return append(with([]string{"volume", "snapshot", "ls"}, in.Volume != "", in.Volume), "-o", "json")
 		}, snapshots),
 	act(http.MethodPost, "/snapshots", "takeSnapshot", "Take a snapshot of a volume, or of several at one moment", []ask{asksDo(&pb.Command_NameSnapshots{NameSnapshots: &pb.NameSnapshots{}})},
@@ -48,7 +48,7 @@ var snapshotOps = []op{
 		}),
 }
 
-func snapshots(ctx context.Context, s *admin.Session, in snapshotsOf) ([]admin.Snapshot, error) {
+func snapshots(ctx context.Context, s *admin.Session, in ofVolume) ([]admin.Snapshot, error) {
 	q, out := admin.AllVolumes(), []admin.Snapshot{}
 	if in.Volume != "" {
 		q.Q = &pb.QueryRequest_Volume{Volume: in.Volume}
@@ -57,8 +57,9 @@ func snapshots(ctx context.Context, s *admin.Session, in snapshotsOf) ([]admin.S
 	if err != nil {
 		return nil, err
 	}
-	return out, s.EachVolume(ctx, q, func(v *pb.Volume) error {
+	err = s.EachVolume(ctx, q, func(v *pb.Volume) error {
 		out = append(out, admin.SnapshotsOf(v, clones)...)
 		return nil
 	})
+	return out, err
 }

@@ -8,7 +8,7 @@ import (
 
 // table has all that can be asked for beside logins, tasks and live changes. What is not
 // here, nobody can; who may ask is decided by what it asks of the cluster.
-var table = slices.Concat(clusterOps, volumeOps, snapshotOps, vmOps, hostOps)
+var table = slices.Concat(clusterOps, volumeOps, snapshotOps, backupOps, vmOps, hostOps)
 
 // What operations ask of the cluster.
 var (

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
 	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -46,19 +48,25 @@ type Progress struct {
 	What       string `json:"what"`
 	DoneBytes  int64  `json:"doneBytes"`
 	TotalBytes int64  `json:"totalBytes"`
-	LeftMs     int64  `json:"leftMs"` // by the pace so far; -1: not known yet
+	LeftMs     int64  `json:"leftMs"`         // by the pace so far; -1: not known yet
+	Rate       int64  `json:"bytesPerSecond"` // since it began
+	TookMs     int64  `json:"tookMs"`         // so far
+	SaidMs     int64  `json:"estimatedMs"`    // what the first estimate was for the whole; 0: there was none
 
 	began time.Time
 	mu    *sync.Mutex
 }
 
 // Add implements admin.Progress.
-func (p *Progress) Add(n int64) {
+func (p *Progress) Add(n int64) { p.advance(n, time.Since(p.began)) }
+
+func (p *Progress) advance(n int64, passed time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.DoneBytes += n
-	if passed := time.Since(p.began); p.DoneBytes > 0 && passed > time.Second {
-		p.LeftMs = int64(float64(passed.Milliseconds()) * float64(max(0, p.TotalBytes-p.DoneBytes)) / float64(p.DoneBytes))
+	p.DoneBytes, p.TookMs = p.DoneBytes+n, passed.Milliseconds()
+	p.Rate = p.DoneBytes * 1000 / max(p.TookMs, 1)
+	if ms := history.EstimateMs(uint64(max(0, p.TotalBytes-p.DoneBytes)), uint64(p.TotalBytes), uint64(p.TookMs)); ms > 0 {
+		p.LeftMs, p.SaidMs = ms, cmp.Or(p.SaidMs, p.TookMs+ms)
 	}
 }
 
@@ -138,18 +146,23 @@ func (ts *tasks) seenBy(who *person) []Task {
 		if !all && (tenant == "" || t.tenant != tenant) {
 			continue
 		}
-		c := *t
-		c.Log = slices.Clone(t.Log)
-		if t.Progress != nil {
-			p := *t.Progress
-			c.Progress = &p
-		}
-		if c.State == "running" {
-			c.TookMs = time.Since(t.Began).Milliseconds()
-		}
-		out = append(out, c)
+		out = append(out, t.now())
 	}
 	return out
+}
+
+// now is a copy that shares nothing with the task, which goes on; t.mu is held.
+func (t *Task) now() Task {
+	c := *t
+	c.Log = slices.Clone(t.Log)
+	if t.Progress != nil {
+		p := *t.Progress
+		c.Progress = &p
+	}
+	if c.State == "running" {
+		c.TookMs = time.Since(t.Began).Milliseconds()
+	}
+	return c
 }
 
 // begin does something as a task, and answers when it is over, or with the task when it
@@ -202,9 +215,7 @@ type Line struct {
 func (ts *tasks) one(t *Task) Task {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
-	c := *t
-	c.Log = slices.Clone(t.Log)
-	return c
+	return t.now()
 }
 
 func (s *Server) listTasks(w http.ResponseWriter, r *http.Request) {

@@ -116,7 +116,7 @@ func (s *Server) typed(w http.ResponseWriter, r *http.Request) {
 	s.terminals.mu.Lock()
 	t, ok := s.terminals.by[r.PathValue("id")]
 	s.terminals.mu.Unlock()
-	if !ok || t.who != who {
+	if !ok || t.who.way != who.way {
 		refuse(w, status.Errorf(status.NotFound, "this console is closed: open it again"))
 		return
 	}

@@ -39,6 +39,8 @@ var volumeOps = []op{
 			}
 			return w, err
 		}),
+	look("/volumes/{name}/map", "volumeMap", "Where each chunk of a volume lies", seeVolumes,
+		func(in chunkPage) []string { return []string{"volume", "map", in.Name, "-o", "json"} }, chunks),
 	look("/volumes/{name}/why", "why", "Where the time of a volume's slowest requests went", []ask{asksHost("SlowRequests")},
 		func(in named) []string { return []string{"why", in.Name, "-o", "json"} }, why),
 
@@ -96,6 +98,25 @@ func volumes(ctx context.Context, s *admin.Session, in page) ([]health.Volume, e
 			out = append(out, admin.ViewVolume(v))
 		}
 		if in.Limit > 0 && uint64(len(out)) == in.Limit {
+			return errEnough
+		}
+		return nil
+	})
+	if err == errEnough {
+		err = nil
+	}
+	return out, err
+}
+
+const maxChunks = 4096 // in one answer
+
+func chunks(ctx context.Context, s *admin.Session, in chunkPage) ([]admin.Chunk, error) {
+	out := []admin.Chunk{}
+	err := s.EachChunk(ctx, in.Name, func(c admin.Chunk) error {
+		if c.Offset >= in.From {
+			out = append(out, c)
+		}
+		if uint64(len(out)) == min(cmp.Or(in.Limit, maxChunks), maxChunks) {
 			return errEnough
 		}
 		return nil

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -45,7 +44,7 @@ func volumeBackup(c *command.Cluster) *cobra.Command {
 			if repo.Overheard() {
 				command.Say("%s is not encrypted and its store's address begins with http: everybody on the way there can read the volume", where)
 			}
-			return s.BackupVolumes(ctx, repo, names, begin, full, breakLock)
+			return s.BackupVolumes(ctx, repo, names, begin, full, breakLock, func(x *backup.Index) { fmt.Println(x.Name()) })
 		})
 	}
 	cmd := &cobra.Command{
@@ -110,24 +109,6 @@ func noCompletion(*cobra.Command, []string, string) ([]string, cobra.ShellCompDi
 	return nil, cobra.ShellCompDirectiveDefault
 }
 
-// backupView is a backup as `-o json` shows it.
-type backupView struct {
-	Volume    string `json:"volume"`
-	ID        string `json:"id"`
-	Complete  bool   `json:"complete"`
-	Created   string `json:"created"` // when the volume was so
-	SizeBytes uint64 `json:"sizeBytes"`
-	Chunks    int    `json:"chunks"`       // that are not all zeros, 64 MiB each
-	Read      uint64 `json:"readBytes"`    // from the volume
-	Written   uint64 `json:"writtenBytes"` // that were not there yet
-	Base      string `json:"base,omitempty"`
-	Snapshot  string `json:"snapshot"`
-}
-
-func viewBackup(x *backup.Index, complete bool) backupView {
-	return backupView{x.Volume, x.ID, complete, x.Created().Format(time.RFC3339), x.SizeBytes, len(x.Chunks), x.Read, x.Written, x.Base, x.Snapshot}
-}
-
 func backupList(pass *passphrase) *cobra.Command {
 	var out output.Flag
 	return out.On(&cobra.Command{
@@ -138,23 +119,17 @@ func backupList(pass *passphrase) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			volume := strings.Join(args[1:], "")
-			complete, err := repo.Backups(cmd.Context(), volume)
-			if err != nil {
-				return err
-			}
-			running, err := repo.Running(cmd.Context(), volume)
+			all, err := admin.Backups(cmd.Context(), repo, strings.Join(args[1:], ""))
 			if err != nil {
 				return err
 			}
 			l := out.List("BACKUP", "OF", "SIZE", "READ", "WRITTEN", "SINCE", "STATE")
-			for i, x := range append(complete, running...) {
-				w := viewBackup(x, i < len(complete))
+			for _, w := range all {
 				state := "complete"
 				if !w.Complete {
 					state = "cut short, or running"
 				}
-				l.Add(w, x.Name(), w.Created, ids.FormatSize(w.SizeBytes), ids.FormatSize(w.Read), ids.FormatSize(w.Written), units.Dash(w.Base), state)
+				l.Add(w, ids.SnapshotName(w.Volume, w.ID), w.Created, ids.FormatSize(w.SizeBytes), ids.FormatSize(w.Read), ids.FormatSize(w.Written), units.Dash(w.Base), state)
 			}
 			return l.End(nil)
 		},
@@ -175,7 +150,7 @@ func backupShow(pass *passphrase) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			w := viewBackup(x, true)
+			w := admin.ViewBackup(x, true)
 			return out.Show(w, nil, [][]string{{"backup", x.Name()}, {"of", w.Created}, {"size", ids.FormatSize(w.SizeBytes)}, {"chunks", fmt.Sprint(w.Chunks)},
 				{"read", ids.FormatSize(w.Read)}, {"written", ids.FormatSize(w.Written)}, {"since", units.Dash(w.Base)}, {"snapshot", w.Snapshot}})
 		},

@@ -18,6 +18,7 @@ import (
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 )
@@ -107,7 +108,7 @@ func TestBackupAndRestore(t *testing.T) {
 		n.ok("volume", "resize", "v", "--size", "300M")
 		write("write -P 4 299M 1M")
 		second, two := n.image("v"), n.ok("volume", "backup", "v", c.repo)
-		w := decodeJSON[backupView](t, n.ok("volume", "backup", "show", c.repo, "v", "-o", "json"))
+		w := decodeJSON[admin.Backup](t, n.ok("volume", "backup", "show", c.repo, "v", "-o", "json"))
 		if w.Volume+"@"+w.ID != two || w.Base == "" || w.Read > 8<<20 || w.Written > 3<<20 {
 			t.Fatalf("the second backup %s is %+v", two, w)
 		}
@@ -218,7 +219,7 @@ func TestKilledBackupGoesOn(t *testing.T) {
 	n.fails("volume v is being backed up in "+repo+" by "+command.Who()+", process "+fmt.Sprint(cmd.Process.Pid), "volume", "backup", "v", repo)
 	n.fails("volume v is being backed up", "volume", "backup", "rm", repo)
 	n.killed(cmd)
-	cut := decodeJSON[[]backupView](t, n.ok("volume", "backup", "ls", repo, "-o", "json"))
+	cut := decodeJSON[[]admin.Backup](t, n.ok("volume", "backup", "ls", repo, "-o", "json"))
 	if len(cut) != 1 || cut[0].Complete {
 		t.Fatalf("after the kill: %+v", cut)
 	}
@@ -227,7 +228,7 @@ func TestKilledBackupGoesOn(t *testing.T) {
 	if name := n.ok("volume", "backup", "v", repo); name != fmt.Sprintf("v@%s", cut[0].ID) {
 		t.Fatalf("%s was made, not gone on with %s", name, cut[0].ID)
 	}
-	w := decodeJSON[backupView](t, n.ok("volume", "backup", "show", repo, "v", "-o", "json"))
+	w := decodeJSON[admin.Backup](t, n.ok("volume", "backup", "show", repo, "v", "-o", "json"))
 	if w.Written >= uint64(len(img)) {
 		t.Fatalf("everything was written again: %+v", w)
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 )
 
@@ -44,7 +45,7 @@ func TestBackupOfSeveralVolumes(t *testing.T) {
 		n.ok("volume", "rm", "--now", "data-then", "log-then")
 	}
 	k.end()
-	w := decodeJSON[backupView](t, n.ok("volume", "backup", "show", repo, "log", "-o", "json"))
+	w := decodeJSON[admin.Backup](t, n.ok("volume", "backup", "show", repo, "log", "-o", "json"))
 	if w.Base == "" {
 		t.Errorf("the second backup is not made upon the first: %+v", w)
 	}

@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -95,23 +94,6 @@ func showDiff(ctx context.Context, s *admin.Session, v *diffView, out *output.Fl
 	return out.Show(v, []string{"OFFSET", "LENGTH", "NOW"}, rows)
 }
 
-// mapView is a volume's chunk as `-o json` shows it.
-type mapView struct {
-	Offset uint64    `json:"offset"`
-	Length uint64    `json:"length"`
-	Chunk  uint64    `json:"chunk"`
-	State  string    `json:"state"` // live, or allocated: nothing is acknowledged in it yet
-	Copies []mapCopy `json:"copies"`
-}
-
-type mapCopy struct {
-	Host     string `json:"host"`
-	Store    string `json:"store"`
-	InSync   bool   `json:"inSync"`
-	Filling  bool   `json:"filling"`            // being made: does not count yet
-	Replaces string `json:"replaces,omitempty"` // the store whose place it takes
-}
-
 func volumeMap(c *command.Cluster) *cobra.Command {
 	var out output.Flag
 	return out.On(&cobra.Command{
@@ -121,71 +103,25 @@ not listed has no chunk: it reads as zeros, or as a clone's origin.`,
 		Example: "  cairn volume map db\n  cairn volume map db -o json",
 		RunE: c.Run(command.Long, func(ctx context.Context, s *admin.Session, args []string) error {
 			l := out.List("OFFSET", "LENGTH", "CHUNK", "STATE", "COPIES")
-			var v *pb.Volume
-			next := uint64(0) // chunk
-			return l.End(s.Each(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volume{Volume: args[0]}, WithChunks: true}, func(part *pb.QueryReply) error {
-				if len(part.Volumes) > 0 {
-					v = part.Volumes[0]
-				}
-				cs := slices.DeleteFunc(part.Chunks, func(c *pb.Chunk) bool { return uint64(c.Index) < next })
-				views, rows := mapOf(v, cs)
-				for i, w := range views {
-					next = uint64(cs[i].Index) + 1
-					l.Add(w, rows[i]...)
-				}
+			return l.End(s.EachChunk(ctx, args[0], func(w admin.Chunk) error {
+				l.Add(w, fmt.Sprint(w.Offset), ids.FormatSize(w.Length), fmt.Sprint(w.Chunk), w.State, copiesText(w.Copies))
 				return nil
 			}))
 		}),
 	})
 }
 
-func mapOf(v *pb.Volume, chunks []*pb.Chunk) (views []mapView, rows [][]string) {
-	views = []mapView{}
-	members := map[string]*pb.Member{}
-	for _, m := range v.Members {
-		members[string(m.Store)] = m
+func copiesText(copies []admin.ChunkCopy) string {
+	var at []string
+	for _, c := range copies {
+		text := c.Host + "/" + c.Store
+		switch {
+		case c.Filling:
+			text += " (being made)"
+		case !c.InSync:
+			text += " (out of sync)"
+		}
+		at = append(at, text)
 	}
-	short := func(b []byte) string {
-		id, err := ids.StoreIDFromBytes(b)
-		if err != nil {
-			return "?"
-		}
-		return id.Short()
-	}
-	for _, c := range chunks {
-		off := uint64(c.Index) * v.ChunkBytes
-		state := "live"
-		if c.Index == uint32(ids.HeaderChunk) { // of an encrypted volume: its keys
-			off, state = v.SizeBytes, "keys"
-		}
-		w := mapView{Offset: off, Length: min(v.ChunkBytes, v.SizeBytes-min(off, v.SizeBytes)), Chunk: c.Id, State: state, Copies: []mapCopy{}}
-		if c.State == pb.ChunkState_CHUNK_STATE_ALLOCATED {
-			w.State = "allocated"
-		}
-		var at []string
-		add := func(store []byte, filling bool, replaces []byte) {
-			m := members[string(store)]
-			cp := mapCopy{Host: m.GetHost(), Store: short(store), InSync: m.GetInSync() && !filling, Filling: filling}
-			text := cp.Host + "/" + cp.Store
-			if len(replaces) > 0 {
-				cp.Replaces = short(replaces)
-			}
-			switch {
-			case filling:
-				text += " (being made)"
-			case !cp.InSync:
-				text += " (out of sync)"
-			}
-			w.Copies, at = append(w.Copies, cp), append(at, text)
-		}
-		for _, s := range c.Stores {
-			add(s, false, nil)
-		}
-		for _, f := range c.Filling {
-			add(f.Store, true, f.Replaces)
-		}
-		views = append(views, w)
-		rows = append(rows, []string{fmt.Sprint(w.Offset), ids.FormatSize(w.Length), fmt.Sprint(w.Chunk), w.State, strings.Join(at, ", ")})
-	}
-	return views, rows
+	return strings.Join(at, ", ")
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 )
 
@@ -55,7 +56,7 @@ func TestDiffAndMap(t *testing.T) {
 	n.ok("volume", "clone", "v@b", "c")
 	diff([]rangeView{{0, 64 * m, false}, {128 * m, 128 * m, false}}, "c") // of an origin: by whole chunks
 
-	chunks := decodeJSON[[]mapView](t, n.ok("volume", "map", "v", "-o", "json"))
+	chunks := decodeJSON[[]admin.Chunk](t, n.ok("volume", "map", "v", "-o", "json"))
 	var offs []uint64
 	for _, c := range chunks {
 		offs = append(offs, c.Offset)

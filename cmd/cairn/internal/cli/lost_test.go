@@ -7,6 +7,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 )
 
@@ -40,7 +41,7 @@ func TestALostHostsCopiesAreMadeElsewhere(t *testing.T) {
 	}
 	oneEach := func() {
 		t.Helper()
-		chunks := decodeJSON[[]mapView](t, m.ok("volume", "map", "racks", "-o", "json"))
+		chunks := decodeJSON[[]admin.Chunk](t, m.ok("volume", "map", "racks", "-o", "json"))
 		if len(chunks) != 8 {
 			t.Fatalf("%d chunks of 8", len(chunks))
 		}

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/command"
 )
 
@@ -94,7 +95,7 @@ func TestEncryptedBackups(t *testing.T) {
 		t.Errorf("the storage reads %v", found)
 	}
 	n.ok("volume", "backup", "verify", repo)
-	first := decodeJSON[[]backupView](t, n.ok("volume", "backup", "ls", repo, volume, "-o", "json"))[0]
+	first := decodeJSON[[]admin.Backup](t, n.ok("volume", "backup", "ls", repo, volume, "-o", "json"))[0]
 	n.ok("volume", "restore", repo, volume+"@"+first.ID, "r")
 	if !bytes.Equal(n.image("r"), img) {
 		t.Error("what was restored is not what was backed up")

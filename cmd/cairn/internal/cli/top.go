@@ -31,18 +31,48 @@ type topLine struct {
 func topCommand(c *command.Cluster) *cobra.Command {
 	var out output.Flag
 	var every time.Duration
+	var chunks bool
 	cmd := out.On(&cobra.Command{
-		Use: "top", Short: "Which volumes are busy now, and how fast they are", Args: cobra.NoArgs,
+		Use: "top [--chunks [VOLUME]]", Short: "Which volumes are busy now, and how fast they are", Args: cobra.MaximumNArgs(1),
 		Long: `Which volumes are busy now, and how fast they are, the busiest first, until Ctrl-C. Where
-standard output is no terminal, and with -o json, it is one look.`,
-		Example: "  cairn top\n  cairn top -o json | jq '.[0]'",
-		RunE: func(cmd *cobra.Command, _ []string) error {
+standard output is no terminal, and with -o json, it is one look.
+
+With --chunks it lists the chunks that are used most, of the hottest volumes or of one: the
+bytes read and written, halved every ten minutes.`,
+		Example: "  cairn top\n  cairn top -o json | jq '.[0]'\n  cairn top --chunks db",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if chunks {
+				return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
+					return showHeat(ctx, s, strings.Join(args, ""), &out)
+				})
+			}
+			if len(args) > 0 {
+				return command.Usagef("a volume is named with --chunks only: `cairn volume stats %s` tells how fast it is", ids.ShellWord(args[0]))
+			}
 			live := !out.JSON() && term.IsTerminal(int(os.Stdout.Fd()))
 			return c.Forever(cmd.Context(), func(ctx context.Context, s *admin.Session) error { return top(ctx, s, &out, every, live) })
 		},
 	})
 	units.SpanVar(cmd.Flags(), &every, "every", 2*time.Second, "how long each look is")
+	cmd.Flags().BoolVar(&chunks, "chunks", false, "list the chunks that are used most instead")
 	return cmd
+}
+
+func showHeat(ctx context.Context, s *admin.Session, volume string, out *output.Flag) error {
+	heat, err := s.Heat(ctx, volume)
+	if err != nil {
+		return err
+	}
+	if !heat.Known {
+		command.Say("the metadata leader does not tell: its program is older than this one")
+	}
+	var rows [][]string
+	for _, v := range heat.Volumes {
+		for _, c := range v.Chunks {
+			rows = append(rows, []string{v.Volume, fmt.Sprint(c.Offset), ids.FormatSize(c.Read), ids.FormatSize(c.Written)})
+		}
+	}
+	return out.Show(heat, []string{"VOLUME", "OFFSET", "READ", "WRITTEN"}, rows)
 }
 
 func top(ctx context.Context, s *admin.Session, out *output.Flag, every time.Duration, live bool) error {

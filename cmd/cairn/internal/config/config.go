@@ -43,6 +43,8 @@ type MetaNode struct {
 	HTTPCert      string   `toml:"http_cert,omitempty"`       // PEM file with the certificate for it; empty: one of its own
 	HTTPKey       string   `toml:"http_key,omitempty"`        // and its private key
 	HTTPNames     []string `toml:"http_names,omitempty"`      // names that browsers reach it by, beside addresses and the machine's own
+	HTTPBackups   string   `toml:"http_backups,omitempty"`    // the repository of the console's and the API's backups; empty: none
+	HTTPPhrase    string   `toml:"http_passphrase,omitempty"` // file with its passphrase
 	JoinToken     string   `toml:"join_token,omitempty"`      // of `cairn meta token`; needed once, by a node that is added to a cluster with keys
 	JoinTokenFile string   `toml:"join_token_file,omitempty"` // a file that has it, instead
 	FirstKeys     string   `toml:"first_keys,omitempty"`      // of `cairn config new`; needed once, by a new cluster

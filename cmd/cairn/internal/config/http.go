@@ -7,7 +7,9 @@ func (c *MetaNode) checkHTTP() error {
 	switch {
 	case (c.HTTPCert == "") != (c.HTTPKey == ""):
 		return fmt.Errorf("http_cert and http_key are needed together")
-	case c.HTTP == "" && (c.HTTPCert != "" || len(c.HTTPNames) > 0):
+	case c.HTTPPhrase != "" && c.HTTPBackups == "":
+		return fmt.Errorf("http_backups is missing: http_passphrase is the file with that repository's passphrase")
+	case c.HTTP == "" && (c.HTTPCert != "" || len(c.HTTPNames) > 0 || c.HTTPBackups != ""):
 		return fmt.Errorf("http is missing: without an address there is no console")
 	case c.HTTP == "":
 		return nil

@@ -388,6 +388,8 @@ type Member struct {
 	State       string `json:"state"`
 	JoinedBytes uint64 `json:"joinedBytes"`      // sent by the running or last catch-up
 	LeftMs      int64  `json:"leftMs,omitempty"` // until it has caught up, by the pace so far
+	LeftBytes   uint64 `json:"leftBytes,omitempty"`
+	Rate        uint64 `json:"bytesPerSecond,omitempty"`
 	Caught      uint64 `json:"caughtUpPercent,omitempty"`
 	LiveBytes   uint64 `json:"liveBytes"`
 	BadBlocks   uint64 `json:"badBlocks"` // that cannot be read now; of `status` only

@@ -175,6 +175,9 @@ func (w *Volume) Merge(v *pb.Volume, st *pb.HostStatusReply) {
 func (m *Member) estimate(r *pb.ReplicaStatus) {
 	m.Caught = (r.AllChunks - min(r.LeftChunks, r.AllChunks)) * 100 / max(r.AllChunks, 1)
 	m.LeftMs = history.EstimateMs(r.LeftChunks, r.AllChunks, r.JoiningMs)
+	if m.LeftMs > 0 {
+		m.LeftBytes, m.Rate = history.Rest(r.JoinedBytes, r.LeftChunks, r.AllChunks), r.JoinedBytes*1000/r.JoiningMs
+	}
 }
 
 // left says when a copy will have caught up, if that is known.
@@ -182,5 +185,5 @@ func (m *Member) left() string {
 	if m.LeftMs == 0 {
 		return ""
 	}
-	return fmt.Sprintf(" (%d %%, about %v left)", m.Caught, (time.Duration(m.LeftMs) * time.Millisecond).Round(time.Second))
+	return fmt.Sprintf(" (%d %%, %s/s, about %s and %v left)", m.Caught, ids.FormatSize(m.Rate), ids.FormatSize(m.LeftBytes), (time.Duration(m.LeftMs) * time.Millisecond).Round(time.Second))
 }

@@ -47,7 +47,7 @@ const (
 	FineStep, CoarseStep     = 10, 300
 	clusterFine, clusterMany = 24 * 3600 / FineStep, 30 * 24 * 3600 / CoarseStep
 	volumeFine, volumeMany   = 3600 / FineStep, 24 * 3600 / CoarseStep
-	maxVolumes               = 1000 // 21 KiB each; others go by the one that was quiet longest
+	maxVolumes               = 500 // with a chart of their own, of 27 KiB each; the cluster's counts all
 )
 
 // ring keeps the last points of both steps.
@@ -59,6 +59,9 @@ type ring struct {
 
 func keep(rs []Rate, r Rate, most int) []Rate {
 	if len(rs) < most {
+		if len(rs) == cap(rs) { // append would take half as much again as is ever used
+			rs = append(make([]Rate, 0, min(most, 2*len(rs)+8)), rs...)
+		}
 		return append(rs, r)
 	}
 	copy(rs, rs[1:])
@@ -94,17 +97,17 @@ func mean(rs []Rate) Rate {
 // series is one volume's.
 type series struct {
 	ring
-	last Counts
-	at   float64 // of last, in Unix seconds; 0: there is none
-	busy int64   // when it was last used
+	busy int64 // when it was last used
 }
 
 // Log remembers a cluster. It is safe for concurrent use.
 type Log struct {
 	mu       sync.Mutex // guards what follows
 	all      ring
-	by       map[string]*series
-	rebuilds []Rebuild // the newest last
+	by       map[string]*series // len ≤ maxVolumes
+	last     map[string]Counts  // of all volumes, at the last look
+	lastAt   float64            // in Unix seconds
+	rebuilds []Rebuild          // the newest last
 }
 
 // NewLog returns an empty one.
@@ -113,27 +116,23 @@ func NewLog() *Log {
 }
 
 // Take notes what the clients of each attached volume have done until a moment, in Unix
-// seconds.
+// seconds. It keeps counts.
 func (l *Log) Take(now float64, counts map[string]Counts) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	sum := Rate{At: int64(now)}
 	readUs, writeUs := float32(0), float32(0)
+	without := map[string]Rate{} // a chart
 	for name, c := range counts {
-		s := l.by[name]
-		if s == nil {
-			l.room()
-			l.by[name] = &series{ring: ring{fines: volumeFine, many: volumeMany}, last: c, at: now, busy: int64(now)}
+		before, seen := l.last[name]
+		if !seen {
 			continue
 		}
-		if s.at == 0 { // what was before a restart says nothing of now
-			s.last, s.at = c, now
-			continue
-		}
-		r := c.Since(s.last, int64(now), now-s.at)
-		s.add(r)
-		if s.last, s.at = c, now; r.Reads+r.Writes > 0 {
-			s.busy = int64(now)
+		r := c.Since(before, int64(now), now-l.lastAt)
+		if s := l.by[name]; s != nil {
+			s.take(r)
+		} else if r.busy() || len(l.by)+len(without) < maxVolumes {
+			without[name] = r
 		}
 		sum.Seconds = max(sum.Seconds, r.Seconds)
 		sum.Reads, sum.Writes, sum.ReadBytes, sum.WriteBytes = sum.Reads+r.Reads, sum.Writes+r.Writes, sum.ReadBytes+r.ReadBytes, sum.WriteBytes+r.WriteBytes
@@ -149,14 +148,33 @@ func (l *Log) Take(now float64, counts map[string]Counts) {
 		sum.WriteUs = writeUs / sum.Writes
 	}
 	l.all.add(sum)
+	l.begin(without, int64(now))
+	l.last, l.lastAt = counts, now
 }
 
-// room forgets the volume that has been quiet for longest, if there are too many.
-func (l *Log) room() {
-	if len(l.by) < maxVolumes {
-		return
+func (r Rate) busy() bool { return r.Reads+r.Writes > 0 }
+
+func (s *series) take(r Rate) {
+	if s.add(r); r.busy() {
+		s.busy = r.At
 	}
-	delete(l.by, slices.MinFunc(slices.Collect(maps.Keys(l.by)), func(a, b string) int { return cmp.Compare(l.by[a].busy, l.by[b].busy) }))
+}
+
+// begin gives volumes a chart. Beyond maxVolumes a busy one takes the place of the one that
+// has been quiet for longest; a volume that is busy now keeps its own.
+func (l *Log) begin(first map[string]Rate, now int64) {
+	quiet := slices.SortedFunc(maps.Keys(l.by), func(a, b string) int { return cmp.Compare(l.by[a].busy, l.by[b].busy) })
+	for name, r := range first {
+		if len(l.by) >= maxVolumes {
+			if !r.busy() || len(quiet) == 0 || l.by[quiet[0]].busy == now {
+				continue
+			}
+			delete(l.by, quiet[0])
+			quiet = quiet[1:]
+		}
+		l.by[name] = &series{ring: ring{fines: volumeFine, many: volumeMany}}
+		l.by[name].take(r)
+	}
 }
 
 // Points are a volume's, or the cluster's with "", of the last so many seconds: fine ones as

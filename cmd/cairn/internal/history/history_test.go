@@ -2,6 +2,7 @@ package history
 
 import (
 	"bytes"
+	"fmt"
 	"testing"
 )
 
@@ -25,7 +26,7 @@ func TestRates(t *testing.T) {
 	}
 }
 
-// A day is kept finely and a month coarsely, and no more volumes than are allowed.
+// A day is kept finely and a month coarsely.
 func TestBounds(t *testing.T) {
 	l := NewLog()
 	for i := range 3 * clusterFine {
@@ -42,12 +43,61 @@ func TestBounds(t *testing.T) {
 	if p := coarse[5]; p.Writes != 2 || p.WriteUs != 3 || p.Seconds != CoarseStep {
 		t.Errorf("a coarse one is %+v", p)
 	}
-	many := map[string]Counts{}
-	for i := range 2 * maxVolumes {
-		many[string(rune(0x4e00+i))] = Counts{}
+}
+
+// With more volumes than charts the cluster's chart counts all, and a volume that becomes
+// busy gets the chart of a quiet one.
+func TestManyVolumes(t *testing.T) {
+	l := NewLog()
+	look := func(at float64, ops func(volume int) uint64) {
+		counts := map[string]Counts{}
+		for i := range 4 * maxVolumes {
+			counts[fmt.Sprint(i)] = Counts{WriteOps: ops(i)}
+		}
+		l.Take(at, counts)
 	}
-	if l.Take(float64(end), many); len(l.by) != maxVolumes {
-		t.Errorf("%d volumes are kept", len(l.by))
+	for n := range uint64(3) {
+		look(float64(1000+10*n), func(int) uint64 { return 10 * n })
+	}
+	if all := l.Points("", 1020, 5); len(all) != 1 || all[0].Writes != 4*maxVolumes {
+		t.Errorf("%d volumes write once a second, and the cluster %+v", 4*maxVolumes, all)
+	}
+	late := 0
+	for l.by[fmt.Sprint(late)] != nil {
+		late++
+	}
+	look(1030, func(i int) uint64 {
+		if i == late {
+			return 90
+		}
+		return 20
+	})
+	if ps := l.Points(fmt.Sprint(late), 1030, 60); len(ps) != 1 || ps[0].Writes != 7 || len(l.by) != maxVolumes {
+		t.Errorf("%d charts; of the only busy volume: %+v", len(l.by), ps)
+	}
+}
+
+// A store that is emptied is told like a rebuild.
+func TestMoves(t *testing.T) {
+	l := NewLog()
+	look := func(at int64, leaves bool, live uint64) Rebuild {
+		l.Stores(at, []Store{{Host: "h", ID: "s", Leaves: leaves, Live: live}, {Host: "h", ID: "stays", Live: 5}})
+		l.Copies(at, nil, func(string) bool { return false })
+		return l.Rebuilds()[0]
+	}
+	if r := look(1000, true, 4000); r.State != "running" || r.LeftBytes != 4000 || r.LeftMs != 0 {
+		t.Errorf("at first: %+v", r)
+	}
+	if r := look(1010, true, 3000); r.Percent != 25 || r.Rate != 100 || r.LeftMs != 30_000 || r.LeftBytes != 3000 {
+		t.Errorf("then: %+v", r)
+	}
+	if r := look(1050, true, 0); r.State != "done" || r.TookMs != 50_000 || r.SaidMs != 40_000 || r.Bytes != 4000 {
+		t.Errorf("in the end: %+v", r)
+	}
+	look(1060, true, 0)
+	look(1070, true, 100)
+	if r := look(1080, false, 100); r.State != "broken off" || len(l.Rebuilds()) != 2 {
+		t.Errorf("a drain that is taken back: %+v", l.Rebuilds())
 	}
 }
 
@@ -61,7 +111,7 @@ func TestRebuilds(t *testing.T) {
 	}
 	c.Left, c.Ms, c.Bytes = 75, 10_000, 1<<20
 	l.Copies(1010, []Copy{c}, all)
-	if r := l.Rebuilds()[0]; r.LeftMs != 30_000 || r.SaidMs != 40_000 || r.Percent != 25 {
+	if r := l.Rebuilds()[0]; r.LeftMs != 30_000 || r.SaidMs != 40_000 || r.Percent != 25 || r.LeftBytes != 3<<20 || r.Rate != 1<<20/10 {
 		t.Errorf("then: %+v", r)
 	}
 	l.Copies(1050, nil, all)

@@ -11,9 +11,16 @@ type Copy struct {
 	Ms                  uint64 // since it began
 }
 
-// Rebuild is a copy that catches up, or has.
+// Store is one that is up.
+type Store struct {
+	Host, ID string
+	Leaves   bool   // it is retired, or its host is drained
+	Live     uint64 // bytes on it
+}
+
+// Rebuild is a copy that catches up or a store that is emptied, now or earlier.
 type Rebuild struct {
-	Volume  string `json:"volume"`
+	Volume  string `json:"volume"` // "": all that is on the store moves away
 	Host    string `json:"host"`
 	Store   string `json:"store"`
 	State   string `json:"state"` // running, done, broken off, unknown
@@ -23,6 +30,25 @@ type Rebuild struct {
 	Percent uint64 `json:"percent"`
 	LeftMs  int64  `json:"leftMs"`      // by the pace so far; 0: not known, or over
 	SaidMs  int64  `json:"estimatedMs"` // what the first estimate was for the whole; 0: there was none
+
+	LeftBytes uint64 `json:"leftBytes"`      // of a copy: if the chunks left differ as much as those so far
+	Rate      uint64 `json:"bytesPerSecond"` // since it began
+}
+
+// note takes how far it is; left and all are of any one unit.
+func (r *Rebuild) note(sent, left, all, ms uint64) {
+	r.TookMs, r.Bytes, r.LeftMs = int64(ms), sent, EstimateMs(left, all, ms)
+	r.Percent, r.Rate = (all-min(left, all))*100/max(all, 1), sent*1000/max(ms, 1)
+	if r.SaidMs == 0 && r.LeftMs > 0 {
+		r.SaidMs = r.TookMs + r.LeftMs
+	}
+}
+
+func (r *Rebuild) end(state string, now int64) {
+	r.State, r.TookMs, r.LeftMs, r.LeftBytes = state, (now-r.Began)*1000, 0, 0
+	if state == "done" {
+		r.Percent = 100
+	}
 }
 
 // sure is for how long a rebuild has to go on before its pace says something.
@@ -31,10 +57,19 @@ const sure = 2000
 // EstimateMs is how long a copy takes until it has caught up, by the pace so far; 0: that
 // says nothing yet.
 func EstimateMs(left, all, ms uint64) int64 {
-	if done := all - min(left, all); done > 0 && ms >= sure {
-		return int64(max(1, ms*left/done))
+	if left < all && ms >= sure {
+		return int64(max(1, Rest(ms, left, all)))
 	}
 	return 0
+}
+
+// Rest is how much more the part that is left takes of something, of which the part that is
+// done has taken spent; 0: nothing is done yet.
+func Rest(spent, left, all uint64) uint64 {
+	if left >= all {
+		return 0
+	}
+	return uint64(float64(spent) * float64(left) / float64(all-left))
 }
 
 const maxRebuilds = 500 // the oldest that are over go first
@@ -46,7 +81,7 @@ func (l *Log) Copies(now int64, out []Copy, known func(volume string) bool) {
 	defer l.mu.Unlock()
 	for i := range l.rebuilds {
 		r := &l.rebuilds[i]
-		if r.State != "running" {
+		if r.State != "running" || r.Volume == "" {
 			continue
 		}
 		at := slices.IndexFunc(out, func(c Copy) bool { return c.Volume == r.Volume && c.Store == r.Store })
@@ -54,33 +89,64 @@ func (l *Log) Copies(now int64, out []Copy, known func(volume string) bool) {
 		case at >= 0 && out[at].Joining:
 			continue
 		case at >= 0:
-			r.State = "broken off"
+			r.end("broken off", now)
 		case !known(r.Volume):
-			r.State = "unknown"
+			r.end("unknown", now)
 		default:
-			r.State, r.Percent = "done", 100
+			r.end("done", now)
 		}
-		r.TookMs, r.LeftMs = (now-r.Began)*1000, 0
 	}
 	for _, c := range out {
 		if !c.Joining {
 			continue
 		}
-		i := slices.IndexFunc(l.rebuilds, func(r Rebuild) bool { return r.State == "running" && r.Volume == c.Volume && r.Store == c.Store })
-		if i < 0 {
-			i = len(l.rebuilds)
-			l.rebuilds = append(l.rebuilds, Rebuild{Volume: c.Volume, Host: c.Host, Store: c.Store, State: "running", Began: now - int64(c.Ms/1000)})
+		r := l.running(c.Volume, c.Store)
+		if r == nil {
+			r = l.add(Rebuild{Volume: c.Volume, Host: c.Host, Store: c.Store, Began: now - int64(c.Ms/1000)})
 		}
-		r := &l.rebuilds[i]
-		r.TookMs, r.Bytes, r.LeftMs = int64(c.Ms), c.Bytes, EstimateMs(c.Left, c.All, c.Ms)
-		if r.Percent = (c.All - min(c.Left, c.All)) * 100 / max(c.All, 1); r.SaidMs == 0 && r.LeftMs > 0 {
-			r.SaidMs = r.TookMs + r.LeftMs
+		r.note(c.Bytes, c.Left, c.All, c.Ms)
+		r.LeftBytes = Rest(c.Bytes, c.Left, c.All)
+	}
+}
+
+// Stores notes what is on the stores at a moment.
+func (l *Log) Stores(now int64, all []Store) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, s := range all {
+		r := l.running("", s.ID)
+		switch {
+		case r == nil && s.Leaves && s.Live > 0:
+			l.add(Rebuild{Host: s.Host, Store: s.ID, Began: now, LeftBytes: s.Live})
+		case r == nil:
+		case !s.Leaves:
+			r.end("broken off", now)
+		default:
+			whole := max(r.Bytes+r.LeftBytes, s.Live)
+			r.note(whole-s.Live, s.Live, whole, uint64(max(0, now-r.Began))*1000)
+			if r.LeftBytes = s.Live; s.Live == 0 {
+				r.end("done", now)
+			}
 		}
 	}
-	for len(l.rebuilds) > maxRebuilds {
+}
+
+func (l *Log) running(volume, store string) *Rebuild {
+	i := slices.IndexFunc(l.rebuilds, func(r Rebuild) bool { return r.State == "running" && r.Volume == volume && r.Store == store })
+	if i < 0 {
+		return nil
+	}
+	return &l.rebuilds[i]
+}
+
+func (l *Log) add(r Rebuild) *Rebuild {
+	for len(l.rebuilds) >= maxRebuilds {
 		i := max(0, slices.IndexFunc(l.rebuilds, func(r Rebuild) bool { return r.State != "running" }))
 		l.rebuilds = slices.Delete(l.rebuilds, i, i+1)
 	}
+	r.State = "running"
+	l.rebuilds = append(l.rebuilds, r)
+	return &l.rebuilds[len(l.rebuilds)-1]
 }
 
 // Rebuilds are those that run and those that are over, the newest first.

@@ -317,6 +317,9 @@ func (l *Cluster) MetaAddrs() []string {
 func (l *Cluster) metaConfig(i int) *config.MetaNode {
 	m := l.Meta[i]
 	c := &config.MetaNode{ID: m.ID, Dir: l.path(m.ID), Cluster: l.ID, API: m.API, Raft: m.Raft, HTTP: m.HTTP, TimeoutMs: 200}
+	if m.HTTP != "" {
+		c.HTTPBackups = l.path("backups")
+	}
 	for _, p := range l.Meta {
 		c.Peers = append(c.Peers, config.Peer{ID: p.ID, API: p.API, Raft: p.Raft})
 	}

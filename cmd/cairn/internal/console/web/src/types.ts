@@ -13,6 +13,19 @@ export interface BIRD {
   why: string;
 }
 
+export interface Backup {
+  base?: string;
+  chunks: number;
+  complete: boolean;
+  created: string;
+  id: string;
+  readBytes: number;
+  sizeBytes: number;
+  snapshot: string;
+  volume: string;
+  writtenBytes: number;
+}
+
 export interface BadBlocks {
   block: number;
   chunkId: number;
@@ -23,6 +36,22 @@ export interface BadBlocks {
 export interface Bucket {
   count: number;
   maxUs: number;
+}
+
+export interface Chunk {
+  chunk: number;
+  copies: ChunkCopy[];
+  length: number;
+  offset: number;
+  state: string;
+}
+
+export interface ChunkCopy {
+  filling: boolean;
+  host: string;
+  inSync: boolean;
+  replaces?: string;
+  store: string;
 }
 
 export interface ChunkWish {
@@ -70,6 +99,11 @@ export interface Finding {
   severity: string;
   since?: string;
   what: string;
+}
+
+export interface Heat {
+  known: boolean;
+  volumes: HotVolume[];
 }
 
 export interface Host {
@@ -128,6 +162,19 @@ export interface HostReport {
   paths: PathState[];
 }
 
+export interface HotChunk {
+  offset: number;
+  readBytes: number;
+  writtenBytes: number;
+}
+
+export interface HotVolume {
+  chunkBytes: number;
+  chunks: HotChunk[];
+  sizeBytes: number;
+  volume: string;
+}
+
 export interface Incident {
   began: string;
   ended?: string;
@@ -164,6 +211,7 @@ export interface Link {
 }
 
 export interface Me {
+  backups?: string;
   cluster: string;
   may: Record<string, boolean>;
   name: string;
@@ -174,10 +222,12 @@ export interface Me {
 
 export interface Member {
   badBlocks: number;
+  bytesPerSecond?: number;
   caughtUpPercent?: number;
   host: string;
   inSync: boolean;
   joinedBytes: number;
+  leftBytes?: number;
   leftMs?: number;
   liveBytes: number;
   outSince?: string;
@@ -309,8 +359,11 @@ export interface PoolVolume {
 }
 
 export interface Progress {
+  bytesPerSecond: number;
   doneBytes: number;
+  estimatedMs: number;
   leftMs: number;
+  tookMs: number;
   totalBytes: number;
   what: string;
 }
@@ -341,8 +394,10 @@ export interface Rate {
 
 export interface Rebuild {
   began: number;
+  bytesPerSecond: number;
   estimatedMs: number;
   host: string;
+  leftBytes: number;
   leftMs: number;
   percent: number;
   sentBytes: number;

@@ -1,0 +1,149 @@
+package api
+
+import (
+	"context"
+	"net/http"
+	"sync"
+
+	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/prompt"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// repository is the one of this node's configuration. No request names one: the node would
+// read and write there with its own rights on its machine.
+type repository struct {
+	Where      string    `json:"-" sample:"REPO"`
+	Passphrase string    `json:"-" sample:"FILE"` // the file that has it
+	opened     *openRepo `json:"-"`
+}
+
+// openRepo keeps an encrypted repository open: its key takes 64 MiB to derive.
+type openRepo struct {
+	mu   sync.Mutex // guards repo
+	repo *backup.Repo
+}
+
+// configured is an input with a part that the node says.
+type configured interface{ configure(*Server) error }
+
+func (r *repository) configure(s *Server) error {
+	if r.Where, r.Passphrase, r.opened = s.cfg.HTTPBackups, s.cfg.HTTPPhrase, &s.encrypted; r.Where == "" {
+		return status.Errorf(status.Unsupported, "node %s knows no place for backups: set http_backups in its configuration, or use `cairn volume backup`", s.cfg.ID)
+	}
+	return nil
+}
+
+func (r repository) open(ctx context.Context, create bool) (*backup.Repo, error) {
+	if r.Passphrase == "" {
+		return admin.OpenRepo(ctx, r.Where, create, &backup.Passphrase{})
+	}
+	r.opened.mu.Lock()
+	defer r.opened.mu.Unlock()
+	if r.opened.repo != nil {
+		return r.opened.repo, nil
+	}
+	text, err := prompt.ReadFile(r.Passphrase)
+	if err != nil {
+		return nil, err
+	}
+	repo, err := admin.OpenRepo(ctx, r.Where, create, &backup.Passphrase{Text: text})
+	if err == nil {
+		r.opened.repo = repo
+	}
+	return repo, err
+}
+
+// checkBackupName refuses what is no VOLUME or VOLUME@ID: both become part of a path.
+func checkBackupName(name string) error {
+	volume, id := ids.ParseName(name)
+	if err := state.CheckName("volume", volume); err != nil || id == "" {
+		return err
+	}
+	return state.CheckName("backup", id)
+}
+
+func (r repository) line(words ...string) []string {
+	return with(words, r.Passphrase != "", "--passphrase-file", r.Passphrase)
+}
+
+type backupsOf struct {
+	repository
+	ofVolume
+}
+
+type newBackup struct {
+	repository
+	named
+}
+
+type restore struct {
+	repository
+	Backup string `json:"backup" doc:"VOLUME@ID, or VOLUME for its last one"`
+	New    string `json:"name" doc:"of the new volume"`
+	Key    string `json:"encryptedWith,omitempty" doc:"encrypt it with a key that this one wraps: default, or another name"`
+}
+
+// The repository has every tenant's backups, so all of these ask for the whole cluster.
+var backupOps = []op{
+	look("/backups", "backups", "The backups in this node's repository, of all volumes or of one", seeCluster,
+		func(in backupsOf) []string {
+			return in.line(with([]string{"volume", "backup", "ls", "-o", "json", in.Where}, in.Volume != "", in.Volume)...)
+		}, backups),
+	act(http.MethodPost, "/volumes/{name}/backups", "backupVolume", "Back a volume up: what has changed since its last backup",
+		append([]ask{asksDo(&pb.Command_NameSnapshots{NameSnapshots: &pb.NameSnapshots{}}), asksHost("BorrowVolume")}, seeCluster...),
+		func(in newBackup) []string { return in.line("volume", "backup", "create", in.Name, in.Where) }, backUp),
+	act(http.MethodPost, "/backups/restore", "restoreVolume", "Make a new volume of a backup",
+		append([]ask{asksDo(&pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{}}), asksHost("BorrowVolume")}, seeCluster...),
+		func(in restore) []string {
+			return with(in.line("volume", "restore", in.Where, in.Backup, in.New), in.Key != "", "--encrypt="+in.Key)
+		}, restoreVolume),
+}
+
+func backups(ctx context.Context, _ *admin.Session, in backupsOf) ([]admin.Backup, error) {
+	if err := checkBackupName(in.Volume); err != nil && in.Volume != "" {
+		return nil, err
+	}
+	repo, err := in.open(ctx, false)
+	if status.Of(err) == status.NotFound { // the first backup makes it
+		return []admin.Backup{}, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	return admin.Backups(ctx, repo, in.Volume)
+}
+
+func backUp(ctx context.Context, s *admin.Session, in newBackup) (made admin.Backup, err error) {
+	if _, err := s.Meta.Volume(ctx, in.Name); err != nil { // before a repository is made
+		return made, err
+	}
+	repo, err := in.open(ctx, true)
+	if err == nil {
+		err = s.BackupVolumes(ctx, repo, []string{in.Name}, false, false, false, func(x *backup.Index) { made = admin.ViewBackup(x, true) })
+	}
+	return made, err
+}
+
+func restoreVolume(ctx context.Context, s *admin.Session, in restore) (*health.Volume, error) {
+	if err := checkBackupName(in.Backup); err != nil {
+		return nil, err
+	}
+	repo, err := in.open(ctx, false)
+	if err != nil {
+		return nil, err
+	}
+	x, err := repo.Find(ctx, in.Backup)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.RestoreVolume(ctx, repo, x, &pb.CreateVolume{Name: in.New, WrappedBy: in.Key}); err != nil {
+		return nil, err
+	}
+	return s.VolumeView(ctx, in.New)
+}

@@ -1,0 +1,25 @@
+package api
+
+import (
+	"testing"
+	"time"
+)
+
+// A task tells its rate and its end, and keeps its first estimate; what it has told does not
+// change under who reads it.
+func TestProgress(t *testing.T) {
+	ts, task := newTasks(), &Task{}
+	if err := ts.add(task); err != nil {
+		t.Fatal(err)
+	}
+	p := task.progress("copying", 4000).(*Progress)
+	p.advance(1000, 10*time.Second)
+	early := ts.one(task)
+	p.advance(3000, 50*time.Second)
+	if got := early.Progress; got.DoneBytes != 1000 || got.Rate != 100 || got.LeftMs != 30_000 {
+		t.Errorf("after a quarter: %+v", got)
+	}
+	if got := ts.one(task).Progress; got.TookMs != 50_000 || got.SaidMs != 40_000 || got.Rate != 80 {
+		t.Errorf("in the end: %+v", got)
+	}
+}
