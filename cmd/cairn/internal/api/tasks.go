@@ -65,7 +65,7 @@ func (p *Progress) advance(n int64, passed time.Duration) {
 	defer p.mu.Unlock()
 	p.DoneBytes, p.TookMs = p.DoneBytes+n, passed.Milliseconds()
 	p.Rate = p.DoneBytes * 1000 / max(p.TookMs, 1)
-	if ms := history.EstimateMs(uint64(max(0, p.TotalBytes-p.DoneBytes)), uint64(p.TotalBytes), uint64(p.TookMs)); ms > 0 {
+	if ms := history.EstimateMs(uint64(max(0, p.TotalBytes-p.DoneBytes)), uint64(p.TotalBytes), uint64(p.TookMs)); ms > 0 && p.DoneBytes < p.TotalBytes {
 		p.LeftMs, p.SaidMs = ms, cmp.Or(p.SaidMs, p.TookMs+ms)
 	}
 }

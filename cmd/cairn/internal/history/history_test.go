@@ -99,6 +99,10 @@ func TestMoves(t *testing.T) {
 	if r := look(1080, false, 100); r.State != "broken off" || len(l.Rebuilds()) != 2 {
 		t.Errorf("a drain that is taken back: %+v", l.Rebuilds())
 	}
+	look(1090, true, 100)
+	if r := look(1100, true, 0); r.State != "done" || r.SaidMs != 0 {
+		t.Errorf("over before there was an estimate: %+v", r)
+	}
 }
 
 // A rebuild is told with its estimate, and afterwards how right that was.

@@ -39,7 +39,7 @@ type Rebuild struct {
 func (r *Rebuild) note(sent, left, all, ms uint64) {
 	r.TookMs, r.Bytes, r.LeftMs = int64(ms), sent, EstimateMs(left, all, ms)
 	r.Percent, r.Rate = (all-min(left, all))*100/max(all, 1), sent*1000/max(ms, 1)
-	if r.SaidMs == 0 && r.LeftMs > 0 {
+	if r.SaidMs == 0 && r.LeftMs > 0 && left > 0 { // at the end anybody knows
 		r.SaidMs = r.TookMs + r.LeftMs
 	}
 }

@@ -1,9 +1,8 @@
 // Something to be done: a button, a dialog with what it needs, and the command that does the
 // same.
-import type { ComponentChildren } from "preact";
 import { useContext, useEffect, useRef, useState } from "preact/hooks";
 import { act, commandFor } from "./api";
-import { Command, Trouble } from "./ui";
+import { Command, Sentence, Trouble } from "./ui";
 import { Who } from "./who";
 
 export type Values = Record<string, string>;
@@ -16,27 +15,30 @@ export interface Field {
   choices?: [string, string][];
   hint?: string;
   optional?: boolean;
+  leastBytes?: number; // of a size
 }
 
 export interface ActionOf {
   may: string; // the operation's name
   button: string;
   title: string;
-  text?: ComponentChildren;
+  text?: string;
   fields?: Field[];
   confirm?: string; // a name that has to be typed
   danger?: boolean;
   method?: string;
   path: (v: Values) => string;
   body?: (v: Values) => Record<string, unknown>;
-  done?: (out: unknown, v: Values) => void;
+  done?: (out: unknown, v: Values) => void; // not of what goes on as a task
   disabled?: string; // why it cannot be done now
 }
 
-/** Sizes are typed as a number and a unit: 10 and GiB are "10 GiB". */
+const sizeUnits = ["MiB", "GiB", "TiB"];
+
+/** Sizes are typed as a number and a unit: 10 and GiB are "10 GiB". They are whole MiB. */
 export function sizeOf(text: string): number {
   const [n, unit] = text.split(" ");
-  return Math.round(Number(n) * 1024 ** (["B", "KiB", "MiB", "GiB", "TiB"].indexOf(unit) || 0));
+  return Math.ceil(Number(n) * 1024 ** sizeUnits.indexOf(unit)) * 2 ** 20;
 }
 
 function Input({ f, value, set }: { f: Field; value: string; set: (v: string) => void }) {
@@ -62,9 +64,9 @@ function Input({ f, value, set }: { f: Field; value: string; set: (v: string) =>
         </select>
       ) : f.kind === "size" ? (
         <div class="size">
-          <input id={id} type="number" min="0" step="any" required value={n} onInput={(e) => set(`${e.currentTarget.value} ${unit}`)} {...hint} />
+          <input id={id} type="number" min={(f.leastBytes ?? 0) / sizeOf(`1 ${unit}`)} step="any" required value={n} onInput={(e) => set(`${e.currentTarget.value} ${unit}`)} {...hint} />
           <select aria-label="Unit" value={unit} onChange={(e) => set(`${n} ${e.currentTarget.value}`)}>
-            {["MiB", "GiB", "TiB"].map((u) => (
+            {sizeUnits.map((u) => (
               <option>{u}</option>
             ))}
           </select>
@@ -88,8 +90,13 @@ function Form({ a, close }: { a: ActionOf; close: () => void }) {
   const body = () => a.body?.(v) ?? {};
   useEffect(() => box.current?.showModal(), []);
   useEffect(() => {
-    const t = setTimeout(() => commandFor(method, a.path(v), body()).then(setLine, () => setLine("")), 200);
-    return () => clearTimeout(t);
+    let current = true; // answers can overtake each other
+    const show = (text: string) => current && setLine(text);
+    const t = setTimeout(() => commandFor(method, a.path(v), body()).then(show, () => show("")), 200);
+    return () => {
+      current = false;
+      clearTimeout(t);
+    };
   }, [JSON.stringify(v)]);
   const submit = async (e: Event) => {
     e.preventDefault();
@@ -98,7 +105,7 @@ function Form({ a, close }: { a: ActionOf; close: () => void }) {
     try {
       const { out } = await act(method, a.path(v), body());
       close();
-      a.done?.(out, v);
+      if (out !== undefined) a.done?.(out, v);
     } catch (err) {
       setError((err as Error).message);
       setBusy(false);
@@ -108,9 +115,13 @@ function Form({ a, close }: { a: ActionOf; close: () => void }) {
     <dialog ref={box} onClose={close} aria-labelledby="action-title">
       <form onSubmit={(e) => void submit(e)}>
         <h2 id="action-title">{a.title}</h2>
-        {a.text && <div class="text">{a.text}</div>}
+        {a.text && (
+          <div class="text">
+            <Sentence text={a.text} />
+          </div>
+        )}
         {a.fields?.map((f) => (
-          <Input f={f} value={v[f.name]} set={(x) => setV({ ...v, [f.name]: x })} />
+          <Input f={f} value={v[f.name]} set={(x) => (setV({ ...v, [f.name]: x }), setError(""))} />
         ))}
         {a.confirm && (
           <div class="field">

@@ -90,11 +90,12 @@ async function load(path: string, e: Entry): Promise<void> {
   } catch (err) {
     e.known = { ...e.known, error: err as Refused };
   }
-  e.asking = false;
   e.users.forEach((tell) => tell(e.known));
-  if (e.again) {
+  await new Promise((rested) => setTimeout(rested, Math.min(2 * (Date.now() - at), 5000))); // a large cluster is not asked all the time
+  e.asking = false;
+  if (e.again && e.users.size > 0) {
     e.again = false;
-    setTimeout(() => void load(path, e), Math.max(1000, 5 * (Date.now() - at))); // a large cluster is not asked all the time
+    void load(path, e);
   }
 }
 
@@ -109,7 +110,7 @@ export function useKnown<T>(path: string | null): Known<T> {
     const tell = setKnown as (k: Known<unknown>) => void;
     entry.users.add(tell);
     setKnown(entry.known as Known<T>);
-    void load(path, entry);
+    if (entry.users.size === 1) void load(path, entry);
     return () => {
       entry.users.delete(tell);
       if (entry.users.size === 0) entries.delete(path);
@@ -120,10 +121,12 @@ export function useKnown<T>(path: string | null): Known<T> {
 
 let soon = 0;
 
-/** Asks anew for all that is on the screen, in a moment. */
+/** Asks anew for all that is on the screen, in a moment. Further news do not put that off. */
 export function refresh(): void {
-  clearTimeout(soon);
-  soon = window.setTimeout(() => entries.forEach((e, path) => void load(path, e)), 250);
+  soon ||= window.setTimeout(() => {
+    soon = 0;
+    entries.forEach((e, path) => void load(path, e));
+  }, 250);
 }
 
 /** Everything is somebody else's now. */

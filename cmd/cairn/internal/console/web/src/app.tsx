@@ -1,6 +1,7 @@
 // The frame: who is logged in, the tree, the page, and the tasks below.
 import { useEffect, useRef, useState } from "preact/hooks";
 import { act, follow, forget, get, refresh, Refused, session } from "./api";
+import { Backups } from "./pages/backups";
 import { Events } from "./pages/events";
 import { Home } from "./pages/home";
 import { Hosts, HostPage } from "./pages/hosts";
@@ -22,6 +23,7 @@ function Page({ place }: { place: string[] }) {
   if (!kind) return <Home />;
   if (kind === "volumes") return name ? <VolumePage key={name} name={name} /> : <Volumes />;
   if (kind === "removed") return <Removed />;
+  if (kind === "backups") return <Backups />;
   if (kind === "hosts") return name ? <HostPage key={name} name={name} /> : <Hosts />;
   if (kind === "vms") return name ? <VMPage key={name} name={name} /> : <VMs />;
   if (kind === "map") return <Map />;
@@ -131,7 +133,7 @@ export function App() {
         <main id="page" tabIndex={-1}>
           {!live && <Trouble text="Live changes are cut off: this page asks every 10 seconds until they are back." />}
           {trouble && <Trouble text={trouble} />}
-          {!me.may.createVolume && <p class="quiet">You may look at everything here, and change nothing: an admin can give you another role.</p>}
+          {!me.may.createVolume && <p class="quiet">Your role may look, and change nothing.</p>}
           <Page place={place} />
         </main>
       </div>

@@ -1,12 +1,14 @@
 // How fast something was over time. Where nothing was seen, nothing is drawn.
 import { useState } from "preact/hooks";
 import { useKnown } from "./api";
-import { bytes, clock, micros } from "./format";
+import { bytes, micros, moment } from "./format";
 import type { Rate } from "./types";
 import { Age, Section } from "./ui";
 
 const width = 600;
 const height = 120;
+
+const when = (seconds: number) => moment(new Date(seconds * 1000).toISOString());
 
 interface Line {
   name: string;
@@ -33,7 +35,6 @@ function Chart(p: { title: string; points: Rate[]; from: number; to: number; lin
     <figure>
       <figcaption>
         <b>{p.title}</b>
-        <small>{shown && at !== null ? clock(new Date(shown.at * 1000)) : `at most ${p.format(most)}`}</small>
         {shown &&
           p.lines.map((l, i) => (
             <span class={`key line-${i}`}>
@@ -48,8 +49,9 @@ function Chart(p: { title: string; points: Rate[]; from: number; to: number; lin
         {at !== null && shown && <line class="cursor" x1={x(shown)} x2={x(shown)} y1="0" y2={height} vector-effect="non-scaling-stroke" />}
       </svg>
       <small class="axis">
-        <span>{clock(new Date(p.from * 1000))}</span>
-        <span>{clock(new Date(p.to * 1000))}</span>
+        <span>{when(p.from)}</span>
+        <span>{shown && at !== null ? when(shown.at) : `at most ${p.format(most)}`}</span>
+        <span>{when(p.to)}</span>
       </small>
     </figure>
   );
@@ -84,7 +86,7 @@ export function History({ volume }: { volume?: string }) {
     >
       {points.length === 0 ? (
         k.at ? (
-          <p class="quiet">This node has seen nothing yet: it looks every 10 seconds.</p>
+          <p class="quiet">This node has seen nothing in that time. It looks at attached volumes every 10 seconds.</p>
         ) : (
           <Age of={k} />
         )
@@ -92,7 +94,7 @@ export function History({ volume }: { volume?: string }) {
         <div class="charts">
           <Chart title="Requests" {...shared} format={each} lines={[{ name: "reads", of: (r) => r.readsPerSecond }, { name: "writes", of: (r) => r.writesPerSecond }]} />
           <Chart title="Data" {...shared} format={(n) => `${bytes(Math.round(n))}/s`} lines={[{ name: "read", of: (r) => r.readBytesPerSecond }, { name: "written", of: (r) => r.writeBytesPerSecond }]} />
-          <Chart title="A request takes" {...shared} format={(n) => micros(Math.round(n))} lines={[{ name: "read", of: (r) => r.readUs }, { name: "write", of: (r) => r.writeUs }]} />
+          <Chart title="A request takes" {...shared} format={(n) => (n ? micros(Math.round(n)) : "–")} lines={[{ name: "read", of: (r) => r.readUs }, { name: "write", of: (r) => r.writeUs }]} />
         </div>
       )}
     </Section>

@@ -27,7 +27,7 @@ export function micros(us: number): string {
   return `${Number((us / 1e6).toPrecision(3))} s`;
 }
 
-export const clock = (t: Date) => t.toLocaleTimeString([], { hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23" });
+const clock = (t: Date) => t.toLocaleTimeString([], { hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23" });
 
 /** A moment: the time alone if it is of today. */
 export function moment(iso: string): string {
@@ -36,3 +36,12 @@ export function moment(iso: string): string {
   const time = clock(t);
   return t.toDateString() === new Date().toDateString() ? time : `${t.toLocaleDateString([], { day: "numeric", month: "short" })} ${time}`;
 }
+
+/** What is left of something that goes on, and when it ends; leftMs ≤ 0: that is not known yet. */
+export function outlook(leftBytes: number, perSecond: number, leftMs: number): string {
+  if (leftMs <= 0) return `${leftBytes ? `${bytes(leftBytes)} left, ` : ""}its end is not known yet`;
+  return `${bytes(leftBytes)} left at ${bytes(perSecond)}/s, ends about ${moment(new Date(Date.now() + leftMs).toISOString())}`;
+}
+
+/** How long something took, beside its first estimate. */
+export const hindsight = (tookMs: number, estimatedMs: number) => `took ${span(tookMs)}${estimatedMs > 0 ? `, estimated were ${span(estimatedMs)}` : ""}`;

@@ -33,7 +33,7 @@ class Channel {
   close() {
     this.way.close();
     this.readyState = "closed";
-    this.onclose({ code: 1000, reason: "", wasClean: true });
+    queueMicrotask(() => this.onclose({ code: 1000, reason: "", wasClean: true })); // noVNC begins to wait for it after this call
   }
 }
 

@@ -1,16 +1,18 @@
 // One field finds volumes, VMs and hosts; / goes there.
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useContext, useEffect, useRef, useState } from "preact/hooks";
 import { useKnown } from "./api";
 import { go, to } from "./route";
 import type { Host, Volume, VM } from "./types";
+import { Who } from "./who";
 
 export function Search() {
   const [text, setText] = useState("");
+  const me = useContext(Who);
   const [at, setAt] = useState(0);
   const field = useRef<HTMLInputElement>(null);
   const volumes = useKnown<Volume[]>(text ? `/volumes?limit=8&search=${encodeURIComponent(text)}` : null);
   const vms = useKnown<VM[]>(text ? "/vms" : null);
-  const hosts = useKnown<Host[]>(text ? "/hosts" : null);
+  const hosts = useKnown<Host[]>(text && me?.may.hosts ? "/hosts" : null);
   useEffect(() => {
     const key = (e: KeyboardEvent) => {
       if (e.key !== "/" || (e.target as HTMLElement).closest("input, select, textarea, dialog")) return;

@@ -1,7 +1,7 @@
 // What was asked of this node, while it runs and afterwards.
 import { useState } from "preact/hooks";
 import { useKnown } from "./api";
-import { bytes, moment, span } from "./format";
+import { bytes, hindsight, moment, outlook, span } from "./format";
 import type { Task } from "./types";
 import { Bar, Command, Sentence, State, Table } from "./ui";
 
@@ -10,13 +10,13 @@ function How({ t }: { t: Task }) {
   return (
     <>
       <State is={t.state} />
-      {t.state === "running" && p && (
+      {t.state === "running" && p ? (
         <>
           <Bar part={p.doneBytes} of={p.totalBytes} label={`${bytes(p.doneBytes)} of ${bytes(p.totalBytes)}`} warn={false} />
-          <small>
-            {bytes(Math.max(0, p.totalBytes - p.doneBytes))} left{p.leftMs >= 0 && `, about ${span(p.leftMs)}`}
-          </small>
+          <small>{outlook(Math.max(0, p.totalBytes - p.doneBytes), p.bytesPerSecond, p.leftMs)}</small>
         </>
+      ) : (
+        <small> {t.state === "done" && p?.estimatedMs ? hindsight(p.tookMs, p.estimatedMs) : span(t.tookMs)}</small>
       )}
     </>
   );
@@ -45,7 +45,7 @@ export function Tasks() {
               </td>
               <td>{t.who}</td>
               <td>
-                <How t={t} /> <small>{span(t.tookMs)}</small>
+                <How t={t} />
               </td>
               <td class="wide">
                 {t.log.map((l) => (

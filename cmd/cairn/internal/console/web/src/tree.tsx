@@ -7,26 +7,51 @@ import { Link } from "./ui";
 import { Who } from "./who";
 
 /** So many names stand in a branch; the page has all. */
-const most = 30;
+const most = 12;
 
-function Branch(p: { title: string; path: string; place: string[]; names: { name: string; bad?: string }[]; all?: number; known: boolean }) {
+interface Leaf {
+  name: string;
+  bad?: string;
+  stores?: Leaf[]; // of a host: shown where one is not well, and at the host's page
+}
+
+const Name = ({ of }: { of: Leaf }) => (
+  <>
+    <span class={`dot ${of.bad ? "bad" : ""}`} aria-hidden="true" />
+    <span class="name">{of.name}</span>
+    {of.bad && <small class="bad">{of.bad}</small>}
+  </>
+);
+
+/** part: there may be more than those named. */
+function Branch(p: { title: string; path: string; place: string[]; names: Leaf[] | undefined; part?: boolean }) {
   const here = p.place[0] === p.path;
+  const all = [...(p.names ?? [])].sort((a, b) => Number(!a.bad) - Number(!b.bad));
   return (
     <li>
       <Link to={"/" + p.path} current={here && !p.place[1]}>
-        {p.title} <small>{p.known ? (p.all ?? p.names.length) : "?"}</small>
+        {p.title} <small>{!p.names ? "?" : p.part && all.length > most ? `more than ${most}` : all.length}</small>
       </Link>
       <ul>
-        {p.names.slice(0, most).map((n) => (
+        {all.slice(0, most).map((n) => (
           <li key={n.name}>
             <Link to={to(p.path, n.name)} current={here && p.place[1] === n.name}>
-              <span class={`dot ${n.bad ? "bad" : ""}`} aria-hidden="true" />
-              <span class="name">{n.name}</span>
-              {n.bad && <small class="bad">{n.bad}</small>}
+              <Name of={n} />
             </Link>
+            {n.stores && ((here && p.place[1] === n.name) || (!n.bad && n.stores.some((s) => s.bad))) && (
+              <ul>
+                {n.stores.map((s) => (
+                  <li key={s.name}>
+                    <Link to={to(p.path, n.name)}>
+                      <Name of={s} />
+                    </Link>
+                  </li>
+                ))}
+              </ul>
+            )}
           </li>
         ))}
-        {p.names.length > most && (
+        {all.length > most && (
           <li>
             <Link to={"/" + p.path}>all…</Link>
           </li>
@@ -35,6 +60,12 @@ function Branch(p: { title: string; path: string; place: string[]; names: { name
     </li>
   );
 }
+
+const hostLeaf = (h: Host): Leaf => ({
+  name: h.name,
+  bad: !h.up ? "down" : h.lastSeenMs < 0 ? "unknown" : undefined,
+  stores: h.stores.map((s) => ({ name: `store ${s.id.slice(0, 8)}`, bad: s.retired ? "retired" : s.state === "ok" ? undefined : s.state.split(":")[0] })),
+});
 
 export function Tree({ place }: { place: string[] }) {
   const me = useContext(Who);
@@ -59,9 +90,16 @@ export function Tree({ place }: { place: string[] }) {
           </Link>
         </li>
       )}
-      {may("status") && <Branch title="Hosts" path="hosts" place={place} known={!!hosts.data} names={(hosts.data ?? []).map((h) => ({ name: h.name, bad: h.up ? undefined : "down" }))} />}
-      <Branch title="Volumes" path="volumes" place={place} known={!!volumes.data} names={(volumes.data ?? []).map((v) => ({ name: v.name, bad: v.members.some((m) => !m.inSync) ? "degraded" : undefined }))} />
-      <Branch title="VMs" path="vms" place={place} known={!!vms.data} names={(vms.data ?? []).map((v) => ({ name: v.name, bad: /crash|unknown/.test(v.state) ? v.state.split(":")[0] : undefined }))} />
+      {may("status") && <Branch title="Hosts" path="hosts" place={place} names={hosts.data?.map(hostLeaf)} />}
+      <Branch title="Volumes" path="volumes" place={place} part names={volumes.data?.map((v) => ({ name: v.name, bad: v.members.some((m) => !m.inSync) ? "degraded" : undefined }))} />
+      <Branch title="VMs" path="vms" place={place} names={vms.data?.map((v) => ({ name: v.name, bad: /crash|unknown/.test(v.state) ? v.state.split(":")[0] : undefined }))} />
+      {may("backups") && (
+        <li>
+          <Link to="/backups" current={place[0] === "backups"}>
+            Backups
+          </Link>
+        </li>
+      )}
       <li>
         <Link to="/removed" current={place[0] === "removed"}>
           Removed volumes

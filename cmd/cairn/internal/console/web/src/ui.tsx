@@ -98,13 +98,11 @@ export function State({ is }: { is: string }) {
 
 export function Table(p: { head: string[]; children: ComponentChildren; label: string }) {
   return (
-    <div class="scroll">
+    <div class="scroll" tabIndex={0}>
       <table aria-label={p.label}>
         <thead>
           <tr>
-            {p.head.map((h) => (
-              <th scope="col">{h}</th>
-            ))}
+            {p.head.map((h) => (h ? <th scope="col">{h}</th> : <td />))}
           </tr>
         </thead>
         <tbody>{p.children}</tbody>
@@ -135,3 +133,18 @@ export const Facts = (p: { of: [string, ComponentChildren][] }) => (
     ))}
   </dl>
 );
+
+/** The beginning of a list that may be long, and a button for more of it. */
+export function usePaged<T>(all: T[] | undefined, step: number): [T[], ComponentChildren] {
+  const [most, setMost] = useState(step);
+  const left = (all?.length ?? 0) - most;
+  const more = left > 0 && (
+    <div class="actions">
+      <button type="button" onClick={() => setMost(most + step)}>
+        Show more
+      </button>
+      <small>{left.toLocaleString("en")} are not shown</small>
+    </div>
+  );
+  return [(all ?? []).slice(0, most), more];
+}

@@ -18,8 +18,9 @@ export function IncidentItem({ i, open }: { i: Incident; open?: boolean }) {
           const s = Math.round((new Date(e.time).getTime() - began) / 1000);
           return (
             <li key={n}>
+              <time>{s === 0 ? "0 s" : `${s > 0 ? "+" : "−"}${Math.abs(s)} s`}</time>
               <div>
-                <time>{s === 0 ? "0 s" : `${s > 0 ? "+" : "−"}${Math.abs(s)} s`}</time> {e.what} <small>{e.who}</small>
+                {e.what} <small>{e.who}</small>
               </div>
             </li>
           );
@@ -60,7 +61,7 @@ export function Events() {
               </td>
               <td class="wide">{e.what}</td>
               <td>{e.who}</td>
-              <td class={e.outcome === "done" ? "" : "bad"}>{e.outcome}</td>
+              <td class={e.outcome === "done" ? "" : "wide bad"}>{e.outcome}</td>
             </tr>
           ))}
         </Table>

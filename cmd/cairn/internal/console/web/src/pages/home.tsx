@@ -2,9 +2,10 @@
 import { useContext } from "preact/hooks";
 import { useKnown, type Known } from "../api";
 import { History } from "../chart";
-import { bytes, count, moment, span } from "../format";
-import type { Event, Finding, Rebuild, Summary } from "../types";
-import { Age, Bar, HostLink, Link, Section, Sentence, State, Table, useNow, VolumeLink } from "../ui";
+import { bytes, count, moment } from "../format";
+import { Rebuilds } from "../rebuilds";
+import type { Event, Finding, Summary } from "../types";
+import { Age, Bar, Link, Section, Sentence, useNow, usePaged } from "../ui";
 import { Volumes } from "./volumes";
 import { Who } from "../who";
 
@@ -26,18 +27,19 @@ export function verdict(k: Known<Summary>, now: number): Verdict {
   const silent = s.hosts.filter((h) => h.silent).length;
   if (silent) return { is: "unknown", title: "Part of the cluster does not answer", text: `${count(silent, "host")} sends heartbeats and does not say how its volumes are.` };
   if (worst("warning")) return { is: "warning", title: "Your data is safe, with less to spare", text: "Something is missing. Nothing is lost, and volumes are served." };
+  if (s.volumes.degraded) return { is: "warning", title: "Your data is safe, with less to spare", text: `A copy of ${count(s.volumes.degraded, "volume")} is away, as planned.` };
   return { is: "good", title: "Your data is safe", text: s.volumes.all ? `All copies of ${count(s.volumes.all, "volume")} are there.` : "There is no volume yet." };
 }
 
 export function FindingItem({ f }: { f: Finding }) {
   return (
     <li class={`finding ${f.severity}`}>
-      <h3>
+      <h2>
         <span class={`tag ${{ critical: "bad", warning: "warning" }[f.severity] ?? ""}`}>{f.severity === "info" ? "good to know" : f.severity}</span>{" "}
         <span class="say">
           <Sentence text={f.what} />
         </span>
-      </h3>
+      </h2>
       <dl>
         {f.since && (
           <div>
@@ -82,7 +84,7 @@ function Numbers({ s }: { s: Summary }) {
       </Link>
       <Link to="/volumes">
         <b>{s.volumes.all.toLocaleString("en")}</b>
-        volumes, {s.volumes.attached} in use{s.volumes.degraded > 0 && `, ${s.volumes.degraded} degraded`}
+        {s.volumes.all === 1 ? "volume" : "volumes"}, {s.volumes.attached} in use{s.volumes.degraded > 0 && `, ${s.volumes.degraded} degraded`}
       </Link>
       <div>
         <b>{bytes(Math.max(0, capacity - used))}</b>
@@ -99,35 +101,6 @@ function Numbers({ s }: { s: Summary }) {
   );
 }
 
-/** Copies that catch up: what is left, when that will be over, and how right it was. */
-function Rebuilds() {
-  const k = useKnown<Rebuild[]>("/rebuilds");
-  const all = (k.data ?? []).filter((r) => r.state === "running" || r.tookMs >= 10_000).slice(0, 12);
-  if (!all.length) return null;
-  return (
-    <Section title="Copies that catch up">
-      <Table label="Copies that catch up" head={["Volume", "On", "State", "Sent", "Time"]}>
-        {all.map((r) => (
-          <tr key={`${r.volume} ${r.store} ${r.began}`}>
-            <td>
-              <VolumeLink name={r.volume} />
-            </td>
-            <td>
-              <HostLink name={r.host} />
-            </td>
-            <td>{r.state === "running" ? <Bar part={r.percent} of={100} label={`${r.percent} % compared`} warn={false} /> : <State is={r.state} />}</td>
-            <td>{bytes(r.sentBytes)}</td>
-            <td>
-              {r.state === "running" ? (r.leftMs ? `about ${span(r.leftMs)} left` : "not known yet") : `took ${span(r.tookMs)}`}
-              {r.state === "done" && r.estimatedMs > 0 && <small> (estimated: {span(r.estimatedMs)})</small>}
-            </td>
-          </tr>
-        ))}
-      </Table>
-    </Section>
-  );
-}
-
 export function Home() {
   const me = useContext(Who);
   return me?.may.summary ? <Overview /> : <Volumes />;
@@ -138,6 +111,7 @@ function Overview() {
   const events = useKnown<Event[]>("/events?last=8");
   const v = verdict(k, useNow(1000));
   const s = k.data;
+  const [findings, more] = usePaged(s?.evidence, 10);
   return (
     <>
       <div class={`verdict ${v.is}`} role="status">
@@ -145,13 +119,14 @@ function Overview() {
         {v.text && <p>{v.text}</p>}
         {(k.at > 0 || k.error) && <Age of={k} />}
       </div>
-      {s && s.evidence.length > 0 && (
+      {findings.length > 0 && (
         <ul class="findings" aria-label="What is wrong, the worst first">
-          {s.evidence.map((f) => (
+          {findings.map((f) => (
             <FindingItem f={f} />
           ))}
         </ul>
       )}
+      {more}
       {s && <Numbers s={s} />}
       <Rebuilds />
       <History />
@@ -159,7 +134,7 @@ function Overview() {
         <ul class="line">
           {[...(events.data ?? [])].reverse().map((e) => (
             <li key={e.seq}>
-              <time>{moment(e.time)}</time> {e.what} <small>{e.who}</small>
+              <time>{moment(e.time)}</time> {e.what} {e.outcome !== "done" && <span class="tag bad">failed</span>} <small>{e.who}</small>
             </li>
           ))}
         </ul>

@@ -2,14 +2,15 @@ import { useState } from "preact/hooks";
 import { Action } from "../action";
 import { useKnown } from "../api";
 import { bytes, count, span } from "../format";
-import { to } from "../route";
-import type { Host, HostDetail, JoinToken, Without } from "../types";
-import { Age, Bar, Command, Facts, HostLink, Section, State, Table, VMLink, VolumeLink } from "../ui";
+import { Rebuilds } from "../rebuilds";
+import { go, to } from "../route";
+import type { Host, HostDetail, JoinToken, Store, Without } from "../types";
+import { Age, Bar, Command, Facts, HostLink, Section, State, Table, usePaged, VMLink, VolumeLink } from "../ui";
 
 export function howIs(h: Host): string {
   const away = h.maintenanceUntil ? "maintenance" : h.drained ? "drained" : "";
   if (!h.up) return h.lastSeenMs >= 0 ? `down for ${span(h.lastSeenMs)}` : "down";
-  return away || (h.silent ? "unknown: it does not answer" : "up");
+  return away || (h.silent || h.lastSeenMs < 0 ? "unknown: it does not answer" : "up");
 }
 
 /** What is to be done on a new machine, with the token that lets it in. */
@@ -35,13 +36,14 @@ function NewHost({ token }: { token: string }) {
 export function Hosts() {
   const [token, setToken] = useState("");
   const k = useKnown<Host[]>("/hosts");
+  const [shown, more] = usePaged(k.data, 100);
   return (
     <>
     {token && <NewHost token={token} />}
     <Section title="Hosts" actions={<Action may="hostToken" button="Add a host" title="Add a host" text="A new machine needs a token that lets it in, once." path={() => "/hosts/token"} done={(out) => setToken((out as JoinToken).token)} />}>
       <Age of={k} />
       <Table label="Hosts" head={["Host", "State", "Stores", "Used", "For VMs"]}>
-        {k.data?.map((h) => {
+        {shown.map((h) => {
           const used = h.stores.reduce((n, s) => n + s.usedBytes, 0);
           const capacity = h.stores.reduce((n, s) => n + s.capacityBytes, 0);
           return (
@@ -63,8 +65,47 @@ export function Hosts() {
           );
         })}
       </Table>
+      {more}
     </Section>
     </>
+  );
+}
+
+/** The steps from a store that is out of service to a new disk in its place. */
+function Replacing({ h, s }: { h: Host; s: Store }) {
+  const id = s.id.slice(0, 8);
+  return (
+    <>
+      <h3>Replace the disk of store {id}</h3>
+      <ol class="steps">
+        <li>{s.state !== "ok" ? "Its disk is not in use. Its copies are made anew on other stores." : s.liveBytes ? `Wait until its copies are elsewhere: ${bytes(s.liveBytes)} are left.` : "Its copies are elsewhere."}</li>
+        <li>
+          On {h.name}: <Command text="systemctl stop cairn-host.socket cairn-host" />
+        </li>
+        <li>
+          Put the new disk in the old one's place, erased. It becomes a new store: <Command text="systemctl start cairn-host.socket cairn-host" />
+        </li>
+        <li>
+          <Action may="removeStore" button="Forget the old store" danger title={`Forget store ${id}`} text="This works once it holds no copy and its disk is gone." confirm={id} method="DELETE" path={() => to("stores", s.id)} />
+        </li>
+      </ol>
+    </>
+  );
+}
+
+/** The steps from a host that is being emptied to a cluster without it. */
+function Leaving({ h }: { h: HostDetail }) {
+  const left = [h.copies.length && `copies of ${count(h.copies.length, "volume")}`, h.vms.length && count(h.vms.length, "VM"), h.attached.length && count(h.attached.length, "attached volume")].filter(Boolean);
+  return (
+    <Section title="It is being emptied">
+      <ol class="steps">
+        <li>{left.length ? `Wait until it is empty. Still here: ${left.join(", ")}. The overview says if something cannot go.` : "It is empty."}</li>
+        <li>
+          On {h.name}: <Command text="systemctl disable --now cairn-host.socket cairn-host" />
+        </li>
+        <li>Remove it, with the button above.</li>
+      </ol>
+    </Section>
   );
 }
 
@@ -87,7 +128,7 @@ function Stores({ h }: { h: HostDetail }) {
                 may="retireStore"
                 button={s.retired ? "Use it again" : "Replace the disk"}
                 title={s.retired ? `Put store ${s.id.slice(0, 8)} into service again` : `Take store ${s.id.slice(0, 8)} out of service`}
-                text={s.retired ? "It gets new data again." : "Its copies go to other stores while volumes are used. When none is left here, the disk may go; a new one joins by itself when the host's configuration names it."}
+                text={s.retired ? "It gets new data again." : "Its copies go to other stores while volumes are used. The next steps then stand on this page."}
                 path={() => to("stores", s.id, "retire")}
                 body={() => (s.retired ? { undo: true } : {})}
               />
@@ -95,29 +136,34 @@ function Stores({ h }: { h: HostDetail }) {
           </tr>
         ))}
       </Table>
+      {h.stores
+        .filter((s) => s.retired)
+        .map((s) => (
+          <Replacing key={s.id} h={h} s={s} />
+        ))}
     </Section>
   );
 }
 
 /** What if this machine goes away now. */
-function Loss({ name }: { name: string }) {
-  const [asked, setAsked] = useState(false);
-  const k = useKnown<Without[]>(asked ? `${to("hosts", name)}/without` : null);
+export function Loss({ name }: { name: string }) {
+  const k = useKnown<Without[]>(`${to("hosts", name)}/without`);
   const worst = (k.data ?? []).filter((w) => w.copiesLeft === 0);
+  const [shown, more] = usePaged(k.data, 20);
   return (
-    <Section title="What if this machine goes away now?" actions={!asked && <button type="button" onClick={() => setAsked(true)}>Reckon it</button>}>
-      {asked && <Age of={k} />}
+    <>
+      <Age of={k} />
       {k.data && (
         <p>
           <b class={worst.length ? "bad" : ""}>
             {worst.length ? `${count(worst.length, "volume")} would have no copy left in service.` : k.data.length ? "Every volume would have a copy left." : "No volume would notice."}
           </b>{" "}
-          What is in use here would have to be served by another host.
+          {k.data.some((w) => w.attachedThere) && "What is in use there would have to be served by another host."}
         </p>
       )}
       {!!k.data?.length && (
-        <Table label="What volumes would have left" head={["Volume", "Copies left, at least", "In use here"]}>
-          {k.data.slice(0, 200).map((w) => (
+        <Table label="What volumes would have left" head={["Volume", "Copies left, at least", "In use there"]}>
+          {shown.map((w) => (
             <tr key={w.volume}>
               <td>
                 <VolumeLink name={w.volume} />
@@ -128,11 +174,23 @@ function Loss({ name }: { name: string }) {
           ))}
         </Table>
       )}
-    </Section>
+      {more}
+    </>
+  );
+}
+
+function Some({ names }: { names: string[] }) {
+  const [shown, more] = usePaged(names, 50);
+  return (
+    <>
+      {names.length ? shown.map((v) => <VolumeLink name={v} />) : "none"}
+      {more}
+    </>
   );
 }
 
 export function HostPage({ name }: { name: string }) {
+  const [asked, setAsked] = useState(false);
   const k = useKnown<HostDetail>(to("hosts", name));
   const h = k.data;
   if (!h) return <Age of={k} />;
@@ -165,23 +223,26 @@ export function HostPage({ name }: { name: string }) {
             <Action may="drainHost" button="Empty it" title={`Empty ${name}`} text="For good, or to change its disks: VMs and all copies go to other hosts. That can take hours." path={() => at("drain")} confirm={name} danger />
           </>
         )}
-        <Action may="removeHost" button="Remove" danger title={`Remove ${name}`} text="It is forgotten. This works once it is empty." confirm={name} method="DELETE" path={() => at()} />
+        <Action may="removeHost" button="Remove" danger title={`Remove ${name}`} text="It is forgotten. This works once it is empty." confirm={name} method="DELETE" path={() => at()} done={() => go("/hosts")} />
       </div>
       <Facts
         of={[
           ["Addresses", `data ${h.dataAddr}, control ${h.controlAddr}`],
           ["For VMs", `${h.cpus} CPUs, ${bytes(h.memoryBytes)}`],
-          ["Program", h.program || "not known"],
         ]}
       />
+      {h.drained && <Leaving h={h} />}
       <Stores h={h} />
-      <Loss name={name} />
+      <Rebuilds host={name} />
+      <Section title="What if this machine goes away now?" actions={!asked && <button type="button" onClick={() => setAsked(true)}>Find out</button>}>
+        {asked && <Loss name={name} />}
+      </Section>
       <Section title="What is here">
         <Facts
           of={[
             ["VMs", h.vms.length ? h.vms.map((v) => <VMLink name={v} />) : "none"],
-            ["Volumes in use here", h.attached.length ? h.attached.map((v) => <VolumeLink name={v} />) : "none"],
-            ["Copies of", h.copies.length ? h.copies.slice(0, 100).map((c) => <VolumeLink name={c.volume} />) : "no volume"],
+            ["Volumes in use here", <Some names={h.attached} />],
+            ["Copies of", <Some names={h.copies.map((c) => c.volume)} />],
           ]}
         />
       </Section>

@@ -1,11 +1,13 @@
-// The cluster as a map: a tile for each host, and the links that do not work.
+// The cluster as a map: hosts, the links between them, hot chunks, what moves, and what a loss would mean.
 import { useState } from "preact/hooks";
 import { useKnown } from "../api";
+import { HotChunks } from "../chunks";
 import { bytes, count, micros } from "../format";
+import { Rebuilds } from "../rebuilds";
 import { to } from "../route";
 import type { Host, Network, PlaceMove } from "../types";
 import { Age, Bar, Command, HostLink, Link, Section, Sentence, State, Table, VMLink, VolumeLink } from "../ui";
-import { howIs } from "./hosts";
+import { howIs, Loss } from "./hosts";
 
 function Tile({ h }: { h: Host }) {
   const is = howIs(h);
@@ -23,12 +25,76 @@ function Tile({ h }: { h: Host }) {
   );
 }
 
+/** So many hosts are drawn, those with trouble first. */
+const drawn = 12;
+
+/** Hosts on the left, spines on the right, and a line for the paths of a host over a spine. */
+function Fabric({ hosts, n, spines }: { hosts: Host[]; n: Network; spines: string[] }) {
+  const hubs = spines.length ? spines : ["stable"];
+  const link = (h: Host, hub: string) => {
+    const over = n.reach.filter((r) => r.path === hub && (r.from === h.name || r.to === h.name));
+    const alive = over.filter((r) => r.alive).length;
+    if (!over.length) return { is: "unknown", says: "not known" };
+    return { is: alive ? "good" : "bad", says: `${alive} of ${count(over.length, "path")} work` };
+  };
+  const rows = hosts.map((h) => ({ h, links: hubs.map((hub) => link(h, hub)) }));
+  const well = (r: (typeof rows)[0]) => Number(r.h.up && r.links.every((l) => l.is !== "bad"));
+  const shown = rows.sort((a, b) => well(a) - well(b)).slice(0, drawn);
+  const height = 32 * Math.max(shown.length, hubs.length);
+  const y = (i: number, of: number) => ((i + 0.5) * height) / of;
+  const box = (x: number, at: number, name: string, is: string) => (
+    <g class={is}>
+      <rect x={x} y={at - 12} width="110" height="24" rx="6" />
+      <text x={x + 55} y={at + 4}>
+        {name.length > 15 ? `${name.slice(0, 14)}…` : name}
+      </text>
+    </g>
+  );
+  return (
+    <figure class="fabric">
+      <svg viewBox={`0 0 400 ${height}`} role="img" aria-label="Hosts and spines with the links between them; the tables below say the same">
+        {shown.map((r, i) =>
+          r.links.map((l, j) => (
+            <line class={l.is} x1="111" y1={y(i, shown.length)} x2="289" y2={y(j, hubs.length)}>
+              <title>{`${r.h.name}: ${l.says}`}</title>
+            </line>
+          )),
+        )}
+        {shown.map((r, i) => box(1, y(i, shown.length), r.h.name, r.h.up ? "good" : "bad"))}
+        {hubs.map((hub, j) => box(289, y(j, hubs.length), spines.length ? hub : "network", "unknown"))}
+      </svg>
+      <small>
+        A full line works, a dashed one does not, a dotted one is not known.{hosts.length > drawn && ` ${drawn} of ${hosts.length} hosts are drawn, those with trouble first.`}
+      </small>
+    </figure>
+  );
+}
+
+function WhatIf({ hosts }: { hosts: Host[] }) {
+  const [name, setName] = useState("");
+  return (
+    <Section
+      title="What if a machine goes away now?"
+      actions={
+        <select aria-label="The machine that goes away" value={name} onChange={(e) => setName(e.currentTarget.value)}>
+          <option value="">Choose one…</option>
+          {hosts.map((h) => (
+            <option>{h.name}</option>
+          ))}
+        </select>
+      }
+    >
+      {name && <Loss key={name} name={name} />}
+    </Section>
+  );
+}
+
 /** What would move where, and what it costs. */
 function Moves() {
   const [asked, setAsked] = useState(false);
   const k = useKnown<PlaceMove[]>(asked ? "/moves" : null);
   return (
-    <Section title="What would better lie elsewhere?" actions={!asked && <button type="button" onClick={() => setAsked(true)}>Reckon it</button>}>
+    <Section title="What would better lie elsewhere?" actions={!asked && <button type="button" onClick={() => setAsked(true)}>Find out</button>}>
       {!asked && <p class="quiet">VMs go to their data, or hot data to its VMs, whichever costs fewer bytes. Nothing moves by looking.</p>}
       {asked && <Age of={k} />}
       {k.data?.length === 0 && <p>Nothing: no move would pay within an hour.</p>}
@@ -64,22 +130,21 @@ export function Map() {
   const spines = [...new Set((n?.reach ?? []).map((r) => r.path).filter((p) => p !== "stable"))].sort();
   return (
     <>
-      <Section title="Hosts and how full they are">
-        <Age of={hosts} />
+      <Section title="Hosts and how full they are" actions={<Age of={hosts} />}>
         <div class="tiles">
           {hosts.data?.map((h) => (
             <Tile key={h.name} h={h} />
           ))}
         </div>
       </Section>
-      <Section title="Links between hosts">
-        <Age of={net} />
+      <Section title="Links between hosts" actions={<Age of={net} />}>
         {n && (
           <p>
-            {dead.length ? <b class="bad">{count(dead.length, "path")} of {n.reach.length} do not work.</b> : <b>{n.reach.length ? `All ${n.reach.length} paths work.` : "No host has spoken to another one yet."}</b>}{" "}
-            {n.silent.length > 0 && `Not known of: ${n.silent.join(", ")}.`}
+            {dead.length ? <b class="bad">{count(dead.length, "path")} of {n.reach.length} do not work.</b> : n.reach.length ? <b>All {n.reach.length} paths work.</b> : "No path is watched. Hosts watch their paths in a storage network that has several."}{" "}
+            {n.silent.length > 0 && `No answer from ${n.silent.slice(0, 10).join(", ")}${n.silent.length > 10 ? " and others" : ""}.`}
           </p>
         )}
+        {!!n?.reach.length && hosts.data && <Fabric hosts={hosts.data} n={n} spines={spines} />}
         {n?.problems.map((p) => (
           <p class="bad">
             <Sentence text={p} />
@@ -118,6 +183,9 @@ export function Map() {
           </Table>
         )}
       </Section>
+      <WhatIf hosts={hosts.data ?? []} />
+      <HotChunks />
+      <Rebuilds />
       <Moves />
     </>
   );

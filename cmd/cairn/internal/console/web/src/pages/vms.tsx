@@ -1,12 +1,12 @@
 import { useContext, useState } from "preact/hooks";
-import { Action } from "../action";
+import { Action, sizeOf } from "../action";
 import { useKnown } from "../api";
 import { bytes } from "../format";
 import { go, to } from "../route";
 import { Screen } from "../screen";
 import { Terminal } from "../terminal";
 import type { VM, Volume } from "../types";
-import { Age, Command, Facts, HostLink, Section, Sentence, State, Table, VMLink, VolumeLink } from "../ui";
+import { Age, Command, Facts, HostLink, Section, Sentence, State, Table, usePaged, VMLink, VolumeLink } from "../ui";
 import { Who } from "../who";
 
 function Create() {
@@ -23,10 +23,11 @@ function Create() {
         { name: "disk", label: "Boots from", kind: "choice", value: free[0]?.name ?? "", choices: free.map((v) => [v.name, `${v.name} (${bytes(v.sizeBytes)})`]) },
         { name: "cpus", label: "CPUs", kind: "number", value: "1" },
         { name: "memory", label: "Memory", kind: "size", value: "1 GiB" },
+        { name: "display", label: "With a screen", kind: "check" },
       ]}
       disabled={free.length ? undefined : "There is no free volume to boot from: create one first"}
       path={() => "/vms"}
-      body={(v) => ({ name: v.name, disks: [v.disk], cpus: Number(v.cpus), memoryBytes: Number(v.memory.split(" ")[0]) * (v.memory.endsWith("MiB") ? 2 ** 20 : v.memory.endsWith("TiB") ? 2 ** 40 : 2 ** 30) })}
+      body={(v) => ({ name: v.name, disks: [v.disk], cpus: Number(v.cpus), memoryBytes: sizeOf(v.memory), display: !!v.display })}
       done={(_, v) => go(to("vms", v.name))}
     />
   );
@@ -34,6 +35,7 @@ function Create() {
 
 export function VMs() {
   const k = useKnown<VM[]>("/vms");
+  const [shown, more] = usePaged(k.data, 100);
   return (
     <Section title="VMs" actions={<Create />}>
       <Age of={k} />
@@ -41,7 +43,7 @@ export function VMs() {
         <p class="quiet">There is none yet.</p>
       ) : (
         <Table label="VMs" head={["Name", "State", "Host", "CPUs", "Memory", "Disks"]}>
-          {k.data?.map((v) => (
+          {shown.map((v) => (
             <tr key={v.name}>
               <td>
                 <VMLink name={v.name} />
@@ -61,6 +63,7 @@ export function VMs() {
           ))}
         </Table>
       )}
+      {more}
     </Section>
   );
 }

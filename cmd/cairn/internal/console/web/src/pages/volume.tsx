@@ -3,11 +3,13 @@ import { useContext } from "preact/hooks";
 import { Action, sizeOf } from "../action";
 import { useKnown } from "../api";
 import { History } from "../chart";
-import { bytes, micros, moment, span } from "../format";
+import { Chunks } from "../chunks";
+import { bytes, micros, moment, outlook } from "../format";
 import { go, to } from "../route";
-import type { Host, SlowRequest, Snapshot, VM, Volume, VolumeStats } from "../types";
-import { Age, Command, Facts, HostLink, Section, Sentence, State, Table, VolumeLink } from "../ui";
+import type { Backup, Host, SlowRequest, Snapshot, VM, Volume, VolumeStats } from "../types";
+import { Age, Command, Facts, HostLink, Section, Sentence, State, Table, usePaged, VolumeLink } from "../ui";
 import { Who } from "../who";
+import { Restore } from "./backups";
 
 function Actions({ v }: { v: Volume }) {
   const at = (...more: string[]) => to("volumes", v.name, ...more);
@@ -44,7 +46,7 @@ function Actions({ v }: { v: Volume }) {
         button="Grow"
         title={`Grow ${v.name}`}
         text={`It has ${bytes(v.sizeBytes)}. A running VM sees the new size at once; its file system has to be grown in the guest.`}
-        fields={[{ name: "size", label: "New size", kind: "size", value: bytes(v.sizeBytes) }]}
+        fields={[{ name: "size", label: "New size", kind: "size", value: `${Math.floor(v.sizeBytes / 2 ** 30) + 1} GiB`, leastBytes: v.sizeBytes }]}
         path={() => at("resize")}
         body={(x) => ({ sizeBytes: sizeOf(x.size) })}
       />
@@ -79,7 +81,7 @@ function Copies({ v }: { v: Volume }) {
               </td>
               <td>{m.outSince ? moment(m.outSince) : ""}</td>
               <td>{m.liveBytes ? bytes(m.liveBytes) : "–"}</td>
-              <td>{m.state === "joining" ? `${m.caughtUpPercent ?? 0} %${m.leftMs ? `, about ${span(m.leftMs)} left` : ""}` : m.joinedBytes ? bytes(m.joinedBytes) : "–"}</td>
+              <td>{m.state === "joining" ? `${m.caughtUpPercent ?? 0} %, ${outlook(m.leftBytes ?? 0, m.bytesPerSecond ?? 0, m.leftMs ?? 0)}` : m.joinedBytes ? bytes(m.joinedBytes) : "–"}</td>
             </tr>
           ))}
         </Table>
@@ -88,47 +90,73 @@ function Copies({ v }: { v: Volume }) {
   );
 }
 
-function Snapshots({ v }: { v: Volume }) {
-  const k = useKnown<Snapshot[]>(`/snapshots?volume=${encodeURIComponent(v.name)}`);
-  const inUse = v.attachedOn ? "It is attached: detach it first, or clone the snapshot" : undefined;
+function SnapshotItem({ v, s, base }: { v: Volume; s: Snapshot; base: boolean }) {
+  const at = (...more: string[]) => to("volumes", v.name, "snapshots", s.name, ...more);
   return (
-    <Section title="Snapshots">
-      {k.data?.length === 0 && <p class="quiet">There is none. One before each upgrade costs nothing.</p>}
-      <ol class="snapshots">
-        {[...(k.data ?? [])].reverse().map((s) => (
-          <li key={s.layer}>
-            <div>
-              <b>{s.name}</b> <time>{moment(s.created)}</time> <small>{bytes(s.sizeBytes)}</small>
-              {s.clones.length > 0 && (
-                <small>
-                  {" "}
-                  read by{" "}
-                  {s.clones.map((c) => (
-                    <VolumeLink name={c} />
-                  ))}
-                </small>
-              )}
-            </div>
-            <div class="actions">
-              <Action may="cloneVolume" button="Clone" title={`Make a volume of ${v.name}@${s.name}`} text="It begins as the snapshot; the volume itself stays as it is." fields={[{ name: "name", label: "Name of the new volume", value: `${v.name}-${s.name}` }]} path={() => to("volumes", v.name, "snapshots", s.name, "clone")} body={(x) => ({ name: x.name })} done={(_, x) => go(to("volumes", x.name))} />
-              <Action
-                may="rollbackVolume"
-                button="Roll back"
-                danger
-                title={`Roll ${v.name} back to ${s.name}`}
-                text={`What was written since the last snapshot is dropped. Take one more before, if it may be wanted.`}
-                confirm={v.name}
-                disabled={inUse}
-                path={() => to("volumes", v.name, "snapshots", s.name, "rollback")}
-              />
-              <Action may="removeSnapshot" button="Delete" danger title={`Delete ${v.name}@${s.name}`} text="This cannot be undone. Its space comes back." confirm={s.name} disabled={s.clones.length ? "Clones read from it" : undefined} method="DELETE" path={() => to("volumes", v.name, "snapshots", s.name)} />
-            </div>
-          </li>
-        ))}
-      </ol>
-      <p class="quiet">
-        Snapshots are lost with the cluster. A backup is not: <Command text={`cairn volume backup ${v.name} REPOSITORY`} />
-      </p>
+    <li>
+      <div>
+        <time>{moment(s.created)}</time> <span class="tag">snapshot</span> <b>{s.name}</b> {base && <small>the next backup copies what differs from it</small>}
+        {s.clones.length > 0 && (
+          <small>
+            {" "}
+            read by{" "}
+            {s.clones.map((c) => (
+              <VolumeLink name={c} />
+            ))}
+          </small>
+        )}
+      </div>
+      <div class="actions">
+        <Action may="cloneVolume" button="Clone" title={`Make a volume of ${v.name}@${s.name}`} text="It begins as the snapshot; the volume itself stays as it is." fields={[{ name: "name", label: "Name of the new volume", value: `${v.name}-${s.name}` }]} path={() => at("clone")} body={(x) => ({ name: x.name })} done={(_, x) => go(to("volumes", x.name))} />
+        <Action
+          may="rollbackVolume"
+          button="Roll back"
+          danger
+          title={`Roll ${v.name} back to ${s.name}`}
+          text="What was written since the last snapshot is dropped. Take one more before, if it may be wanted."
+          confirm={v.name}
+          disabled={v.attachedOn ? "It is attached: detach it first, or clone the snapshot" : undefined}
+          path={() => at("rollback")}
+        />
+        <Action may="removeSnapshot" button="Delete" danger title={`Delete ${v.name}@${s.name}`} text="This cannot be undone. Its space comes back." confirm={s.name} disabled={s.clones.length ? "Clones read from it" : undefined} method="DELETE" path={() => at()} />
+      </div>
+    </li>
+  );
+}
+
+const BackupItem = ({ v, b }: { v: Volume; b: Backup }) => (
+  <li>
+    <div>
+      <time>{moment(b.created)}</time> <span class={`tag ${b.complete ? "good" : "warning"}`}>backup</span> <small>{b.complete ? `${bytes(b.writtenBytes)} written` : "cut short, or running"}</small>
+    </div>
+    <div class="actions">
+      <Restore b={b} encrypted={!!v.encryptedWith} />
+    </div>
+  </li>
+);
+
+/** Snapshots and backups on one line, the newest first. */
+function Past({ v }: { v: Volume }) {
+  const where = useContext(Who)?.backups;
+  const of = `?volume=${encodeURIComponent(v.name)}`;
+  const snapshots = useKnown<Snapshot[]>(`/snapshots${of}`);
+  const backups = useKnown<Backup[]>(where ? `/backups${of}` : null);
+  const all = [
+    ...(snapshots.data ?? []).map((s) => ({ at: s.created, item: <SnapshotItem key={s.layer} v={v} s={s} base={!!backups.data?.some((b) => b.snapshot === s.name)} /> })),
+    ...(backups.data ?? []).map((b) => ({ at: b.created, item: <BackupItem key={`${b.id} ${b.complete}`} v={v} b={b} /> })),
+  ];
+  const [shown, more] = usePaged(all.reverse().sort((a, b) => Date.parse(b.at) - Date.parse(a.at)), 10);
+  return (
+    <Section title="Snapshots and backups" actions={where && <Action may="backupVolume" button="Back up" title={`Back ${v.name} up`} text={`What has changed since its last backup is copied to \`${where}\`. The volume stays in use.`} path={() => to("volumes", v.name, "backups")} />}>
+      {backups.error && <Age of={backups} />}
+      {snapshots.data && all.length === 0 && <p class="quiet">There is none. A snapshot before each upgrade costs nothing.</p>}
+      <ol class="snapshots">{shown.map((x) => x.item)}</ol>
+      {more}
+      {!where && (
+        <p class="quiet">
+          Snapshots are lost with the cluster. A backup is not: <Command text={`cairn volume backup ${v.name} REPOSITORY`} />
+        </p>
+      )}
     </Section>
   );
 }
@@ -138,8 +166,7 @@ function Speed({ v }: { v: Volume }) {
   const slow = useKnown<SlowRequest[]>(`${to("volumes", v.name)}/why`);
   const ops = (stats.data?.ops ?? []).filter((o) => o.done > 0);
   return (
-    <Section title="Requests">
-      <Age of={stats} />
+    <Section title="Requests" actions={<Age of={stats} />}>
       {stats.data && ops.length === 0 && <p class="quiet">Nobody has read or written it since it was attached.</p>}
       {ops.length > 0 && (
         <Table label="Requests since it was attached" head={["Request", "Done", "Failed", "Data", "Half take at most", "99 % at most", "Longest"]}>
@@ -178,7 +205,7 @@ function Slow({ r }: { r: SlowRequest }) {
     <tr>
       <td>{r.ended}</td>
       <td>
-        {r.op} {bytes(r.length)}
+        {r.op} {r.length > 0 && bytes(r.length)}
       </td>
       <td>{micros(r.totalUs)}</td>
       <td class="wide">
@@ -216,9 +243,10 @@ export function VolumePage({ name }: { name: string }) {
           ...(v.recovered ? ([["Recovered", <Sentence text={`${v.recovered.loss}: \`cairn volume trust ${v.name}\` accepts it`} />]] as [string, preact.ComponentChildren][]) : []),
         ]}
       />
+      <History volume={v.name} />
       <Copies v={v} />
-      <Snapshots v={v} />
-      {v.attachedOn && <History volume={v.name} />}
+      <Chunks v={v} />
+      <Past v={v} />
       {v.attachedOn && <Speed v={v} />}
     </>
   );

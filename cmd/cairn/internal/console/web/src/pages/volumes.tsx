@@ -4,7 +4,7 @@ import { useKnown } from "../api";
 import { bytes, moment } from "../format";
 import { go, to } from "../route";
 import type { Volume } from "../types";
-import { Age, HostLink, Section, State, Table, VolumeLink } from "../ui";
+import { Age, HostLink, Section, State, Table, usePaged, VolumeLink } from "../ui";
 import { Who } from "../who";
 
 const page = 100;
@@ -76,6 +76,7 @@ export function Volumes() {
 
 export function Removed() {
   const k = useKnown<Volume[]>("/volumes?deleted=true");
+  const [shown, more] = usePaged(k.data, page);
   return (
     <Section title="Removed volumes">
       <p>A removed volume can be had back, with all its data, until it is purged.</p>
@@ -84,7 +85,7 @@ export function Removed() {
         <p class="quiet">There is none.</p>
       ) : (
         <Table label="Removed volumes" head={["Name", "Size", "Removed", "Purged at", ""]}>
-          {k.data?.map((v) => (
+          {shown.map((v) => (
             <tr key={v.id}>
               <td>{v.name}</td>
               <td>{bytes(v.sizeBytes)}</td>
@@ -97,6 +98,7 @@ export function Removed() {
           ))}
         </Table>
       )}
+      {more}
     </Section>
   );
 }

@@ -1,0 +1,53 @@
+// A cluster of processes and a real browser. CAIRN_BIN names the program, CHROMIUM the browser
+// (default: Debian's).
+import { strict as assert } from "node:assert";
+import { execFileSync, spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { chromium } from "playwright-core";
+
+const bin = process.env.CAIRN_BIN;
+assert(bin, "CAIRN_BIN names no program: run `make test-console`");
+export const base = mkdtempSync(join(tmpdir(), "cairn-"));
+export const dir = join(base, "c");
+export const cairn = (...args) => execFileSync(bin, [...args, "--dir", dir], { encoding: "utf8", maxBuffer: 1 << 28, stdio: "pipe" }).trim();
+export const pidOf = (name) => Number(readFileSync(join(dir, "run", `${name}.pid`), "utf8"));
+const began = Date.now();
+export const log = (what) => console.log(`${((Date.now() - began) / 1000).toFixed(1).padStart(6)} s  ${what}`);
+
+const started = [];
+
+/** Starts the program; it ends with the rig. */
+export function start(args, stderr = "ignore") {
+  const p = spawn(bin, args, { stdio: ["ignore", "ignore", stderr] });
+  started.push({ p, gone: once(p, "exit") });
+  return p;
+}
+
+/** Runs main with a browser and the link that `cairn up` prints. */
+export async function withCluster(flags, main) {
+  let browser;
+  try {
+    const p = start(["up", "--dir", dir, "--processes", ...flags], "pipe");
+    let said = "";
+    const link = await new Promise((done, fail) => {
+      p.stderr.on("data", (b) => {
+        said += b;
+        const m = /(http:\/\/\S+#login=\S+)\s/.exec(said);
+        if (m) done(m[1]);
+      });
+      p.once("exit", (code) => fail(new Error(`cairn up ended with ${code}: ${said}`)));
+    });
+    browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args: ["--no-sandbox"] });
+    await main(browser, link);
+  } finally {
+    await browser?.close();
+    for (const some of [started.slice(1), started.slice(0, 1)]) {
+      for (const { p } of some) p.kill("SIGTERM");
+      await Promise.all(some.map((s) => s.gone));
+    }
+    rmSync(base, { recursive: true, force: true });
+  }
+}

@@ -1,0 +1,71 @@
+// The backups in this node's repository, also those of volumes that are gone.
+import { useContext, useState } from "preact/hooks";
+import { Action } from "../action";
+import { useKnown } from "../api";
+import { bytes, moment } from "../format";
+import { go, to } from "../route";
+import type { Backup } from "../types";
+import { Age, Command, Section, Table, usePaged } from "../ui";
+import { Who } from "../who";
+
+export function Restore({ b, encrypted }: { b: Backup; encrypted?: boolean }) {
+  return (
+    <Action
+      may="restoreVolume"
+      button="Restore"
+      title={`Restore ${b.volume} as of ${moment(b.created)}`}
+      text="The backup becomes a new volume. Nothing is overwritten."
+      fields={[
+        { name: "name", label: "Name of the new volume", value: `${b.volume}-restored` },
+        { name: "encrypted", label: "Encrypt it", kind: "check", value: encrypted ? "yes" : "" },
+      ]}
+      disabled={b.complete ? undefined : "It is not complete"}
+      path={() => "/backups/restore"}
+      body={(x) => ({ backup: `${b.volume}@${b.id}`, name: x.name, ...(x.encrypted && { encryptedWith: "default" }) })}
+      done={(_, x) => go(to("volumes", x.name))}
+    />
+  );
+}
+
+export function Backups() {
+  const where = useContext(Who)?.backups;
+  const [search, setSearch] = useState("");
+  const k = useKnown<Backup[]>(where ? "/backups" : null);
+  const all = k.data?.filter((b) => b.volume.includes(search)).sort((a, b) => b.id.localeCompare(a.id));
+  const [shown, more] = usePaged(all, 100);
+  if (!where)
+    return (
+      <Section title="Backups">
+        <p>
+          This node knows no place for backups: <code>http_backups</code> in its configuration names one. In a terminal any place will do: <Command text="cairn volume backup ls REPO" />
+        </p>
+      </Section>
+    );
+  return (
+    <Section title="Backups">
+      <p>
+        They lie in <code>{where}</code>. A volume's page makes one.
+      </p>
+      <div class="row">
+        <input type="search" aria-label="Only volumes with" placeholder="Only volumes with…" value={search} onInput={(e) => setSearch(e.currentTarget.value)} />
+        <Age of={k} />
+      </div>
+      {all?.length === 0 ? (
+        <p class="quiet">There is none.</p>
+      ) : (
+        <Table label="Backups, the newest first" head={["Volume", "As of", "", "Size", "Written"]}>
+          {shown.map((b) => (
+            <tr key={`${b.volume} ${b.id} ${b.complete}`}>
+              <td>{b.volume}</td>
+              <td>{moment(b.created)}</td>
+              <td>{b.complete ? <Restore b={b} /> : "cut short, or running"}</td>
+              <td>{bytes(b.sizeBytes)}</td>
+              <td>{bytes(b.writtenBytes)}</td>
+            </tr>
+          ))}
+        </Table>
+      )}
+      {more}
+    </Section>
+  );
+}

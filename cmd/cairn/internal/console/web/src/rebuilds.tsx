@@ -1,0 +1,41 @@
+// Copies that catch up and stores that are emptied: what is left, when that will be over, and
+// afterwards how right the estimate was.
+import { useKnown } from "./api";
+import { bytes, hindsight, outlook } from "./format";
+import type { Rebuild } from "./types";
+import { Bar, HostLink, Section, State, Table, usePaged, VolumeLink } from "./ui";
+
+/** Of one host, or of all. */
+export function Rebuilds({ host }: { host?: string }) {
+  const k = useKnown<Rebuild[]>("/rebuilds");
+  const running = (r: Rebuild) => r.state === "running";
+  const all = (k.data ?? []).filter((r) => (!host || r.host === host) && (running(r) || r.tookMs >= 10_000));
+  const [shown, more] = usePaged([...all.filter(running), ...all.filter((r) => !running(r))], 8);
+  if (!all.length) return null;
+  return (
+    <Section title="Rebuilds and moves">
+      <Table label="Rebuilds and moves" head={["What", "State", "Sent", "Time"]}>
+        {shown.map((r) => (
+          <tr key={`${r.volume} ${r.store} ${r.began}`}>
+            <td class="wide">
+              {r.volume ? (
+                <>
+                  <VolumeLink name={r.volume} /> <span>catches up on</span>
+                </>
+              ) : (
+                `Store ${r.store.slice(0, 8)} is emptied on`
+              )}{" "}
+              <span>
+                <HostLink name={r.host} />
+              </span>
+            </td>
+            <td>{running(r) ? <Bar part={r.percent} of={100} label={`${r.percent} % done`} warn={false} /> : <State is={r.state} />}</td>
+            <td>{bytes(r.sentBytes)}</td>
+            <td>{running(r) ? outlook(r.leftBytes, r.bytesPerSecond, r.leftMs) : hindsight(r.tookMs, r.state === "done" ? r.estimatedMs : 0)}</td>
+          </tr>
+        ))}
+      </Table>
+      {more}
+    </Section>
+  );
+}
