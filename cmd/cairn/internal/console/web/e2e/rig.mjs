@@ -37,6 +37,7 @@ export async function withCluster(flags, main) {
         said += b;
         const m = /(http:\/\/\S+#login=\S+)\s/.exec(said);
         if (m) done(m[1]);
+        else if (said.includes("Ctrl-C")) fail(new Error(`cairn up has printed no login: ${said}`));
       });
       p.once("exit", (code) => fail(new Error(`cairn up ended with ${code}: ${said}`)));
     });
