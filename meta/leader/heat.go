@@ -1,8 +1,11 @@
 package leader
 
 import (
+	"cmp"
+	"maps"
 	"math"
 	"math/bits"
+	"slices"
 	"time"
 
 	"github.com/cairnstore/cairn/meta/state"
@@ -46,6 +49,32 @@ func (t *Term) hearHeat(reports []*pb.VolumeHeat, held map[uint64]bool, now time
 			delete(t.heat, id)
 		}
 	}
+}
+
+// hottestMax bounds the volumes of an answer about heat.
+const hottestMax = 12
+
+// hottest is the heat of one volume, or with 0 of those that have most, the hottest first.
+func (t *Term) hottest(only uint64, now time.Duration) (out []*pb.VolumeHeat) {
+	volumes := []uint64{only}
+	if only == 0 {
+		t.mu.Lock()
+		volumes = slices.Sorted(maps.Keys(t.heat))
+		t.mu.Unlock()
+	}
+	sums := map[uint64]float32{}
+	for _, id := range volumes {
+		for _, c := range t.heatOf(id, now) {
+			sums[id] += c.Read + c.Write
+		}
+	}
+	volumes = slices.DeleteFunc(volumes, func(id uint64) bool { return sums[id] < 1 })
+	slices.SortStableFunc(volumes, func(a, b uint64) int { return cmp.Compare(sums[b], sums[a]) })
+	for _, id := range volumes[:min(len(volumes), hottestMax)] {
+		byIndex := func(a, b *pb.ChunkHeat) int { return cmp.Compare(a.Index, b.Index) }
+		out = append(out, &pb.VolumeHeat{VolumeId: id, Chunks: slices.SortedFunc(maps.Values(t.heatOf(id, now)), byIndex)})
+	}
+	return out
 }
 
 // heatOf returns a volume's heat by chunk index, decayed since its report.

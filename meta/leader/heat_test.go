@@ -77,3 +77,21 @@ func TestADetachedVolumeHasNoHeat(t *testing.T) {
 		}
 	}
 }
+
+// Who asks for heat gets the hottest volumes first, or the one he names.
+func TestHottest(t *testing.T) {
+	tn := New(Config{})
+	for id := uint64(1); id <= 2*hottestMax; id++ {
+		tn.hearHeat([]*pb.VolumeHeat{{VolumeId: id, Chunks: []*pb.ChunkHeat{{Index: 7, Write: float32(100 * id)}, {Index: 3, Read: 8}}}}, map[uint64]bool{id: true}, 0)
+	}
+	all, err := tn.Answer(&pb.PlaceQuestion{Heat: true}, 0)
+	if err != nil || !all.HeatSaid || len(all.Heat) != hottestMax || all.Heat[0].VolumeId != 2*hottestMax {
+		t.Errorf("of all: %v, %v", all, err)
+	}
+	if one := tn.hottest(1, heatHalfLife); len(one) != 1 || one[0].Chunks[0].Read != 4 || one[0].Chunks[1].Write != 50 {
+		t.Errorf("of one, after a half-life: %v", one)
+	}
+	if none := tn.hottest(99, 0); len(none) != 0 {
+		t.Errorf("of one that nobody uses: %v", none)
+	}
+}

@@ -66,6 +66,9 @@ func (t *Term) PlaceVM(q *pb.PlaceVM, now time.Duration) (host, reason string, e
 
 // Answer answers a person's question about placement.
 func (t *Term) Answer(q *pb.PlaceQuestion, now time.Duration) (ans *pb.PlaceAnswer, err error) {
+	if q.Heat {
+		return &pb.PlaceAnswer{HeatSaid: true, Heat: t.hottest(q.HeatOf, now)}, nil
+	}
 	if q.Rebalance {
 		ans, err = t.rebalance(q, true, now)
 		if err == nil && ans == nil {
