@@ -21,8 +21,8 @@ import (
 //	event: tasks      this node's tasks have changed
 //	: still here      at least every 15 seconds
 const (
-	pulse     = 15 * time.Second
-	writeWait = 10 * time.Second // for who reads slowly
+	keepAliveEvery = 15 * time.Second
+	writeWait      = 10 * time.Second // for who reads slowly
 )
 
 // stream writes to one browser.
@@ -92,7 +92,7 @@ func (s *Server) changes(w http.ResponseWriter, r *http.Request) {
 			return st.send(fmt.Sprintf("event: happened\nid: %d\ndata: %s\n\n", e.Seq, b))
 		})
 	})
-	tick := time.NewTicker(pulse)
+	tick := time.NewTicker(keepAliveEvery)
 	defer tick.Stop()
 	for news := s.tasks.changed(); ; {
 		text := ": still here\n\n"

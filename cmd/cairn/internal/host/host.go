@@ -221,6 +221,9 @@ func (h *Host) join(ctx context.Context) error {
 // register tells metadata who this host is and which stores it has. A cluster
 // without an identity gets the configured one.
 func (h *Host) register(ctx context.Context) error {
+	defer time.AfterFunc(10*time.Second, func() {
+		h.log.Warn("the metadata service has not let this host in yet: is it up? A new host needs a join_token")
+	}).Stop()
 	_, err := h.meta.Do(ctx, &pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{ClusterId: h.cfg.Cluster}}})
 	if err != nil && status.Of(err) != status.Exists {
 		return err
@@ -246,7 +249,7 @@ func (h *Host) introduce(ctx context.Context) error {
 	}
 	host := &pb.Host{
 		Name: h.cfg.Name, DataAddr: h.cfg.Data, ControlAddr: h.cfg.Control, Guard: h.cfg.Guard,
-		Labels: labels, Cpus: uint32(h.cfg.CPUs), MemoryBytes: h.cfg.MemoryBytes, Promise: h.promise(),
+		Labels: labels, Cpus: uint32(h.cfg.CPUs), MemoryBytes: h.cfg.MemoryBytes, Promise: h.offer(),
 		Key: h.keys.Key(), KeepsTags: true, Wraps: h.vault.Usable(h.log),
 	}
 	if host.Cpus == 0 {

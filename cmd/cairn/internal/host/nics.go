@@ -58,8 +58,8 @@ func (h *Host) gateLater(ctx context.Context) {
 	}
 }
 
-// promise is what this host has for VMs.
-func (h *Host) promise() *pb.HostPromise {
+// offer is what this host has for VMs.
+func (h *Host) offer() *pb.HostPromise {
 	p := h.cfg.Offer()
 	p.Bridges = append(p.Bridges, h.network.Bridges...)
 	if h.network.User {
