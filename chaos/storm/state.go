@@ -91,8 +91,12 @@ func (s *storm) newReport() *report.Report {
 	sc := s.cfg.Scenario
 	r := &report.Report{Version: report.Version, Subject: s.cfg.Subject, Scenario: sc.Name, Question: sc.Question, Text: sc.Text, Seed: s.cfg.Seed, Began: time.Now().Round(time.Second),
 		Replay: s.cfg.Replay, NeedOperations: sc.Ops, NeedFaults: sc.Faults}
+	asked := sc.Check
 	switch {
 	case s.cfg.Round > 0:
+		if len(sc.Play) > 0 { // one round of many cannot test what all of them do
+			asked = s.rounds[(s.cfg.Round-1)%len(s.rounds)].Check
+		}
 		r.Replay += fmt.Sprintf(" --round %d", s.cfg.Round)
 	case s.cfg.For > 0:
 		r.Replay += fmt.Sprintf(" --for %v", s.cfg.For)
@@ -100,7 +104,7 @@ func (s *storm) newReport() *report.Report {
 	for _, p := range scenario.Promises {
 		r.Promises = append(r.Promises, &report.Promise{ID: p[0], Says: p[1]})
 	}
-	for _, id := range sc.Check {
+	for _, id := range asked {
 		r.Promise(id).Asked = true
 	}
 	return r

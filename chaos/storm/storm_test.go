@@ -10,6 +10,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/report"
+	"github.com/cairnstore/cairn/chaos/scenario"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -65,6 +66,21 @@ func TestATrimOfACloneLeavesZeros(t *testing.T) {
 	}
 	if err != nil || !c.zeros {
 		t.Errorf("zeros: %v, %v", c.zeros, err)
+	}
+}
+
+// A round that is played alone is asked for its own promises only, and says how it is repeated.
+func TestARoundAlone(t *testing.T) {
+	sc, err := scenario.Parse("x", "play crashes takeover\ncheck P3 P4")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := &storm{cfg: Config{Scenario: sc, Round: 4, Replay: "run x"}}
+	if s.rounds, err = sc.Rounds(); err != nil {
+		t.Fatal(err)
+	}
+	if r := s.newReport(); r.Promise("P3").Asked || !r.Promise("P4").Asked || r.Replay != "run x --round 4" {
+		t.Errorf("%+v and %+v are asked of %q", r.Promise("P3"), r.Promise("P4"), r.Replay)
 	}
 }
 
