@@ -15,6 +15,7 @@ import (
 	"os/signal"
 	"runtime"
 	"syscall"
+	"time"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -72,7 +73,7 @@ func again(ctx context.Context) (code int, err error) {
 		return 0, status.Errorf(status.Permission, "this machine makes no namespaces for you: %w; run it as root", err)
 	}
 	defer thread.Close()
-	stop := context.AfterFunc(ctx, func() { _ = cmd.Process.Signal(syscall.SIGTERM) }) // it may have ended
+	stop := context.AfterFunc(ctx, func() { askToEnd(cmd.Process) })
 	defer stop()
 	err = cmd.Wait()
 	var exit *exec.ExitError
@@ -80,6 +81,14 @@ func again(ctx context.Context) (code int, err error) {
 		return exit.ExitCode(), nil
 	}
 	return 0, err
+}
+
+// askToEnd asks until the process has ended. Once is not enough: the first process of a cell
+// loses a signal that comes before it has begun to pass signals on.
+func askToEnd(p *os.Process) {
+	for p.Signal(syscall.SIGTERM) == nil {
+		time.Sleep(200 * time.Millisecond)
+	}
 }
 
 // begin prepares the cell, starts the program in it, and collects every process that has
