@@ -29,7 +29,7 @@ type (
 	}
 )
 
-// JUnit is the report as a test suite: the run itself, and each promise. A void run is a
+// JUnit is the report as a test suite: the run itself, and each guarantee. A void run is a
 // failure, since nothing was shown.
 func (r *Report) JUnit() ([]byte, error) {
 	s := suite{Name: "cairn chaos " + r.Scenario, Time: fmt.Sprintf("%.3f", r.RanSeconds)}
@@ -50,7 +50,7 @@ func (r *Report) JUnit() ([]byte, error) {
 		run = Failed
 	}
 	add("the run", run, r.Why, "to replay: "+r.Replay)
-	for _, p := range r.Promises {
+	for _, p := range r.Guarantees {
 		why := "not put to the test"
 		if p.Broken != "" {
 			why = firstLine(p.Broken)

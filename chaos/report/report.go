@@ -1,7 +1,7 @@
 // Package report says what a chaos run has found: for people, for programs and for CI.
 //
 // Duty: the record of a run, its verdict, and its forms: a page that opens offline, JSON and
-// JUnit. Layer: F5. It judges by counts alone; who broke a promise is told to it.
+// JUnit. Layer: F5. It judges by counts alone; who broke a guarantee is told to it.
 package report
 
 import (
@@ -19,7 +19,7 @@ import (
 // Version is that of the JSON form. Readers ignore keys they do not know.
 const Version = 1
 
-// Verdict is how a run, or one promise of it, came out.
+// Verdict is how a run, or one guarantee of it, came out.
 type Verdict string
 
 // The verdicts. Void means that too little was done to say anything.
@@ -47,16 +47,16 @@ type Report struct {
 	Faults     int       `json:"faults"`     // that had an effect
 	PowerCuts  int       `json:"powerCuts"`  // of all hosts at once
 	// Transactions is how many a guest's databases have acknowledged.
-	Transactions int        `json:"transactions,omitempty"`
-	Promises     []*Promise `json:"promises"`
-	Rounds       []*Round   `json:"rounds"`
+	Transactions int          `json:"transactions,omitempty"`
+	Guarantees   []*Guarantee `json:"guarantees"`
+	Rounds       []*Round     `json:"rounds"`
 
 	NeedOperations int `json:"needOperations"`
 	NeedFaults     int `json:"needFaults"`
 }
 
-// Promise is what became of one promise.
-type Promise struct {
+// Guarantee is what became of one guarantee.
+type Guarantee struct {
 	ID      string  `json:"id"`
 	Says    string  `json:"says"`
 	Asked   bool    `json:"asked"`  // the scenario is about it
@@ -138,9 +138,9 @@ func (r *Report) Add(x *Round) {
 	}
 }
 
-// Promise is the promise with this id; nil if the run has none.
-func (r *Report) Promise(id string) *Promise {
-	for _, p := range r.Promises {
+// Guarantee is the guarantee with this id; nil if the run has none.
+func (r *Report) Guarantee(id string) *Guarantee {
+	for _, p := range r.Guarantees {
 		if p.ID == id {
 			return p
 		}
@@ -151,7 +151,7 @@ func (r *Report) Promise(id string) *Promise {
 // Judge sets the verdicts.
 func (r *Report) Judge() {
 	var broken, untested []string
-	for _, p := range r.Promises {
+	for _, p := range r.Guarantees {
 		switch {
 		case p.Broken != "":
 			p.Verdict = Failed
@@ -176,7 +176,7 @@ func (r *Report) Judge() {
 	case len(untested) > 0:
 		r.Verdict, r.Why = Void, fmt.Sprintf("nothing put %s to the test: let it run for longer, or give the scenario what does", strings.Join(untested, ", "))
 	default:
-		r.Verdict, r.Why = Passed, fmt.Sprintf("%s operations and %s faults, and every promise was kept", many(r.Operations), many(r.Faults))
+		r.Verdict, r.Why = Passed, fmt.Sprintf("%s operations and %s faults, and every guarantee was kept", many(r.Operations), many(r.Faults))
 	}
 }
 

@@ -14,24 +14,24 @@ import (
 
 func sample() *Report {
 	r := &Report{Version: Version, Scenario: "<b>mine</b>", Question: "Is <i>this</i> escaped?", Began: time.Unix(0, 0).UTC(), NeedOperations: 10, NeedFaults: 1,
-		Promises: []*Promise{{ID: "P1", Says: "one order", Asked: true}, {ID: "P9", Says: "one guest"}}}
+		Guarantees: []*Guarantee{{ID: "P1", Says: "one order", Asked: true}, {ID: "P9", Says: "one guest"}}}
 	r.Add(&Round{Number: 1, Operations: 20, Faults: 2, LengthMs: 4000, WidthMs: 1000, Slots: []Slot{{Ops: 20, MedianUs: 900, LongestUs: 2_000_000}, {}},
 		Events: []Event{{AtMs: 100, Do: "kill", Who: "host-1", Line: "at 100ms kill host-1"}, {AtMs: 110, ForMs: 900, Do: "cut", Who: "host-1", Line: "at 110ms cut host-1 900ms", Note: "<script>"}}})
 	return r
 }
 
-// A run passes only if enough was done, and every promise it is about was tested and held.
+// A run passes only if enough was done, and every guarantee it is about was tested and held.
 func TestVerdicts(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*Report)
 		want   Verdict
 		says   string
 	}{
-		"well":          {func(r *Report) { r.Promise("P1").Tested = 3 }, Passed, "every promise was kept"},
+		"well":          {func(r *Report) { r.Guarantee("P1").Tested = 3 }, Passed, "every guarantee was kept"},
 		"untested":      {func(*Report) {}, Void, "nothing put P1 to the test"},
-		"few":           {func(r *Report) { r.Promise("P1").Tested, r.NeedOperations = 3, 21 }, Void, "20 operations"},
-		"hardly broken": {func(r *Report) { r.Promise("P1").Tested, r.NeedFaults = 3, 3 }, Void, "2 faults"},
-		"broken":        {func(r *Report) { r.Promise("P9").Broken, r.NeedFaults = "two of them\nlong story", 3 }, Failed, "broken: P9: two of them"},
+		"few":           {func(r *Report) { r.Guarantee("P1").Tested, r.NeedOperations = 3, 21 }, Void, "20 operations"},
+		"hardly broken": {func(r *Report) { r.Guarantee("P1").Tested, r.NeedFaults = 3, 3 }, Void, "2 faults"},
+		"broken":        {func(r *Report) { r.Guarantee("P9").Broken, r.NeedFaults = "two of them\nlong story", 3 }, Failed, "broken: P9: two of them"},
 		"stuck":         {func(r *Report) { r.Trouble = "no disk" }, Failed, "could not go on: no disk"},
 	} {
 		r := sample()
@@ -46,7 +46,7 @@ func TestVerdicts(t *testing.T) {
 // All forms come of one record, whatever texts are in it; the JSON form is read back.
 func TestForms(t *testing.T) {
 	r := sample()
-	r.Promise("P1").Broken = "<img>"
+	r.Guarantee("P1").Broken = "<img>"
 	r.Judge()
 	name := filepath.Join(t.TempDir(), "r")
 	if err := r.Write(name); err != nil {

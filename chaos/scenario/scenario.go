@@ -1,5 +1,5 @@
 // Package scenario reads what a chaos run is to do: what clients do, what breaks, and which
-// promises must hold.
+// guarantees must hold.
 //
 // Duty: the text of a scenario, and those that come with cairn. Layer: F5. It runs nothing:
 // chaos/storm does.
@@ -24,7 +24,7 @@ import (
 //	hosts 3                                   how many, and metadata nodes: metas 3
 //	volume 256M 3                             its size and copies
 //	load blocks 2000                          what clients do, and how much a second
-//	check P1 P5 P7                            the promises that must have been put to the test
+//	check P1 P5 P7                            the guarantees that must have been put to the test
 //	need 1000 operations                      fewer of them, or of faults, prove nothing
 //	for 1m                                    how long a round of it takes
 //	then restart host-2                       a fault without a time: once the one before is over, and all is well
@@ -63,8 +63,8 @@ var Loads = [][2]string{
 	{"guest", "a VM whose databases, on ext4 and on xfs, acknowledge transactions"},
 }
 
-// Promises are what a run can check, each in a few words (docs/concepts.md).
-var Promises = [][2]string{
+// Guarantees are what a run can check, each in a few words (docs/concepts.md).
+var Guarantees = [][2]string{
 	{"P1", "one order: finished reads and writes of a block are linearizable"},
 	{"P2", "flushes last: what was flushed survives a loss of power"},
 	{"P3", "crashes invent nothing: no block is torn or made up"},
@@ -141,7 +141,7 @@ func (s *Scenario) set(words []string) (own bool, err error) {
 	case "load":
 		err = s.addLoad(args)
 	case "check":
-		err = s.addPromises(args)
+		err = s.addGuarantees(args)
 	case "need":
 		err = s.setNeed(args)
 	case "for":
@@ -202,10 +202,10 @@ func (s *Scenario) addLoad(args []string) (err error) {
 	return nil
 }
 
-func (s *Scenario) addPromises(args []string) error {
+func (s *Scenario) addGuarantees(args []string) error {
 	for _, a := range args {
-		if !slices.ContainsFunc(Promises, func(p [2]string) bool { return p[0] == a }) {
-			return fmt.Errorf("%q is no promise: they are P1 to P%d", a, len(Promises))
+		if !slices.ContainsFunc(Guarantees, func(p [2]string) bool { return p[0] == a }) {
+			return fmt.Errorf("%q is no guarantee: they are P1 to P%d", a, len(Guarantees))
 		}
 		if !slices.Contains(s.Check, a) {
 			s.Check = append(s.Check, a)

@@ -80,7 +80,7 @@ func TestParseSaysWhatIsWrong(t *testing.T) {
 		"load coffee":                     `the loads are blocks`,
 		"load blocks fast":                `write a number from 1`,
 		"load guest\nload guest":          `line 4, "load guest": this load is there already`,
-		"check P12":                       `"P12" is no promise`,
+		"check P12":                       `"P12" is no guarantee`,
 		"need some operations":            `write need NUMBER operations`,
 		"for ever":                        `write a time from 1s to 1h`,
 		"play":                            `name the scenarios`,

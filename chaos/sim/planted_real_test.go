@@ -20,7 +20,7 @@ var baits = map[string]string{
 }
 
 // TestPlantedInProcesses builds cairn once for each bug that has a bait, and has
-// `cairn chaos run` name the promise that it breaks. CAIRN_CHAOS_PLANTED is a pattern of
+// `cairn chaos run` name the guarantee that it breaks. CAIRN_CHAOS_PLANTED is a pattern of
 // names ("*": all).
 func TestPlantedInProcesses(t *testing.T) {
 	pattern := os.Getenv("CAIRN_CHAOS_PLANTED")

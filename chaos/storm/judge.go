@@ -128,9 +128,9 @@ func (p *play) credit(hosts int) {
 		return n
 	}
 	add := func(id string, n int, by string) {
-		if promise := p.rep.Promise(id); n > 0 {
-			promise.Tested += n
-			promise.By = by
+		if guarantee := p.rep.Guarantee(id); n > 0 {
+			guarantee.Tested += n
+			guarantee.By = by
 		}
 	}
 	add("P1", p.clients.answered(), "operations in one order, by porcupine")

@@ -23,7 +23,7 @@ import (
 //	4 storm.mend     disks that have lied are replaced
 
 // round plays the next scenario, for at most so long. An error ends the run without a
-// judgement; a broken promise is in the round.
+// judgement; a broken guarantee is in the round.
 func (s *storm) round(ctx context.Context, most time.Duration) (*report.Round, error) {
 	n := s.state.Round + 1
 	sc := s.rounds[(n-1)%len(s.rounds)]
@@ -126,10 +126,10 @@ func (p *play) attack(round context.Context, most time.Duration) error {
 	storm, over := context.WithTimeout(ctx, most)
 	defer over()
 	var others sync.WaitGroup
-	beside := func(promise string, f func() error) {
+	beside := func(guarantee string, f func() error) {
 		others.Go(func() {
 			if err := f(); err != nil {
-				failed(broken{promise, err})
+				failed(broken{guarantee, err})
 			}
 		})
 	}
@@ -244,15 +244,15 @@ func (p *play) account() {
 	}
 }
 
-// broken is a promise that was not kept.
+// broken is a guarantee that was not kept.
 type broken struct {
-	promise string
+	guarantee string
 	error
 }
 
 func (b broken) Unwrap() error { return b.error }
 
-// blame says whose fault a round's end was: that of a promise, or of the run itself.
+// blame says whose fault a round's end was: that of a guarantee, or of the run itself.
 func (s *storm) blame(x *report.Round, err error, h *check.History) {
 	x.Failure = err.Error()
 	s.rep.Replay = fmt.Sprintf("%s --round %d", s.cfg.Replay, x.Number)
@@ -261,7 +261,7 @@ func (s *storm) blame(x *report.Round, err error, h *check.History) {
 		s.rep.Trouble = x.Failure
 		return
 	}
-	s.rep.Promise(id).Broken = x.Failure
+	s.rep.Guarantee(id).Broken = x.Failure
 	if s.cfg.History == "" {
 		return
 	}
@@ -283,7 +283,7 @@ func promiseOf(err error) string {
 	case errors.Is(err, check.ErrNotDurable):
 		return "P2"
 	case errors.As(err, &b):
-		return b.promise
+		return b.guarantee
 	case errors.Is(err, check.ErrNotLinearizable):
 		return "P1"
 	case errors.As(err, &c):

@@ -133,7 +133,7 @@ func (s *snapshots) clone(ctx context.Context, snapshot, name string, held map[u
 }
 
 // withoutTrim writes zeros where the load would trim. The load expects zeros after a trim, which
-// NBD does not promise: a clone shows its origin's blocks until it has a chunk of its own.
+// NBD does not guarantee: a clone shows its origin's blocks until it has a chunk of its own.
 func withoutTrim(dial func(context.Context) (check.Device, error)) func(context.Context) (check.Device, error) {
 	return func(ctx context.Context) (check.Device, error) {
 		d, err := dial(ctx)

@@ -101,11 +101,11 @@ func (s *storm) newReport() *report.Report {
 	case s.cfg.For > 0:
 		r.Replay += fmt.Sprintf(" --for %v", s.cfg.For)
 	}
-	for _, p := range scenario.Promises {
-		r.Promises = append(r.Promises, &report.Promise{ID: p[0], Says: p[1]})
+	for _, p := range scenario.Guarantees {
+		r.Guarantees = append(r.Guarantees, &report.Guarantee{ID: p[0], Says: p[1]})
 	}
 	for _, id := range asked {
-		r.Promise(id).Asked = true
+		r.Guarantee(id).Asked = true
 	}
 	return r
 }

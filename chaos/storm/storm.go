@@ -1,4 +1,4 @@
-// Package storm breaks a real cluster while clients use it, and says which promises it kept.
+// Package storm breaks a real cluster while clients use it, and says which guarantees it kept.
 //
 // Duty: a run in rounds, each with load, faults, rest and judgement; the cluster with its
 // networks, disks and boots that can fail; and what clients do. Layer: F5. What happens when

@@ -14,8 +14,8 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// Each failure is a promise's, or the run's own.
-func TestPromiseOf(t *testing.T) {
+// Each failure is a guarantee's, or the run's own.
+func TestGuaranteeOf(t *testing.T) {
 	for want, err := range map[string]error{
 		"P4": clientError{errTwoWriters},
 		"P3": clientError{check.ErrTorn},
@@ -69,7 +69,7 @@ func TestATrimOfACloneLeavesZeros(t *testing.T) {
 	}
 }
 
-// A round that is played alone is asked for its own promises only, and says how it is repeated.
+// A round that is played alone is asked for its own guarantees only, and says how it is repeated.
 func TestARoundAlone(t *testing.T) {
 	sc, err := scenario.Parse("x", "play crashes takeover\ncheck P3 P4")
 	if err != nil {
@@ -79,8 +79,8 @@ func TestARoundAlone(t *testing.T) {
 	if s.rounds, err = sc.Rounds(); err != nil {
 		t.Fatal(err)
 	}
-	if r := s.newReport(); r.Promise("P3").Asked || !r.Promise("P4").Asked || r.Replay != "run x --round 4" {
-		t.Errorf("%+v and %+v are asked of %q", r.Promise("P3"), r.Promise("P4"), r.Replay)
+	if r := s.newReport(); r.Guarantee("P3").Asked || !r.Guarantee("P4").Asked || r.Replay != "run x --round 4" {
+		t.Errorf("%+v and %+v are asked of %q", r.Guarantee("P3"), r.Guarantee("P4"), r.Replay)
 	}
 }
 

@@ -50,8 +50,8 @@ const (
 	roundMost = 30 * time.Second
 )
 
-// promises of any disk, by their numbers in cairn.
-var promises = [][3]string{
+// guarantees of any disk, by their numbers in cairn.
+var guarantees = [][3]string{
 	{"P1", "one order: finished reads and writes of a block are linearizable", "operations in one order, by porcupine"},
 	{"P2", "flushes last: what was flushed survives", "kills, and the flushed blocks looked at after each"},
 	{"P3", "nothing is invented: no block is torn or made up", "blocks read, all at the end of each round"},
@@ -79,8 +79,8 @@ func Run(ctx context.Context, cfg Config) (*report.Report, error) {
 	}
 	t.rep = &report.Report{Version: report.Version, Subject: "the NBD export " + cfg.URI, Scenario: "check", Question: "Is this server a disk that can be trusted?", Seed: cfg.Seed,
 		Began: time.Now().Round(time.Second), Replay: cfg.Replay, NeedOperations: 1000}
-	for _, p := range promises {
-		t.rep.Promises = append(t.rep.Promises, &report.Promise{ID: p[0], Says: p[1], By: p[2], Asked: p[0] != "P2" || cfg.Kill != ""})
+	for _, p := range guarantees {
+		t.rep.Guarantees = append(t.rep.Guarantees, &report.Guarantee{ID: p[0], Says: p[1], By: p[2], Asked: p[0] != "P2" || cfg.Kill != ""})
 	}
 	if cfg.Kill != "" {
 		t.rep.NeedFaults = 1
@@ -260,11 +260,11 @@ func (t *trial) account(x *report.Round) {
 		x.Kinds = append(x.Kinds, report.Answer{Kind: k.Kind, Answered: k.Count, Unknown: k.Unknown})
 	}
 	for id, n := range map[string]int{"P1": x.Operations, "P2": x.Faults, "P3": int(t.blocks()), "P7": x.Operations} {
-		t.rep.Promise(id).Tested += n
+		t.rep.Guarantee(id).Tested += n
 	}
 }
 
-// blame finds the promise that an error breaks.
+// blame finds the guarantee that an error breaks.
 func (t *trial) blame(x *report.Round, err error) {
 	x.Failure = err.Error()
 	t.rep.Replay += " --overwrite" // the export stays as the failure has left it
@@ -281,7 +281,7 @@ func (t *trial) blame(x *report.Round, err error) {
 	case errors.Is(err, check.ErrNotLinearizable):
 		id = "P1"
 	}
-	t.rep.Promise(id).Broken = x.Failure
+	t.rep.Guarantee(id).Broken = x.Failure
 	if t.cfg.History != "" && t.load.History().Save(t.cfg.History) == nil {
 		x.History = t.cfg.History
 	}

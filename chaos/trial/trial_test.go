@@ -89,10 +89,10 @@ func (l *liar) do(op *volume.Op) status.Kind {
 	return status.OK
 }
 
-// outcome has trials run until one comes out as wanted: with one of these promises broken, or
+// outcome has trials run until one comes out as wanted: with one of these guarantees broken, or
 // passed if there is none. A slow machine does little in a given time, so each trial is twice
 // as long as the one before. A false alarm is never tried again.
-func outcome(t *testing.T, promises string, run func(time.Duration) (*report.Report, error)) {
+func outcome(t *testing.T, guarantees string, run func(time.Duration) (*report.Report, error)) {
 	t.Helper()
 	for length := 2 * time.Second; ; length *= 2 {
 		r, err := run(length)
@@ -104,10 +104,10 @@ func outcome(t *testing.T, promises string, run func(time.Duration) (*report.Rep
 			t.Errorf("the replay %q refuses the data that the failure has left", r.Replay)
 		}
 		switch {
-		case promises == "" && r.Verdict == report.Passed, id != "" && strings.Contains(promises, id):
+		case guarantees == "" && r.Verdict == report.Passed, id != "" && strings.Contains(guarantees, id):
 			return
-		case promises == "" && r.Verdict == report.Failed, length > time.Minute:
-			t.Fatalf("%s after %v, want %q broken: %s", r.Verdict, length, promises, r.Why)
+		case guarantees == "" && r.Verdict == report.Failed, length > time.Minute:
+			t.Fatalf("%s after %v, want %q broken: %s", r.Verdict, length, guarantees, r.Why)
 		}
 	}
 }
@@ -116,12 +116,12 @@ func newLiar(lie string, size int) *liar {
 	return &liar{lie: lie, data: make([]byte, size), old: make([]byte, size), flushed: make([]byte, size), rng: rand.New(rand.NewPCG(5, 5))}
 }
 
-// Every lie is found out, and by the promise that it breaks; without one, the server passes.
+// Every lie is found out, and by the guarantee that it breaks; without one, the server passes.
 func TestLiesAreFoundOut(t *testing.T) {
-	for lie, promises := range map[string]string{"": "", "lost writes": "P1", "old reads": "P1", "torn writes": "P3", "misplaced writes": "P1 P3", "errors": "P7"} {
+	for lie, guarantees := range map[string]string{"": "", "lost writes": "P1", "old reads": "P1", "torn writes": "P3", "misplaced writes": "P1 P3", "errors": "P7"} {
 		t.Run(lie, func(t *testing.T) {
 			t.Parallel()
-			outcome(t, promises, func(length time.Duration) (*report.Report, error) {
+			outcome(t, guarantees, func(length time.Duration) (*report.Report, error) {
 				sock := filepath.Join(t.TempDir(), "s")
 				defer serve(t, newLiar(lie, 8<<20), sock)()
 				return trial.Run(t.Context(), trial.Config{URI: nbd.UnixURI("v", sock), Seed: 3, For: 2 * length, Rate: 3000, Log: io.Discard})
@@ -136,7 +136,7 @@ func TestPowerCuts(t *testing.T) {
 	for _, c := range []struct {
 		lie   string
 		power bool
-		want  string // the promise that is broken
+		want  string // the guarantee that is broken
 	}{{"", true, ""}, {"", false, "P1"}, {"flushes", true, "P2"}} {
 		outcome(t, c.want, func(length time.Duration) (*report.Report, error) {
 			sock := filepath.Join(t.TempDir(), "s")
@@ -172,7 +172,7 @@ func cutBySignal(t *testing.T, l *liar, sock string) (kill string, end func()) {
 }
 
 func broken(r *report.Report) (id string) {
-	for _, p := range r.Promises {
+	for _, p := range r.Guarantees {
 		if p.Verdict == report.Failed {
 			id = p.ID
 		}

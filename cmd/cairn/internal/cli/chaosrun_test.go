@@ -75,7 +75,7 @@ func TestChaosRun(t *testing.T) {
 	}
 }
 
-// Every fault there is has its effect, is undone, and the cluster keeps every promise. The
+// Every fault there is has its effect, is undone, and the cluster keeps every guarantee. The
 // report has all its forms.
 func TestEveryFault(t *testing.T) {
 	r, rep := chaos(t, "testdata/every-fault.txt", "--other", bin(t))
@@ -91,8 +91,8 @@ func TestEveryFault(t *testing.T) {
 			t.Errorf("%s had no effect:\n%s", u.Verb, r.out)
 		}
 	}
-	if rep.PowerCuts != 1 || rep.Promise("P4").Tested < 2 {
-		t.Errorf("the report counts %d power cuts and %+v", rep.PowerCuts, rep.Promise("P4"))
+	if rep.PowerCuts != 1 || rep.Guarantee("P4").Tested < 2 {
+		t.Errorf("the report counts %d power cuts and %+v", rep.PowerCuts, rep.Guarantee("P4"))
 	}
 	unit, err := rep.JUnit()
 	var suite struct {

@@ -43,7 +43,7 @@ scenarios; a FILE, which has a dot or a slash in its name, holds one of yours:
   every 3s..7s kill host            kill -9 one of them, again and again
   every 9s 50% pause meta leader 1s each time with a chance of 50 %
   at 20s cut host-2 5s              no packet reaches or leaves it
-  check P1 P5 P7                    promises that must have been put to the test
+  check P1 P5 P7                    guarantees that must have been put to the test
 
 The seed decides what the scenario leaves open. Each fault is printed as a line of a scenario,
 so that a file with these lines repeats them. A report for people (.html), programs (.json) and
@@ -210,11 +210,11 @@ func chaosListCommand() *cobra.Command {
 			l := out.List("SCENARIO", "ANSWERS", "CHECKS", "ROUND")
 			for _, s := range all {
 				row := struct {
-					Name     string   `json:"name"`
-					Question string   `json:"question"`
-					Promises []string `json:"promises"`
-					Seconds  float64  `json:"roundSeconds"`
-					Text     string   `json:"text"`
+					Name       string   `json:"name"`
+					Question   string   `json:"question"`
+					Guarantees []string `json:"guarantees"`
+					Seconds    float64  `json:"roundSeconds"`
+					Text       string   `json:"text"`
 				}{s.Name, s.Question, append([]string{}, s.Check...), s.For.Seconds(), s.Text}
 				round := s.For.String()
 				if s.InTurn && !s.Again || len(s.Play) > 0 {
