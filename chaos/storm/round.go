@@ -256,7 +256,7 @@ func (b broken) Unwrap() error { return b.error }
 func (s *storm) blame(x *report.Round, err error, h *check.History) {
 	x.Failure = err.Error()
 	s.rep.Replay = fmt.Sprintf("%s --round %d", s.cfg.Replay, x.Number)
-	id := promiseOf(err)
+	id := guaranteeOf(err)
 	if id == "" {
 		s.rep.Trouble = x.Failure
 		return
@@ -272,7 +272,7 @@ func (s *storm) blame(x *report.Round, err error, h *check.History) {
 	x.History = s.cfg.History
 }
 
-func promiseOf(err error) string {
+func guaranteeOf(err error) string {
 	var b broken
 	var c clientError
 	switch {

@@ -25,7 +25,7 @@ func TestGuaranteeOf(t *testing.T) {
 		"P7": clientError{errors.New("an error")},
 		"":   errors.New("an error"),
 	} {
-		if got := promiseOf(err); got != want {
+		if got := guaranteeOf(err); got != want {
 			t.Errorf("%v is blamed on %q, want %q", err, got, want)
 		}
 	}

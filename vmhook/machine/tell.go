@@ -99,17 +99,6 @@ func reopened(path string, was os.FileInfo) *os.File {
 	return next
 }
 
-// Written is when a machine's console or QEMU has last said something here; zero: never.
-func Written(dir, name string) time.Time {
-	var last time.Time
-	for _, l := range []Log{{}, {QEMU: true}} {
-		if st, err := os.Stat(l.file(dir, name)); err == nil && st.ModTime().After(last) {
-			last = st.ModTime()
-		}
-	}
-	return last
-}
-
 // questions are what Inspect asks QEMU.
 var questions = []string{
 	"query-version", "query-status", "query-kvm", "query-cpus-fast", "query-memory-size-summary", "query-block", "query-blockstats",

@@ -1,13 +1,10 @@
 package machine
 
 import (
-	"bytes"
 	"context"
-	"fmt"
-	"os"
-	"strconv"
 	"strings"
 
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -85,26 +82,11 @@ func (m *Machine) UsedBefore(u Usage) error {
 	return m.rec.save(m.files)
 }
 
-// ticksPerSecond is the unit of the kernel's processor times: on Linux it is the same
-// everywhere that Go runs.
-const ticksPerSecond = 100
-
-// processUsage reads fields 14, 15 (processor time) and 24 (pages in memory) of
-// /proc/PID/stat.
-func processUsage(pid int) (u Usage, err error) {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+// processUsage is what a process has used so far.
+func processUsage(pid int) (Usage, error) {
+	p, err := linux.ReadProcess(pid)
 	if err != nil {
-		return u, status.Errorf(status.NotFound, "process %d: %w", pid, err)
+		return Usage{}, status.Errorf(status.NotFound, "process %d: %w", pid, err)
 	}
-	fields := bytes.Fields(b[bytes.LastIndexByte(b, ')')+1:])
-	if len(fields) < 22 {
-		return u, status.Errorf(status.Corrupt, "process state %q has too few fields", b)
-	}
-	var n [3]uint64
-	for i, field := range []int{11, 12, 21} {
-		if n[i], err = strconv.ParseUint(string(fields[field]), 10, 64); err != nil {
-			return u, status.Errorf(status.Corrupt, "process state: %w", err)
-		}
-	}
-	return Usage{CPUSeconds: float64(n[0]+n[1]) / ticksPerSecond, MemoryBytes: n[2] * uint64(os.Getpagesize())}, nil
+	return Usage{CPUSeconds: p.CPU.Seconds(), MemoryBytes: p.Memory}, nil
 }
