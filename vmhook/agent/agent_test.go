@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -208,6 +209,22 @@ func testContext(t *testing.T) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), 60*time.Second)
 	t.Cleanup(cancel)
 	return ctx
+}
+
+// A VM can come back to a host on which its last machine is still being ended.
+func TestAVMComesBackAtOnce(t *testing.T) {
+	ctx := testContext(t)
+	f := newFixture(t, newExports(t, "a"))
+	f.cfg.Listen = func() ([]net.Listener, string, error) { return nil, "", nil }
+	must(t, f.Start(ctx, vmOf("vm", "a")))
+	old, err := f.find(ctx, "vm")
+	must(t, err)
+	must(t, syscall.Kill(old.m.Status().PID, syscall.SIGSTOP)) // it does not quit, and is killed later
+	stopped := make(chan error, 1)
+	go func() { stopped <- f.Stop(ctx, "vm", true) }()
+	await(t, "it is being ended", func() bool { return old.fate.Load() != nil })
+	_, err = f.Receive(ctx, vmOf("vm", "a"), "host-2", []uint64{1 << 20}, nil)
+	must(t, errors.Join(err, <-stopped))
 }
 
 func TestOneMachine(t *testing.T) {

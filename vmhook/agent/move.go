@@ -131,6 +131,14 @@ func (a *Agent) LayoutOf(ctx context.Context, name string) ([]byte, error) {
 // Receive starts a machine that waits for its memory from another host. What is
 // left of an earlier attempt is ended first. Layout is what LayoutOf said there.
 func (a *Agent) Receive(ctx context.Context, v *pb.VM, from string, sizes []uint64, layout []byte) (in Incoming, err error) {
+	// A VM that comes back at once may find the machine that it has left, which is being ended.
+	if old, err := a.find(ctx, v.Name); err == nil && old.fate.Load() != nil {
+		select {
+		case <-old.gone:
+		case <-time.After(abandonWait):
+		case <-ctx.Done():
+		}
+	}
 	if err := a.Abandon(ctx, v.Name); err != nil && !errors.Is(err, status.NotFound) {
 		return in, err
 	}
