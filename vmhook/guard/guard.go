@@ -108,6 +108,17 @@ func New(cfg Config) (*Guard, error) {
 	return g, nil
 }
 
+// maxCalls bounds the calls at once on a connection of another guard.
+const maxCalls = 64
+
+// server answers other guards.
+func (g *Guard) server() *grpc.Server {
+	srv := grpc.NewServer(grpc.Creds(g.cfg.Keys.Credentials("")), grpc.UnaryInterceptor(access.Unary), grpc.StreamInterceptor(access.Stream),
+		grpc.MaxConcurrentStreams(maxCalls), grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}))
+	pb.RegisterGrantorServer(srv, g.grants)
+	return srv
+}
+
 // Run guards until ctx ends. The guests go on then, for as long as their lease does.
 func (g *Guard) Run(ctx context.Context) error {
 	var all sync.WaitGroup
@@ -116,9 +127,7 @@ func (g *Guard) Run(ctx context.Context) error {
 	if g.cfg.OpenGate != nil {
 		all.Go(func() { g.openGate(ctx) })
 	}
-	srv := grpc.NewServer(grpc.Creds(g.cfg.Keys.Credentials("")), grpc.UnaryInterceptor(access.Unary), grpc.StreamInterceptor(access.Stream),
-		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}))
-	pb.RegisterGrantorServer(srv, g.grants)
+	srv := g.server()
 	all.Go(func() {
 		if err := srv.Serve(g.cfg.Listener); err != nil && ctx.Err() == nil {
 			g.cfg.Log.Error("this guard is no witness any more", "err", err)

@@ -137,7 +137,7 @@ func TestNoPlaintextLeavesAHost(t *testing.T) {
 	}
 }
 
-// joins has somebody join with a token: a person, or, where nobody needs a key, a host as
+// joins has somebody join with a token: a person and a host, or, where nobody needs a key, a host as
 // those of the first release do.
 func joins(n *node, e *ears, insecure bool) {
 	n.t.Helper()
@@ -151,6 +151,18 @@ func joins(n *node, e *ears, insecure bool) {
 		e.mind("token", ticket.Secret)
 		if r := run(n.t, bin(n.t), "login", token, "--to", filepath.Join(n.t.TempDir(), "key")); r.status != 0 {
 			n.t.Fatalf("login: %s", r.err)
+		}
+		if ticket, err = keyring.ReadTicket(n.ok("host", "token")); err != nil {
+			n.t.Fatal(err)
+		}
+		e.mind("host", []byte("a-new-host"))
+		e.mind("host's token", ticket.Secret)
+		keys, err := keyring.Open(n.t.TempDir())
+		if err == nil {
+			_, err = metaclient.Join(n.t.Context(), keys, ticket, keyring.HostName("a-new-host"))
+		}
+		if err != nil {
+			n.t.Fatal(err)
 		}
 		return
 	}

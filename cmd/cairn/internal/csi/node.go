@@ -177,6 +177,8 @@ func (d *driver) NodePublishVolume(ctx context.Context, r *csi.NodePublishVolume
 		return nil, missing("volume_capability")
 	case r.StagingTargetPath == "":
 		return nil, gstatus.Error(codes.FailedPrecondition, "the volume is staged first: there is no staging_target_path")
+	case r.VolumeCapability.GetBlock() != nil && (r.Readonly || reads(r.VolumeCapability)): // a read-only mount does not keep anybody from writing to a device
+		return nil, gstatus.Error(codes.InvalidArgument, "a raw block volume cannot be given to a pod read-only: give it a file system, or a clone")
 	}
 	v, err := d.attached(ctx, r.VolumeId)
 	if err != nil {
