@@ -74,18 +74,11 @@ func (s *Session) CreateVMFrom(ctx context.Context, vm *pb.VM, from VMFrom) (err
 			return err
 		})
 	}
-	empty := func(sizeBytes uint64) func(name string) error { // its host fills it; it is as secret as the disk
-		return func(name string) error {
-			ctx, cancel := uncut(ctx)
-			defer cancel()
-			return s.Do(ctx, &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: name, SizeBytes: sizeBytes, Tenant: disk.Tenant, WrappedBy: disk.WrappedBy}}})
-		}
-	}
 	if err == nil && vm.Firmware != "" {
-		err = own(vm, "-uefi", machine.Firmware, empty(machine.MemoryOfUEFI))
+		err = own(vm, "-uefi", machine.Firmware, s.emptyBeside(ctx, disk, machine.MemoryOfUEFI))
 	}
 	if err == nil && from.TPM {
-		err = own(vm, "-tpm", machine.TPM, empty(agent.TPMVolumeBytes))
+		err = own(vm, "-tpm", machine.TPM, s.emptyBeside(ctx, disk, agent.TPMVolumeBytes))
 	}
 	if err != nil {
 		return err
@@ -114,6 +107,15 @@ func (s *Session) CreateVMFrom(ctx context.Context, vm *pb.VM, from VMFrom) (err
 		err = errors.Join(err, s.Do(whole, &pb.Command{Op: &pb.Command_DeleteVm{DeleteVm: &pb.DeleteVM{Name: vm.Name}}}))
 	}
 	return err
+}
+
+// emptyBeside returns what makes a volume that a VM's host fills. It is as secret as the VM's disk.
+func (s *Session) emptyBeside(ctx context.Context, disk *pb.Volume, sizeBytes uint64) func(name string) error {
+	return func(name string) error {
+		ctx, cancel := uncut(ctx)
+		defer cancel()
+		return s.Do(ctx, &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: name, SizeBytes: sizeBytes, Tenant: disk.Tenant, WrappedBy: disk.WrappedBy}}})
+	}
 }
 
 // cloneGolden makes a volume of some size, 0 for the image's, that begins as a golden image. It
