@@ -17,7 +17,7 @@ func TestUpGoesOnWithoutAHost(t *testing.T) {
 	tool(t, "qemu-io", "-f", "raw", n.ok("volume", "attach", "v", "--host", "host-2"), "-c", "write -P 7 0 64k", "-c", "flush")
 
 	twin := &node{t: t, dir: d + "-copy"}
-	tool(t, "cp", "-a", d, twin.dir)
+	until(t, "no file is renamed while the cluster is copied", func() bool { return run(t, "cp", "-aT", "--remove-destination", d, twin.dir).status == 0 })
 	for _, args := range [][]string{{"volume", "attach", "v"}, {"status"}} {
 		if r := twin.cairn(args...); r.status != exitFailed || !strings.Contains(r.err, "the cluster in "+twin.dir+" is not up") {
 			t.Errorf("%v on a copy: %+v", args, r)
