@@ -209,7 +209,7 @@ function Slow({ r }: { r: SlowRequest }) {
       </td>
       <td>{micros(r.totalUs)}</td>
       <td class="wide">
-        <div class="stages" role="img" aria-label={text.join(", ")}>
+        <div class="stages" aria-hidden="true">
           {stages.map(([name, us], i) => us > 0 && <span class={`stage-${i}`} style={{ flexGrow: us }} title={`${name} ${micros(us)}`} />)}
         </div>
         <small>{text.join(", ")}</small>
