@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -448,13 +449,18 @@ func TestWipedNodeIsSyncedBySnapshot(t *testing.T) {
 // forgets what its state machine has not come to.
 func TestClosingAnswersWhoeverWaits(t *testing.T) {
 	t.Parallel()
-	tr := newTrio(t, nil)
-	leader := tr.nodes[tr.leader()]
+	leader, err := solo(t, t.TempDir(), func(*Config) {}) // alone, so that it leads however slow the machine is
+	if err != nil {
+		t.Fatal(err)
+	}
+	hostUp(t, t.Context(), soloClient(t, leader), 1)
 	b, err := proto.Marshal(&pb.Command{Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{}}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	leader.fsm.mu.Lock() // a state machine that hangs
+	release := sync.OnceFunc(leader.fsm.mu.Unlock)
+	defer release()
 	const waiting = 30
 	answered := make(chan error, waiting)
 	for i := range waiting {
@@ -480,11 +486,10 @@ func TestClosingAnswersWhoeverWaits(t *testing.T) {
 				t.Error("a command was done that the state machine never saw")
 			}
 		case <-time.After(patience):
-			leader.fsm.mu.Unlock()
 			t.Fatal("a command that waited when the node closed was never answered")
 		}
 	}
-	leader.fsm.mu.Unlock()
+	release()
 	if err := <-closed; err != nil {
 		t.Error(err)
 	}
