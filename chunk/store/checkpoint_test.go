@@ -105,6 +105,11 @@ func (r *reads) Submit(op *disk.Op) {
 	r.Mem.Submit(op)
 }
 
+func (r *reads) ReadNow(b []byte, off int64) bool {
+	r.bytes += int64(len(b))
+	return r.Mem.ReadNow(b, off)
+}
+
 // With a checkpoint an opening reads the log behind it, without one all of it.
 func TestOpeningReadsTheLogBehindTheCheckpoint(t *testing.T) {
 	p := newPaged(t, 1<<60, 0)
@@ -122,6 +127,7 @@ func TestOpeningReadsTheLogBehindTheCheckpoint(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+		opening := d.bytes
 		for i := range 12 {
 			q := mustOK(t, ask(s, readOf(1, ids.Block(100*i), 100, 0)))
 			for j := range 100 {
@@ -130,7 +136,7 @@ func TestOpeningReadsTheLogBehindTheCheckpoint(t *testing.T) {
 				}
 			}
 		}
-		return d.bytes
+		return opening
 	}
 	with, without := cost(p.pages.crash(1, 100, false)), cost(nil)
 	if with*2 > without {
