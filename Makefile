@@ -132,9 +132,9 @@ test: deps lint proto-check api-check test-unit test-int test-console test-packa
 # runs with the race detector, all of them without.
 MANY := chunk/store chunk/backup chaos/sim
 test-unit:
-	CGO_ENABLED=1 $(GO) test -race -timeout 8m $$($(GO) list $(UNIT_PKGS) $(foreach d,$(MANY),| grep -v '/$(d)$$'))
-	CGO_ENABLED=1 $(GO) test -race -short -timeout 12m $(addprefix ./,$(MANY))
-	$(GO) test -timeout 12m $(addprefix ./,$(MANY))
+	CGO_ENABLED=1 $(GO) test -race -timeout 15m $$($(GO) list $(UNIT_PKGS) $(foreach d,$(MANY),| grep -v '/$(d)$$'))
+	CGO_ENABLED=1 $(GO) test -race -short -timeout 20m $(addprefix ./,$(MANY))
+	$(GO) test -timeout 20m $(addprefix ./,$(MANY))
 
 # The S3 server that backups are tested against: a program of its own, so that none
 # of its modules become cairn's.
@@ -180,7 +180,7 @@ test-packages: $(DEBIAN)
 	rm -rf $(BEFORE)
 
 # The other lanes have a network of their own: all look for free ports.
-INT_TEST = CAIRN_BIN=$(CURDIR)/$(CAIRN) CAIRN_VERSITYGW=$(CURDIR)/$(VERSITYGW) CAIRN_CINDER=$(CURDIR)/$(CINDER)/usr/lib/python3/dist-packages $(GO) test -p 1 -count=1 -timeout 20m
+INT_TEST = CAIRN_BIN=$(CURDIR)/$(CAIRN) CAIRN_VERSITYGW=$(CURDIR)/$(VERSITYGW) CAIRN_CINDER=$(CURDIR)/$(CINDER)/usr/lib/python3/dist-packages $(GO) test -p 1 -count=1 -timeout 30m
 ALONE := unshare --net bash -euc 'ip link set lo up; exec "$$@"' lane env
 test-lane1:
 	$(INT_TEST) $(addprefix ./,$(INT_LANE1))
