@@ -247,7 +247,7 @@ demo: deps build
 	$(CAIRN) demo
 
 bench: deps build
-	$(CAIRN) bench --beside insecure,degraded,nbdkit,ceph
+	$(CAIRN) bench --beside insecure,degraded,nbdkit,ceph $(BENCH)
 
 # The long run: every planted bug must be found (what was found before, by the
 # same state file, is passed over), then real processes under attack.
