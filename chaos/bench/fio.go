@@ -2,6 +2,7 @@ package bench
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -147,7 +148,7 @@ func fio(ctx context.Context, j job, args ...string) (side fioSide, own time.Dur
 	if err := cmd.Run(); ctx.Err() != nil {
 		return side, 0, ctx.Err()
 	} else if err != nil {
-		return side, 0, fmt.Errorf("fio (%s): %w: %s", j.name, err, lastLines(stderr.String()+stdout.String()))
+		return side, 0, fmt.Errorf("fio (%s): %w: %s", j.name, err, lastLines(cmp.Or(stderr.String(), stdout.String())))
 	}
 	side, err = parseFio(stdout.Bytes(), j)
 	return side, cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime(), err
