@@ -151,6 +151,9 @@ func (s *Stats) Merge(o *Stats) {
 	}
 	for i := range s.Ops {
 		a, b := &s.Ops[i], &o.Ops[i]
+		if b.Done == 0 {
+			continue
+		}
 		a.Done += b.Done
 		a.Failed += b.Failed
 		a.Bytes += b.Bytes

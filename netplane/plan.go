@@ -192,8 +192,16 @@ func Plan(want Config, mem *Memory, have State) (changes []Change, problems []st
 	p.sysctls()
 	p.addresses(mem)
 	add, remove := p.routes()
-	p.changes = append(p.changes, add...)
-	p.changes = append(p.changes, remove...)
+	// Refusals are first: an address answers as soon as it is there, by the default route if need be.
+	var refusals []Change
+	for _, c := range add {
+		if c.Op == AddRoute && c.Route.Refuse {
+			refusals = append(refusals, c)
+		} else {
+			p.changes = append(p.changes, c)
+		}
+	}
+	p.changes = slices.Concat(refusals, p.changes, remove)
 	p.oldAddresses(mem)
 	return p.changes, p.problems
 }

@@ -116,6 +116,16 @@ func newKernel() *kernel {
 	return &kernel{State: bare(), carrier: map[string]bool{"lo": true, "a": true, "b": true}}
 }
 
+// Others send to an address before it has its routes: its answers must not leave by the default route.
+func TestRefusalsComeBeforeAddresses(t *testing.T) {
+	fence := to("10.9.0.0/16")
+	fence.Refuse = true
+	done, problems := newKernel().settle(t, normal(t, base(to("10.9.0.3/32", on("b")), fence)), &Memory{})
+	if done[0] != "add route unreachable 10.9.0.0/16" || problems != nil {
+		t.Errorf("%v\n%s", problems, strings.Join(done, "\n"))
+	}
+}
+
 // From nothing to two ways, to other addresses, and back to nothing, in
 // order: what is used is there before, and goes after.
 func TestPlanInOrder(t *testing.T) {

@@ -56,15 +56,15 @@ type Percents [kinds]uint32
 
 // Machine is a host of a fleet.
 type Machine struct {
-	Name     string
-	Up       bool
-	Drained  bool
-	Labels   map[string]string // also the failure domains
-	Networks []string          // storage networks it reaches
-	Bridges  []string          // for VMs' network cards
-	Keys     []string          // of encrypted disks, that it can use
-	Capacity Amounts           // what there is
-	Promised Percents          // what may be promised of it
+	Name       string
+	Up         bool
+	Drained    bool
+	Labels     map[string]string // also the failure domains
+	Networks   []string          // storage networks it reaches
+	Bridges    []string          // for VMs' network cards
+	Keys       []string          // of encrypted disks, that it can use
+	Capacity   Amounts           // what there is
+	Overcommit Percents          // what may be promised of it
 }
 
 // Job is a VM as a fleet's scheduler sees it.
@@ -135,7 +135,7 @@ func (f *Fleet) Add(m Machine) (int, error) {
 	}
 	h := &node{Machine: m, jobs: map[string]*Job{}}
 	for k := range kinds {
-		pct := cmp.Or(uint64(m.Promised[k]), 100)
+		pct := cmp.Or(uint64(m.Overcommit[k]), 100)
 		if pct > percentMax {
 			return 0, status.Errorf(status.Invalid, "host %s cannot promise %d %% of its %s: 1 to %d are possible", m.Name, pct, kindNames[k], percentMax)
 		}

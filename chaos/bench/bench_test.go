@@ -204,7 +204,7 @@ func TestIdleAndRestart(t *testing.T) {
 	}
 }
 
-// The whole of it, short: four sides, several disks, a kill, and nothing left.
+// The whole of it, short: five sides, several disks, a kill, and nothing left.
 func TestRun(t *testing.T) {
 	bin := os.Getenv("CAIRN_BIN")
 	if bin == "" {
@@ -213,7 +213,7 @@ func TestRun(t *testing.T) {
 	dir := t.TempDir()
 	var out, talk bytes.Buffer
 	cfg := Config{Bin: bin, Dir: dir, Out: &out, Talk: &talk, JSON: true, Rounds: 1, Each: 300 * time.Millisecond, SizeBytes: 64 << 20}
-	if err := Run(t.Context(), VolumesConfig{Config: cfg, Beside: []string{"degraded", "nbdkit"}, Only: "4 disks"}); err != nil {
+	if err := Run(t.Context(), VolumesConfig{Config: cfg, Beside: []string{"degraded", "mirror", "null"}, Only: "4 disks"}); err != nil {
 		t.Fatalf("%v\n%s", err, talk.String())
 	}
 	var r Result
@@ -224,7 +224,7 @@ func TestRun(t *testing.T) {
 		t.Errorf("%+v", r)
 	}
 	for _, j := range r.Jobs {
-		if j.Ratio <= 0 || j.Cairn.ServerCPUUs <= 0 || j.Reference.ServerCPUUs <= 0 || len(j.Others) != 2 || j.Others[0].Ratio <= 0 || j.Others[1].Ratio <= 0 {
+		if j.Ratio <= 0 || j.Cairn.ServerCPUUs <= 0 || j.Reference.ServerCPUUs <= 0 || len(j.Others) != 3 || j.Others[0].Ratio <= 0 || j.Others[1].Ratio <= 0 || j.Others[2].Ratio <= 0 {
 			t.Errorf("%+v", j)
 		}
 	}

@@ -54,6 +54,43 @@ func nbdkitFile(socket, raw string) []string {
 	return []string{"nbdkit", "-f", "-U", socket, "-e", "v", "file", raw}
 }
 
+// nbdkitNull keeps nothing: what it does not reach, client and socket forbid to every server.
+func nbdkitNull(socket, raw string) []string {
+	return []string{"sh", "-c", `exec nbdkit -f -U "$0" -e v --threads=1 null "$(stat -c %s "$1")"`, socket, raw}
+}
+
+// startMirror runs the least that keeps three copies, of others' parts: qemu-nbd writes to a
+// file and to two nbdkits, and reads its file. It has no checksums, no keys and no recovery.
+func startMirror(ctx context.Context, dir string, sizes []uint64) (_ *exporters, err error) {
+	var peers []*exporters
+	var theirs []*program
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, together.Do(theirs, (*program).close))
+		}
+	}()
+	for n := range replicas - 1 {
+		p, err := startExporters(ctx, "nbdkit", fmt.Sprint(dir, n), sizes, nbdkitFile)
+		if err != nil {
+			return nil, err
+		}
+		peers, theirs = append(peers, p), append(theirs, p.programs...)
+	}
+	disk := -1
+	x, err := startExporters(ctx, "mirror", dir, sizes, func(socket, raw string) []string {
+		disk++
+		opts := "driver=quorum,vote-threshold=1,read-pattern=fifo,children.0.driver=file,children.0.filename=" + raw
+		for n, p := range peers {
+			opts += fmt.Sprintf(",%[1]s.driver=nbd,%[1]s.export=v,%[1]s.server.type=unix,%[1]s.server.path=%[2]s", fmt.Sprint("children.", n+1), p.sockets[disk])
+		}
+		return []string{"qemu-nbd", "--persistent", "--shared=8", "--export-name=v", "--socket=" + socket, "--image-opts", opts}
+	})
+	if err == nil {
+		x.programs = append(x.programs, theirs...)
+	}
+	return x, err
+}
+
 // startExporters makes a raw file for each disk in a new folder, and runs a server that
 // exports it as v at a unix socket.
 func startExporters(ctx context.Context, name, dir string, sizes []uint64, argv func(socket, raw string) []string) (*exporters, error) {

@@ -31,8 +31,8 @@ var jobs = []job{
 }
 
 // Others are what may run beside a cluster with keys and qemu-nbd: a cluster without keys,
-// one that has lost a host, and other people's storage.
-var Others = []string{"insecure", "degraded", "nbdkit", "ceph"}
+// one that has lost a host, other people's storage, and two that show what the machine allows.
+var Others = []string{"insecure", "degraded", "nbdkit", "ceph", "mirror", "null"}
 
 // VolumesConfig says what Run measures.
 type VolumesConfig struct {
@@ -120,7 +120,7 @@ func Run(ctx context.Context, cfg VolumesConfig) error {
 // missing names the packages that one of the others needs and this machine lacks.
 func missing(other string) string {
 	var lacks []string
-	for _, p := range map[string][]string{"nbdkit": {"nbdkit"}, "ceph": {"ceph-mon", "ceph-osd"}}[other] {
+	for _, p := range map[string][]string{"nbdkit": {"nbdkit"}, "mirror": {"nbdkit"}, "null": {"nbdkit"}, "ceph": {"ceph-mon", "ceph-osd"}}[other] {
 		if _, err := exec.LookPath(p); err != nil {
 			lacks = append(lacks, p)
 		}
@@ -172,6 +172,10 @@ func (v *volumes) start(ctx context.Context, name, dir string) (side, error) {
 		return startExporters(ctx, name, dir, sizes, qemuNBD)
 	case "nbdkit":
 		return startExporters(ctx, name, dir, sizes, nbdkitFile)
+	case "null":
+		return startExporters(ctx, name, dir, sizes, nbdkitNull)
+	case "mirror":
+		return startMirror(ctx, dir, sizes)
 	case "ceph":
 		return startCeph(ctx, dir, sizes)
 	case "insecure":
@@ -252,4 +256,5 @@ func (r *Result) table() string {
 			r.Kill.LongestWriteMs, list(r.Kill.EachMs), r.Kill.WithoutAKillMs, stallTargetMs, met(r.Kill.Met))
 }
 
-var otherLabels = map[string]string{"insecure": "cairn without keys", "degraded": "cairn, a replica lost", "ceph": "Ceph, 3 replicas"}
+var otherLabels = map[string]string{"insecure": "cairn without keys", "degraded": "cairn, a replica lost", "ceph": "Ceph, 3 replicas",
+	"mirror": "QEMU's mirror of 3", "null": "a server without data"}

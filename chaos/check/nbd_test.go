@@ -86,7 +86,8 @@ func TestLoadOverNBDRestart(t *testing.T) {
 	dir := t.TempDir()
 	socket, raw := filepath.Join(dir, "s"), filepath.Join(dir, "raw")
 	start := func() func() {
-		return serve(t, socket, "nbdkit", "--foreground", "--unix", socket, "file", raw)
+		// One request at a time: Linux lets a read of a file see half of a write.
+		return serve(t, socket, "nbdkit", "--foreground", "--unix", socket, "--filter=noparallel", "file", raw, "serialize=all-requests")
 	}
 	if err := os.WriteFile(raw, make([]byte, testBlocks*BlockBytes), 0o600); err != nil {
 		t.Fatal(err)

@@ -2,7 +2,10 @@ package cluster
 
 import (
 	"bytes"
+	"context"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -55,28 +58,11 @@ func TestArmedAttachment(t *testing.T) {
 	}
 	holder("host-1")
 
-	busy, ended := make(chan struct{}), make(chan error, 1)
-	go func() {
-		for {
-			select {
-			case <-busy:
-				ended <- nil
-				return
-			case <-time.After(time.Millisecond):
-				if err := write(source, 9, 8192); err != nil {
-					ended <- err
-					return
-				}
-			}
-		}
-	}()
+	stop := keepWriting(t, c, func() error { return write(source, 9, 8192) })
 	if err := write(target, 7, 0); err == nil {
 		t.Error("a volume was taken from a client that writes")
 	}
-	close(busy)
-	if err := <-ended; err != nil {
-		t.Errorf("the client that holds the volume: %v", err)
-	}
+	stop()
 	holder("host-1")
 
 	if err := write(target, 8, 4096); err != nil { // the source has stopped
@@ -89,6 +75,38 @@ func TestArmedAttachment(t *testing.T) {
 	if err := write(source, 5, 0); err == nil {
 		t.Error("the source still writes")
 	}
+}
+
+// keepWriting returns when writes queue behind a bound on the volume: the client waits for an
+// answer at every moment then, however this process is scheduled, and gets one seldom.
+func keepWriting(t *testing.T, c *Cluster, write func() error) (stop func()) {
+	t.Helper()
+	bound := func(iops string) {
+		if _, err := c.Cairn(t.Context(), "volume", "set", volumeName, "--iops", iops); err != nil {
+			t.Fatal(err)
+		}
+	}
+	bound("8")
+	var writers sync.WaitGroup
+	var stopped atomic.Bool
+	queued, areQueued := context.WithCancel(t.Context())
+	defer areQueued()
+	for range 32 {
+		writers.Go(func() {
+			for !stopped.Load() {
+				began := time.Now()
+				if err := write(); err != nil {
+					t.Errorf("the client that holds the volume: %v", err)
+					stopped.Store(true)
+				}
+				if time.Since(began) > time.Second || stopped.Load() {
+					areQueued()
+				}
+			}
+		})
+	}
+	<-queued.Done()
+	return func() { stopped.Store(true); bound("0"); writers.Wait() }
 }
 
 // An armed attachment outlives the process of the host where it is: the machine that waits

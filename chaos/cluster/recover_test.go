@@ -1,59 +1,98 @@
 package cluster
 
 import (
-	"encoding/binary"
+	"bytes"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/check"
+	"github.com/cairnstore/cairn/nbd/client"
 )
 
-// batchesOf lists where a store's file has batches with data, by their magic.
-func batchesOf(t *testing.T, f *os.File) (at []int64) {
+// batchWith finds the batch that has a block of data, by the magic before it.
+func batchWith(t *testing.T, f *os.File, data []byte) (at int64) {
 	t.Helper()
 	const seekData = 3 // of lseek: the next place that is no hole
 	b := make([]byte, check.BlockBytes)
 	for off := int64(0); ; off += check.BlockBytes {
 		next, err := f.Seek(off, seekData)
-		if errors.Is(err, syscall.ENXIO) {
-			return at
-		}
 		if err != nil {
-			t.Fatal(err)
+			t.Fatalf("%s has no block that begins with %q: %v", f.Name(), data[:16], err)
 		}
 		off = next &^ (check.BlockBytes - 1)
 		if _, err := f.ReadAt(b, off); err != nil {
 			t.Fatal(err)
 		}
-		if string(b[:4]) == "CBAT" && binary.LittleEndian.Uint16(b[52:]) > 0 {
-			at = append(at, off)
+		if string(b[:4]) == "CBAT" {
+			at = off
+		} else if bytes.Equal(b, data) {
+			return at
 		}
 	}
 }
 
-// flipBit flips one bit in the description of one batch: part is how far into the
-// log, in quarters. All the batch's records are lost.
-func flipBit(t *testing.T, file string, part int) {
+// flipBit flips one bit in the description of the batch that has a block of data. All the
+// batch's records are lost.
+func flipBit(t *testing.T, file string, data []byte) {
 	t.Helper()
 	f, err := os.OpenFile(file, os.O_RDWR, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
-	at := batchesOf(t, f)
-	if len(at) < 8 {
-		t.Fatalf("%s has %d batches with data: too few for this test", file, len(at))
-	}
 	var b [1]byte
-	place := at[len(at)*part/4] + 70
+	place := batchWith(t, f, data) + 70
 	_, err = f.ReadAt(b[:], place)
 	b[0] ^= 4
 	if _, werr := f.WriteAt(b[:], place); errors.Join(err, werr, f.Close()) != nil {
 		t.Fatal(err, werr)
 	}
+}
+
+// onlyBlock is what block n of a volume is written with, once.
+func onlyBlock(volume string, n int) []byte {
+	return fmt.Appendf(nil, "%-*s", check.BlockBytes, fmt.Sprint(volume, " ", n))
+}
+
+// withOnlyBlocks calls f for each of a volume's first three blocks.
+func withOnlyBlocks(t *testing.T, uri string, f func(x *client.Client, n int) error) {
+	t.Helper()
+	x, err := client.Dial(t.Context(), uri, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(f(x, 0), f(x, 1), f(x, 2), x.Close()); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// writeOnlyBlocks gives each a batch of its own.
+func writeOnlyBlocks(t *testing.T, uri, volume string) {
+	withOnlyBlocks(t, uri, func(x *client.Client, n int) error {
+		_, err := x.WriteAt(onlyBlock(volume, n), int64(n)*check.BlockBytes)
+		return errors.Join(err, x.Flush())
+	})
+}
+
+func haveOnlyBlocks(t *testing.T, uri, volume string) {
+	withOnlyBlocks(t, uri, func(x *client.Client, n int) error {
+		got := make([]byte, check.BlockBytes)
+		_, err := x.ReadAt(got, int64(n)*check.BlockBytes)
+		if !bytes.Equal(got, onlyBlock(volume, n)) {
+			t.Errorf("block %d of volume %s begins with %q", n, volume, got[:16])
+		}
+		return err
+	})
+}
+
+// recoveryReport is what `cairn volume recover -o json` says.
+type recoveryReport struct {
+	Token, Loss string
+	Unlike      uint64 `json:"unlikeBlocks"`
+	Uncertain   []struct{ Offset, Length uint64 }
 }
 
 // Each store's log is damaged while all is down, by one bit: no copy of any volume
@@ -85,7 +124,7 @@ func TestOneFlippedBitInEveryStore(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		// Few writes for so many blocks: most of what a lost batch had is the newest.
+		writeOnlyBlocks(t, uri, v)
 		loads[v] = check.NewLoad(check.Config{Dial: check.NBD(uri, nil), Seed: uint64(61 + i), Base: areaBase, Blocks: 8 * areaBlocks, Ops: 1500, Log: t.Logf})
 		if err := loads[v].Run(t.Context()); err != nil {
 			t.Fatal(err)
@@ -99,7 +138,7 @@ func TestOneFlippedBitInEveryStore(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i, host := range c.Names("host") {
-		flipBit(t, filepath.Join(c.Dir(), host, "store-1"), i+1)
+		flipBit(t, filepath.Join(c.Dir(), host, "store-1"), onlyBlock(volumes[i%2], i))
 	}
 	if err := c.Up(t.Context()); err != nil {
 		t.Fatal(err)
@@ -111,11 +150,7 @@ func TestOneFlippedBitInEveryStore(t *testing.T) {
 		refused("cairn volume recover "+v, "volume", "attach", v, "--host", gateway)
 		refused("cairn volume recover "+v, "volume", "trust", v)
 		refused("the copies are not what report 0123456789abcdef was about", "volume", "recover", v, "--accept", "0123456789abcdef")
-		var report struct {
-			Token, Loss string
-			Unlike      uint64 `json:"unlikeBlocks"`
-			Uncertain   []struct{ Offset, Length uint64 }
-		}
+		var report recoveryReport
 		if err := c.query(t.Context(), &report, "volume", "recover", v); err != nil {
 			t.Fatal(err)
 		}
@@ -127,6 +162,7 @@ func TestOneFlippedBitInEveryStore(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+		haveOnlyBlocks(t, uri, v)
 		loads[v].SetDial(check.NBD(uri, nil))
 		readAll(t, loads[v])
 		linearizable(t, loads[v])

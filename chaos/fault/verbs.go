@@ -5,6 +5,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/cairnstore/cairn/proto/sizes"
 )
 
 // The verbs beyond processes. Only a Breaker does them.
@@ -121,15 +123,8 @@ func Share(how string) (float64, bool) {
 	return f / 100, ok && err == nil && f > 0 && f <= 100
 }
 
-// Size reads a number of bytes above 0, with K, M or G behind it or not.
+// Size reads a number of bytes above 0, with a unit or not.
 func Size(how string) (int64, bool) {
-	shift := 0
-	for i, unit := range []string{"K", "M", "G"} {
-		if n, ok := strings.CutSuffix(how, unit); ok {
-			how, shift = n, 10*(i+1)
-			break
-		}
-	}
-	n, err := strconv.ParseInt(how, 10, 32)
-	return n << shift, err == nil && n > 0
+	n, _, ok := sizes.Parse(how)
+	return int64(n), ok && n > 0
 }

@@ -104,10 +104,13 @@ func TestRoutesAndEvents(t *testing.T) {
 		t.Error("it was removed twice")
 	}
 	other := Stable(2).String()
-	await(t, "both hops to host-2 are known, or a lost one is no news", func() bool {
-		rep, err := again.Report()
-		must(t, err)
-		return slices.ContainsFunc(rep.Routes, func(r agent.Route) bool { return strings.HasPrefix(r.To, other) && len(r.Hops) == 2 })
+	await(t, "both hops to host-2 are told, or a lost one is no news", func() bool {
+		for _, e := range slices.Backward(again.Events(0)) {
+			if is, _, _ := strings.Cut(e.What, ", was "); strings.HasPrefix(is, "route to "+other) {
+				return strings.Count(is, "via ") == 2
+			}
+		}
+		return false
 	})
 	seen := again.Events(0)
 	t.Cleanup(func() {

@@ -22,7 +22,7 @@ import (
 //
 //	# Does anybody notice when hosts crash?   the first comment is its question
 //	hosts 3                                   how many, and metadata nodes: metas 3
-//	volume 256M 3                             its size and copies
+//	volume 256M 3                             its size and copies; "encrypted" may follow
 //	load blocks 2000                          what clients do, and how much a second
 //	check P1 P5 P7                            the guarantees that must have been put to the test
 //	need 1000 operations                      fewer of them, or of faults, prove nothing
@@ -30,22 +30,23 @@ import (
 //	then restart host-2                       a fault without a time: once the one before is over, and all is well
 //	play crashes network                      nothing of its own: rounds of others, in turn
 type Scenario struct {
-	Name     string
-	Question string
-	Text     string
-	Hosts    int
-	Metas    int
-	Bytes    uint64 // of the volume
-	Copies   int
-	Loads    []Load
-	Check    []string // P1 to P9
-	Ops      int      // needed
-	Faults   int      // needed
-	For      time.Duration
-	Play     []string
-	Script   fault.Script
-	InTurn   bool // the script's rules have no times: each waits for the one before
-	Again    bool // they begin anew until the time is over
+	Name      string
+	Question  string
+	Text      string
+	Hosts     int
+	Metas     int
+	Bytes     uint64 // of the volume
+	Copies    int
+	Encrypted bool
+	Loads     []Load
+	Check     []string // P1 to P9
+	Ops       int      // needed
+	Faults    int      // needed
+	For       time.Duration
+	Play      []string
+	Script    fault.Script
+	InTurn    bool // the script's rules have no times: each waits for the one before
+	Again     bool // they begin anew until the time is over
 }
 
 // Load is one kind of client.
@@ -58,7 +59,8 @@ type Load struct {
 var Loads = [][2]string{
 	{"blocks", "reads and writes of all sizes that overlap, trims, zeroes, flushes and FUA, over several connections"},
 	{"snapshots", "takes snapshots meanwhile, reads each of them and a clone of it, and grows the volume"},
-	{"metadata", "changes and lists volumes by the command line, and repeats what fails"},
+	{"lifecycle", "shrinks, backs up, restores, clones, undeletes and rolls back other volumes, and reads them after each step"},
+	{"metadata", "makes, changes and lists volumes by the command line, and repeats what fails"},
 	{"fio", "fio writes and verifies, through QEMU's NBD client"},
 	{"guest", "a VM whose databases, on ext4 and on xfs, acknowledge transactions"},
 }
@@ -171,14 +173,14 @@ func number(args []string, from, to int) (int, error) {
 }
 
 func (s *Scenario) setVolume(args []string) error {
-	if len(args) == 2 {
+	if s.Encrypted = len(args) == 3 && args[2] == "encrypted"; len(args) == 2 || s.Encrypted {
 		n, err := strconv.Atoi(args[1])
 		if bytes, ok := fault.Size(args[0]); ok && err == nil && bytes >= minBytes && n >= 1 && n <= 5 {
 			s.Bytes, s.Copies = uint64(bytes), n
 			return nil
 		}
 	}
-	return fmt.Errorf("write its size, of at least 128M, and 1 to 5 copies, as in volume 256M 3")
+	return fmt.Errorf("write its size, of at least 128M, and 1 to 5 copies, as in volume 256M 3; encrypted may follow")
 }
 
 func (s *Scenario) addLoad(args []string) (err error) {
@@ -250,11 +252,6 @@ func (s *Scenario) complete() error {
 		return status.Errorf(status.Invalid, "%d copies need as many hosts, and there are %d: write hosts %d", s.Copies, s.Hosts, s.Copies)
 	}
 	return nil
-}
-
-// Ends reports whether the faults end by themselves.
-func (s *Scenario) Ends() bool {
-	return len(s.Play) == 0 && !s.Again && !slices.ContainsFunc(s.Script.Rules, func(r fault.Rule) bool { return r.Every })
 }
 
 // Has reports whether clients of a kind take part.

@@ -55,7 +55,7 @@ for 90s
 	if s.Question != "Is my cluster ready?" || s.Hosts != 4 || s.Metas != 3 || s.Bytes != 1<<30 || s.Copies != 2 || len(s.Check) != 2 || s.Ops != 20 || s.Faults != 2 || s.For != 90*time.Second {
 		t.Errorf("%+v", s)
 	}
-	if l, ok := s.Has("blocks"); !ok || l.Rate != 500 || len(s.Loads) != 2 || len(s.Script.Rules) != 2 || s.Script.Keep["host"] != 3 || s.Ends() || !s.NeedsCell() {
+	if l, ok := s.Has("blocks"); !ok || l.Rate != 500 || len(s.Loads) != 2 || len(s.Script.Rules) != 2 || s.Script.Keep["host"] != 3 || !s.NeedsCell() {
 		t.Errorf("%+v", s)
 	}
 }
@@ -64,7 +64,7 @@ for 90s
 func TestInTurn(t *testing.T) {
 	for text, again := range map[string]bool{"": false, "for 5s": true} {
 		s, err := Parse("x", "then kill host\nthen cut host-2 1s in\n"+text)
-		if err != nil || !s.InTurn || s.Again != again || s.Ends() == again || len(s.Script.Rules) != 2 || s.Script.Rules[1].How != "in" {
+		if err != nil || !s.InTurn || s.Again != again || len(s.Script.Rules) != 2 || s.Script.Rules[1].How != "in" {
 			t.Errorf("%q: %+v, %v", text, s, err)
 		}
 	}

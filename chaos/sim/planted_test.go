@@ -171,32 +171,47 @@ func runHunter(t *testing.T, bin, test, env string) string {
 // plant applies a patch to copies and returns the overlay that go build takes.
 func plant(t *testing.T, dir, patch string) string {
 	t.Helper()
-	b, err := os.ReadFile(patch)
-	if err != nil {
-		t.Fatal(err)
-	}
+	return overlayOf(t, dir, patched(t, patch))
+}
+
+// patched is the text that a patch gives each of its files, by path.
+func patched(t *testing.T, patch string) map[string]string {
+	t.Helper()
 	root, err := filepath.Abs(filepath.Join("..", ".."))
 	if err != nil {
 		t.Fatal(err)
 	}
-	replace := map[string]string{}
-	for i, part := range strings.Split(string(b), "\n--- a/")[1:] {
+	files := map[string]string{}
+	for _, part := range strings.Split(readText(t, patch), "\n--- a/")[1:] {
 		file, hunks, _ := strings.Cut(part, "\n")
 		path := filepath.Join(root, file)
-		src, err := os.ReadFile(path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		text, err := applyHunks(string(src), hunks)
-		if err != nil {
+		if files[path], err = applyHunks(readText(t, path), hunks); err != nil {
 			t.Fatalf("%s: %v", file, err)
 		}
-		replace[path] = filepath.Join(dir, fmt.Sprintf("%d.go", i))
+	}
+	return files
+}
+
+func readText(t *testing.T, path string) string {
+	t.Helper()
+	b, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(b)
+}
+
+// overlayOf writes what is to stand for files, and the list of it.
+func overlayOf(t *testing.T, dir string, files map[string]string) string {
+	t.Helper()
+	replace := map[string]string{}
+	for path, text := range files {
+		replace[path] = filepath.Join(dir, fmt.Sprintf("%d.go", len(replace)))
 		if err := os.WriteFile(replace[path], []byte(text), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
-	b, err = json.Marshal(map[string]any{"Replace": replace})
+	b, err := json.Marshal(map[string]any{"Replace": replace})
 	if err != nil {
 		t.Fatal(err)
 	}

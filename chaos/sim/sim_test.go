@@ -33,8 +33,8 @@ func envInt(name string, other int) int {
 // on: the same ones every time, so that a change is judged by itself; `make chaos`
 // begins where nobody was. CAIRN_SIM_SECONDS ends it sooner, and CAIRN_SIM_DONE is a file that sums up slices of a long run.
 func TestSeeds(t *testing.T) {
-	seeds := 1000
-	if testing.Short() { // with the race detector, which has one thread to look at here
+	seeds := 400
+	if testing.Short() {
 		seeds = 30
 	}
 	first := envInt("CAIRN_SIM_SEED", 1)

@@ -15,6 +15,8 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/cluster"
+	"github.com/cairnstore/cairn/chaos/fault"
+	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/proto/linux"
 )
 
@@ -66,8 +68,16 @@ func (c *commands) run(ctx context.Context, seed uint64) error {
 
 func (c *commands) name(i int) string { return c.prefix + strconv.Itoa(i) }
 
-// one writes or reads one tag.
+// one writes or reads one tag, or has a volume come and go: that cannot be done twice unnoticed.
 func (c *commands) one(ctx context.Context, client, n int, rng *rand.Rand) error {
+	if rng.IntN(3) == 0 {
+		name := fmt.Sprintf("%s%d-%d", c.prefix, client, n)
+		_, err := c.ask(ctx, "volume", "create", name, "--size", "64M")
+		if err == nil {
+			_, err = c.ask(ctx, "volume", "rm", name, "--now")
+		}
+		return err
+	}
 	i := rng.IntN(commandVolumes)
 	op := check.Op{Client: client, Block: uint64(i), InvokeNs: c.history.NowNs()}
 	if rng.IntN(2) == 0 {
@@ -114,8 +124,11 @@ func (c *commands) ask(ctx context.Context, args ...string) (again int, err erro
 func (c *commands) asking(ctx context.Context, out *string, args ...string) (again int, err error) {
 	for end := time.Now().Add(commandWait); ; again++ {
 		*out, err = c.r.Cairn(ctx, args...)
-		if err == nil || again > 0 && doneBefore(args, err) {
+		if answered(args, err, again) {
 			return again, nil
+		}
+		if doneBefore(args, err) && !slices.Contains(args, "detach") {
+			return again, fmt.Errorf("a command that was given once was refused as done already: %w", err)
 		}
 		if time.Now().After(end) || ctx.Err() != nil {
 			return again, fmt.Errorf("a command got no answer in %v, asked %d times: %w", commandWait, again+1, err)
@@ -125,6 +138,14 @@ func (c *commands) asking(ctx context.Context, out *string, args ...string) (aga
 	}
 }
 
+// answered reports whether a command needs no asking again. That a volume would outgrow all
+// stores is as right an answer as a larger volume.
+func answered(args []string, err error, again int) bool {
+	var said *cluster.CommandError
+	outgrown := errors.As(err, &said) && slices.Contains(args, "resize") && strings.Contains(said.Stderr, "can never be filled")
+	return err == nil || outgrown || again > 0 && doneBefore(args, err)
+}
+
 // doneBefore tells the refusal of a command that had been done the last time, when nobody
 // heard of it: what it makes exists, or what it removes does not.
 func doneBefore(args []string, err error) bool {
@@ -132,9 +153,31 @@ func doneBefore(args []string, err error) bool {
 	if !errors.As(err, &said) {
 		return false
 	}
-	makes, removes := slices.Contains(args, "create") || slices.Contains(args, "clone"), slices.Contains(args, "rm")
-	return makes && strings.Contains(said.Stderr, "exists") || removes && strings.Contains(said.Stderr, "there is no") ||
-		slices.Contains(args, "detach") && strings.Contains(said.Stderr, "not attached")
+	return slices.ContainsFunc(args, func(word string) bool {
+		return doneAlready[word] != "" && strings.Contains(said.Stderr, doneAlready[word])
+	})
+}
+
+var doneAlready = map[string]string{"create": "exists", "clone": "exists", "restore": "exists", "rm": "there is no", "undelete": "there is no",
+	"undo-shrink": "has no shrink", "detach": "not attached"}
+
+// attach opens a volume on some host that answers.
+func (c *commands) attach(ctx context.Context, name string, rng *rand.Rand) (uri string, err error) {
+	hosts := c.r.Names(fault.KindHost)
+	ctx, cancel := context.WithTimeout(ctx, commandWait)
+	defer cancel()
+	err = c.r.Await(ctx, name+" is attached", func(ctx context.Context) (bool, string, error) {
+		host := hosts[rng.IntN(len(hosts))]
+		_, err := c.r.Cairn(ctx, "volume", "attach", name, "--host", host)
+		if err != nil && strings.Contains(err.Error(), "attached on") { // it was, and nobody heard of it
+			if v, serr := c.r.ShowVolume(ctx, name); serr == nil && v.URI != "" {
+				host, err = v.Holder, nil
+			}
+		}
+		uri = nbd.UnixURI(name, c.r.socket(host))
+		return err == nil, "", err
+	})
+	return uri, err
 }
 
 // end checks the list of volumes and takes its own away.

@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/report"
+	"github.com/cairnstore/cairn/proto/linux"
 )
 
 // device is a client's connection to the volume where it was at the time.
@@ -33,6 +35,39 @@ func (r *rig) dial(rec *report.Recorder) func(context.Context) (check.Device, er
 
 // errTwoWriters is what P4 excludes.
 var errTwoWriters = errors.New("a gateway that had lost the volume answered a request that came later")
+
+// using closes a connection when do returns, or at the end of ctx, which makes it return.
+func using(ctx context.Context, d check.Device, do func(check.Device) error) error {
+	hangUp := sync.OnceFunc(func() { _ = d.Close() }) // nothing is under way that anybody waits for
+	defer hangUp()
+	defer context.AfterFunc(ctx, hangUp)()
+	return do(d)
+}
+
+// lingerEvery is between two reads of linger.
+const lingerEvery = 50 * time.Millisecond
+
+// linger only reads, and stays with a gateway for as long as that answers. The other clients
+// soon wait for a write on one that is cut off, and would never see it serve an old block.
+func (r *rig) linger(ctx context.Context) error {
+	dial, block := r.dial(report.NewRecorder()), make([]byte, check.BlockBytes)
+	for linux.Sleep(ctx, lingerEvery) == nil {
+		d, err := dial(ctx)
+		if err != nil {
+			continue
+		}
+		err = using(ctx, d, func(d check.Device) (err error) {
+			for err == nil && linux.Sleep(ctx, lingerEvery) == nil {
+				_, err = d.ReadAt(block, areaBase)
+			}
+			return err
+		})
+		if errors.Is(err, errTwoWriters) {
+			return err
+		}
+	}
+	return nil
+}
 
 // do times a request, and tells the errors of a gateway that has lost the volume, which are
 // right, from any other.

@@ -57,6 +57,9 @@ func possibleFar(sc *scenario.Scenario) error {
 	if _, ok := sc.Has("guest"); ok {
 		return status.Errorf(status.Unsupported, "%s has a guest, whose console is on its host: play it on a cluster of the run's own", sc.Name)
 	}
+	if _, ok := sc.Has("lifecycle"); ok {
+		return status.Errorf(status.Unsupported, "%s makes backups, which is done on a host: play it on a cluster of the run's own", sc.Name)
+	}
 	for _, r := range sc.Script.Rules {
 		if err := remote.Can(r); err != nil {
 			return fmt.Errorf("%s: %w", sc.Name, err)

@@ -1,6 +1,7 @@
 package storm
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -57,30 +58,52 @@ func (r *rig) serveBy(ctx context.Context, host string) error {
 }
 
 // judge reads every block on each host in turn, where the local copy serves, verifies all
-// stores, and checks that everything the clients saw could have happened on one disk. It
-// returns what the blocks hold.
-func (p *play) judge(ctx context.Context) (held map[uint64]check.Value, err error) {
+// stores, and checks that everything the clients saw could have happened on one disk, and that
+// nothing was mended that no fault has broken. It returns what the blocks hold.
+func (p *play) judge(ctx context.Context, logs logs) (held map[uint64]check.Value, err error) {
 	if err := p.rig.heal(ctx); err != nil {
 		return nil, err
 	}
 	hosts := p.rig.Names(fault.KindHost)
+	var unlike error
 	for i := range hosts {
 		host := hosts[len(hosts)-1-i] // the first one last: it stays there
 		if err := p.rig.serveBy(ctx, host); err != nil {
-			return nil, fmt.Errorf("the volume cannot be moved to %s: %w", host, err)
+			return nil, broken{"P5", fmt.Errorf("the volume cannot be moved to %s: %w", host, err)}
 		}
+		before := held
 		if held, err = p.clients.load.ReadAll(ctx); err != nil {
 			return nil, clientError{fmt.Errorf("read everything on %s: %w", host, err)}
 		}
+		if err := p.readCold(ctx, host); err != nil {
+			return nil, err
+		}
+		if i > 0 && unlike == nil {
+			unlike = alike(before, held, hosts[len(hosts)-i], host)
+		}
 	}
-	if err := linearizable(ctx, p.clients.load.History()); err != nil {
+	if err := cmp.Or(linearizable(ctx, p.clients.load.History()), unlike); err != nil {
 		return nil, err
 	}
 	if err := p.rig.verify(ctx); err != nil {
 		return nil, err
 	}
+	if err := logs.judge(p.x.Events); err != nil {
+		return nil, err
+	}
 	p.credit(len(hosts))
 	return held, nil
+}
+
+// alike compares what two hosts have read while nobody wrote. A history alone allows them to
+// differ by a write that was never answered.
+func alike(a, b map[uint64]check.Value, hostA, hostB string) error {
+	for block, v := range a {
+		if b[block] != v {
+			return broken{"P5", fmt.Errorf("copies differ: block %d has %v on %s and %v on %s", block, v, hostA, b[block], hostB)}
+		}
+	}
+	return nil
 }
 
 func linearizable(ctx context.Context, h *check.History) error {
@@ -137,7 +160,7 @@ func (p *play) credit(hosts int) {
 	add("P2", p.clients.cuts, "power cuts of all machines; flushed blocks looked at after each")
 	add("P3", sum(fault.Kill, fault.Hold, fault.Lose, fault.Unplug), "crashes and power cuts; every block read since")
 	add("P4", sum(fault.Steal, fault.Move), "changes of the gateway under load")
-	add("P5", hosts, "copies read from end to end")
+	add("P5", hosts, "copies read from end to end, and compared")
 	add("P6", sum(fault.Flip, fault.Forget, fault.Misplace, fault.Fail), "disks that lied or failed; all stores verified since")
 	add("P7", p.x.Faults, "faults under which no client saw an error")
 	p.rep.PowerCuts += p.clients.cuts

@@ -36,8 +36,12 @@ func (s *storm) round(ctx context.Context, most time.Duration) (*report.Round, e
 	if err := s.save(); err != nil { // so the next slice knows if this round is cut off
 		return nil, err
 	}
+	logs := s.rig.logsNow()
 	err := s.boot(ctx, sc)
 	p := s.newPlay(sc, x, held)
+	if err == nil {
+		err = p.writeCold(ctx)
+	}
 	if err == nil {
 		err = p.attack(ctx, min(most, sc.For))
 	}
@@ -47,7 +51,7 @@ func (s *storm) round(ctx context.Context, most time.Duration) (*report.Round, e
 	halted := p.clients.halt()
 	err = cmp.Or(err, halted)
 	if err == nil {
-		s.state.Held, err = p.judge(ctx)
+		s.state.Held, err = p.judge(ctx, logs)
 	}
 	if err == nil {
 		err = s.mend(ctx)
@@ -133,11 +137,15 @@ func (p *play) attack(round context.Context, most time.Duration) error {
 			}
 		})
 	}
+	beside("P4", func() error { return p.rig.linger(storm) })
 	if p.command != nil {
 		beside("P8", func() error { return p.command.run(storm, p.x.Seed) })
 	}
 	if p.snaps != nil {
 		beside("P1", func() error { return p.snaps.run(storm) })
+	}
+	if _, ok := p.sc.Has("lifecycle"); ok {
+		beside("P1", func() error { return p.lifecycle(storm) })
 	}
 	if p.fio != nil {
 		beside("P1", func() error { return p.fio.run(storm) })

@@ -5,12 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
-	"github.com/cairnstore/cairn/chaos/fault"
-	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 )
@@ -70,25 +67,6 @@ func (s *snapshots) one(ctx context.Context, name string, rng *rand.Rand) error 
 	}
 	s.taken++
 	return s.grow(ctx)
-}
-
-// attach opens a volume on some host that answers.
-func (s *snapshots) attach(ctx context.Context, name string, rng *rand.Rand) (uri string, err error) {
-	hosts := s.r.Names(fault.KindHost)
-	ctx, cancel := context.WithTimeout(ctx, commandWait)
-	defer cancel()
-	err = s.r.Await(ctx, name+" is attached", func(ctx context.Context) (bool, string, error) {
-		host := hosts[rng.IntN(len(hosts))]
-		_, err := s.r.Cairn(ctx, "volume", "attach", name, "--host", host)
-		if err != nil && strings.Contains(err.Error(), "attached on") { // it was, and nobody heard of it
-			if v, serr := s.r.ShowVolume(ctx, name); serr == nil && v.URI != "" {
-				host, err = v.Holder, nil
-			}
-		}
-		uri = nbd.UnixURI(name, s.r.socket(host))
-		return err == nil, "", err
-	})
-	return uri, err
 }
 
 // read reads all blocks of a snapshot.

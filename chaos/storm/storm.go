@@ -203,7 +203,12 @@ func (s *storm) begin(ctx context.Context, dir string) (err error) {
 		}
 	}
 	if _, err := s.rig.ShowVolume(ctx, s.rig.volume()); err != nil { // else the run goes on
-		if err := s.rig.CreateVolume(ctx, s.rig.volume(), s.cfg.Scenario.Bytes, s.cfg.Scenario.Copies); err != nil {
+		sc := s.cfg.Scenario
+		create := []string{"volume", "create", s.rig.volume(), "--size", fmt.Sprint(sc.Bytes), "--replicas", fmt.Sprint(sc.Copies)}
+		if sc.Encrypted {
+			create = append(create, "--encrypt")
+		}
+		if _, err := s.rig.Cairn(ctx, create...); err != nil {
 			return err
 		}
 	}

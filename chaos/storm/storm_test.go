@@ -109,3 +109,12 @@ func TestAVainWaitSaysWhy(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// A long run grows its volume until the stores are too small for it, which breaks no guarantee.
+func TestAVolumeMayBeTooLarge(t *testing.T) {
+	refusal := func(text string) error { return &cluster.CommandError{Stderr: text} }
+	resize := []string{"volume", "resize", "v"}
+	if !answered(resize, refusal("cairn: a volume of 512 MiB can never be filled"), 0) || answered(resize, refusal("cairn: no leader"), 3) {
+		t.Error("a refusal is taken for silence, or silence for a refusal")
+	}
+}

@@ -204,7 +204,8 @@ func TestQEMUIsHonest(t *testing.T) {
 		t.Skip("there is no qemu-nbd here: apt-get install qemu-utils")
 	}
 	dir := t.TempDir()
-	serve := bin + " --fork --persistent --shared=4 --discard=unmap --cache=writeback --format=raw --export-name=v --socket=" + dir + "/s --pid-file=" + dir + "/pid " + dir + "/disk"
+	// On one processor: Linux lets a read of a file see half of another thread's write.
+	serve := `taskset -c $(taskset -pc $$ | grep -o '[0-9]*$') ` + bin + " --fork --persistent --shared=4 --discard=unmap --cache=writeback --format=raw --export-name=v --socket=" + dir + "/s --pid-file=" + dir + "/pid " + dir + "/disk"
 	begin := exec.Command("/bin/sh", "-c", "truncate -s 64M "+dir+"/disk && "+serve)
 	if out, err := begin.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
 )
@@ -15,8 +16,8 @@ const (
 	pingID       = ^uint64(0) // the number of the link's own pings
 	ticksPerPing = 3          // how often a Watch looks between two pings
 	// restPings is for how many pings at most an idle connection leaves pinging to others:
-	// 6 s, which is less than the kernel waits before it asks by itself (link.Pinged).
-	restPings = 20
+	// 30 s, which is less than the kernel waits before it asks by itself (link.Pinged).
+	restPings = 100
 )
 
 // Watch pings, also while requests are outstanding: a store that is slow to answer is not a
@@ -78,13 +79,11 @@ func (w *Watch) add(c *conn) (remove func()) {
 
 func (w *Watch) run(idle <-chan struct{}) {
 	every := cmp.Or(w.Every, defaultPing)
-	t := time.NewTicker(every / ticksPerPing)
-	defer t.Stop()
 	for tick := 1; ; tick++ {
 		select {
 		case <-idle:
 			return
-		case <-t.C:
+		case <-time.After(linux.UntilNext(every / ticksPerPing)):
 		}
 		w.mu.Lock()
 		for _, p := range w.peers {

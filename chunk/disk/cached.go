@@ -33,8 +33,7 @@ func (c *cache) keep(op *Op) bool {
 	return true
 }
 
-// concerns reports whether op must wait until the cache is written: a sync, and whatever
-// touches what is in it.
+// concerns reports whether op is a sync, or touches what is in the cache.
 func (c *cache) concerns(op *Op) bool {
 	end := op.Off + total(op.Bufs) + op.Len
 	c.mu.Lock()
@@ -42,6 +41,27 @@ func (c *cache) concerns(op *Op) bool {
 	return slices.ContainsFunc(c.ops, func(w *Op) bool {
 		return op.Kind == Sync || w.Off < end && op.Off < w.Off+total(w.Bufs)
 	})
+}
+
+// through returns a read that shows what is in the cache, and leaves it there.
+func (c *cache) through(op *Op) *Op {
+	c.mu.Lock()
+	writes := slices.Clone(c.ops)
+	c.mu.Unlock()
+	read := *op
+	read.Done = func(err error) {
+		at := op.Off
+		for _, b := range op.Bufs {
+			for _, w := range writes {
+				if from := max(at, w.Off); from < min(at+int64(len(b)), w.Off+total(w.Bufs)) {
+					copy(b[from-at:], w.Bufs[0][from-w.Off:])
+				}
+			}
+			at += int64(len(b))
+		}
+		op.Done(err)
+	}
+	return &read
 }
 
 // flush does what is in the cache. Each write stays in it until it is done.

@@ -34,6 +34,12 @@ func TestCachedWrites(t *testing.T) {
 	if got := content(t, f, 4096, 4096); got[0] != 1 || got[4095] != 1 {
 		t.Error("a read does not see what is cached")
 	}
+	if got := content(t, f, 4096, 8192); got[4095] != 1 || got[4096] != 0 {
+		t.Error("a read over the end of a cached write is wrong")
+	}
+	if content(t, m, 4096, 1)[0] != 0 {
+		t.Error("a read has made a cached write durable")
+	}
 	if err := WriteAt(f, fill(4096, 2), 4096); err != nil {
 		t.Fatal(err)
 	}

@@ -98,6 +98,10 @@ func (f *Faulty) Submit(op *Op) {
 		f.act(op, r)
 		return
 	}
+	if op.Kind == Read {
+		f.act(f.cache.through(op), r)
+		return
+	}
 	f.slow.Go(func() {
 		if err := f.cache.flush(f.under); err != nil {
 			op.Done(err)

@@ -39,6 +39,7 @@ type File struct {
 	size   int64
 	device bool
 	left   leave
+	behind behind
 	wg     sync.WaitGroup
 
 	mu     sync.Mutex // guards the fields below, and the crews
@@ -189,6 +190,7 @@ func start(k kernel, f *os.File, path string, mode int) (_ *File, err error) {
 	default:
 		return nil, fmt.Errorf("open %s around the page cache: %w", path, err)
 	}
+	d.behind.start(func() { writeOut(d.fd) })
 	members := [crews]int{1, 1, 1}
 	for lane, n := range width {
 		members[crewOf[lane]] += n
@@ -264,12 +266,16 @@ func (d *File) Extend(size int64, reserve bool) error {
 // Close finishes what was submitted and closes the file.
 func (d *File) Close() error {
 	d.mu.Lock()
+	first := !d.closed
 	d.closed = true
 	for c := range d.crews {
 		d.crews[c].idle.Broadcast()
 	}
 	d.mu.Unlock()
 	d.wg.Wait()
+	if first {
+		d.behind.stop()
+	}
 	return d.closeFiles()
 }
 
@@ -395,6 +401,9 @@ func (d *File) run(op *Op, keep bool) error {
 	case Read:
 		return d.transfer(op, d.k.read)
 	default:
+		if !op.Direct && d.direct != nil {
+			defer d.behind.wrote(total(op.Bufs))
+		}
 		return d.transfer(op, d.k.write)
 	}
 }

@@ -65,6 +65,7 @@ type Config struct {
 	Grace     time.Duration                    // see volume.Config
 	Copies    int64                            // bytes per second that all background copies may use; 0: 1 GiB
 	Renew     time.Duration                    // between renewals; 0: 2 s
+	Views     string                           // file that keeps attached snapshots for the next process; "": none
 	Alone     bool                             // proof that this host's earlier gateway process is dead
 	Log       *slog.Logger                     // nil: slog.Default
 }
@@ -82,8 +83,11 @@ type Gateway struct {
 	members *memberBatch
 	budget  *copyBudget
 	sealed  sealedEpochs
+	views   keptViews
 	watch   client.Watch  // of all links
 	kick    chan struct{} // renew now
+	asleep  atomic.Bool   // the tick loop waits for the tick of those that rest
+	stirred chan struct{} // one of them does not
 	ctx     context.Context
 	cancel  context.CancelFunc
 	wg      sync.WaitGroup
@@ -119,12 +123,13 @@ func New(cfg Config) *Gateway {
 	}
 	var id [8]byte
 	_, _ = rand.Read(id[:]) // never fails
-	g := &Gateway{cfg: cfg, session: hex.EncodeToString(id[:]), log: cfg.Log, kick: make(chan struct{}, 1),
+	g := &Gateway{cfg: cfg, session: hex.EncodeToString(id[:]), log: cfg.Log, kick: make(chan struct{}, 1), stirred: make(chan struct{}, 1),
 		volumes: map[string]*Volume{}, expected: map[string]*arrival{}, maintained: map[string]*Volume{}, recovering: map[*Volume]bool{}, parting: map[string]bool{}, shown: map[string]*Volume{}, attaching: map[string]chan struct{}{}, recovered: make(chan struct{})}
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	cfg.Copies = cmp.Or(cfg.Copies, defaultCopyBudget)
 	g.budget = &copyBudget{perSecond: float64(cfg.Copies)}
 	g.members = &memberBatch{ctx: g.ctx, meta: cfg.Meta}
+	g.loadViews()
 	g.wg.Go(g.renewLoop)
 	g.wg.Go(g.tickLoop)
 	return g
@@ -139,6 +144,7 @@ func (g *Gateway) Recover(ctx context.Context) error {
 		return fmt.Errorf("cannot ask which volumes this host held: %w", err)
 	}
 	var wg sync.WaitGroup
+	g.showAgain(ctx, &wg)
 	for _, v := range rep.Volumes {
 		if v.HolderHost != g.cfg.Host || v.HolderSession == "" || v.Maintenance {
 			continue
@@ -205,6 +211,9 @@ func (g *Gateway) take(ctx context.Context, at *pb.Attach, l *Loan) (*Volume, er
 			g.mu.Lock()
 			delete(g.attaching, name)
 			close(done)
+			if l == nil && at.Client == "" && !g.closed && mayBeDone(ctx, err) {
+				g.wg.Go(func() { g.finishAttach(name) })
+			}
 			g.mu.Unlock()
 			return v, err
 		}

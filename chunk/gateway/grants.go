@@ -72,6 +72,8 @@ func (g *Gateway) regrant(vs []*Volume) {
 		for _, v := range vs {
 			if err := v.lookAgain(g.ctx, nil); err != nil && g.ctx.Err() == nil {
 				g.log.Warn("what a volume reads through is not granted anew", "volume", v.name, "err", err)
+			} else if g.views.grants(v.name) != nil {
+				g.keepView(v.name, v)
 			}
 		}
 	})

@@ -82,6 +82,7 @@ func (g *Gateway) renew() (lease time.Duration, err error) {
 	lease = time.Duration(rep.LeaseMs) * time.Millisecond
 	for _, v := range byID {
 		v.tellForged()
+		v.tellStale()
 	}
 	g.keepHints(rep.Wishes)
 	g.maintain(rep.Maintain)

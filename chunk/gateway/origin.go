@@ -51,6 +51,7 @@ func (v *Volume) lookAgain(ctx context.Context, call *volume.MetaCall) error {
 		v.step(&volume.Origins{States: states, Call: call})
 	case status.NotFound:
 		v.step(&volume.Fence{Why: err.Error()})
+		v.g.keepView(v.name, nil)
 		return nil
 	}
 	return err
@@ -78,7 +79,11 @@ func (g *Gateway) snapshotState(ctx context.Context, name, snapshot string, may 
 // Show returns a read-only view of a snapshot, VOLUME@SNAPSHOT. Any gateway can
 // show any snapshot: nothing is attached for it.
 func (g *Gateway) Show(ctx context.Context, name string) (*Volume, error) {
-	return g.show(ctx, name, nil)
+	v, err := g.show(ctx, name, nil)
+	if err == nil {
+		g.keepView(name, v)
+	}
+	return v, err
 }
 
 // show is Show for whoever keeps the view, or for a loan.
@@ -99,7 +104,7 @@ func (g *Gateway) show(ctx context.Context, name string, l *Loan) (*Volume, erro
 		return nil, status.Errorf(status.TooBig, "host %s already shows %d snapshots: `cairn volume detach VOLUME@SNAPSHOT` lets one go", g.cfg.Host, n)
 	}
 	base, snapshot := ids.ParseName(name)
-	may := &granted{}
+	may := &granted{reads: g.views.grants(name)}
 	of, states, err := g.snapshotState(ctx, base, snapshot, may)
 	if err == nil && g.cfg.Keys.Trust().GetMode() == keyring.Require && len(may.all()) == 0 {
 		err = status.Errorf(status.Permission, "nobody has asked for snapshot %s on host %s: `cairn volume attach %s` does", name, g.cfg.Host, name)
@@ -137,6 +142,7 @@ func (g *Gateway) Shown() []*Volume {
 
 // Hide ends the view of a snapshot; status.NotFound if there is none.
 func (g *Gateway) Hide(name string) error {
+	g.keepView(name, nil)
 	g.mu.Lock()
 	v := g.shown[name]
 	g.mu.Unlock()

@@ -15,14 +15,20 @@ const tickEvery = 50 * time.Millisecond
 func (g *Gateway) tickLoop() {
 	told := map[*Volume]bool{}
 	var shares sharing
-	for n := 0; linux.Sleep(g.ctx, tickEvery) == nil; n++ {
-		all := n%int(volume.RestingTick/tickEvery) == 0
+	for next := time.Now(); g.awaitTick(); {
+		all := !time.Now().Before(next)
+		if all {
+			next = time.Now().Add(linux.UntilNext(volume.RestingTick) - time.Millisecond)
+		}
+		g.asleep.Store(true) // before the looks: who stops resting behind his has to wake the loop
+		busy := false
 		mine := g.Volumes()
+		tick := &volume.Tick{Beside: len(mine)}
 		exported := append(mine, g.Shown()...)
 		for _, v := range exported {
 			switch {
 			case v.State() != volume.Ended:
-				v.tick(all)
+				busy = v.tick(all, tick) || busy
 			case !told[v]:
 				told[v] = true
 				g.cfg.OnClosed(v.name)
@@ -30,12 +36,13 @@ func (g *Gateway) tickLoop() {
 		}
 		for _, v := range g.withoutExports() { // they have no exports to drop
 			if v.State() != volume.Ended {
-				v.tick(all)
+				busy = v.tick(all, tick) || busy
 			}
 		}
 		if all || shares.on {
 			shares.step(mine)
 		}
+		g.asleep.Store(!busy && !shares.on)
 		for v := range told {
 			if !slices.Contains(exported, v) {
 				delete(told, v)
@@ -44,11 +51,48 @@ func (g *Gateway) tickLoop() {
 	}
 }
 
-func (v *Volume) tick(resting bool) {
+// awaitTick reports whether the gateway is still open at the next tick.
+func (g *Gateway) awaitTick() bool {
+	if g.asleep.Load() {
+		select {
+		case <-time.After(linux.UntilNext(volume.RestingTick)):
+			return true
+		case <-g.stirred:
+			g.asleep.Store(false)
+		case <-g.ctx.Done():
+		}
+	}
+	return linux.Sleep(g.ctx, linux.UntilNext(tickEvery)) == nil
+}
+
+// stir tells the tick loop that a volume does not rest.
+func (g *Gateway) stir() {
+	if g.asleep.Load() {
+		select {
+		case g.stirred <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// tick reports whether the volume needs the next one too.
+func (v *Volume) tick(resting bool, tick *volume.Tick) (busy bool) {
 	if resting || !v.resting.Load() {
 		v.extend()
-		v.step(&volume.Tick{})
+		v.step(tick)
 		v.followAddr()
+	}
+	return !v.resting.Load()
+}
+
+// tellStale logs what comparing the copies has found since the last time.
+func (v *Volume) tellStale() {
+	v.mu.Lock()
+	n := v.engine.Stale() - v.stale
+	v.stale += n
+	v.mu.Unlock()
+	if n > 0 {
+		v.g.log.Warn("a copy had lost blocks without an error, and gets them again: its disk should go", "volume", v.name, "blocks", n)
 	}
 }
 

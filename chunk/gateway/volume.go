@@ -54,6 +54,7 @@ type Volume struct {
 
 	mu         sync.Mutex // guards the engine and the fields below
 	engine     *volume.Engine
+	stale      uint64  // blocks that were told of
 	peers      []*peer // by replica; nil until its link was first asked for
 	releaseErr error   // why metadata did not release it
 	hand       *party  // the hand-over under way; nil: none
@@ -153,7 +154,10 @@ func (v *Volume) after(a *actions) {
 	v.links.add(a.out.Links)
 	v.wg.Add(len(a.out.Meta))
 	v.size.Store(v.engine.Size())
-	v.resting.Store(v.engine.Resting())
+	resting := v.engine.Resting()
+	if v.resting.Store(resting); !resting {
+		v.g.stir()
+	}
 	st := v.engine.State()
 	if volume.State(v.state.Swap(uint32(st))) != volume.Ended && st == volume.Ended {
 		v.g.sealed.note(v.name, v.engine.Above())

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 
 	"github.com/dgraph-io/badger/v4"
 	"github.com/dgraph-io/badger/v4/options"
@@ -35,11 +36,16 @@ const (
 // by its root in the log, and reads the whole log if there is none that holds. A version of Pages is Badger's.
 type Pages struct {
 	dir     string
-	reserve uint64 // bytes to leave free
-	poor    bool   // the database is in memory: there was no room to open it
-	db      *badger.DB
+	reserve uint64        // bytes to leave free
+	poor    bool          // the database is in memory: there was no room to open it
+	keep    atomic.Uint64 // what Keep has named
 	wg      sync.WaitGroup
 	saves   chan save
+
+	using    sync.RWMutex // is held to read while db is used, and to write while it is exchanged
+	db       *badger.DB   // nil: it could not be opened again, and why says why
+	why      error
+	compacts bool // it has compactors
 
 	mu     sync.Mutex // guards closed, and sends on saves
 	closed bool
@@ -75,21 +81,20 @@ func OpenPages(dir string) (*Pages, error) {
 		}
 	}
 	p := &Pages{dir: dir, reserve: freeReserve, saves: make(chan save, 1)}
+	if p.compacts = p.large(); !p.compacts {
+		p.readAhead()
+	}
 	if p.db, err = p.open(); err != nil {
 		if err := p.Wipe(); err != nil {
 			return nil, err
 		}
 	}
-	p.wg.Go(func() {
-		for s := range p.saves {
-			s.done(p.save(s.at, s.batch))
-		}
-	})
+	p.wg.Go(p.work)
 	return p, nil
 }
 
 func (p *Pages) options() badger.Options {
-	return badger.DefaultOptions(filepath.Join(p.dir, "db")).
+	o := badger.DefaultOptions(filepath.Join(p.dir, "db")).
 		WithLogger(nil).
 		WithSyncWrites(true). // a batch that was answered stays
 		WithMetricsEnabled(false).
@@ -98,16 +103,21 @@ func (p *Pages) options() badger.Options {
 		WithCompression(options.None). // versions and checksums do not compress
 		WithMemTableSize(memTableBytes).
 		WithNumMemtables(memTables).
-		WithNumCompactors(2). // the fewest: each wakes up 20 times a second
 		WithBlockCacheSize(blockCacheBytes).
 		WithValueThreshold(store.TaggedPageBytes + 1). // in the tables: no value log to collect
 		WithValueLogFileSize(16 << 20).
 		WithChecksumVerificationMode(options.OnTableRead)
+	if p.compacts {
+		return o.WithNumCompactors(2) // the fewest
+	}
+	return o.WithNumCompactors(0).WithNumLevelZeroTablesStall(math.MaxInt32)
 }
 
 // Wipe forgets every page. The files are deleted rather than emptied by the
 // database: whatever state a crash left them in, it is gone.
 func (p *Pages) Wipe() error {
+	p.using.Lock()
+	defer p.using.Unlock()
 	if err := p.closeDB(); err != nil {
 		return err
 	}
@@ -117,7 +127,8 @@ func (p *Pages) Wipe() error {
 	}
 	var err error
 	if p.db, err = p.open(); err != nil {
-		return fmt.Errorf("open the index pages: %w", err)
+		p.why = fmt.Errorf("open the index pages: %w", err)
+		return p.why
 	}
 	return nil
 }
@@ -171,6 +182,15 @@ func (p *Pages) save(at uint64, batch []store.SavedPage) error {
 		return status.Errorf(status.NoSpace, "the file system of the index pages has %d MiB left, %d MiB are kept free: make room below %s%s", free>>20, p.reserve>>20, p.dir,
 			map[bool]string{true: ", and start the host again"}[p.poor])
 	}
+	if p.crowded() {
+		p.reopen(true)
+	}
+	p.using.RLock()
+	defer p.using.RUnlock()
+	if p.db == nil {
+		return p.why
+	}
+	p.db.SetDiscardTs(p.keep.Load())
 	b := p.db.NewWriteBatchAt(at)
 	defer b.Cancel()
 	for _, s := range batch {
@@ -192,6 +212,11 @@ func (p *Pages) save(at uint64, batch []store.SavedPage) error {
 
 // Get returns the newest version of a page.
 func (p *Pages) Get(key []byte) ([]byte, error) {
+	p.using.RLock()
+	defer p.using.RUnlock()
+	if p.db == nil {
+		return nil, p.why
+	}
 	tx := p.db.NewTransactionAt(math.MaxUint64, false)
 	defer tx.Discard()
 	it, err := tx.Get(key)
@@ -203,13 +228,19 @@ func (p *Pages) Get(key []byte) ([]byte, error) {
 
 // Load calls f for every page as of a version.
 func (p *Pages) Load(at uint64, f func(s store.SavedPage, newer bool) error) (top uint64, err error) {
+	p.using.RLock()
+	defer p.using.RUnlock()
+	if p.db == nil {
+		return 0, p.why
+	}
 	tx := p.db.NewTransactionAt(math.MaxUint64, false)
 	defer tx.Discard()
 	o := badger.DefaultIteratorOptions
-	o.AllVersions = true // of a key, the newest first
+	o.AllVersions = true     // of a key, the newest first
+	o.PrefetchValues = false // they are in the tables
 	it := tx.NewIterator(o)
 	defer it.Close()
-	var key, page []byte
+	var key, page, buf []byte
 	var have, found, newer bool
 	give := func() error {
 		if !have || !newer && page == nil {
@@ -233,17 +264,18 @@ func (p *Pages) Load(at uint64, f func(s store.SavedPage, newer bool) error) (to
 		default:
 			found = true
 			if !item.IsDeletedOrExpired() {
-				if page, err = item.ValueCopy(nil); err != nil {
+				if buf, err = item.ValueCopy(buf); err != nil {
 					return 0, err
 				}
+				page = buf
 			}
 		}
 	}
 	return top, give()
 }
 
-// Keep lets Badger drop what no version from at on sees.
-func (p *Pages) Keep(at uint64) { p.db.SetDiscardTs(at) }
+// Keep lets Badger drop, from the next batch on, what no version from at on sees.
+func (p *Pages) Keep(at uint64) { p.keep.Store(at) }
 
 // Close writes what was begun and closes the database.
 func (p *Pages) Close() error {
@@ -254,6 +286,8 @@ func (p *Pages) Close() error {
 	p.closed = true
 	p.mu.Unlock()
 	p.wg.Wait()
+	p.using.Lock()
+	defer p.using.Unlock()
 	return p.closeDB()
 }
 
@@ -262,7 +296,7 @@ func (p *Pages) closeDB() error {
 		return nil
 	}
 	err := p.db.Close()
-	if p.db = nil; err != nil && !errors.Is(err, badger.ErrDBClosed) {
+	if p.db, p.why = nil, errClosed; err != nil && !errors.Is(err, badger.ErrDBClosed) {
 		return fmt.Errorf("close the index pages: %w", err)
 	}
 	return nil

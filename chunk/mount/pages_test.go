@@ -96,6 +96,7 @@ func TestVersionsOfPages(t *testing.T) {
 	p = open(t, dir)
 	check("reopened", 5)
 	p.Keep(8)
+	saved(t, p, 8)
 	if err := p.db.Flatten(1); err != nil {
 		t.Fatal(err)
 	}
@@ -271,5 +272,38 @@ func TestStoreOverBadger(t *testing.T) {
 		if err := p.Close(); err != nil { // opening 0: the store is left as a kill leaves it
 			t.Fatal(err)
 		}
+	}
+}
+
+// Compactors run from when they have work until it is quiet, and no page is lost over that.
+func TestCompactorsComeAndGo(t *testing.T) {
+	dir := t.TempDir()
+	p := open(t, dir)
+	put := func(at uint64) { saved(t, p, at, store.SavedPage{Key: []byte{byte(at)}, Page: []byte{1}}) }
+	has := func(pages byte, compactors int) {
+		t.Helper()
+		if got := p.db.Opts().NumCompactors; got != compactors {
+			t.Fatalf("with %d pages there are %d compactors", pages, got)
+		}
+		for key := range pages {
+			if _, err := p.Get([]byte{key + 1}); err != nil {
+				t.Fatalf("page %d of %d: %v", key+1, pages, err)
+			}
+		}
+	}
+	for at := range uint64(crowdedTables) {
+		put(at + 1)
+		has(byte(at+1), 0)
+		if err := p.Close(); err != nil { // leaves a table
+			t.Fatal(err)
+		}
+		p = open(t, dir)
+	}
+	put(crowdedTables + 1)
+	has(crowdedTables+1, 2)
+	p.rest()
+	has(crowdedTables+1, 0)
+	if err := p.Close(); err != nil {
+		t.Fatal(err)
 	}
 }

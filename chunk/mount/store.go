@@ -53,6 +53,7 @@ type Store struct {
 	record      *record
 	older       string // why it may be an older copy and is not served; "": it is none
 	saved       time.Time
+	moved       time.Duration         // the last Step at which the log had grown
 	below       atomic.Pointer[Below] // nil: its space is its own
 
 	mu       sync.Mutex // guards the fields below
@@ -166,8 +167,18 @@ func (s *Store) Step(now time.Duration) error {
 	if durable {
 		s.saved = time.Now()
 	}
-	return errors.Join(s.record.save(s.seen(), durable), s.stepScrub())
+	seen := s.seen()
+	if seen != s.record.seen {
+		s.moved = now
+	}
+	return errors.Join(s.record.save(seen, durable), s.stepScrub())
 }
+
+// restsAfter is for how long the log of a store has not grown whose steps may come seldom.
+const restsAfter = 2 * time.Second
+
+// Rests reports that, to who does the steps.
+func (s *Store) Rests(now time.Duration) bool { return now-s.moved >= restsAfter && s.Resting() }
 
 // Close closes the store, and all that was opened with it.
 func (s *Store) Close() error {

@@ -182,7 +182,11 @@ func (c *conn) serve() error {
 	c.ended = make(chan error, 1)
 	c.relief = func() { c.read(c.in.Fill()) }
 	go c.read(nil)
-	return <-c.ended
+	err := <-c.ended
+	if st, ok := c.store.(interface{ SyncSoon() }); ok { // the volume's next writer begins with a flush
+		st.SyncSoon()
+	}
+	return err
 }
 
 // read decodes all frames that are buffered, then waits for more. Replies that

@@ -37,6 +37,10 @@ const (
 	// is logged while pages are saved; a replayed GiB of 4 KiB writes takes about
 	// a second of CPU.
 	defaultCheckpointBytes = 512 << 20
+	// One comes earlier if its pages are this small a part of the log that it spares. So it is
+	// after large writes, whose batches are not in the page cache and are read one by one.
+	cheapCheckpointBytes = 64 << 20
+	cheapCheckpointPart  = 128
 	// savePace: a tick saves at least this many pages, and this part of all.
 	savePace     = 512
 	savePacePart = 16
@@ -69,7 +73,9 @@ type checkpoint struct {
 
 // checkpointDue reports whether enough was logged since the last one.
 func (s *Store) checkpointDue() bool {
-	return s.idx.pages != nil && !s.ckpt.on && len(s.leaving) == 0 && s.logged-s.ckpt.loggedBefore >= s.cfg.CheckpointBytes
+	lag := s.logged - s.ckpt.loggedBefore
+	cheap := lag >= cheapCheckpointBytes && int64(len(s.idx.queue))*fullSize*cheapCheckpointPart <= lag
+	return s.idx.pages != nil && !s.ckpt.on && len(s.leaving) == 0 && (cheap || lag >= s.cfg.CheckpointBytes)
 }
 
 // beginCheckpoint fixes what the checkpoint has to hold. The batch that takes

@@ -490,3 +490,18 @@ func TestACheckpointDoesNotClaimTheOpenBatch(t *testing.T) {
 		p.holds(c+1, 0, 10, 1000*uint64(c+1))
 	}
 }
+
+// A checkpoint comes early where few pages spare much of the log, and only there.
+func TestCheapCheckpointsComeEarly(t *testing.T) {
+	for pages, early := range map[int]bool{8: true, 300: false} {
+		p := newPaged(t, 1<<60, 0)
+		before := p.checkpoint()
+		for i := range pages {
+			p.write(ids.ChunkID(1+i), 0, 1, 7)
+		}
+		p.s.ckpt.loggedBefore -= cheapCheckpointBytes
+		if p.step(3); (p.s.roots[0] != before) != early {
+			t.Errorf("%d pages for 64 MiB of log: a checkpoint is wanted: %v; the roots are %v", pages, early, p.s.roots)
+		}
+	}
+}

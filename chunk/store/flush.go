@@ -66,6 +66,17 @@ func (s *Store) durably(c *caller, rep *wire.Reply, out *outbox) {
 	s.syncs = append(s.syncs, syncWait{lsn: s.lsn, c: c, rep: rep})
 }
 
+// SyncSoon begins to make all durable that was staged, for a flush that is likely to come.
+func (s *Store) SyncSoon() {
+	var out outbox
+	s.mu.Lock()
+	if s.failed == nil && !s.closed && s.durable < s.lsn && len(s.syncs) == 0 {
+		s.syncs = append(s.syncs, syncWait{lsn: s.lsn, then: func(*outbox) {}})
+		s.pump(&out)
+	}
+	s.unlock(&out)
+}
+
 // awaitStaged lets go of the lock and waits until all that is staged is durable, and then
 // was called.
 func (s *Store) awaitStaged(out *outbox, then func(*outbox)) error {

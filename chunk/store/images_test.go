@@ -655,12 +655,12 @@ func TestCrashImages(t *testing.T) {
 	switch {
 	case testing.Short():
 		names, least = append(workloads(0)[:pairs], workloads(12)[pairs+13*13*13:]...), 2000
-	case again != "all": // of those with three operations every third; `make chaos` takes all
+	case again != "all": // of those with three operations every ninth, and a third of the random ones; `make chaos` takes all
 		some := names[:pairs:pairs]
-		for i := pairs; i < pairs+13*13*13; i += 3 {
+		for i := pairs; i < pairs+13*13*13; i += 9 {
 			some = append(some, names[i])
 		}
-		names, least = append(some, names[pairs+13*13*13:]...), 80000
+		names, least = append(some, workloads(170)[pairs+13*13*13:]...), 27000
 	}
 	const shards = 4
 	t.Run("all", func(t *testing.T) {

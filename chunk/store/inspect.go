@@ -97,7 +97,7 @@ func Inspect(d disk.Disk, progress func(done, of int)) (*Report, error) {
 		return rep, err
 	}
 	s := newStore(Config{Disk: readOnly{d}, BootID: "inspection"}, *p)
-	c := &course{w: window{d: s.disk}, cut: 1<<64 - 1}
+	c := &course{w: newWindow(s.disk), cut: 1<<64 - 1}
 	c.uses = s.findUses(&c.w)
 	if err := s.survey(c); err != nil {
 		return rep, err

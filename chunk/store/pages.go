@@ -26,7 +26,7 @@ type Pages interface {
 	Get(key []byte) ([]byte, error)
 	// Load calls f for every key, with its newest version ≤ at (nil: none or
 	// deleted); newer says that a version > at is there too. A key with
-	// neither is left out. It returns the highest version there is.
+	// neither is left out. The page is f's until it returns. It returns the highest version there is.
 	Load(at uint64, f func(p SavedPage, newer bool) error) (top uint64, err error)
 	// Keep allows to forget what Load would not give for any version ≥ at. It
 	// is called under the store's lock and waits for nothing.

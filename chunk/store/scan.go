@@ -3,7 +3,9 @@ package store
 import (
 	"bytes"
 	"cmp"
+	"math"
 	"slices"
+	"sort"
 	"sync"
 
 	"github.com/cairnstore/cairn/chunk/disk"
@@ -25,6 +27,33 @@ type window struct {
 	first uint32 // block of the disk in buf[0:]
 	count uint32
 	hops  bool // what comes next is far from what came last
+
+	holes []disk.Hole
+	whole map[use][]found // of uses that were read to their segment's end: recovery asks thrice for the last ones
+}
+
+// found is a batch, without its data and without the unused end of its first block.
+type found struct {
+	h  batchHead
+	at uint32
+	b  []byte
+}
+
+func newWindow(d disk.Disk) window {
+	w := window{d: d, whole: map[use][]found{}}
+	if sparse, ok := d.(disk.Sparse); ok {
+		w.holes = sparse.Holes()
+	}
+	return w
+}
+
+// data returns how many blocks from at on come before the next hole; 0: at is in one.
+func (w *window) data(at uint32) uint32 {
+	i := sort.Search(len(w.holes), func(i int) bool { return w.holes[i].To >= offset(at+1) })
+	if i == len(w.holes) {
+		return math.MaxUint32
+	}
+	return uint32(max(w.holes[i].From-offset(at)+blockBytes-1, 0) / blockBytes)
 }
 
 // windowBuffers are reused: a host opens several stores.
@@ -43,10 +72,14 @@ func (w *window) release() {
 // ahead. A block the disk cannot give is nil.
 func (w *window) block(at, end uint32) []byte {
 	if at < w.first || at >= w.first+w.count {
+		data := w.data(at)
+		if data == 0 {
+			return zeros[:blockBytes]
+		}
 		if w.buf == nil {
 			w.buf = *windowBuffers.Get().(*[]byte)
 		}
-		w.first, w.count = at, min(end-at, scanWindow/blockBytes)
+		w.first, w.count = at, min(end-at, data, scanWindow/blockBytes)
 		if w.hops {
 			w.count = min(w.count, hopWindow/blockBytes)
 		}
@@ -126,14 +159,14 @@ func (s *Store) findUses(w *window) []use {
 		if !g.stale {
 			continue
 		}
-		found := map[use]bool{}
+		seen := map[use]bool{}
 		for at := uint32(1); at < s.super.segBlocks; at++ {
 			if h, _, ok := s.valid(w, g, at); ok {
-				found[use{seg: g, gen: h.gen, opening: h.opening}] = true
+				seen[use{seg: g, gen: h.gen, opening: h.opening}] = true
 			}
 		}
 		var newest use
-		for u := range found {
+		for u := range seen {
 			if u.gen > newest.gen {
 				newest = u
 			}
@@ -162,6 +195,35 @@ func empty(b []byte) bool {
 // scan calls f for each batch of a use, in order. Where one is broken it looks
 // for the next; LSNs only rise. It stops after the use's last batch.
 func (s *Store) scan(w *window, u use, f func(h *batchHead, at uint32, b []byte) error) error {
+	key := use{seg: u.seg, gen: u.gen, opening: u.opening}
+	all, known := w.whole[key]
+	if !known {
+		err := s.scanDisk(w, u, func(h *batchHead, at uint32, b []byte) error {
+			if u.last == 0 {
+				all = append(all, found{*h, at, slices.Clone(b[:batchFixed+int(h.used)])})
+			}
+			return f(h, at, b)
+		})
+		if err == nil && u.last == 0 && len(w.whole) < wholeUses {
+			w.whole[key] = all
+		}
+		return err
+	}
+	for _, x := range all {
+		if u.last > 0 && x.h.lsn > u.last {
+			break
+		}
+		if err := f(&x.h, x.at, x.b); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// wholeUses bounds window.whole.
+const wholeUses = 4
+
+func (s *Store) scanDisk(w *window, u use, f func(h *batchHead, at uint32, b []byte) error) error {
 	w.count = 0
 	defer func() { w.hops = false }()
 	lsn := uint64(0)

@@ -332,6 +332,9 @@ func (s *Store) Usage() Usage {
 	return u
 }
 
+// ChecksumErrors is that of Usage, without its cost.
+func (s *Store) ChecksumErrors() uint64 { return s.badSums.Load() }
+
 // Volumes returns the live bytes of each volume the store knows.
 func (s *Store) Volumes() map[ids.VolumeID]uint64 {
 	s.mu.Lock()
@@ -365,6 +368,13 @@ func (s *Store) Step(now time.Duration) {
 		s.proceed(&out)
 	}
 	s.unlock(&out)
+}
+
+// Resting reports whether a Step has nothing to go on with that leaves no trace in the log.
+func (s *Store) Resting() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.leaving) == 0 && len(s.pinned) == 0 && len(s.waiting) == 0 && !s.ckpt.on && !s.scrub.Running
 }
 
 func (s *Store) step(now time.Duration, out *outbox) error {

@@ -27,7 +27,7 @@ const slabBytes = 128 << 10
 
 var slabs = sync.Pool{New: func() any { return new([slabBytes]byte) }}
 
-// Outbox gathers frames for one connection. Everything appended is copied, so
+// Outbox gathers frames for one connection. Everything appended is copied or written, so
 // the caller keeps its buffers; one who appends and then finds nobody writing
 // writes all there is (Flush), others leave theirs to him: a combining flush.
 // Nothing here waits for the socket but Drained and Stop: what it does not take
@@ -85,7 +85,7 @@ func (o *Outbox) Requests(qs ...*wire.Request) {
 		}
 		b := o.room(frameRoom + 4*len(q.Sums) + 16*len(q.Tags) + entryRoom*len(q.Entries))
 		o.grown(wire.AppendRequest(b, q), len(b))
-		o.data(q.Data)
+		o.data(o.through(q.Data))
 	}
 }
 
@@ -149,6 +149,42 @@ func (o *Outbox) left(b []byte) int {
 func (o *Outbox) grown(b []byte, before int) {
 	o.queue[len(o.queue)-1] = b
 	o.bytes += len(b) - before
+}
+
+// through writes large data from the caller's memory, behind the one slab that waits, as far as
+// the socket takes it at once. Sealing is the only copy then. It returns what is left.
+func (o *Outbox) through(d []byte) []byte {
+	if len(d) < slabBytes || o.raw == nil || o.busy || o.corked || o.rest != nil || len(o.queue) != 1 {
+		return d
+	}
+	head := o.queue[0]
+	o.queue = o.queue[:0]
+	if o.seal != nil {
+		o.bytes += keyring.RecordHead + keyring.RecordTail
+		head = o.seal.Seal(head)
+	}
+	for b := head; o.putNow(b); {
+		if o.seal == nil {
+			n, err := o.writeNow(d)
+			if err != nil && !errors.Is(err, errWouldBlock) {
+				o.err = err
+			}
+			return d[n:]
+		}
+		if len(d) == 0 {
+			break
+		}
+		n := min(len(d), slabBytes-keyring.RecordHead-keyring.RecordTail)
+		b, d = o.seal.SealInto(slabs.Get().(*[slabBytes]byte)[:], d[:n]), d[n:]
+		o.bytes += len(b)
+	}
+	return d
+}
+
+// putNow reports whether the socket has taken a whole slab at once.
+func (o *Outbox) putNow(b []byte) bool {
+	n, err := o.writeNow(b)
+	return !o.account(b, n, err) && o.err == nil
 }
 
 // data appends bytes, over slab limits where need be.
@@ -276,6 +312,11 @@ func (o *Outbox) first() ([]byte, *keyring.Sealer) {
 func (o *Outbox) wrote(b []byte, n int, err error) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+	return o.account(b, n, err)
+}
+
+// account is wrote with the lock held.
+func (o *Outbox) account(b []byte, n int, err error) bool {
 	o.bytes -= n
 	o.changed.Broadcast()
 	if n < len(b) && err == nil {

@@ -211,6 +211,14 @@ func (e *Engine) listed() {
 	}
 	lists := map[group][]wire.Entry{}
 	var order []group
+	maps.DeleteFunc(a.best, func(k blockKey, best wire.Entry) bool { // nearly all: they need not be sorted
+		for _, has := range a.has {
+			if better(best, has[k]) {
+				return false
+			}
+		}
+		return true
+	})
 	for _, k := range slices.SortedFunc(maps.Keys(a.best), blockKey.compare) {
 		c := e.chunks.withID(k.chunk)
 		if c == nil { // cut off since it was listed

@@ -26,6 +26,14 @@ import (
 // compareEvery is the pause between two chunks: a TiB takes a day.
 const compareEvery = 5 * time.Second
 
+// comparePause is longer at a crowded gateway, as far as a pass takes no more than that day.
+func (e *Engine) comparePause() time.Duration {
+	return compareEvery * max(1, min(e.seldom, time.Duration(1<<40/max(e.Size(), 1))))
+}
+
+// Stale is how many blocks copies were found to have lost.
+func (e *Engine) Stale() uint64 { return e.stats.Stale }
+
 // comparing is the chunk that is compared now.
 type comparing struct {
 	c      *chunk
@@ -40,9 +48,9 @@ func (e *Engine) compareNext() {
 		e.compare = nil
 		return
 	}
-	e.compareAt = cmp.Or(e.compareAt, e.now+compareEvery)
+	e.compareAt = cmp.Or(e.compareAt, e.now+e.comparePause())
 	if e.compare == nil && e.now >= e.compareAt {
-		e.compareAt = e.now + compareEvery
+		e.compareAt = e.now + e.comparePause()
 		if c := e.chunks.next(e.compared); c != nil {
 			e.compare = &comparing{c: c, limit: ids.MakeVersion(e.epoch, e.counter+1)}
 			e.compared = c.index + 1

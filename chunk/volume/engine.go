@@ -162,6 +162,7 @@ type Engine struct {
 	lookFor     *MetaCall // asked for questions, in this step
 	lag         lagState
 	lastTick    time.Duration
+	seldom      time.Duration  // times as long are the pauses between looks at the copies
 	damageAt    time.Duration  // when the replicas are asked again what is bad
 	compare     *comparing     // nil: no chunk is compared now
 	compareAt   time.Duration  // when the next one is
@@ -205,7 +206,7 @@ func New(now time.Duration, cfg Config, out *Out) (*Engine, error) {
 	cfg.CopyRate = cmp.Or(cfg.CopyRate, 256<<20)
 	e := &Engine{cfg: cfg, volume: ids.VolumeID(v.Id), epoch: ids.Epoch(v.Epoch), revision: v.Revision,
 		size: v.SizeBytes, perChunk: uint32(v.ChunkBytes / ids.BlockSize),
-		byStore: map[ids.StoreID]*replica{}, layouts: map[placing]*layout{}, now: now, lastTick: now, out: out}
+		byStore: map[ids.StoreID]*replica{}, layouts: map[placing]*layout{}, now: now, lastTick: now, seldom: 1, out: out}
 	e.cfg.Volume, e.cfg.Chunks, e.cfg.Map = nil, nil, nil
 	e.copies, e.thick, e.nobody = int(v.Replicas), v.Thick, &replica{index: -1}
 	e.relocations.look = true
@@ -279,6 +280,7 @@ func (e *Engine) Step(now time.Duration, ev Event, out *Out) {
 	case *Hints:
 		e.takeHints(ev)
 	case *Tick:
+		e.seldom = time.Duration(min(1+ev.Beside/crowd, mostSeldom))
 		e.tick()
 	case *Detach:
 		e.detach(ev.Force)

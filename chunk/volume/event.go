@@ -166,8 +166,8 @@ type (
 		Volume *pb.Volume
 		Map    *Map // nil: it was not
 	}
-	// Tick lets time pass; at least every 100 ms.
-	Tick struct{}
+	// Tick lets time pass; at least every 100 ms. Beside is how many volumes its gateway has.
+	Tick struct{ Beside int }
 	// Detach asks to drain, flush and let go. With Force it lets go at once, as a
 	// gateway's death does: operations without an answer are answered Shutdown, what
 	// was acknowledged is with every in-sync member, and the next attach makes them

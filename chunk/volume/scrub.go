@@ -16,6 +16,9 @@ const (
 	damageEvery = 10 * time.Second
 	// damageBatch bounds the repairs under way for one replica.
 	damageBatch = 32
+	// With each crowd of volumes at a gateway, each of them looks more seldom: these
+	// questions are most of what an idle one costs.
+	crowd, mostSeldom = 50, 5
 )
 
 // askDamage asks every readable replica what it knows to be bad.
@@ -23,7 +26,7 @@ func (e *Engine) askDamage() {
 	if e.state != Serving || e.now < e.damageAt || len(e.replicas) < 2 {
 		return
 	}
-	e.damageAt = e.now + damageEvery
+	e.damageAt = e.now + damageEvery*e.seldom
 	for _, r := range e.replicas {
 		if !r.readable() || r.repairing > 0 {
 			continue

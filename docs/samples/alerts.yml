@@ -12,7 +12,7 @@ groups:
         annotations:
           summary: The metadata cluster has {{ $value }} leaders.
           description: Guests' writes go on, their reads wait after 8 s; nothing can be attached, allocated, excluded or changed.
-          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/troubleshooting.md
+          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/troubleshooting.md#metadata
       - alert: CairnMetaNodeDown
         expr: up == 0 and on (job, instance) (last_over_time(cairn_meta_voter[1d]) or up{job="cairn-meta"})
         for: 1m
@@ -20,7 +20,7 @@ groups:
         annotations:
           summary: Metadata node {{ $labels.instance }} does not answer.
           description: Start it again, or replace it with `cairn meta add --replace`.
-          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/troubleshooting.md#most-metadata-directories-are-lost
+          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/troubleshooting.md#metadata
       - alert: CairnMetaStatesDiffer
         expr: (max(cairn_meta_audit_index) == min(cairn_meta_audit_index)) and (max(cairn_meta_audit_hash) != min(cairn_meta_audit_hash))
         for: 30s
@@ -28,14 +28,14 @@ groups:
         annotations:
           summary: Metadata nodes have different states after the same command.
           description: The one that is outvoted rebuilds its state by itself; if it does not, move its directory away.
-          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/troubleshooting.md
+          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/troubleshooting.md#metadata
       - alert: CairnMetaDiskFull
         expr: cairn_meta_disk_free_bytes < 1e9
         labels: {severity: warning}
         annotations:
           summary: Metadata node {{ $labels.instance }} has {{ $value | humanize1024 }}B left.
           description: Below 64 MiB it refuses what is new, below 16 MiB everything; it goes on by itself when there is room.
-          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/troubleshooting.md
+          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/troubleshooting.md#metadata
       - alert: CairnHostDown
         expr: max(cairn_hosts{state="down"}) > 0
         for: 1m
@@ -60,7 +60,7 @@ groups:
         annotations:
           summary: '{{ $value }} volumes have copies that are out of sync.'
           description: They catch up when their stores are back and the volume is attached.
-          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/troubleshooting.md
+          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/troubleshooting.md#hosts-volumes-and-stores
       - alert: CairnVolumesLastCopy
         expr: max(cairn_volumes{state="last_copy"}) > 0
         for: 1m
@@ -140,7 +140,7 @@ groups:
         annotations:
           summary: Volume {{ $labels.volume }} on {{ $labels.instance }} does not serve.
           description: '`cairn volume show` says what it waits for.'
-          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/troubleshooting.md
+          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/troubleshooting.md#hosts-volumes-and-stores
       - alert: CairnVolumesUnserved
         expr: max(cairn_volumes{state="unserved"}) > 0
         for: 30s
@@ -154,7 +154,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Requests on volume {{ $labels.volume }} are answered with errors.
-          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/troubleshooting.md
+          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/troubleshooting.md#hosts-volumes-and-stores
       - alert: CairnSlowWrites
         expr: histogram_quantile(0.99, sum by (volume, le) (rate(cairn_nbd_latency_seconds_bucket{op="write"}[5m]))) > 0.5
         for: 10m
@@ -162,7 +162,7 @@ groups:
         annotations:
           summary: One write in a hundred on volume {{ $labels.volume }} takes more than {{ $value | humanizeDuration }}.
           description: '`cairn why` says where the time goes.'
-          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/troubleshooting.md
+          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/troubleshooting.md#hosts-volumes-and-stores
       - alert: CairnVMCrashed
         expr: max(cairn_vms{state="crashed"}) > 0
         labels: {severity: critical}

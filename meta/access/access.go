@@ -349,12 +349,17 @@ func Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, next grp
 	return next(srv, &checked{ServerStream: ss, method: info.FullMethod})
 }
 
-// pace keeps those who do not run the cluster from keeping it busy.
+// rates are the calls a second that one name may make at one daemon. Admins and metadata nodes
+// have no bound: they could as well stop the cluster.
+var rates = map[Role]int{Tenant: 200, Viewer: 200, Metrics: 200, Operator: 5000, Host: 5000}
+
+// pace keeps a caller from keeping a daemon busy.
 func pace(ctx context.Context) error {
-	if role := RoleOf(keyring.Caller(ctx)); role != Tenant && role != Viewer && role != Metrics {
+	rate := rates[RoleOf(keyring.Caller(ctx))]
+	if rate == 0 {
 		return nil
 	}
-	if err := keyring.Pace(ctx); err != nil {
+	if err := keyring.Pace(ctx, rate); err != nil {
 		return gstatus.Error(codes.Unavailable, err.Error())
 	}
 	return nil

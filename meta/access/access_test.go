@@ -115,3 +115,12 @@ func TestWhoDidIt(t *testing.T) {
 		}
 	}
 }
+
+// Whoever could not stop the cluster anyway has a rate, also a role that is added later.
+func TestOnlyAdminsAndNodesHaveNoRate(t *testing.T) {
+	for role := Host; role <= Node; role <<= 1 {
+		if free := role == Admin || role == Node; free != (rates[role] == 0) {
+			t.Errorf("role %b may make %d calls a second", role, rates[role])
+		}
+	}
+}

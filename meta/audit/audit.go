@@ -33,6 +33,9 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
+// GuardFile is the file of a host's guard, which is a process of its own.
+const GuardFile = "guard-audit.log"
+
 // fileBytes is how long a file gets; the one before it is kept as FILE.1.
 const fileBytes = 64 << 20
 

@@ -30,25 +30,22 @@ func gives(host string, req any) *pb.GiveVolume {
 	return nil
 }
 
-func (c *Client) giveFirst(ctx context.Context, host string, req any) (gave bool) {
-	g := gives(host, req)
-	if gave = g != nil && g.Volume != "" && !strings.HasPrefix(c.keys.Name(), keyring.AnyHost); gave {
+func (c *Client) giveFirst(ctx context.Context, host string, req any) {
+	if g := gives(host, req); g.GetVolume() != "" && !strings.HasPrefix(c.keys.Name(), keyring.AnyHost) {
 		_, _ = c.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Give{Give: g}}) // the host's answer says it
 	}
-	return gave
 }
 
-// givingCall stands before the calls to a host. One that the host may not carry out is made
-// a second time: what was given is known to the metadata's leader alone, and that may have
-// changed meanwhile.
+// giveAgain reports whether a call that the host may not carry out is to be made a second
+// time: what was given is known to the metadata's leader alone, and that may have changed.
+func giveAgain(req, rep any) bool {
+	said, ok := rep.(interface{ GetStatus() uint32 })
+	return ok && status.Kind(said.GetStatus()) == status.Permission && gives("", req) != nil
+}
+
+// givingCall stands before the calls to a host.
 func (c *Client) givingCall(host string) grpc.UnaryClientInterceptor {
 	return func(ctx context.Context, method string, req, rep any, cc *grpc.ClientConn, next grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-		gave := c.giveFirst(ctx, host, req)
-		err := next(ctx, method, req, rep, cc, opts...)
-		said, ok := rep.(interface{ GetStatus() uint32 })
-		if !gave || err != nil || !ok || status.Kind(said.GetStatus()) != status.Permission {
-			return err
-		}
 		c.giveFirst(ctx, host, req)
 		return next(ctx, method, req, rep, cc, opts...)
 	}

@@ -10,27 +10,29 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// A volume that was given while the metadata's leader changed is given again.
+// callsAfter counts the calls to a host that answers first so, and then well.
+func callsAfter[Q any](t *testing.T, q Q, first status.Kind) (calls int) {
+	answer := func(pb.HostControlClient, context.Context, Q, ...grpc.CallOption) (*pb.BorrowReply, error) {
+		if calls++; calls == 1 {
+			return &pb.BorrowReply{Status: uint32(first)}, nil
+		}
+		return &pb.BorrowReply{}, nil
+	}
+	if _, err := AskHost(t.Context(), &pb.Host{Name: "host-1"}, nil, answer, q); (err == nil) != (first == status.OK || calls > 1) {
+		t.Errorf("%T after %v and %d calls: %v", q, first, calls, err)
+	}
+	return calls
+}
+
+// A volume that was given while the metadata's leader changed is given again, also by a stream.
 func TestWhatAnEarlierLeaderKnewIsSaidAgain(t *testing.T) {
-	c := New(Config{Addrs: []string{"127.0.0.1:1"}, Who: "test"})
-	defer c.Close()
-	over, cancel := context.WithCancel(t.Context())
-	cancel() // nobody is there to be told
-	for _, k := range []struct {
-		first status.Kind
-		calls int
-	}{{status.OK, 1}, {status.Permission, 2}, {status.NotFound, 1}} {
-		calls := 0
-		answer := func(_ context.Context, _ string, _, rep any, _ *grpc.ClientConn, _ ...grpc.CallOption) error {
-			rep.(*pb.AttachVolumeReply).Status = 0
-			if calls++; calls == 1 {
-				rep.(*pb.AttachVolumeReply).Status = uint32(k.first)
-			}
-			return nil
+	for first, want := range map[status.Kind]int{status.OK: 1, status.Permission: 2, status.NotFound: 1} {
+		attach, borrow := callsAfter(t, &pb.AttachVolumeRequest{Volume: "v"}, first), callsAfter(t, &pb.BorrowRequest{Volume: "v"}, first)
+		if attach != want || borrow != want {
+			t.Errorf("after %v: %d calls to attach and %d to borrow, want %d", first, attach, borrow, want)
 		}
-		var rep pb.AttachVolumeReply
-		if err := c.givingCall("host-1")(over, "", &pb.AttachVolumeRequest{Volume: "v"}, &rep, nil, answer); err != nil || calls != k.calls {
-			t.Errorf("after %v: %d calls, want %d: %v", k.first, calls, k.calls, err)
-		}
+	}
+	if calls := callsAfter(t, &pb.VMRef{Vm: "web"}, status.Permission); calls != 1 {
+		t.Errorf("what gives nothing is asked %d times", calls)
 	}
 }

@@ -102,6 +102,9 @@ func (c *Client) DialHost(h *pb.Host) (*grpc.ClientConn, error) {
 // AskHost makes one call over a connection that DialHost gave.
 func AskHost[Q any, R comparable](ctx context.Context, h *pb.Host, conn *grpc.ClientConn, call HostCall[Q, R], q Q) (R, error) {
 	r, err := call(pb.NewHostControlClient(conn), ctx, q)
+	if err == nil && giveAgain(q, r) {
+		r, err = call(pb.NewHostControlClient(conn), ctx, q)
+	}
 	switch k := status.Of(err); k {
 	case status.Permission:
 		return r, status.New(k, gstatus.Convert(err).Message())

@@ -15,6 +15,7 @@ import (
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -32,14 +33,15 @@ type Config struct {
 	Peers        []Peer
 	Join         bool // begin with an empty directory and wait to be added; Peers is this node alone
 	Placer       leader.Placer
-	Audit        *audit.Log     // of requests; nil: none; its owner closes it
-	Keys         *keyring.Ring  // of this node; nil: nobody is asked who he is
-	Local        []net.Listener // for programs of this machine (keyring.ListenLocal, ListenOperators); closed by Close
-	Timeout      time.Duration  // heartbeat and election timeout; 0: 1 s
-	Lease        time.Duration  // 0: 8 s; the same on every node, and only tests change it
-	Fatal        func(error)    // called once when the node cannot go on, if set; Done is closed too
-	Log          *slog.Logger   // nil: slog.Default
-	Program      string         // the commit it was built from, for those who ask
+	Audit        *audit.Log        // of requests; nil: none; its owner closes it
+	Keys         *keyring.Ring     // of this node; nil: nobody is asked who he is
+	Local        []net.Listener    // for programs of this machine (keyring.ListenLocal, ListenOperators); closed by Close
+	Timeout      time.Duration     // heartbeat and election timeout; 0: 1 s
+	Lease        time.Duration     // 0: 8 s; the same on every node, and only tests change it
+	Fatal        func(error)       // called once when the node cannot go on, if set; Done is closed too
+	Log          *slog.Logger      // nil: slog.Default
+	Program      string            // the commit it was built from, for those who ask
+	Work         func() []*pb.Work // for the same; may be nil
 
 	// For tests of this package.
 	logs      func(raft.LogStore) raft.LogStore // wraps raft's log

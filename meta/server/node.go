@@ -32,6 +32,9 @@ func (s *Server) node() *pb.NodeReply {
 	if used, err := s.formatInUse(); err == nil { // without it, it is shown as 0
 		rep.FormatInUse = used
 	}
+	if s.cfg.Work != nil {
+		rep.Work = s.cfg.Work()
+	}
 	rep.Applied, rep.StateHash = s.fsm.at()
 	rep.AuditIndex, rep.AuditHash = s.fsm.audit()
 	servers := s.servers()

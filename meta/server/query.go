@@ -231,6 +231,9 @@ func (t *term) answer(kv state.KV, req *pb.QueryRequest, rep *pb.QueryReply) (ro
 		rows = append(rows, state.VolumeRows(false, req.HolderHost))
 	case *pb.QueryRequest_Hosts:
 		rep.Hosts, rep.PoolMark, rep.Witnesses = t.Hosts(kv, linux.SinceBoot()), t.PoolMark(), state.Witnesses(kv)
+		if req.WithPlaced {
+			state.NotePlaced(kv, rep.Hosts)
+		}
 	case *pb.QueryRequest_Vm:
 		vm := state.VMByName(kv, q.Vm)
 		if vm == nil {

@@ -15,7 +15,7 @@ func (s *Server) raftConfig(kept bool) *raft.Config {
 	c := raft.DefaultConfig()
 	c.LocalID = raft.ServerID(s.id)
 	c.HeartbeatTimeout, c.ElectionTimeout = s.cfg.Timeout, s.cfg.Timeout
-	c.LeaderLeaseTimeout = s.cfg.Timeout / 2
+	c.LeaderLeaseTimeout = s.cfg.Timeout // the longest that raft allows: nothing trusts a leader for this lease
 	c.CommitTimeout = min(c.CommitTimeout, s.cfg.Timeout/4)
 	c.BatchApplyCh = false // a batch in the channel would outlive the leadership it was meant for
 	c.PreVoteDisabled = false
@@ -95,6 +95,20 @@ func (s *Server) start() error {
 	}
 	s.log.Info("metadata node runs", "raft", s.cfg.RaftListener.Addr(), "api", s.cfg.APIListener.Addr(), "state_kept", s.kept)
 	return nil
+}
+
+// Campaign has a node that has heard of no leader ask for votes now, and not after its
+// timeout. It reports false while the node does not take part yet.
+func (s *Server) Campaign() bool {
+	r := s.raft.Load()
+	if r == nil {
+		return false
+	}
+	// raft looks at its timer when the timeout gets shorter.
+	usual := r.ReloadableConfig()
+	longer := usual
+	longer.HeartbeatTimeout, longer.ElectionTimeout = usual.HeartbeatTimeout+1, usual.ElectionTimeout+1
+	return errors.Join(r.ReloadConfig(longer), r.ReloadConfig(usual)) == nil
 }
 
 // leadsIn reports whether this node leads in that term.

@@ -131,3 +131,31 @@ func forgetLayouts(kv KV, volume uint64) {
 		kv.Delete(k)
 	}
 }
+
+// NotePlaced says of each store that is not up how much of the chunk maps still counts on it.
+// O(their volumes): one whose layouts are not counted is taken to lie evenly on its members.
+func NotePlaced(kv KV, hosts []*pb.HostState) {
+	for _, h := range hosts {
+		for _, s := range h.Stores {
+			if s.Up {
+				continue
+			}
+			for _, id := range usersOf(kv, s.Store.Id) {
+				notePlaced(kv, s, VolumeByID(kv, id))
+			}
+		}
+	}
+}
+
+func notePlaced(kv KV, s *pb.StoreState, v *pb.Volume) {
+	if kv.Get(key(tLaid, v.Id)) == nil {
+		s.PlacedBytes += placed(v) / uint64(max(len(v.Members), 1))
+		return
+	}
+	for _, l := range layouts(kv, v.Id) {
+		if slices.ContainsFunc(l.stores, func(id []byte) bool { return bytes.Equal(id, s.Store.Id) }) {
+			s.PlacedBytes += l.chunks * v.ChunkBytes
+			s.Replaced = s.Replaced || len(l.filling) > 0
+		}
+	}
+}

@@ -118,3 +118,23 @@ func TestLayoutsFollowTheCopies(t *testing.T) {
 		return true
 	})
 }
+
+// What is left of a lost store's rebuild is told while its chunks are made elsewhere.
+func TestWhatCountsOnALostStore(t *testing.T) {
+	c := fourHosts(t)
+	c.raw(&pb.Command{Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Format: 6}}})
+	(&apply{kv: c.kv}).layouts(c.volume("v").Id)
+	check := func(when string, chunks uint64, replaced bool) {
+		t.Helper()
+		lost := &pb.StoreState{Store: &pb.Store{Id: storeID(2)}}
+		NotePlaced(c.kv, []*pb.HostState{{Stores: []*pb.StoreState{lost}}})
+		if lost.PlacedBytes != chunks*c.volume("v").ChunkBytes || lost.Replaced != replaced {
+			t.Errorf("%s: %v", when, lost)
+		}
+	}
+	check("at first", 1, false)
+	c.ok(c.moves(plan(3, 3)))
+	check("while its chunk is copied", 1, true)
+	c.ok(c.moves(done(3)))
+	check("in the end", 0, false)
+}

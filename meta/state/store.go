@@ -63,15 +63,19 @@ func (a *apply) removeStore(op *pb.RemoveStore) (*pb.Result, error) {
 	return &pb.Result{}, nil
 }
 
-// eachUser changes a store's membership in every volume that has it. fn says
-// whether the change is one of membership, which raises the revision.
-func (a *apply) eachUser(store []byte, fn func(*pb.Member) bool) {
-	var volumes []uint64
-	a.kv.Scan(key(tUse, store), nil, func(k, _ []byte) bool {
+// usersOf lists the volumes that have a store as a member.
+func usersOf(kv KV, store []byte) (volumes []uint64) {
+	kv.Scan(key(tUse, store), nil, func(k, _ []byte) bool {
 		volumes = append(volumes, u64(k[17:]))
 		return true
 	})
-	for _, id := range volumes {
+	return volumes
+}
+
+// eachUser changes a store's membership in every volume that has it. fn says
+// whether the change is one of membership, which raises the revision.
+func (a *apply) eachUser(store []byte, fn func(*pb.Member) bool) {
+	for _, id := range usersOf(a.kv, store) {
 		v := VolumeByID(a.kv, id)
 		if m := member(v, store); m != nil {
 			if fn(m) {

@@ -72,10 +72,12 @@ type Server struct {
 	freezes atomic.Uint64 // times it was found to have stood still for longer than Unread
 	stop    chan struct{}
 	held    atomic.Int64 // bytes of all connections' requests
+	failed  atomic.Uint64
 
 	mu        sync.Mutex // guards what follows
 	listeners map[net.Listener]struct{}
 	conns     map[*conn]struct{}    // len ≤ cfg.MaxConns
+	users     map[string][]*conn    // those of conns that are open, by export
 	accepted  uint64                // connections so far: the order of their age
 	past      map[string]*nbd.Stats // by export: of connections that have ended
 	closed    bool
@@ -101,7 +103,7 @@ func New(cfg Config) *Server {
 	}
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	s := &Server{cfg: cfg, log: cfg.Log, start: time.Now(), stop: make(chan struct{}),
-		listeners: map[net.Listener]struct{}{}, conns: map[*conn]struct{}{}, past: map[string]*nbd.Stats{}}
+		listeners: map[net.Listener]struct{}{}, conns: map[*conn]struct{}{}, users: map[string][]*conn{}, past: map[string]*nbd.Stats{}}
 	s.wg.Go(s.heart)
 	return s
 }
@@ -236,7 +238,7 @@ func (s *Server) opened(c *conn) bool {
 	if _, ok := s.conns[c]; !ok || s.closed {
 		return false
 	}
-	c.open = true
+	c.open, s.users[c.name] = true, append(s.users[c.name], c)
 	return true
 }
 
@@ -250,6 +252,9 @@ func (s *Server) ended(c *conn) {
 	delete(s.conns, c)
 	if c.open {
 		s.remember(c)
+		if s.users[c.name] = slices.DeleteFunc(s.users[c.name], func(o *conn) bool { return o == c }); len(s.users[c.name]) == 0 {
+			delete(s.users, c.name)
+		}
 	}
 	s.mu.Unlock()
 	s.wg.Done()
@@ -259,13 +264,7 @@ func (s *Server) ended(c *conn) {
 func (s *Server) Conns(name string) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	n := 0
-	for c := range s.conns {
-		if c.open && c.name == name {
-			n++
-		}
-	}
-	return n
+	return len(s.users[name])
 }
 
 // remember keeps the counts of a connection that has ended; s.mu is held.
@@ -289,6 +288,10 @@ type ExportStats struct {
 	ErrorAgo      time.Duration // of the last of Errors
 }
 
+// Failed counts the requests that volumes have not answered with success. While it stays the
+// same, so do the Errors of all exports.
+func (s *Server) Failed() uint64 { return s.failed.Load() }
+
 // Stats returns the statistics of an export; zero of one nobody has opened.
 func (s *Server) Stats(name string) ExportStats {
 	s.mu.Lock()
@@ -297,10 +300,7 @@ func (s *Server) Stats(name string) ExportStats {
 	if p := s.past[name]; p != nil {
 		x.Merge(p)
 	}
-	for c := range s.conns {
-		if !c.open || c.name != name {
-			continue
-		}
+	for _, c := range s.users[name] {
 		x.Connections++
 		c.mu.Lock()
 		x.InFlight += c.requests
@@ -376,13 +376,11 @@ func (s *Server) pick(want func(*conn) bool) []*conn {
 // heart notices when the whole process stood still (SIGSTOP, a suspended
 // machine): what lies in the sockets then is as old as that.
 func (s *Server) heart() {
-	t := time.NewTicker(max(s.cfg.Unread/10, time.Millisecond))
-	defer t.Stop()
 	for {
 		select {
 		case <-s.stop:
 			return
-		case <-t.C:
+		case <-time.After(linux.UntilNext(max(s.cfg.Unread/10, time.Millisecond))):
 			s.noticePause(s.now())
 		}
 	}

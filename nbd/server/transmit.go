@@ -434,7 +434,10 @@ func (c *conn) Complete(ds []volume.Done) {
 		}
 		if r.parts--; r.parts == 0 {
 			r.answer(r.failed)
-			c.stats.Erred(r.failed, now)
+			if r.failed != status.OK {
+				c.stats.Erred(r.failed, now)
+				c.s.failed.Add(1)
+			}
 			c.stats.Note(r.req.Type, r.req.Len, now-r.at, r.failed != status.OK)
 			c.out.Add(r.head[:r.headLen], r.data, r)
 		}

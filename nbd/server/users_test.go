@@ -67,3 +67,19 @@ func TestUsing(t *testing.T) {
 		t.Errorf("a client that has done its last request uses it: %s", by)
 	}
 }
+
+// A client whose request is slow has not stopped.
+func TestWhoWaitsForAnAnswerIsNotQuiet(t *testing.T) {
+	m := newMemory(1 << 20)
+	s := serve(t, server.Config{Exports: exports{"v": m}})
+	c := rawTransmission(t, "unix", s.sock, "v")
+	m.hold()
+	mustWrite(t, c, write4k(1, 0))
+	waitFor(t, "the write to arrive", func() bool { return m.kept() == 1 })
+	if quiet := s.Quiet("v"); quiet != 0 {
+		t.Errorf("it is quiet for %v", quiet)
+	}
+	m.letGo()
+	simple(t, c)
+	waitFor(t, "quiet after the answer", func() bool { return s.Quiet("v") > 0 })
+}

@@ -138,7 +138,7 @@ func (a *Agent) changed(rep kernel.Report) {
 
 // watch turns changes of links, sessions and next hops into events.
 func (a *Agent) watch() {
-	old, first := map[string]string{}, true
+	var old map[string]string
 	for {
 		select {
 		case <-a.quit:
@@ -150,10 +150,12 @@ func (a *Agent) watch() {
 			continue // the routing daemon is being started again, which is an event of its own
 		}
 		now := facts(rep)
-		if !first {
-			a.compare(old, now)
+		if old == nil { // routes are told from the beginning: a route's last event says what it is
+			rep.Routes = nil
+			old = facts(rep)
 		}
-		old, first = now, false
+		a.compare(old, now)
+		old = now
 	}
 }
 

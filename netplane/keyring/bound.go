@@ -50,31 +50,30 @@ func (c *accepted) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// The rate of those who are paced: so many calls at once, then one in each callEvery. One that
-// would wait longer than paceWait is refused.
+// Who is paced may make the calls of paceBurst at once. One that would wait longer than
+// paceWait is refused.
 const (
-	callBurst = 1000
-	callEvery = 5 * time.Millisecond
+	paceBurst = 5 * time.Second
 	paceWait  = 10 * time.Second
 )
 
-// Pace holds a call back while its caller's name is over that rate at this daemon.
-func Pace(ctx context.Context) error {
+// Pace holds a call back while its caller's name makes more than so many a second at this daemon.
+func Pace(ctx context.Context, rate int) error {
 	a, ok := authOf(ctx)
 	if !ok || a.r == nil {
 		return nil
 	}
-	return a.r.pace(ctx, a.r.now(a.peer).Name)
+	return a.r.pace(ctx, a.r.now(a.peer).Name, rate)
 }
 
-func (r *Ring) pace(ctx context.Context, name string) error {
+func (r *Ring) pace(ctx context.Context, name string, rate int) error {
 	r.mu.Lock()
 	now := time.Now()
-	due := now.Add(-callBurst * callEvery)
+	due := now.Add(-paceBurst)
 	if last := r.paced[name]; last.After(due) {
 		due = last
 	}
-	due = due.Add(callEvery)
+	due = due.Add(time.Second / time.Duration(rate))
 	wait := due.Sub(now)
 	if wait <= paceWait {
 		r.paced[name] = due
@@ -84,7 +83,7 @@ func (r *Ring) pace(ctx context.Context, name string) error {
 	case wait <= 0:
 		return nil
 	case wait > paceWait:
-		return status.Errorf(status.Unavailable, "%s makes more than %d calls a second: ask again", name, time.Second/callEvery)
+		return status.Errorf(status.Unavailable, "%s makes more than %d calls a second: ask again", name, rate)
 	}
 	return linux.Sleep(ctx, wait)
 }

@@ -97,23 +97,23 @@ func TestAStrangerSendsLittle(t *testing.T) {
 func TestCallsArePaced(t *testing.T) {
 	node := ring(t)
 	synctest.Test(t, func(t *testing.T) {
-		const ann, more = "user/ann", 400
+		const ann, more, rate, callEvery = "user/ann", 400, 200, 5 * time.Millisecond
 		began := time.Now()
-		for range callBurst + more {
-			if err := node.pace(t.Context(), ann); err != nil {
+		for range paceBurst/callEvery + more {
+			if err := node.pace(t.Context(), ann, rate); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if err := node.pace(t.Context(), "user/bob"); err != nil || time.Since(began) != more*callEvery {
+		if err := node.pace(t.Context(), "user/bob", rate); err != nil || time.Since(began) != more*callEvery {
 			t.Errorf("%d calls after the burst took %v: %v", more, time.Since(began), err)
 		}
 		var wg sync.WaitGroup
 		defer wg.Wait()
 		for range paceWait / callEvery {
-			wg.Go(func() { _ = node.pace(t.Context(), ann) })
+			wg.Go(func() { _ = node.pace(t.Context(), ann, rate) })
 		}
 		synctest.Wait()
-		if err := node.pace(t.Context(), ann); !errors.Is(err, status.Unavailable) {
+		if err := node.pace(t.Context(), ann, rate); !errors.Is(err, status.Unavailable) {
 			t.Errorf("one that would wait too long: %v", err)
 		}
 	})

@@ -73,9 +73,14 @@ type Sealer struct{ half }
 // order in which they are sent.
 func (s *Sealer) Seal(b []byte) []byte {
 	b = slices.Grow(b, RecordTail)
-	text := b[RecordHead:]
+	return s.SealInto(b, b[RecordHead:])
+}
+
+// SealInto is Seal for a text that stays as it is: the record is made in b, which has the
+// capacity for it.
+func (s *Sealer) SealInto(b, text []byte) []byte {
 	binary.LittleEndian.PutUint32(b, uint32(len(text)+RecordTail))
-	return b[:RecordHead+len(s.aead.Seal(text[:0], s.number(), text, b[:RecordHead]))]
+	return b[:RecordHead+len(s.aead.Seal(b[RecordHead:RecordHead], s.number(), text, b[:RecordHead]))]
 }
 
 // Opener reads what the other side has sealed.

@@ -240,7 +240,7 @@ func keepAlive() net.KeepAliveConfig {
 }
 
 // Pinged says that the owner of a connection's dialing end pings by itself, if seldom. The
-// kernel then asks after 10 s of silence only: a host has thousands of such connections.
+// kernel then asks after 40 s of silence only: a host has thousands of such connections.
 func Pinged(c net.Conn) error {
 	tc, ok := c.(interface {
 		SetKeepAliveConfig(net.KeepAliveConfig) error
@@ -249,7 +249,7 @@ func Pinged(c net.Conn) error {
 		return nil
 	}
 	seldom := keepAlive()
-	seldom.Idle = 10 * time.Second
+	seldom.Idle = 40 * time.Second
 	return tc.SetKeepAliveConfig(seldom)
 }
 

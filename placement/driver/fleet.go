@@ -64,7 +64,7 @@ func comesTo(vm *pb.VM) string {
 
 func machine(h leader.HostView) placement.Machine {
 	m := placement.Machine{Name: h.Name, Up: h.Up, Drained: state.TakesNothing(h.Host), Labels: map[string]string{"host": h.Name},
-		Networks: h.GetPromise().GetNetworks(), Bridges: h.GetPromise().GetBridges(), Capacity: placement.Amounts(state.Capacity(h.Host)), Promised: placement.Percents(state.Percents(h.Host))}
+		Networks: h.GetPromise().GetNetworks(), Bridges: h.GetPromise().GetBridges(), Capacity: placement.Amounts(state.Capacity(h.Host)), Overcommit: placement.Percents(state.Percents(h.Host))}
 	for k := range h.Wraps {
 		m.Keys = append(m.Keys, k)
 	}

@@ -138,6 +138,12 @@ func parseStat(stat string) (Process, error) {
 	return p, errors.Join(err1, err2, err3, err4)
 }
 
+var began = time.Now()
+
+// UntilNext is the time until this process has run for a multiple of every. Loops that wait so
+// wake together, and an idle process pays for waking, not for what it does then.
+func UntilNext(every time.Duration) time.Duration { return every - time.Since(began)%every }
+
 // Sleep waits for a time; it returns at once, with ctx's error, when ctx ends.
 func Sleep(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)

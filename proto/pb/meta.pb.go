@@ -1481,9 +1481,9 @@ type VM struct {
 	HostEpoch     uint64                 `protobuf:"varint,220,opt,name=host_epoch,json=hostEpoch,proto3" json:"host_epoch,omitempty"` // of its host, in which its machine may run
 	NextEpoch     uint64                 `protobuf:"varint,221,opt,name=next_epoch,json=nextEpoch,proto3" json:"next_epoch,omitempty"` // of the other host that may have a machine of it
 	// From state version 6 on:
-	Roles    map[string]string `protobuf:"bytes,240,rep,name=roles,proto3" json:"roles,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // of volumes among its disks that the guest does not see as such: cdrom, seed, firmware
+	Roles    map[string]string `protobuf:"bytes,240,rep,name=roles,proto3" json:"roles,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // of volumes among its disks that the guest does not see as such: cdrom, seed, firmware, tpm
 	Boot     []string          `protobuf:"bytes,241,rep,name=boot,proto3" json:"boot,omitempty"`                                                                             // volumes to boot from, in this order, before the others
-	Firmware string            `protobuf:"bytes,242,opt,name=firmware,proto3" json:"firmware,omitempty"`                                                                     // uefi; "": BIOS
+	Firmware string            `protobuf:"bytes,242,opt,name=firmware,proto3" json:"firmware,omitempty"`                                                                     // uefi, uefi-secure; "": BIOS
 	Display  string            `protobuf:"bytes,243,opt,name=display,proto3" json:"display,omitempty"`                                                                       // vnc; "": no screen
 	// What its machine has had since it was started, if that is more than it is to have from
 	// the next start on: its host keeps as much for it.
@@ -6469,6 +6469,7 @@ type QueryRequest struct {
 	WithOrigins   bool             `protobuf:"varint,61,opt,name=with_origins,json=withOrigins,proto3" json:"with_origins,omitempty"` // volume: what its clone chain reads through
 	WithVolumes   bool             `protobuf:"varint,45,opt,name=with_volumes,json=withVolumes,proto3" json:"with_volumes,omitempty"` // tenants: the volumes of the same moment too, deleted ones last
 	Parts         bool             `protobuf:"varint,160,opt,name=parts,proto3" json:"parts,omitempty"`                               // the caller can ask for Parts
+	WithPlaced    bool             `protobuf:"varint,310,opt,name=with_placed,json=withPlaced,proto3" json:"with_placed,omitempty"`   // hosts: what is left to rebuild of stores that are not up
 	HolderHost    string           `protobuf:"bytes,161,opt,name=holder_host,json=holderHost,proto3" json:"holder_host,omitempty"`    // volumes: only those this host holds
 	Trust         uint64           `protobuf:"varint,200,opt,name=trust,proto3" json:"trust,omitempty"`                               // the number of the caller's list of keys, plus one; 0: it keeps none
 	ForTenant     string           `protobuf:"bytes,210,opt,name=for_tenant,json=forTenant,proto3" json:"for_tenant,omitempty"`       // a host asks for a tenant's people: the answer is theirs
@@ -6692,6 +6693,13 @@ func (x *QueryRequest) GetWithVolumes() bool {
 func (x *QueryRequest) GetParts() bool {
 	if x != nil {
 		return x.Parts
+	}
+	return false
+}
+
+func (x *QueryRequest) GetWithPlaced() bool {
+	if x != nil {
+		return x.WithPlaced
 	}
 	return false
 }
@@ -7670,6 +7678,8 @@ type StoreState struct {
 	Up                 bool                   `protobuf:"varint,3,opt,name=up,proto3" json:"up,omitempty"`
 	FillBytesPerSecond float64                `protobuf:"fixed64,40,opt,name=fill_bytes_per_second,json=fillBytesPerSecond,proto3" json:"fill_bytes_per_second,omitempty"` // how fast it fills, lately; below 0: it empties
 	WatchedMs          int64                  `protobuf:"varint,41,opt,name=watched_ms,json=watchedMs,proto3" json:"watched_ms,omitempty"`                                 // over how long that was seen
+	PlacedBytes        uint64                 `protobuf:"varint,310,opt,name=placed_bytes,json=placedBytes,proto3" json:"placed_bytes,omitempty"`                          // with_placed: of the chunks that count on one that is not up
+	Replaced           bool                   `protobuf:"varint,311,opt,name=replaced,proto3" json:"replaced,omitempty"`                                                   // with_placed: some of these are being made elsewhere
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -7737,6 +7747,20 @@ func (x *StoreState) GetWatchedMs() int64 {
 		return x.WatchedMs
 	}
 	return 0
+}
+
+func (x *StoreState) GetPlacedBytes() uint64 {
+	if x != nil {
+		return x.PlacedBytes
+	}
+	return 0
+}
+
+func (x *StoreState) GetReplaced() bool {
+	if x != nil {
+		return x.Replaced
+	}
+	return false
 }
 
 type HostState struct {
@@ -8263,6 +8287,7 @@ type NodeReply struct {
 	Refused       []string               `protobuf:"bytes,203,rep,name=refused,proto3" json:"refused,omitempty"`                               // whom it has refused lately: the name that the key had, or else the IP address
 	AuditEnd      string                 `protobuf:"bytes,280,opt,name=audit_end,json=auditEnd,proto3" json:"audit_end,omitempty"`             // as AuditEnd.sha256; "": it keeps none
 	AuditLost     string                 `protobuf:"bytes,281,opt,name=audit_lost,json=auditLost,proto3" json:"audit_lost,omitempty"`          // what AuditEnds had of it, if that line is there no more
+	Work          []*Work                `protobuf:"bytes,310,rep,name=work,proto3" json:"work,omitempty"`                                     // of a node that serves the console
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8507,6 +8532,114 @@ func (x *NodeReply) GetAuditLost() string {
 	return ""
 }
 
+func (x *NodeReply) GetWork() []*Work {
+	if x != nil {
+		return x.Work
+	}
+	return nil
+}
+
+// Work is a rebuild, a move or a backup that runs, or has ended lately.
+type Work struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	What           string                 `protobuf:"bytes,1,opt,name=what,proto3" json:"what,omitempty"`
+	State          string                 `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
+	Rebuild        bool                   `protobuf:"varint,3,opt,name=rebuild,proto3" json:"rebuild,omitempty"` // other nodes see it too
+	LeftBytes      uint64                 `protobuf:"varint,4,opt,name=left_bytes,json=leftBytes,proto3" json:"left_bytes,omitempty"`
+	BytesPerSecond uint64                 `protobuf:"varint,5,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"`
+	LeftMs         int64                  `protobuf:"varint,6,opt,name=left_ms,json=leftMs,proto3" json:"left_ms,omitempty"` // 0: not known, or over
+	TookMs         int64                  `protobuf:"varint,7,opt,name=took_ms,json=tookMs,proto3" json:"took_ms,omitempty"`
+	EstimatedMs    int64                  `protobuf:"varint,8,opt,name=estimated_ms,json=estimatedMs,proto3" json:"estimated_ms,omitempty"` // the first estimate of the whole; 0: there was none
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *Work) Reset() {
+	*x = Work{}
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Work) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Work) ProtoMessage() {}
+
+func (x *Work) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Work.ProtoReflect.Descriptor instead.
+func (*Work) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
+}
+
+func (x *Work) GetWhat() string {
+	if x != nil {
+		return x.What
+	}
+	return ""
+}
+
+func (x *Work) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *Work) GetRebuild() bool {
+	if x != nil {
+		return x.Rebuild
+	}
+	return false
+}
+
+func (x *Work) GetLeftBytes() uint64 {
+	if x != nil {
+		return x.LeftBytes
+	}
+	return 0
+}
+
+func (x *Work) GetBytesPerSecond() uint64 {
+	if x != nil {
+		return x.BytesPerSecond
+	}
+	return 0
+}
+
+func (x *Work) GetLeftMs() int64 {
+	if x != nil {
+		return x.LeftMs
+	}
+	return 0
+}
+
+func (x *Work) GetTookMs() int64 {
+	if x != nil {
+		return x.TookMs
+	}
+	return 0
+}
+
+func (x *Work) GetEstimatedMs() int64 {
+	if x != nil {
+		return x.EstimatedMs
+	}
+	return 0
+}
+
 // WatchRequest asks for what has changed after a revision; 0: from now on.
 type WatchRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -8517,7 +8650,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8529,7 +8662,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8542,7 +8675,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -8573,7 +8706,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8585,7 +8718,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8598,7 +8731,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *Change) GetWhat() isChange_What {
@@ -8737,7 +8870,7 @@ type WatchReply struct {
 
 func (x *WatchReply) Reset() {
 	*x = WatchReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8749,7 +8882,7 @@ func (x *WatchReply) String() string {
 func (*WatchReply) ProtoMessage() {}
 
 func (x *WatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8762,7 +8895,7 @@ func (x *WatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchReply.ProtoReflect.Descriptor instead.
 func (*WatchReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *WatchReply) GetRevision() uint64 {
@@ -8804,7 +8937,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8816,7 +8949,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8829,7 +8962,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *AddNodeRequest) GetApiAddr() string {
@@ -8863,7 +8996,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8875,7 +9008,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8888,7 +9021,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -8917,7 +9050,7 @@ type NodesReply struct {
 
 func (x *NodesReply) Reset() {
 	*x = NodesReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8929,7 +9062,7 @@ func (x *NodesReply) String() string {
 func (*NodesReply) ProtoMessage() {}
 
 func (x *NodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8942,7 +9075,7 @@ func (x *NodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesReply.ProtoReflect.Descriptor instead.
 func (*NodesReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *NodesReply) GetStatus() uint32 {
@@ -8981,7 +9114,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8993,7 +9126,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9006,7 +9139,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
 }
 
 type BackupPiece struct {
@@ -9021,7 +9154,7 @@ type BackupPiece struct {
 
 func (x *BackupPiece) Reset() {
 	*x = BackupPiece{}
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9033,7 +9166,7 @@ func (x *BackupPiece) String() string {
 func (*BackupPiece) ProtoMessage() {}
 
 func (x *BackupPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9046,7 +9179,7 @@ func (x *BackupPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPiece.ProtoReflect.Descriptor instead.
 func (*BackupPiece) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *BackupPiece) GetStatus() uint32 {
@@ -9645,7 +9778,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fMemberResult\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\xf4\x06\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\x96\a\n" +
 	"\fQueryRequest\x12\x18\n" +
 	"\x06volume\x18\x01 \x01(\tH\x00R\x06volume\x12\x1a\n" +
 	"\avolumes\x18\x02 \x01(\bH\x00R\avolumes\x12\x16\n" +
@@ -9669,6 +9802,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fwith_origins\x18= \x01(\bR\vwithOrigins\x12!\n" +
 	"\fwith_volumes\x18- \x01(\bR\vwithVolumes\x12\x15\n" +
 	"\x05parts\x18\xa0\x01 \x01(\bR\x05parts\x12 \n" +
+	"\vwith_placed\x18\xb6\x02 \x01(\bR\n" +
+	"withPlaced\x12 \n" +
 	"\vholder_host\x18\xa1\x01 \x01(\tR\n" +
 	"holderHost\x12\x15\n" +
 	"\x05trust\x18\xc8\x01 \x01(\x04R\x05trust\x12\x1e\n" +
@@ -9756,7 +9891,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"room_bytes\x18\x8c\x01 \x01(\x04H\x00R\troomBytes\x88\x01\x01\x12\x1e\n" +
 	"\n" +
 	"room_below\x18\x8d\x01 \x01(\bR\troomBelowB\r\n" +
-	"\v_room_bytes\"\xc1\x01\n" +
+	"\v_room_bytes\"\x82\x02\n" +
 	"\n" +
 	"StoreState\x12%\n" +
 	"\x05store\x18\x01 \x01(\v2\x0f.cairn.v1.StoreR\x05store\x12*\n" +
@@ -9764,7 +9899,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x02up\x18\x03 \x01(\bR\x02up\x121\n" +
 	"\x15fill_bytes_per_second\x18( \x01(\x01R\x12fillBytesPerSecond\x12\x1d\n" +
 	"\n" +
-	"watched_ms\x18) \x01(\x03R\twatchedMs\"\xf5\x01\n" +
+	"watched_ms\x18) \x01(\x03R\twatchedMs\x12\"\n" +
+	"\fplaced_bytes\x18\xb6\x02 \x01(\x04R\vplacedBytes\x12\x1b\n" +
+	"\breplaced\x18\xb7\x02 \x01(\bR\breplaced\"\xf5\x01\n" +
 	"\tHostState\x12\"\n" +
 	"\x04host\x18\x01 \x01(\v2\x0e.cairn.v1.HostR\x04host\x12\x0e\n" +
 	"\x02up\x18\x02 \x01(\bR\x02up\x12 \n" +
@@ -9812,7 +9949,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04part\x18\xa2\x02 \x03(\tR\x04part\"A\n" +
 	"\vNodeRequest\x12\x1b\n" +
 	"\tterm_only\x18\x01 \x01(\bR\btermOnly\x12\x15\n" +
-	"\x05audit\x18\x98\x02 \x01(\bR\x05audit\"\xbe\x06\n" +
+	"\x05audit\x18\x98\x02 \x01(\bR\x05audit\"\xe3\x06\n" +
 	"\tNodeReply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x16\n" +
@@ -9851,7 +9988,18 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\arefused\x18\xcb\x01 \x03(\tR\arefused\x12\x1c\n" +
 	"\taudit_end\x18\x98\x02 \x01(\tR\bauditEnd\x12\x1e\n" +
 	"\n" +
-	"audit_lost\x18\x99\x02 \x01(\tR\tauditLost\"$\n" +
+	"audit_lost\x18\x99\x02 \x01(\tR\tauditLost\x12#\n" +
+	"\x04work\x18\xb6\x02 \x03(\v2\x0e.cairn.v1.WorkR\x04work\"\xe8\x01\n" +
+	"\x04Work\x12\x12\n" +
+	"\x04what\x18\x01 \x01(\tR\x04what\x12\x14\n" +
+	"\x05state\x18\x02 \x01(\tR\x05state\x12\x18\n" +
+	"\arebuild\x18\x03 \x01(\bR\arebuild\x12\x1d\n" +
+	"\n" +
+	"left_bytes\x18\x04 \x01(\x04R\tleftBytes\x12(\n" +
+	"\x10bytes_per_second\x18\x05 \x01(\x04R\x0ebytesPerSecond\x12\x17\n" +
+	"\aleft_ms\x18\x06 \x01(\x03R\x06leftMs\x12\x17\n" +
+	"\atook_ms\x18\a \x01(\x03R\x06tookMs\x12!\n" +
+	"\festimated_ms\x18\b \x01(\x03R\vestimatedMs\"$\n" +
 	"\fWatchRequest\x12\x14\n" +
 	"\x05after\x18\x01 \x01(\x04R\x05after\"\xc8\x01\n" +
 	"\x06Change\x12\x18\n" +
@@ -9921,7 +10069,7 @@ func file_proto_pb_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 102)
+var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 103)
 var file_proto_pb_meta_proto_goTypes = []any{
 	(ChunkState)(0),           // 0: cairn.v1.ChunkState
 	(ChunkMove_Step)(0),       // 1: cairn.v1.ChunkMove.Step
@@ -10013,71 +10161,72 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*RenewReply)(nil),        // 87: cairn.v1.RenewReply
 	(*NodeRequest)(nil),       // 88: cairn.v1.NodeRequest
 	(*NodeReply)(nil),         // 89: cairn.v1.NodeReply
-	(*WatchRequest)(nil),      // 90: cairn.v1.WatchRequest
-	(*Change)(nil),            // 91: cairn.v1.Change
-	(*WatchReply)(nil),        // 92: cairn.v1.WatchReply
-	(*AddNodeRequest)(nil),    // 93: cairn.v1.AddNodeRequest
-	(*RemoveNodeRequest)(nil), // 94: cairn.v1.RemoveNodeRequest
-	(*NodesReply)(nil),        // 95: cairn.v1.NodesReply
-	(*BackupRequest)(nil),     // 96: cairn.v1.BackupRequest
-	(*BackupPiece)(nil),       // 97: cairn.v1.BackupPiece
-	nil,                       // 98: cairn.v1.Host.LabelsEntry
-	nil,                       // 99: cairn.v1.Host.WrapsEntry
-	nil,                       // 100: cairn.v1.Volume.TagsEntry
-	nil,                       // 101: cairn.v1.VM.RolesEntry
-	nil,                       // 102: cairn.v1.UpdateVolume.SetTagsEntry
-	nil,                       // 103: cairn.v1.CreateVolume.TagsEntry
-	(*HostPromise)(nil),       // 104: cairn.v1.HostPromise
-	(*Layer)(nil),             // 105: cairn.v1.Layer
-	(*Origin)(nil),            // 106: cairn.v1.Origin
-	(*VMNeeds)(nil),           // 107: cairn.v1.VMNeeds
-	(*VMQueue)(nil),           // 108: cairn.v1.VMQueue
-	(*NIC)(nil),               // 109: cairn.v1.NIC
-	(*PrepareSnapshot)(nil),   // 110: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),     // 111: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),    // 112: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),       // 113: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),    // 114: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),     // 115: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),        // 116: cairn.v1.PruneLayer
-	(*BindVM)(nil),            // 117: cairn.v1.BindVM
-	(*SetPlacement)(nil),      // 118: cairn.v1.SetPlacement
-	(*ChangeTrust)(nil),       // 119: cairn.v1.ChangeTrust
-	(*PutNetwork)(nil),        // 120: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),     // 121: cairn.v1.DeleteNetwork
-	(*Join)(nil),              // 122: cairn.v1.Join
-	(*KeyChange)(nil),         // 123: cairn.v1.KeyChange
-	(*Trust)(nil),             // 124: cairn.v1.Trust
-	(*Grant)(nil),             // 125: cairn.v1.Grant
-	(*LayersOf)(nil),          // 126: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),     // 127: cairn.v1.PlaceQuestion
-	(*VolumeLayers)(nil),      // 128: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),       // 129: cairn.v1.PlaceAnswer
-	(*Network)(nil),           // 130: cairn.v1.Network
-	(*Witnesses)(nil),         // 131: cairn.v1.Witnesses
-	(*VolumeHeat)(nil),        // 132: cairn.v1.VolumeHeat
-	(*VolumeWishes)(nil),      // 133: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),       // 134: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),  // 135: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),         // 136: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),    // 137: cairn.v1.ChangeKeyReply
+	(*Work)(nil),              // 90: cairn.v1.Work
+	(*WatchRequest)(nil),      // 91: cairn.v1.WatchRequest
+	(*Change)(nil),            // 92: cairn.v1.Change
+	(*WatchReply)(nil),        // 93: cairn.v1.WatchReply
+	(*AddNodeRequest)(nil),    // 94: cairn.v1.AddNodeRequest
+	(*RemoveNodeRequest)(nil), // 95: cairn.v1.RemoveNodeRequest
+	(*NodesReply)(nil),        // 96: cairn.v1.NodesReply
+	(*BackupRequest)(nil),     // 97: cairn.v1.BackupRequest
+	(*BackupPiece)(nil),       // 98: cairn.v1.BackupPiece
+	nil,                       // 99: cairn.v1.Host.LabelsEntry
+	nil,                       // 100: cairn.v1.Host.WrapsEntry
+	nil,                       // 101: cairn.v1.Volume.TagsEntry
+	nil,                       // 102: cairn.v1.VM.RolesEntry
+	nil,                       // 103: cairn.v1.UpdateVolume.SetTagsEntry
+	nil,                       // 104: cairn.v1.CreateVolume.TagsEntry
+	(*HostPromise)(nil),       // 105: cairn.v1.HostPromise
+	(*Layer)(nil),             // 106: cairn.v1.Layer
+	(*Origin)(nil),            // 107: cairn.v1.Origin
+	(*VMNeeds)(nil),           // 108: cairn.v1.VMNeeds
+	(*VMQueue)(nil),           // 109: cairn.v1.VMQueue
+	(*NIC)(nil),               // 110: cairn.v1.NIC
+	(*PrepareSnapshot)(nil),   // 111: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),     // 112: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),    // 113: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),       // 114: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),    // 115: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),     // 116: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),        // 117: cairn.v1.PruneLayer
+	(*BindVM)(nil),            // 118: cairn.v1.BindVM
+	(*SetPlacement)(nil),      // 119: cairn.v1.SetPlacement
+	(*ChangeTrust)(nil),       // 120: cairn.v1.ChangeTrust
+	(*PutNetwork)(nil),        // 121: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),     // 122: cairn.v1.DeleteNetwork
+	(*Join)(nil),              // 123: cairn.v1.Join
+	(*KeyChange)(nil),         // 124: cairn.v1.KeyChange
+	(*Trust)(nil),             // 125: cairn.v1.Trust
+	(*Grant)(nil),             // 126: cairn.v1.Grant
+	(*LayersOf)(nil),          // 127: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),     // 128: cairn.v1.PlaceQuestion
+	(*VolumeLayers)(nil),      // 129: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),       // 130: cairn.v1.PlaceAnswer
+	(*Network)(nil),           // 131: cairn.v1.Network
+	(*Witnesses)(nil),         // 132: cairn.v1.Witnesses
+	(*VolumeHeat)(nil),        // 133: cairn.v1.VolumeHeat
+	(*VolumeWishes)(nil),      // 134: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),       // 135: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),  // 136: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),         // 137: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),    // 138: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
-	98,  // 0: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
-	104, // 1: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
-	99,  // 2: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
+	99,  // 0: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
+	105, // 1: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
+	100, // 2: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
 	0,   // 3: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
 	6,   // 4: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
 	4,   // 5: cairn.v1.Volume.members:type_name -> cairn.v1.Member
-	100, // 6: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
+	101, // 6: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
 	9,   // 7: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	105, // 8: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	106, // 9: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	106, // 8: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	107, // 9: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
 	8,   // 10: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
-	107, // 11: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	108, // 12: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	109, // 13: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	101, // 14: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	108, // 11: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	109, // 12: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	110, // 13: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	102, // 14: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
 	15,  // 15: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
 	16,  // 16: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
 	17,  // 17: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
@@ -10113,15 +10262,15 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	62,  // 47: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
 	63,  // 48: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
 	60,  // 49: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	110, // 50: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	111, // 51: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	112, // 52: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	113, // 53: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	114, // 54: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	115, // 55: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	116, // 56: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	117, // 57: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	118, // 58: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	111, // 50: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	112, // 51: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	113, // 52: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	114, // 53: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	115, // 54: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	116, // 55: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	117, // 56: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	118, // 57: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	119, // 58: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
 	25,  // 59: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
 	26,  // 60: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
 	51,  // 61: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
@@ -10130,9 +10279,9 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	23,  // 64: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
 	24,  // 65: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
 	41,  // 66: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	119, // 67: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	120, // 68: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	121, // 69: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	120, // 67: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	121, // 68: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	122, // 69: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
 	21,  // 70: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
 	22,  // 71: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
 	20,  // 72: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
@@ -10140,24 +10289,24 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	15,  // 74: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
 	50,  // 75: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
 	33,  // 76: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	122, // 77: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	123, // 78: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	124, // 79: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	123, // 77: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	124, // 78: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	125, // 79: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
 	38,  // 80: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	102, // 81: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	103, // 81: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
 	9,   // 82: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
 	44,  // 83: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
 	3,   // 84: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
 	2,   // 85: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
 	49,  // 86: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
 	50,  // 87: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	103, // 88: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	104, // 88: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
 	9,   // 89: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
 	52,  // 90: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
 	58,  // 91: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
 	5,   // 92: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
 	60,  // 93: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	117, // 94: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	118, // 94: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
 	1,   // 95: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
 	61,  // 96: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
 	5,   // 97: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
@@ -10168,14 +10317,14 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	71,  // 102: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
 	13,  // 103: cairn.v1.Result.vm:type_name -> cairn.v1.VM
 	7,   // 104: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	125, // 105: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	126, // 105: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
 	74,  // 106: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
 	75,  // 107: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
 	76,  // 108: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	126, // 109: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	127, // 110: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	127, // 109: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	128, // 110: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
 	73,  // 111: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	125, // 112: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	126, // 112: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
 	7,   // 113: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
 	5,   // 114: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
 	84,  // 115: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
@@ -10186,15 +10335,15 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	11,  // 120: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
 	12,  // 121: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
 	38,  // 122: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	128, // 123: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	129, // 123: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
 	81,  // 124: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	129, // 125: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	130, // 125: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
 	80,  // 126: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
 	78,  // 127: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	124, // 128: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	125, // 129: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	130, // 130: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	131, // 131: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	125, // 128: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	126, // 129: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	131, // 130: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	132, // 131: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
 	5,   // 132: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
 	7,   // 133: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
 	5,   // 134: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
@@ -10205,43 +10354,44 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	85,  // 139: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
 	85,  // 140: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
 	82,  // 141: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	132, // 142: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	133, // 142: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
 	85,  // 143: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
 	7,   // 144: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
 	13,  // 145: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	133, // 146: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	124, // 147: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	125, // 148: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	134, // 146: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	125, // 147: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	126, // 148: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
 	89,  // 149: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	91,  // 150: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	89,  // 151: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	18,  // 152: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	72,  // 153: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	72,  // 154: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	86,  // 155: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	88,  // 156: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	90,  // 157: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	93,  // 158: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	94,  // 159: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	134, // 160: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	135, // 161: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	96,  // 162: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	70,  // 163: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	77,  // 164: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	79,  // 165: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	87,  // 166: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	89,  // 167: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	92,  // 168: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	95,  // 169: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	95,  // 170: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	136, // 171: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	137, // 172: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	97,  // 173: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	163, // [163:174] is the sub-list for method output_type
-	152, // [152:163] is the sub-list for method input_type
-	152, // [152:152] is the sub-list for extension type_name
-	152, // [152:152] is the sub-list for extension extendee
-	0,   // [0:152] is the sub-list for field type_name
+	90,  // 150: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	92,  // 151: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	89,  // 152: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	18,  // 153: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	72,  // 154: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	72,  // 155: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	86,  // 156: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	88,  // 157: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	91,  // 158: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	94,  // 159: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	95,  // 160: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	135, // 161: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	136, // 162: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	97,  // 163: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	70,  // 164: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	77,  // 165: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	79,  // 166: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	87,  // 167: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	89,  // 168: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	93,  // 169: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	96,  // 170: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	96,  // 171: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	137, // 172: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	138, // 173: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	98,  // 174: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	164, // [164:175] is the sub-list for method output_type
+	153, // [153:164] is the sub-list for method input_type
+	153, // [153:153] is the sub-list for extension type_name
+	153, // [153:153] is the sub-list for extension extendee
+	0,   // [0:153] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -10340,7 +10490,7 @@ func file_proto_pb_meta_proto_init() {
 		(*QueryRequest_Networks)(nil),
 	}
 	file_proto_pb_meta_proto_msgTypes[80].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[89].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[90].OneofWrappers = []any{
 		(*Change_Volume)(nil),
 		(*Change_Host)(nil),
 		(*Change_Store)(nil),
@@ -10355,7 +10505,7 @@ func file_proto_pb_meta_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_meta_proto_rawDesc), len(file_proto_pb_meta_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   102,
+			NumMessages:   103,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

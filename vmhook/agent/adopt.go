@@ -163,7 +163,7 @@ func (a *Agent) bury(dir, name string) error {
 		a.report(name, why, err)
 		return err
 	}
-	err = errors.Join(machine.RemoveDoor(dir, name), a.detach(volumes))
+	err = errors.Join(machine.RemoveDiskSocket(dir, name), a.detach(volumes))
 	a.report(name, why, err)
 	return errors.Join(err, machine.Forget(dir, name))
 }

@@ -102,7 +102,7 @@ type vm struct {
 	name    string
 	volumes names                  // of its disks
 	uid     int                    // its user; 0: it has none of its own. Guarded by the agent's mu
-	door    net.Listener           // its disks' socket; nil: the host's
+	socket  net.Listener           // its disks' socket; nil: the host's
 	helpers map[string][]io.Closer // of its cards, by name; they end with it. Guarded by attaching once it runs
 	talks   string                 // who has its console; "": nobody. Guarded by the agent's mu
 

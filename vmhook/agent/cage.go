@@ -79,7 +79,7 @@ func (a *Agent) enclose(e *vm, spec *machine.Spec) error {
 		}
 		c.UID = e.uid
 	}
-	path, err := machine.OpenDoor(a.cfg.Dir, e.name, c)
+	path, err := machine.OpenDiskSocket(a.cfg.Dir, e.name, c)
 	if err != nil {
 		return err
 	}
@@ -87,7 +87,7 @@ func (a *Agent) enclose(e *vm, spec *machine.Spec) error {
 		spec.Disks[i].URI = nbd.UnixURI(spec.Disks[i].Name, path)
 	}
 	spec.Cage = c
-	a.serve(e, c.Door)
+	a.serve(e, c.DiskSocket)
 	return nil
 }
 
@@ -121,7 +121,7 @@ func (a *Agent) readmit(e *vm) error {
 	a.mu.Lock()
 	e.uid = c.UID
 	a.mu.Unlock()
-	l, err := e.m.Door()
+	l, err := e.m.DiskSocket()
 	if err == nil {
 		a.serve(e, l)
 	}
@@ -129,15 +129,15 @@ func (a *Agent) readmit(e *vm) error {
 }
 
 func (a *Agent) serve(e *vm, l net.Listener) {
-	e.door = l
+	e.socket = l
 	a.cfg.Isolation.Serve(l, e.volumes.has)
 }
 
 // shut ends the serving of a machine that has ended, or did not start.
 func (a *Agent) shut(e *vm) error {
 	err := e.cut()
-	if e.door == nil {
+	if e.socket == nil {
 		return err
 	}
-	return errors.Join(err, e.door.Close(), machine.RemoveDoor(a.cfg.Dir, e.name))
+	return errors.Join(err, e.socket.Close(), machine.RemoveDiskSocket(a.cfg.Dir, e.name))
 }

@@ -95,12 +95,12 @@ func TestDisksWaitForTheNextHostProcess(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	door := e.door.Addr().String()
+	path := e.socket.Addr().String()
 	first.Close()
-	if err := e.door.Close(); err != nil {
+	if err := e.socket.Close(); err != nil {
 		t.Fatal(err)
 	}
-	c, err := net.Dial("unix", door)
+	c, err := net.Dial("unix", path)
 	if err != nil {
 		t.Fatalf("there is no queue to wait in: %v", err)
 	}

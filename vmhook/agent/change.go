@@ -95,7 +95,7 @@ func (a *Agent) plug(ctx context.Context, e *vm, v *pb.VM, name string) error {
 		return fmt.Errorf("VM %s: attach volume %s: %w", e.name, name, err)
 	}
 	if e.m.Spec().Cage != nil {
-		uri = nbd.UnixURI(name, machine.DoorPath(a.cfg.Dir, e.name))
+		uri = nbd.UnixURI(name, machine.DiskSocketPath(a.cfg.Dir, e.name))
 	}
 	e.volumes.add(name)
 	d := diskOf(v, name, uri)

@@ -14,6 +14,7 @@ import (
 type Limits struct {
 	MemoryBytes uint64
 	Tasks       int // processes and threads
+	CPUs        int // its weight where processors are short; it may keep one more busy than these
 }
 
 // cgroups is where the kernel's control groups are.
@@ -26,7 +27,7 @@ func groupsOf(root string, uid int) (groups []string, v2 bool) {
 	if _, err := os.Stat(filepath.Join(root, "cgroup.controllers")); err == nil {
 		return []string{filepath.Join(root, name)}, true
 	}
-	return []string{filepath.Join(root, "memory", name), filepath.Join(root, "pids", name)}, false
+	return []string{filepath.Join(root, "memory", name), filepath.Join(root, "pids", name), filepath.Join(root, "cpu", name)}, false
 }
 
 // Limit makes the control groups of a user, and puts his program into them; Unlimit
@@ -45,17 +46,18 @@ func Limit(uid, pid int, l Limits) error {
 
 // TryLimits says why there can be no limits on this machine; nil: there can.
 func TryLimits(uid int) error {
-	_, err := limit(cgroups, uid, Limits{MemoryBytes: 1 << 30, Tasks: 1})
+	_, err := limit(cgroups, uid, Limits{MemoryBytes: 1 << 30, Tasks: 1, CPUs: 1})
 	return errors.Join(err, Unlimit(uid))
 }
 
 func limit(root string, uid int, l Limits) (groups []string, err error) {
 	groups, v2 := groupsOf(root, uid)
-	memory, pids := filepath.Join(groups[0], "memory.max"), filepath.Join(groups[len(groups)-1], "pids.max")
+	cpu := groups[len(groups)-1]
+	memory, pids := filepath.Join(cpu, "memory.max"), filepath.Join(cpu, "pids.max")
 	if v2 {
 		err = os.WriteFile(filepath.Join(root, "cgroup.subtree_control"), []byte("+memory +pids"), 0)
 	} else {
-		memory = filepath.Join(groups[0], "memory.limit_in_bytes")
+		groups, memory, pids = groups[:2], filepath.Join(groups[0], "memory.limit_in_bytes"), filepath.Join(groups[1], "pids.max")
 	}
 	for _, g := range groups {
 		if merr := os.Mkdir(g, 0o755); err == nil && !errors.Is(merr, os.ErrExist) {
@@ -68,7 +70,26 @@ func limit(root string, uid int, l Limits) (groups []string, err error) {
 	if err == nil {
 		err = os.WriteFile(pids, []byte(strconv.Itoa(l.Tasks)), 0)
 	}
+	if err == nil && limitCPU(root, cpu, v2, l.CPUs) == nil && !v2 { // a kernel may lack that one, and the others do without
+		groups = append(groups, cpu)
+	}
 	return groups, err
+}
+
+// periodUs is the kernel's, of which a program gets so many times as it may have processors.
+const periodUs = 100_000
+
+func limitCPU(root, group string, v2 bool, cpus int) error {
+	set := func(dir, name string, value any) error {
+		return os.WriteFile(filepath.Join(dir, name), fmt.Append(nil, value), 0)
+	}
+	if v2 {
+		return errors.Join(set(root, "cgroup.subtree_control", "+memory +pids +cpu"), set(group, "cpu.weight", min(100*cpus, 10_000)), set(group, "cpu.max", (cpus+1)*periodUs))
+	}
+	if err := os.Mkdir(group, 0o755); err != nil && !errors.Is(err, os.ErrExist) {
+		return err
+	}
+	return errors.Join(set(group, "cpu.shares", 1024*cpus), set(group, "cpu.cfs_quota_us", (cpus+1)*periodUs))
 }
 
 // A program that has ended is in its groups until its parent has heard of it.

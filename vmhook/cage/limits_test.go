@@ -9,8 +9,8 @@ import (
 // TestLimitsOfBothVersions writes into folders that look like control groups.
 func TestLimitsOfBothVersions(t *testing.T) {
 	for version, want := range map[string]map[string]string{
-		"1": {"memory/cairn-vm-7/memory.limit_in_bytes": "4096", "pids/cairn-vm-7/pids.max": "9"},
-		"2": {"cgroup.subtree_control": "+memory +pids", "cairn-vm-7/memory.max": "4096", "cairn-vm-7/pids.max": "9"},
+		"1": {"memory/cairn-vm-7/memory.limit_in_bytes": "4096", "pids/cairn-vm-7/pids.max": "9", "cpu/cairn-vm-7/cpu.shares": "2048", "cpu/cairn-vm-7/cpu.cfs_quota_us": "300000"},
+		"2": {"cgroup.subtree_control": "+memory +pids +cpu", "cairn-vm-7/cpu.weight": "200", "cairn-vm-7/cpu.max": "300000", "cairn-vm-7/memory.max": "4096", "cairn-vm-7/pids.max": "9"},
 	} {
 		root := t.TempDir()
 		if version == "2" {
@@ -18,12 +18,12 @@ func TestLimitsOfBothVersions(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		for _, dir := range []string{"memory", "pids"} {
+		for _, dir := range []string{"memory", "pids", "cpu"} {
 			if err := os.Mkdir(filepath.Join(root, dir), 0o700); err != nil {
 				t.Fatal(err)
 			}
 		}
-		groups, err := limit(root, 7, Limits{MemoryBytes: 4096, Tasks: 9})
+		groups, err := limit(root, 7, Limits{MemoryBytes: 4096, Tasks: 9, CPUs: 2})
 		if err != nil || len(groups) == 0 {
 			t.Errorf("version %s: %v, %v", version, groups, err)
 		}

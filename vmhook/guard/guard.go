@@ -22,6 +22,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/cairnstore/cairn/meta/access"
+	"github.com/cairnstore/cairn/meta/audit"
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/fence"
 	"github.com/cairnstore/cairn/meta/grantor"
@@ -39,6 +40,7 @@ type Config struct {
 	Meta     []string // addresses of metadata nodes, to begin with
 	Keys     *keyring.Ring
 	Listener net.Listener // where others ask this guard, once it is a witness; closed by Run
+	Audit    *audit.Log   // of requests; nil: none; its owner closes it
 	OpenGate OpenGate     // of the guests' network cards; nil: they have none
 	Log      *slog.Logger // nil: slog.Default()
 }
@@ -113,7 +115,8 @@ const maxCalls = 64
 
 // server answers other guards.
 func (g *Guard) server() *grpc.Server {
-	srv := grpc.NewServer(grpc.Creds(g.cfg.Keys.Credentials("")), grpc.UnaryInterceptor(access.Unary), grpc.StreamInterceptor(access.Stream),
+	srv := grpc.NewServer(grpc.Creds(g.cfg.Keys.Credentials("")),
+		grpc.ChainUnaryInterceptor(g.cfg.Audit.Unary, access.Unary), grpc.ChainStreamInterceptor(g.cfg.Audit.Stream, access.Stream),
 		grpc.MaxConcurrentStreams(maxCalls), grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}))
 	pb.RegisterGrantorServer(srv, g.grants)
 	return srv

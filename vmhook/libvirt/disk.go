@@ -6,6 +6,7 @@
 // nothing about a volume: what it needs of cairn is an interface.
 //
 //	disk     a disk in libvirt's words
+//	domain   one of cairn's VMs in them
 //	decide   what is to be done for one machine: no I/O
 //	watch    the connection to libvirtd, and who is looked at when
 //	look     one machine: asks, has it decided, does it
@@ -74,7 +75,10 @@ var buses = map[string]string{"vd": "virtio", "sd": "scsi"}
 
 // XML is the disk for a libvirt of a version. An I/O error stops the machine and does not
 // reach its guest, which would set its file system read-only.
-func (d Disk) XML(v Version) (string, error) {
+func (d Disk) XML(v Version) (string, error) { return d.element(v, "disk", "") }
+
+// element is XML for any kind of device, with more lines at its end.
+func (d Disk) element(v Version, device, more string) (string, error) {
 	bus := ""
 	if len(d.Target) == 3 && d.Target[2] >= 'a' && d.Target[2] <= 'z' {
 		bus = buses[d.Target[:2]]
@@ -86,13 +90,13 @@ func (d Disk) XML(v Version) (string, error) {
 	if v >= knowsReconnect {
 		reconnect = fmt.Sprintf("    <reconnect delay='%d'/>\n", ReconnectSeconds)
 	}
-	return fmt.Sprintf(`<disk type='network' device='disk'>
+	return fmt.Sprintf(`<disk type='network' device='%s'>
   <driver name='qemu' type='raw' cache='none' discard='unmap' error_policy='stop' rerror_policy='stop'/>
   <source protocol='nbd' name='%s'>
     <host transport='unix' socket='%s'/>
 %s  </source>
   <target dev='%s' bus='%s'/>
-</disk>`, attribute(d.Export), attribute(d.Socket), reconnect, d.Target, bus), nil
+%s</disk>`, device, attribute(d.Export), attribute(d.Socket), reconnect, d.Target, bus, more), nil
 }
 
 // attribute is a value between single quotes.

@@ -28,17 +28,17 @@ import (
 type Cage struct {
 	UID int `json:"uid"` // its user; 0: the host process's, in a user namespace
 
-	// Door is where QEMU's disks are served. QEMU holds it too, so that it outlives
-	// the host's process: what connects meanwhile waits for the next one (Door).
-	Door *Door `json:"-"`
+	// DiskSocket is where QEMU's disks are served. QEMU holds it too, so that it outlives
+	// the host's process: what connects meanwhile waits for the next one (DiskSocket).
+	DiskSocket *DiskSocket `json:"-"`
 }
 
-// Door is a listening socket that a QEMU holds as well. One that was taken over can make
+// DiskSocket is a listening socket that a QEMU holds as well. One that was taken over can make
 // Accept block here, so Close does not wait for that.
-type Door struct{ *net.UnixListener }
+type DiskSocket struct{ *net.UnixListener }
 
 // Close implements net.Listener.
-func (d *Door) Close() error {
+func (d *DiskSocket) Close() error {
 	go func() { _ = d.UnixListener.Close() }() // it has nothing to lose
 	return nil
 }
@@ -48,7 +48,7 @@ const (
 	monitorFD = 3 + iota
 	qmpFD
 	consoleFD
-	doorFD // of a caged one
+	diskSocketFD // of a caged one
 	agentFD
 	nicFD // the first of the cards'
 )
@@ -63,7 +63,7 @@ const (
 
 // limits is what a machine may take; a healthy one never comes near.
 func (s *Spec) limits() cage.Limits {
-	l := cage.Limits{MemoryBytes: s.MemoryBytes + s.MemoryBytes/4 + memoryOwn, Tasks: s.CPUs + tasksOwn}
+	l := cage.Limits{MemoryBytes: s.MemoryBytes + s.MemoryBytes/4 + memoryOwn, Tasks: s.CPUs + tasksOwn, CPUs: s.CPUs}
 	if s.Accel.Name != "kvm" {
 		l.MemoryBytes += memoryTranslated
 	}
@@ -230,9 +230,9 @@ func sockets(s *Spec, f files) (out []*os.File, err error) {
 	}
 	for _, path := range []string{f.monitor, f.qmp, f.console, f.disks, f.agent} {
 		if path == f.disks {
-			if s.Cage == nil || s.Cage.Door == nil {
+			if s.Cage == nil || s.Cage.DiskSocket == nil {
 				out = append(out, nil) // a gap keeps the numbers
-			} else if err = add(s.Cage.Door); err != nil {
+			} else if err = add(s.Cage.DiskSocket); err != nil {
 				return out, err
 			}
 			continue
@@ -283,9 +283,9 @@ func (m *Machine) Outlet() (net.Listener, error) {
 	return l, nil
 }
 
-// OpenDoor makes the socket for the disks of a machine that is to be started in dir,
+// OpenDiskSocket makes the socket for the disks of a machine that is to be started in dir,
 // and returns its path.
-func OpenDoor(dir, name string, c *Cage) (path string, err error) {
+func OpenDiskSocket(dir, name string, c *Cage) (path string, err error) {
 	f := filesOf(dir, name)
 	if err := os.MkdirAll(f.dir, 0o700); err != nil {
 		return "", status.Errorf(status.IO, "VM directory: %w", err)
@@ -297,16 +297,16 @@ func OpenDoor(dir, name string, c *Cage) (path string, err error) {
 	if err != nil {
 		return "", err
 	}
-	c.Door = &Door{l}
+	c.DiskSocket = &DiskSocket{l}
 	if err := errors.Join(os.Chmod(f.disks, 0o600), c.give(f.disks)); err != nil {
-		return "", errors.Join(status.Errorf(status.IO, "socket of a VM: %w", err), c.Door.Close())
+		return "", errors.Join(status.Errorf(status.IO, "socket of a VM: %w", err), c.DiskSocket.Close())
 	}
 	return f.disks, nil
 }
 
-// RemoveDoor removes the socket of a machine that has ended. (What a door says of its own
+// RemoveDiskSocket removes the socket of a machine that has ended. (What a socket says of its own
 // path is QEMU's word.)
-func RemoveDoor(dir, name string) error {
+func RemoveDiskSocket(dir, name string) error {
 	if err := os.Remove(filesOf(dir, name).disks); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return status.Errorf(status.IO, "socket of a VM: %w", err)
 	}
@@ -326,11 +326,11 @@ func (m *Machine) fileOf(number int) (*os.File, error) {
 	return os.NewFile(uintptr(fd), "of QEMU"), nil
 }
 
-// Door is the socket of an adopted machine's disks, from QEMU, which has kept it while
+// DiskSocket is the socket of an adopted machine's disks, from QEMU, which has kept it while
 // there was no host process. What a QEMU that was taken over gives instead brings
 // nobody but itself.
-func (m *Machine) Door() (*Door, error) {
-	file, err := m.fileOf(doorFD)
+func (m *Machine) DiskSocket() (*DiskSocket, error) {
+	file, err := m.fileOf(diskSocketFD)
 	if errors.Is(err, status.NotFound) {
 		return nil, err
 	}
@@ -338,16 +338,16 @@ func (m *Machine) Door() (*Door, error) {
 		l, lerr := net.FileListener(file)
 		err = errors.Join(lerr, file.Close())
 		if u, ok := l.(*net.UnixListener); ok && err == nil {
-			return &Door{u}, nil
+			return &DiskSocket{u}, nil
 		}
 	}
 	// Not every kernel lets it be had. QEMU looks for a new one by its own clock.
 	c := *m.spec.Cage
-	if _, derr := OpenDoor(m.spec.Dir, m.spec.Name, &c); derr != nil {
+	if _, derr := OpenDiskSocket(m.spec.Dir, m.spec.Name, &c); derr != nil {
 		return nil, errors.Join(err, derr)
 	}
-	return c.Door, nil
+	return c.DiskSocket, nil
 }
 
-// DoorPath is where a caged machine finds its disks.
-func DoorPath(dir, name string) string { return filesOf(dir, name).disks }
+// DiskSocketPath is where a caged machine finds its disks.
+func DiskSocketPath(dir, name string) string { return filesOf(dir, name).disks }

@@ -192,16 +192,27 @@ func (r *rig) join() string {
 	return r.sh("while ! [ -s /tmp/rc ]; do usleep 50000; done; cat /tmp/out; [ $(cat /tmp/rc) = 0 ] || { cat /tmp/err; false; }")
 }
 
+// failWhileWriting has the guest write a file again and again, and then the server answer EIO:
+// a guest that an error has stopped would take no command. written ends it, and gives the file's hash.
+func (r *rig) failWhileWriting(name string) (written func() string) {
+	r.t.Helper()
+	r.background(fmt.Sprintf("(while dd if=/dev/urandom of=/mnt/%[1]s bs=64k count=32 conv=fsync || exit 1; [ ! -e /tmp/%[1]s ]; do :; done) && sha256sum < /mnt/%[1]s", name))
+	if err := os.WriteFile(r.nbd.errs, nil, 0o600); err != nil {
+		r.t.Fatal(err)
+	}
+	return func() string {
+		r.sh(": > /tmp/" + name)
+		return r.join()
+	}
+}
+
 // TestErrorsOfTheDiskStopTheGuest makes the server answer EIO: the guest stops
 // without seeing it, and goes on by itself once the disk is well, also when
 // that takes several attempts.
 func TestErrorsOfTheDiskStopTheGuest(t *testing.T) {
 	r := boot(t, gib)
 	sum := r.fill()
-	if err := os.WriteFile(r.nbd.errs, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	r.background("dd if=/dev/urandom of=/mnt/other bs=64k count=32 conv=fsync && sha256sum < /mnt/other")
+	written := r.failWhileWriting("other")
 	await(t, r.ctx, "two attempts at healing", func() bool { return r.m.Status().IOErrors >= 3 })
 	if s := r.m.Status(); s.State == "io-error" && s.Detail == "" {
 		t.Errorf("a machine that waits does not say for what: %+v", s)
@@ -218,7 +229,7 @@ func TestErrorsOfTheDiskStopTheGuest(t *testing.T) {
 	if err := r.m.Resume(r.ctx); err != nil {
 		t.Fatal(err)
 	}
-	other := r.join()
+	other := written()
 	r.state("running")
 	if got := r.cold(); got != sum {
 		t.Errorf("the old file reads %s, was %s", got, sum)
@@ -228,12 +239,10 @@ func TestErrorsOfTheDiskStopTheGuest(t *testing.T) {
 	}
 	// Again, with the server gone for a while too, and the disk's recovery left
 	// to a host process that comes later.
-	if err := os.WriteFile(r.nbd.errs, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	before := r.m.Status().IOErrors
-	r.background("dd if=/dev/urandom of=/mnt/third bs=64k count=32 conv=fsync")
-	await(t, r.ctx, "another I/O error", func() bool { return r.m.Status().IOErrors > before })
+	written = r.failWhileWriting("third")
+	r.m.ops.Lock() // a guest that this process had let go on would wait for the server, without an error
+	context.AfterFunc(r.m.ctx, r.m.ops.Unlock)
+	await(t, r.ctx, "another I/O error", func() bool { return r.m.refresh(r.ctx) == nil && r.m.Status().State == "io-error" })
 	r.m.Release()
 	r.nbd.kill()
 	if err := os.Remove(r.nbd.errs); err != nil {
@@ -249,7 +258,7 @@ func TestErrorsOfTheDiskStopTheGuest(t *testing.T) {
 		return s.State == "io-error" && strings.Contains(s.Detail, "server is not there")
 	})
 	r.nbd.start()
-	r.join()
+	written()
 	r.state("running")
 	r.guestErrors()
 	if s := r.m.Status(); s.Detail != "" {

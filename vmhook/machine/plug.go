@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"slices"
 	"time"
@@ -198,7 +199,8 @@ func (m *Machine) AddCPUs(ctx context.Context, n int) error {
 		}
 	}
 	m.useCPUs(ctx, n)
-	return nil
+	spec := m.Spec()
+	return spec.limit(m.rec.PID, io.Discard) // without limits, its log has said so at its start
 }
 
 func (m *Machine) noteCPUs(n int) error {

@@ -19,9 +19,10 @@ const shortWait = 30 * time.Second
 
 // Session is an admin's way to a cluster.
 type Session struct {
-	Meta *metaclient.Client
-	Who  string                           // for the event log
-	Say  func(format string, args ...any) // to the person: what was done, or is waited for
+	Meta  *metaclient.Client
+	Lines *Lines                           // nil: each question to a host has a connection of its own
+	Who   string                           // for the event log
+	Say   func(format string, args ...any) // to the person: what was done, or is waited for
 	// Progress begins to show how much of total bytes is done.
 	Progress func(what string, total int64) Progress
 

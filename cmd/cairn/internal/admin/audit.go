@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -51,11 +52,14 @@ func (s *Session) AuditNotes(ctx context.Context) (out []audit.Note, err error) 
 // CompareAudit says what a file, with the older or newer one beside it, has of the lines that
 // were noted; one that lacks any is an error.
 func CompareAudit(file string, noted []audit.Note) (found string, err error) {
-	if strings.HasSuffix(strings.TrimSuffix(file, ".1"), ".refused") {
+	newest := strings.TrimSuffix(file, ".1")
+	if strings.HasSuffix(newest, ".refused") {
 		return "the cluster notes nothing of those whom it has let in nowhere", nil
 	}
+	if filepath.Base(newest) == audit.GuardFile {
+		return "the cluster notes nothing of a guard's file", nil
+	}
 	var files []io.Reader
-	newest := strings.TrimSuffix(file, ".1")
 	for _, name := range []string{newest + ".1", newest} {
 		f, oerr := os.Open(name)
 		if errors.Is(oerr, os.ErrNotExist) && name != file {

@@ -9,6 +9,7 @@ import (
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // Ban closes a host's keys for good, and has what it serves served elsewhere. Disks of its
@@ -28,11 +29,14 @@ func (s *Session) Ban(ctx context.Context, host string) error {
 	if err != nil {
 		return err
 	}
-	if err := s.Do(ctx, &pb.Command{Op: &pb.Command_ChangeTrust{ChangeTrust: &pb.ChangeTrust{Remove: []string{keyring.HostName(host)}}}}); err != nil {
-		return err
-	}
 	hosts, err := s.Meta.Hosts(ctx)
 	if err != nil {
+		return err
+	}
+	err = s.Do(ctx, &pb.Command{Op: &pb.Command_ChangeTrust{ChangeTrust: &pb.ChangeTrust{Remove: []string{keyring.HostName(host)}}}})
+	if errors.Is(err, status.NotFound) && slices.ContainsFunc(hosts, func(h *pb.HostState) bool { return h.Host.Name == host }) {
+		s.Say("host %s has no key any more", host) // a ban that was interrupted goes on
+	} else if err != nil {
 		return err
 	}
 	up := slices.DeleteFunc(inService(hosts), func(h string) bool { return h == host })

@@ -60,7 +60,7 @@ func (s *Session) netEvents(ctx context.Context, hosts []*pb.HostState) (out []*
 	for i, h := range hosts {
 		if h.Up {
 			wg.Go(func() {
-				_ = AskNet(ctx, s.Meta, h.Host, &of[i], pb.HostControlClient.NetEvents, &pb.NetRequest{}) // what it saw is missing, and it is told to be silent
+				_ = s.AskNet(ctx, h.Host, &of[i], pb.HostControlClient.NetEvents, &pb.NetRequest{}) // what it saw is missing, and it is told to be silent
 			})
 		}
 	}

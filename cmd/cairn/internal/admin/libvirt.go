@@ -20,27 +20,56 @@ func (s *Session) VolumeXML(ctx context.Context, name, host, target, version str
 	if err != nil {
 		return "", err
 	}
+	socket, of, err := s.libvirtOf(ctx, v, host, version)
+	if err != nil {
+		return "", err
+	}
+	return libvirt.Disk{Export: v.Name, Socket: socket, Target: target}.XML(of)
+}
+
+// DomainXML is the same for a whole VM.
+func (s *Session) DomainXML(ctx context.Context, name, host, version string) (string, error) {
+	vm, err := s.Vm(ctx, name)
+	if err != nil {
+		return "", err
+	}
+	v, err := s.Meta.Volume(ctx, vm.Volume)
+	if err != nil {
+		return "", err
+	}
+	socket, of, err := s.libvirtOf(ctx, v, host, version)
+	if err != nil {
+		return "", err
+	}
+	text, lacks, err := libvirt.Domain(vm, socket, of)
+	for _, what := range lacks {
+		s.Say("libvirt does not get %s", what)
+	}
+	return text, err
+}
+
+// libvirtOf is the socket and the version of libvirt that a volume is written down for.
+func (s *Session) libvirtOf(ctx context.Context, v *pb.Volume, host, version string) (socket string, of libvirt.Version, err error) {
 	if host == "" {
 		if host, err = s.chooseHost(ctx, v, false); err != nil {
-			return "", err
+			return "", 0, err
 		}
 	}
 	st, err := metaclient.OnHost(ctx, s.Meta, host, pb.HostControlClient.HostStatus, &pb.HostStatusRequest{})
 	if err != nil {
-		return "", err
+		return "", 0, err
 	}
 	if st.Nbd == "" {
-		return "", status.Errorf(status.Unsupported, "host %s does not tell where its NBD socket is: its program is older than this one", host)
+		return "", 0, status.Errorf(status.Unsupported, "host %s does not tell where its NBD socket is: its program is older than this one", host)
 	}
-	var of libvirt.Version
 	if version != "" {
-		if of, err = libvirt.ParseVersion(version); err != nil {
-			return "", err
-		}
-	} else if of, err = libvirt.Ask(libvirt.DefaultSocket); err != nil {
+		of, err = libvirt.ParseVersion(version)
+		return st.Nbd, of, err
+	}
+	if of, err = libvirt.Ask(libvirt.DefaultSocket); err != nil {
 		s.Say("no libvirtd answers here: this suits every version, and --libvirt 9.2.0 or later gives a disk that waits for a gateway by itself")
 	}
-	return libvirt.Disk{Export: v.Name, Socket: st.Nbd, Target: target}.XML(of)
+	return st.Nbd, of, nil
 }
 
 // watched gives libvirt's watcher what it needs of a cluster.

@@ -72,7 +72,7 @@ func (s *Session) NetView(ctx context.Context) (*Network, error) {
 		w.Names[h.Host.DataAddr] = h.Host.Name
 		wg.Go(func() {
 			r := &agent.HostReport{}
-			if AskNet(ctx, s.Meta, h.Host, r, pb.HostControlClient.NetReport, &pb.NetRequest{}) == nil {
+			if s.AskNet(ctx, h.Host, r, pb.HostControlClient.NetReport, &pb.NetRequest{}) == nil {
 				reports[i] = r
 			}
 		})
@@ -147,10 +147,10 @@ func Bit(b bool) int {
 const netWait = 2 * time.Second
 
 // AskNet asks one host and reads its JSON.
-func AskNet(ctx context.Context, c *metaclient.Client, h *pb.Host, into any, call metaclient.HostCall[*pb.NetRequest, *pb.NetReply], q *pb.NetRequest) error {
+func (s *Session) AskNet(ctx context.Context, h *pb.Host, into any, call metaclient.HostCall[*pb.NetRequest, *pb.NetReply], q *pb.NetRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, netWait)
 	defer cancel()
-	r, err := metaclient.CallHost(ctx, c, h, call, q)
+	r, err := lookAt(ctx, s, h, call, q)
 	if err != nil {
 		return err
 	}

@@ -3,9 +3,7 @@ package admin
 import (
 	"context"
 	"fmt"
-	"sync"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -79,41 +77,40 @@ type Activity struct {
 }
 
 func (s *Session) Activity(ctx context.Context) (*Activity, error) {
-	hosts, err := s.Meta.Hosts(ctx)
+	all, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Hosts{Hosts: true}, WithPlaced: true})
 	if err != nil {
 		return nil, err
 	}
+	s.Lines.keep(all.Hosts)
 	out := &Activity{Counts: map[string]history.Counts{}}
-	var mu sync.Mutex // guards out.Counts and out.Out
-	var wg sync.WaitGroup
-	turns := make(chan struct{}, health.HostsAtOnce)
-	for _, h := range hosts {
-		if !h.Up {
-			continue
-		}
+	for _, h := range all.Hosts {
 		for _, st := range h.Stores {
-			if st.Up && st.Usage != nil {
-				out.Stores = append(out.Stores, history.Store{Host: h.Host.Name, ID: fmt.Sprintf("%x", st.Store.Id), Leaves: h.Host.Drained || st.Store.Retired, Live: st.Usage.LiveBytes})
+			x := history.Store{Host: h.Host.Name, ID: fmt.Sprintf("%x", st.Store.Id), Leaves: h.Host.Drained || st.Store.Retired, Live: st.Usage.GetLiveBytes()}
+			switch {
+			case !st.Up && h.LastSeenMs < 0 && !st.Replaced && st.PlacedBytes > 0, st.Up && st.Usage == nil: // a new leader has not heard of it yet
+				continue
+			case !st.Up:
+				x.Lost, x.Leaves, x.Live = true, st.Replaced, st.PlacedBytes
 			}
+			out.Stores = append(out.Stores, x)
 		}
-		turns <- struct{}{}
-		wg.Go(func() {
-			defer func() { <-turns }()
-			ctx, cancel := context.WithTimeout(ctx, health.HostWait)
-			defer cancel()
-			if rep, err := metaclient.CallHost(ctx, s.Meta, h.Host, pb.HostControlClient.HostStatus, &pb.HostStatusRequest{}); err == nil {
-				mu.Lock()
-				defer mu.Unlock()
-				out.add(rep)
-			}
-		})
 	}
-	wg.Wait()
+	var heard *hearing
+	if s.Lines == nil || len(all.Hosts) <= manyHosts {
+		heard = s.askHosts(ctx, all.Hosts)
+	} else if heard, err = s.hear(ctx, all.Hosts); err != nil {
+		return nil, err
+	} else {
+		s.Lines.heard.Store(heard)
+	}
+	for _, rep := range heard.said {
+		out.add(rep)
+	}
 	return out, nil
 }
 
 func (a *Activity) add(rep *pb.HostStatusReply) {
-	for _, v := range rep.Attachments {
+	for _, v := range rep.GetAttachments() {
 		a.Counts[v.Volume] = history.Counts{ReadOps: v.ReadOps, ReadBytes: v.ReadBytes, ReadUs: v.ReadUs, WriteOps: v.WriteOps, WriteBytes: v.WriteBytes, WriteUs: v.WriteUs}
 		for _, r := range v.Replicas {
 			if r.State != "in-sync" && r.State != "origin" {

@@ -10,7 +10,6 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
-	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -34,7 +33,7 @@ func (s *Session) MetaViews(ctx context.Context) []health.MetaNode {
 			heard = units.Time(n.HeardUnixNs)
 		}
 		out = append(out, health.MetaNode{Heard: heard, ClockMs: clockOff(n.UnixNs, time.Now()), Program: n.Program, ID: cmp.Or(n.Name, n.Id), Name: n.Name, Member: n.Id, Role: n.Role, Addr: n.Addr, State: n.State, Leader: n.Leader, Term: n.Term, Applied: n.Applied,
-			StateHash: fmt.Sprintf("%016x", n.StateHash), FreeBytes: n.FreeBytes, Knows: n.Format, Uses: n.FormatInUse, Detail: n.Detail, Refused: n.Refused})
+			StateHash: fmt.Sprintf("%016x", n.StateHash), FreeBytes: n.FreeBytes, Knows: n.Format, Uses: n.FormatInUse, Detail: n.Detail, Refused: n.Refused, Work: n.Work})
 	}
 	return out
 }
@@ -60,45 +59,13 @@ func clockOff(unixNs int64, now time.Time) int64 {
 	return time.Unix(0, unixNs).Sub(now).Milliseconds()
 }
 
-// said asks every host that is up for what its gateway and stores do, and notes who
-// does not answer.
-func (s *Session) said(ctx context.Context, hosts []*pb.HostState, views []health.Host) map[string]*pb.HostStatusReply {
-	reps := make([]*pb.HostStatusReply, len(hosts))
-	var wg sync.WaitGroup
-	turns := make(chan struct{}, health.HostsAtOnce)
-	for i, h := range hosts {
-		if !h.Up {
-			continue
-		}
-		turns <- struct{}{}
-		wg.Go(func() {
-			defer func() { <-turns }()
-			ctx, cancel := context.WithTimeout(ctx, health.HostWait)
-			defer cancel()
-			rep, err := metaclient.CallHost(ctx, s.Meta, h.Host, pb.HostControlClient.HostStatus, &pb.HostStatusRequest{})
-			if views[i].Silent = err != nil; err == nil {
-				reps[i], views[i].ClockMs, views[i].Program, views[i].Answers = rep, clockOff(rep.UnixNs, time.Now()), rep.Program, true
-				for _, k := range rep.Keys {
-					views[i].KeyTroubles = append(views[i].KeyTroubles, health.KeyTrouble{Key: k.Name, Why: k.Why, Since: units.Time(k.SinceUnixNs)})
-				}
-				views[i].VMsOpen, views[i].VMsTrouble = rep.VmsOpen, rep.VmsTrouble
-			}
-		})
-	}
-	wg.Wait()
-	out := map[string]*pb.HostStatusReply{}
-	for i, r := range reps {
-		if r != nil {
-			out[hosts[i].Host.Name] = r
-		}
-	}
-	return out
-}
-
 // Cluster gathers everything `cairn status` shows. What it waits for is asked for at
 // the same time: it is to answer within 5 seconds whoever is away.
-func (s *Session) Cluster(ctx context.Context) (*health.Cluster, error) {
-	w := &health.Cluster{Problems: []string{}, Evidence: []health.Finding{}, Hosts: []health.Host{}, Tenants: []health.Tenant{}, Volumes: []health.Volume{}}
+func (s *Session) Cluster(ctx context.Context) (*health.Cluster, error) { return s.cluster(ctx, nil) }
+
+// cluster asks the hosts, unless it is told what they have said.
+func (s *Session) cluster(ctx context.Context, heard *hearing) (*health.Cluster, error) {
+	w := &health.Cluster{Problems: []string{}, Evidence: []health.Finding{}, Hosts: []health.Host{}, Tenants: []health.Tenant{}, Volumes: []health.Volume{}, Work: []health.Work{}}
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	nodes := make(chan []health.MetaNode, 1)
@@ -114,10 +81,6 @@ func (s *Session) Cluster(ctx context.Context) (*health.Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	vrep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Vms{Vms: true}})
-	if err != nil {
-		return nil, err
-	}
 	hosts := hrep.Hosts
 	w.Keys = hrep.Trust
 	w.Open = hrep.Trust == nil
@@ -129,19 +92,19 @@ func (s *Session) Cluster(ctx context.Context) (*health.Cluster, error) {
 	if w.Tenants, err = s.Tenants(ctx); err != nil {
 		return nil, err
 	}
-	var network *Network
-	var nerr error
-	wg.Go(func() { network, nerr = s.NetView(ctx) })
-	said := s.said(ctx, hosts, w.Hosts)
-	w.DownVMs, w.Unguarded = health.DownVMs(vrep.Vms, said), health.Unguarded(vrep.Vms, hosts)
+	if heard == nil {
+		if heard, err = s.hear(ctx, hosts); err != nil {
+			return nil, err
+		}
+	}
+	said := heard.into(w.Hosts)
+	w.DownVMs, w.Unguarded = health.DownVMs(heard.vms, said), health.Unguarded(heard.vms, hosts)
 	w.Meta = <-nodes
 	if !slices.ContainsFunc(w.Meta, func(m health.MetaNode) bool { return m.Leader }) {
 		w.Meta = s.MetaViews(ctx) // from before the leader that has answered since
 	}
-	wg.Wait()
-	for i := range w.Hosts {
-		w.Hosts[i].Fresh(said[w.Hosts[i].Name])
-	}
+	w.Work = health.WorkOf(w.Meta)
+	w.Volumes = slices.Grow(w.Volumes, len(rep.Volumes))
 	for i, v := range rep.Volumes {
 		rep.Volumes[i] = nil // there may be a million: not twice in memory
 		x := ViewVolume(v)
@@ -152,10 +115,7 @@ func (s *Session) Cluster(ctx context.Context) (*health.Cluster, error) {
 		w.Volumes = append(w.Volumes, x)
 	}
 	fs := health.Findings(w, time.Now())
-	if nerr != nil {
-		return nil, nerr
-	}
-	for _, p := range network.Problems {
+	for _, p := range heard.network {
 		fs = append(fs, health.Finding{Severity: health.Warning, What: p, Means: "traffic takes other paths while there are any; a host without one has its copies left out",
 			Next: "`cairn net show` has the whole picture; what works again is used again by itself"})
 	}

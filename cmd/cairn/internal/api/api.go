@@ -15,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/console"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
@@ -43,6 +44,7 @@ type Server struct {
 	keys   *keyring.Ring
 	log    *slog.Logger
 	meta   *metaclient.Client // with this node's own key: to find the cluster, and never for a caller
+	lines  *admin.Lines       // with the same, to hear how hosts are: for the charts, and for callers who may see all
 	srv    *http.Server
 	people *people
 	tasks  *tasks
@@ -89,6 +91,7 @@ func New(cfg *config.MetaNode, keys *keyring.Ring, log *slog.Logger) (*Server, e
 	s := &Server{cfg: cfg, keys: keys, log: log, tasks: newTasks(), past: history.NewLog(), slots: make(chan struct{}, maxAtOnce), joins: make(chan struct{}, joinsAtOnce)}
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	s.meta = metaclient.New(metaclient.Config{Addrs: cfg.APIs(), Who: cfg.ID, Keys: keys})
+	s.lines = &admin.Lines{Meta: s.meta}
 	var err error
 	s.people, err = newPeople(cfg.APIs(), keys)
 	s.srv = &http.Server{ReadHeaderTimeout: headerWait, ReadTimeout: requestWait, WriteTimeout: readerWait, IdleTimeout: time.Minute, MaxHeaderBytes: maxHeader,
@@ -138,6 +141,7 @@ func (s *Server) Close() error {
 	}
 	s.wg.Wait()
 	s.tasks.wg.Wait()
+	s.lines.Close()
 	return errors.Join(err, s.people.close(), s.meta.Close())
 }
 

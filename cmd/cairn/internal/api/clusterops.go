@@ -66,6 +66,7 @@ type Summary struct {
 	Meta     []health.MetaNode `json:"meta"`
 	Hosts    []health.Host     `json:"hosts"`
 	Volumes  Counts            `json:"volumes"`
+	AgeMs    int64             `json:"ageMs"` // of what the hosts themselves have said; above 0 in large clusters
 }
 
 // Counts are of volumes.
@@ -77,11 +78,11 @@ type Counts struct {
 }
 
 func summary(ctx context.Context, s *admin.Session, _ none) (*Summary, error) {
-	w, err := s.Cluster(ctx)
+	w, age, err := s.Glance(ctx)
 	if w == nil {
 		return nil, err
 	}
-	out := &Summary{Cluster: w.Cluster, Problems: w.Problems, Evidence: w.Evidence, Meta: w.Meta, Hosts: w.Hosts}
+	out := &Summary{Cluster: w.Cluster, Problems: w.Problems, Evidence: w.Evidence, Meta: w.Meta, Hosts: w.Hosts, AgeMs: age.Milliseconds()}
 	for _, v := range w.Volumes {
 		out.Volumes.All++
 		out.Volumes.Logical += v.SizeBytes

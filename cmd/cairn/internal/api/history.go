@@ -46,7 +46,7 @@ func (s *Server) savePast() {
 // remember looks at what clients do, with this node's own rights. Who may see it is decided
 // when somebody asks.
 func (s *Server) remember() {
-	sess := &admin.Session{Meta: s.meta, Who: s.cfg.ID, Say: func(string, ...any) {}}
+	sess := &admin.Session{Meta: s.meta, Lines: s.lines, Who: s.cfg.ID, Say: func(string, ...any) {}}
 	s.loadPast()
 	defer s.savePast()
 	tick, save := time.NewTicker(history.FineStep*time.Second), time.NewTicker(pastSave)
@@ -102,7 +102,8 @@ func (s *Server) history(w http.ResponseWriter, r *http.Request) {
 	reply(w, http.StatusOK, s.past.Points(volume, time.Now().Unix(), seconds))
 }
 
-// rebuilds are the copies that this node has seen catch up, and the stores it has seen emptied.
+// rebuilds are the copies that this node has seen catch up, and the stores it has seen emptied
+// or rebuilt.
 func (s *Server) rebuilds(w http.ResponseWriter, r *http.Request) {
 	who, done := s.caller(w, r)
 	if who == nil {

@@ -139,7 +139,11 @@ func (s *Server) answer(w http.ResponseWriter, r *http.Request, o op) {
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), lookWait)
 	defer cancel()
-	out, err := o.run(ctx, session(who, func(string, ...any) {}, nil), in)
+	sess := session(who, func(string, ...any) {}, nil)
+	if who.seesAll() {
+		sess.Lines = s.lines
+	}
+	out, err := o.run(ctx, sess, in)
 	if err != nil {
 		refuse(w, err)
 		return

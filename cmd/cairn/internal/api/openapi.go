@@ -45,7 +45,7 @@ var Document = sync.OnceValue(func() object {
 	past := answer("history", "How fast a volume, or the whole cluster, was read and written; gaps were not seen", []history.Rate{})
 	past["parameters"] = []any{object{"name": "volume", "in": "query", "schema": object{"type": "string"}}, object{"name": "seconds", "in": "query", "description": "so far back; default 3600", "schema": object{"type": "integer"}}}
 	add("GET", "/history", past)
-	add("GET", "/rebuilds", answer("rebuilds", "Copies that catch up and stores that are emptied; of those that are over, how right the estimate was", []history.Rebuild{}))
+	add("GET", "/rebuilds", answer("rebuilds", "Copies that catch up and stores that are emptied or rebuilt elsewhere; of those that are over, how right the estimate was", []history.Rebuild{}))
 	stream := func(name, does string) object {
 		return object{"operationId": name, "summary": does, "responses": object{"200": object{"description": "until the connection ends", "content": object{"text/event-stream": object{"schema": object{"type": "string"}}}}}}
 	}

@@ -28,6 +28,9 @@ type person struct {
 	*way
 }
 
+// seesAll reports whether he may see the whole cluster.
+func (p *person) seesAll() bool { return (&op{asks: seeCluster}).allowed(p.peer) == nil }
+
 // way is what all requests with one key share.
 type way struct {
 	keys *keyring.Ring

@@ -138,15 +138,19 @@ func (t *Task) progress(what string, total int64) admin.Progress {
 // seenBy are the tasks that somebody may know of, the newest first: a tenant's people see
 // their own, and who may see the cluster, all.
 func (ts *tasks) seenBy(who *person) []Task {
+	tenant, all := access.TenantOf(who.peer), who.seesAll()
+	return ts.list(func(t *Task) bool { return all || tenant != "" && t.tenant == tenant })
+}
+
+// list has those that are wanted, the newest first.
+func (ts *tasks) list(wanted func(*Task) bool) []Task {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
-	out, tenant := []Task{}, access.TenantOf(who.peer)
-	all := (&op{asks: seeCluster}).allowed(who.peer) == nil
+	out := []Task{}
 	for _, t := range slices.Backward(ts.all) {
-		if !all && (tenant == "" || t.tenant != tenant) {
-			continue
+		if wanted(t) {
+			out = append(out, t.now())
 		}
-		out = append(out, t.now())
 	}
 	return out
 }

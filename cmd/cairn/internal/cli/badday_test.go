@@ -17,13 +17,6 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/local"
 )
 
-// evidence returns what status finds, and its exit status with --exit-code.
-func (n *node) evidence() (string, int) {
-	n.t.Helper()
-	r := n.cairn("status", "--exit-code")
-	return r.out + r.err, r.status
-}
-
 // signal sends the processes of metadata nodes and hosts a signal.
 func (n *node) signal(sig syscall.Signal, names ...string) {
 	n.t.Helper()
@@ -38,20 +31,25 @@ func (n *node) signal(sig syscall.Signal, names ...string) {
 	}
 }
 
-// says waits until status finds all of this, and ends so.
-func (n *node) says(code int, what ...string) {
-	n.t.Helper()
+// statusSays waits until status finds all of this, and ends so.
+func statusSays(t *testing.T, cairn func(...string) result, code int, what ...string) {
+	t.Helper()
 	var seen string
 	defer func() {
-		if n.t.Failed() {
-			n.t.Log(seen)
+		if t.Failed() {
+			t.Log(seen)
 		}
 	}()
-	until(n.t, strings.Join(what, ", "), func() bool {
-		text, got := n.evidence()
-		seen = text
-		return got == code && !slices.ContainsFunc(what, func(w string) bool { return !strings.Contains(text, w) })
+	until(t, strings.Join(what, ", "), func() bool {
+		r := cairn("status", "--exit-code")
+		seen = r.out + r.err
+		return r.status == code && !slices.ContainsFunc(what, func(w string) bool { return !strings.Contains(seen, w) })
 	})
+}
+
+func (n *node) says(code int, what ...string) {
+	n.t.Helper()
+	statusSays(n.t, n.cairn, code, what...)
 }
 
 // writeTo attaches a volume on the first host and writes a byte all over its beginning.
@@ -85,6 +83,11 @@ func TestStatusOnBadDays(t *testing.T) {
 	n.writeTo("late", 2) // a guest goes on
 	n.ok("host", "resume", "host-3")
 	n.twoHostsAway()
+	// The gateway may have asked for the exclusion of the host that came back last. That is not
+	// in the status before it is committed, and a write waits for it.
+	n.writeTo("v", 3)
+	n.writeTo("late", 3)
+	n.says(0, "healthy")
 	n.signal(syscall.SIGSTOP, "host-1")
 	n.says(1, "host host-1 is down", "attached there and without service: v", "--takeover")
 	n.refuses("--takeover` serves the volume elsewhere", "volume", "detach", "v", "--force")
@@ -107,7 +110,6 @@ func (n *node) twoHostsAway() {
 	}
 	n.says(2, "volume v: 2 of its 3 stores are out of sync or away", "one good copy left")
 	n.signal(syscall.SIGCONT, "host-2", "host-3")
-	n.says(0, "healthy")
 }
 
 // onlyCopyDamaged flips a bit in the only copy of a block: it is found, and never served.

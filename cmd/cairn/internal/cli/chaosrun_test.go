@@ -75,6 +75,17 @@ func TestChaosRun(t *testing.T) {
 	}
 }
 
+// Volumes go through all that an admin does with them, beside an encrypted one under load.
+func TestChaosRunOfLifecycles(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "lives.txt")
+	if err := os.WriteFile(file, []byte("volume 128M 3 encrypted\nload blocks 500\nload lifecycle\nat 2s kill host-2\nfor 3s\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if r, rep := chaos(t, file); r.status != exitOK || rep == nil || rep.Faults != 1 {
+		t.Fatalf("status %d: %s\n%s", r.status, r.out, r.err)
+	}
+}
+
 // Every fault there is has its effect, is undone, and the cluster keeps every guarantee. The
 // report has all its forms.
 func TestEveryFault(t *testing.T) {

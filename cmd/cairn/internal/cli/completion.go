@@ -147,8 +147,9 @@ var flagNames = map[string]names{"host": hostNames, "to": hostNames, "volume": v
 
 // completion lets every command offer what there is.
 func completion(c *command.Cluster, cmd *cobra.Command) {
+	own := cmd.LocalNonPersistentFlags() // made anew by each call
 	for flag, of := range flagNames {
-		if f := cmd.LocalNonPersistentFlags().Lookup(flag); f != nil && f.Value.Type() == "string" {
+		if f := own.Lookup(flag); f != nil && f.Value.Type() == "string" {
 			command.Must(cmd.RegisterFlagCompletionFunc(flag, complete(c, -1, of)))
 		}
 	}

@@ -88,7 +88,7 @@ func TestAFullPool(t *testing.T) {
 		t.Fatalf("the pool is full too soon: %v", err)
 	}
 	until(t, "status says in time that room gets short", func() bool {
-		says, _ := p.evidence()
+		says := p.cairn("status").out
 		return strings.Contains(says, "left for new data")
 	})
 	if err := p.fill("w"); !errors.Is(err, status.NoSpace) {

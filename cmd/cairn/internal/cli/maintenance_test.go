@@ -12,6 +12,9 @@ import (
 // rebuilt and nothing is wrong. When it is back, its copies catch up.
 func TestAHostGoesAwayForAWhile(t *testing.T) {
 	m := threeVMHosts(t)
+	for _, guard := range []string{"guard-1", "guard-2", "guard-3"} { // their absence is a finding
+		m.start(guard)
+	}
 	m.ok("place", "policy", "--rebalance", "off")
 	m.ok("volume", "create", "v", "--size", "256M")
 	m.ok("volume", "create", "w", "--size", "256M")
@@ -40,7 +43,7 @@ func TestAHostGoesAwayForAWhile(t *testing.T) {
 		return n
 	}
 	until(t, "its copy left out", func() bool { return inSync() == 2 })
-	until(t, "nothing wrong", func() bool { return m.cairn("status", "--exit-code").status == 0 })
+	statusSays(t, m.cairn, 0, "is down, in maintenance")
 	m.start(vm.Host)
 	m.ok("host", "maintenance", vm.Host, "--end")
 	until(t, "its copy in sync", func() bool { return inSync() == 3 })

@@ -143,7 +143,7 @@ func watchRoutes(ctx context.Context, s *admin.Session, only []string, asJSON, o
 				continue
 			}
 			var evs []agent.Event
-			err := admin.AskNet(ctx, s.Meta, h.Host, &evs, pb.HostControlClient.NetEvents, &pb.NetRequest{After: last[h.Host.Name]})
+			err := s.AskNet(ctx, h.Host, &evs, pb.HostControlClient.NetEvents, &pb.NetRequest{After: last[h.Host.Name]})
 			if err != nil && once {
 				return err
 			}

@@ -69,8 +69,8 @@ func TestEverySocketAsksWhoYouAre(t *testing.T) {
 	n.ok("user", "rm", "bob")
 	until(t, "no console answers a token that was removed", func() bool { return !opens() })
 	until(t, "nobody answers a key that was removed", func() bool { return len(answered(n.withKey(key))) == 0 }) // hosts hear of it with their heartbeats
-	for _, file := range []string{"meta-1", "host-1"} {                                                          // of a minute, those that came first
-		kept, err := filepath.Glob(filepath.Join(n.dir, file, "audit.log.refused"))
+	for _, file := range []string{"meta-1/audit.log", "host-1/audit.log", "host-1/guard-audit.log"} {            // of a minute, those that came first
+		kept, err := filepath.Glob(filepath.Join(n.dir, file+".refused"))
 		if err != nil || len(kept) != 1 {
 			t.Fatalf("%s keeps %v of whom it refused: %v", file, kept, err)
 		}
@@ -104,6 +104,7 @@ func TestABannedHostIsOut(t *testing.T) {
 	if out := n.ok("volume", "show", "v"); !strings.Contains(out, "attached") || strings.Contains(out, "attached on  host-2") || strings.Contains(out, "attached on host-2") {
 		t.Errorf("after the ban: %s", out)
 	}
+	n.ok("host", "ban", "host-2") // one that was interrupted is asked for again
 	until(t, "nobody but itself, which hears of no list any more, answers the banned host", func() bool { return len(answered()) == 0 })
 }
 
@@ -138,9 +139,21 @@ func TestSecuredWhileItWorks(t *testing.T) {
 	var last result
 	t.Cleanup(func() { t.Logf("cairn secure --require: %s", last.err) })
 	until(t, "everybody shows a key", func() bool { last = m.cairn("secure", "--require"); return last.status == 0 })
-	for _, port := range []string{":7100", ":7101", ":7110", ":7111", ":7112"} {
-		if got := answers(t, socket{addr: "127.0.0.1" + m.port[port], raft: port == ":7101"}, nil); len(got) > 0 {
-			t.Errorf("%s answers without a key: %v", port, got)
+	var all []socket // these daemons serve metrics too
+	for _, name := range []string{"meta-1", "host-1"} {
+		for _, addr := range listening(t, m.run[name].Process.Pid) {
+			all = append(all, socket{addr: addr, raft: strings.HasSuffix(addr, m.port[":7101"]), http: strings.HasSuffix(addr, m.port[":7103"])})
+		}
+	}
+	if len(all) < 7 {
+		t.Errorf("a metadata node and a host listen on %v", all)
+	}
+	for _, s := range all {
+		if s.http {
+			continue // browsers have no key
+		}
+		if got := answers(t, s, nil); len(got) > 0 {
+			t.Errorf("%s answers without a key: %v", s.addr, got)
 		}
 	}
 	for i := 1; i <= 3; i++ { // and after a restart
@@ -155,5 +168,26 @@ func TestSecuredWhileItWorks(t *testing.T) {
 		if strings.Contains(e.What, "out of sync") || strings.Contains(e.What, "excluded") {
 			t.Errorf("a copy was left out: %s", e.What)
 		}
+	}
+}
+
+// A snapshot stays attached when its host and the leader, who knew that somebody had asked for it,
+// have started again. Once it is detached, the host gets it no more.
+func TestAnAttachedSnapshotOutlivesProcesses(t *testing.T) {
+	n := startUp(t, dir(t))
+	n.ok("volume", "create", "v", "--size", "64M", "--replicas", "2")
+	tool(t, "qemu-io", "-f", "raw", n.ok("volume", "attach", "v", "--host", "host-1"), "-c", "write -P 7 0 4k")
+	n.ok("volume", "snapshot", "v", "--name", "s")
+	uri := n.ok("volume", "attach", "v@s", "--host", "host-3")
+	reads := func() bool {
+		n.interrupt()
+		n = startUp(t, n.dir)
+		return run(t, "qemu-io", "-r", "-f", "raw", uri, "-c", "read -P 7 0 4k").status == 0
+	}
+	if !reads() {
+		t.Error("the snapshot is attached no more")
+	}
+	if n.ok("volume", "detach", "v@s"); reads() {
+		t.Error("a host shows a snapshot that nobody has asked for any more")
 	}
 }

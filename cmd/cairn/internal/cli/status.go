@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -59,6 +60,9 @@ func printStatus(w *health.Cluster) error {
 	for _, f := range w.Evidence {
 		printFinding(f)
 	}
+	if err := printWork(w.Work); err != nil {
+		return err
+	}
 	fmt.Println()
 	if err := output.Table(metaTable(w.Meta)); err != nil {
 		return err
@@ -88,6 +92,18 @@ func printStatus(w *health.Cluster) error {
 		vols = append(vols, []string{v.Name, ids.FormatSize(v.SizeBytes), ids.FormatSize(v.Allocated), v.State, units.Dash(v.Holder)})
 	}
 	return output.Table([]string{"VOLUME", "SIZE", "ALLOCATED", "STATE", "ATTACHED ON"}, vols)
+}
+
+func printWork(all []health.Work) error {
+	if len(all) == 0 {
+		return nil
+	}
+	var rows [][]string
+	for _, w := range all {
+		rows = append(rows, []string{w.What, w.State, w.Outlook(time.Now())})
+	}
+	fmt.Println()
+	return output.Table([]string{"WORK", "STATE", "TIME"}, rows)
 }
 
 func metaTable(ms []health.MetaNode) ([]string, [][]string) {

@@ -140,6 +140,10 @@ func TestSeeingAVM(t *testing.T) {
 		t.Errorf("the table lacks what QEMU says:\n%s", table)
 	}
 
+	if out := g.ok("vm", "xml", "m", "--libvirt", "9.0.0"); !strings.Contains(out, "host-1/nbd.sock") || !strings.Contains(out, "<kernel>") {
+		t.Errorf("for libvirt it is:\n%s", out)
+	}
+
 	g.move("host-2")
 	if out := g.ok("vm", "logs", "m"); !strings.Contains(out, "answer-42") {
 		t.Errorf("the log has not moved with the VM: %q", out)

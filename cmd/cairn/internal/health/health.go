@@ -70,6 +70,8 @@ const (
 
 // Findings looks for what is wrong in a picture of the cluster. It is pure.
 func Findings(w *Cluster, now time.Time) (out []Finding) {
+	w.rooms = map[string]room{}
+	defer func() { w.rooms = nil }()
 	out = append(out, metaHealth(w.Meta)...)
 	out = append(out, clockHealth(w)...)
 	out = append(out, programHealth(w)...)

@@ -47,6 +47,9 @@ func (h Host) domain(label string) string {
 
 // room says where copies of a volume can be made.
 func (w *Cluster) room(v Volume) (r room) {
+	if r, known := w.rooms[v.Domain]; known {
+		return r
+	}
 	r.label = v.Domain
 	serves, all := map[string]bool{}, map[string]bool{}
 	for _, h := range w.Hosts {
@@ -60,7 +63,9 @@ func (w *Cluster) room(v Volume) (r room) {
 			}
 		}
 	}
-	r.domains, r.all = len(serves), len(all)
+	if r.domains, r.all = len(serves), len(all); w.rooms != nil {
+		w.rooms[v.Domain] = r
+	}
 	return r
 }
 
@@ -195,6 +200,7 @@ type Cluster struct {
 	Hosts    []Host     `json:"hosts"`
 	Volumes  []Volume   `json:"volumes"`
 	Tenants  []Tenant   `json:"tenants"`
+	Work     []Work     `json:"work"` // as the nodes see it that serve the console
 
 	DownVMs []DownVM `json:"-"`
 
@@ -206,6 +212,8 @@ type Cluster struct {
 
 	Late time.Duration `json:"-"` // since the oldest deadline of a deleted volume was over
 	Mark *pb.PoolMark  `json:"-"` // the threshold the event log says the pool has passed
+
+	rooms map[string]room // by label, while Findings runs
 }
 
 type MetaNode struct {
@@ -227,7 +235,8 @@ type MetaNode struct {
 	ClockMs   int64  `json:"clockMs"`             // ahead of this machine's
 	Program   string `json:"program"`             // the commit it was built from; empty: it does not say
 
-	Refused []string `json:"-"` // whom it has refused lately: names, or IP addresses
+	Refused []string   `json:"-"` // whom it has refused lately: names, or IP addresses
+	Work    []*pb.Work `json:"-"`
 }
 
 type Host struct {

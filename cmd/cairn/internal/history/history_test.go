@@ -105,6 +105,30 @@ func TestMoves(t *testing.T) {
 	}
 }
 
+// So is a lost store from the moment on at which its chunks are made elsewhere.
+func TestALostStore(t *testing.T) {
+	l := NewLog()
+	look := func(at int64, s Store) []Rebuild {
+		s.Host, s.ID = "h", "s"
+		l.Stores(at, []Store{s})
+		return l.Rebuilds()
+	}
+	if rs := look(990, Store{Lost: true, Live: 4000}); len(rs) != 0 {
+		t.Errorf("while it may come back: %+v", rs)
+	}
+	look(1000, Store{Lost: true, Leaves: true, Live: 4000})
+	if r := look(1010, Store{Lost: true, Live: 3000})[0]; !r.Lost || r.State != "running" || r.LeftMs != 30_000 || r.LeftBytes != 3000 {
+		t.Errorf("between two of its volumes: %+v", r)
+	}
+	if r := look(1050, Store{Lost: true})[0]; r.State != "done" || r.TookMs != 50_000 || r.SaidMs != 40_000 {
+		t.Errorf("in the end: %+v", r)
+	}
+	look(1060, Store{Lost: true, Leaves: true, Live: 100})
+	if r := look(1070, Store{Live: 5})[0]; r.State != "broken off" {
+		t.Errorf("it is back: %+v", r)
+	}
+}
+
 // A rebuild is told with its estimate, and afterwards how right that was.
 func TestRebuilds(t *testing.T) {
 	l, all := NewLog(), func(string) bool { return true }

@@ -11,18 +11,20 @@ type Copy struct {
 	Ms                  uint64 // since it began
 }
 
-// Store is one that is up.
+// Store is one at a moment.
 type Store struct {
 	Host, ID string
-	Leaves   bool   // it is retired, or its host is drained
-	Live     uint64 // bytes on it
+	Lost     bool   // it is not up
+	Leaves   bool   // it is retired, or its host is drained; lost: its chunks are being made elsewhere
+	Live     uint64 // bytes on it; lost: of the chunks that count on it, each taken whole
 }
 
-// Rebuild is a copy that catches up or a store that is emptied, now or earlier.
+// Rebuild is a copy that catches up or a store that is emptied or rebuilt, now or earlier.
 type Rebuild struct {
 	Volume  string `json:"volume"` // "": all that is on the store moves away
 	Host    string `json:"host"`
 	Store   string `json:"store"`
+	Lost    bool   `json:"lost"`  // the store is away, and what it had is made of the other copies
 	State   string `json:"state"` // running, done, broken off, unknown
 	Began   int64  `json:"began"` // Unix seconds
 	TookMs  int64  `json:"tookMs"`
@@ -117,9 +119,9 @@ func (l *Log) Stores(now int64, all []Store) {
 		r := l.running("", s.ID)
 		switch {
 		case r == nil && s.Leaves && s.Live > 0:
-			l.add(Rebuild{Host: s.Host, Store: s.ID, Began: now, LeftBytes: s.Live})
+			l.add(Rebuild{Host: s.Host, Store: s.ID, Lost: s.Lost, Began: now, LeftBytes: s.Live})
 		case r == nil:
-		case !s.Leaves:
+		case s.Lost != r.Lost, !s.Leaves && !s.Lost: // between two volumes nothing of a lost one is being made
 			r.end("broken off", now)
 		default:
 			whole := max(r.Bytes+r.LeftBytes, s.Live)

@@ -58,9 +58,13 @@ func stopped(s *hostStore) string {
 // tellDamage puts into the log, and into the cluster's events, what verifications of
 // this host's stores find, and that one has stopped.
 func (h *Host) tellDamage(ctx context.Context) {
-	told := make([]scrubNews, len(h.stores))
+	told, sums := make([]scrubNews, len(h.stores)), make([]uint64, len(h.stores))
 	for linux.Sleep(ctx, time.Second); ctx.Err() == nil; linux.Sleep(ctx, time.Second) {
 		for i, s := range h.stores {
+			if n := s.ChecksumErrors(); n > sums[i] {
+				h.log.Warn("blocks of a store fail their checksums", "store", s.ID().Short(), "blocks", n-sums[i])
+				sums[i] = n
+			}
 			next := told[i]
 			what := next.news(stopped(s), s.ScrubStatus())
 			if what == "" {

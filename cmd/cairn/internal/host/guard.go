@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/config"
+	"github.com/cairnstore/cairn/meta/audit"
 	"github.com/cairnstore/cairn/netplane/gate"
 	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -27,7 +28,7 @@ const guardPriority = 10
 
 // Guard is the process beside a host's that keeps its VMs from living twice. It returns
 // when ctx ends.
-func Guard(ctx context.Context, cfg *config.Host, log *slog.Logger, ready func()) error {
+func Guard(ctx context.Context, cfg *config.Host, log *slog.Logger, ready func()) (err error) {
 	if cfg.Guard == "" {
 		log.Warn("this host has no guard: set `guard` to an address of this machine in its configuration", "host", cfg.Name)
 		return nil
@@ -42,11 +43,17 @@ func Guard(ctx context.Context, cfg *config.Host, log *slog.Logger, ready func()
 	if err != nil {
 		return err
 	}
+	asked, err := audit.Open(filepath.Join(cfg.Dir, audit.GuardFile), log)
+	if err != nil { // a lease needs no disk
+		log.Error("who asks this guard for what is not kept", "err", err)
+	}
+	defer func() { err = errors.Join(err, asked.Close()) }()
+	keys.OnRefused(asked.Refused)
 	l, err := link.ListenPatiently(link.Config{Addr: cfg.Guard})
 	if err != nil {
 		return err
 	}
-	gc := guard.Config{Host: cfg.Name, Cluster: cfg.Cluster, Dir: cfg.Dir, Machines: filepath.Join(cfg.Dir, "vm"), Meta: cfg.Meta, Keys: keys, Listener: l, Log: log}
+	gc := guard.Config{Host: cfg.Name, Cluster: cfg.Cluster, Dir: cfg.Dir, Machines: filepath.Join(cfg.Dir, "vm"), Meta: cfg.Meta, Keys: keys, Listener: l, Audit: asked, Log: log}
 	if len(cfg.Bridges) > 0 {
 		gc.OpenGate = func() (guard.Gate, error) { return gate.Open(cfg.Dir) }
 	}

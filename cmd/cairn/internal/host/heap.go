@@ -5,6 +5,8 @@ import (
 	"runtime/debug"
 	gometrics "runtime/metrics"
 	"time"
+
+	"github.com/cairnstore/cairn/proto/linux"
 )
 
 // GCPercent lets a host's heap grow to five times what lives on it, some tens of
@@ -23,15 +25,8 @@ func gcPercentOf(live uint64) int {
 
 // boundHeap keeps to it until ctx ends.
 func boundHeap(ctx context.Context) {
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
 	live, last := []gometrics.Sample{{Name: "/gc/heap/live:bytes"}}, GCPercent
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for linux.Sleep(ctx, linux.UntilNext(1200*time.Millisecond)) == nil {
 		gometrics.Read(live)
 		if n := gcPercentOf(live[0].Value.Uint64()); n < last-last/8 || n > last+last/8 { // setting it collects
 			debug.SetGCPercent(n)

@@ -140,6 +140,7 @@ func Start(ctx context.Context, cfg *config.Host, log *slog.Logger) (h *Host, er
 	h.undo = append(h.undo, h.audit.Close)
 	h.meta = metaclient.New(metaclient.Config{Addrs: cfg.Meta, Who: cfg.Name, Keys: h.keys})
 	h.undo = append(h.undo, h.meta.Close, h.leave)
+	met := h.meetEarly(ctx)
 	if err := h.openStores(); err != nil {
 		return h, err
 	}
@@ -151,7 +152,7 @@ func Start(ctx context.Context, cfg *config.Host, log *slog.Logger) (h *Host, er
 	if err := h.join(ctx); err != nil {
 		return h, errors.Join(err, dataL.Close())
 	}
-	if err := h.register(ctx); err != nil { // before anything of a store is served
+	if err := h.register(ctx, met); err != nil { // before anything of a store is served
 		return h, errors.Join(err, dataL.Close())
 	}
 	h.log.Info("registered")
@@ -218,12 +219,36 @@ func (h *Host) join(ctx context.Context) error {
 	return err
 }
 
-// register tells metadata who this host is and which stores it has. A cluster
-// without an identity gets the configured one.
-func (h *Host) register(ctx context.Context) error {
+// meetEarly does what needs no store while they are opened, unless this host has to join first.
+// The function waits for it.
+func (h *Host) meetEarly(ctx context.Context) func() error {
+	if keyring.IsTicket(h.cfg.JoinToken) && !h.keys.Listed() {
+		return func() error { return h.meet(ctx) }
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	met := sync.OnceValue(func() error { return h.meet(ctx) })
+	go met()
+	h.undo = append(h.undo, func() error { cancel(); _ = met(); return nil }) // Start has told of it
+	return met
+}
+
+// register tells metadata who this host is and which stores it has.
+func (h *Host) register(ctx context.Context, met func() error) error {
 	defer time.AfterFunc(10*time.Second, func() {
 		h.log.Warn("the metadata service has not let this host in yet: is it up? A new host needs a join_token")
 	}).Stop()
+	if err := met(); err != nil {
+		return err
+	}
+	if err := h.introduce(ctx); err != nil {
+		return err
+	}
+	return registerStores(ctx, h.meta, h.cfg.Name, h.stores, h.log)
+}
+
+// meet makes sure that metadata is of this host's cluster. A cluster without an identity gets
+// the configured one.
+func (h *Host) meet(ctx context.Context) error {
 	_, err := h.meta.Do(ctx, &pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{ClusterId: h.cfg.Cluster}}})
 	if err != nil && status.Of(err) != status.Exists {
 		return err
@@ -235,10 +260,7 @@ func (h *Host) register(ctx context.Context) error {
 	if q.ClusterId != h.cfg.Cluster {
 		return status.Errorf(status.Conflict, "host %s is configured for cluster %s and its metadata nodes belong to cluster %s: correct one of them", h.cfg.Name, h.cfg.Cluster, q.ClusterId)
 	}
-	if err := h.introduce(ctx); err != nil {
-		return err
-	}
-	return registerStores(ctx, h.meta, h.cfg.Name, h.stores, h.log)
+	return nil
 }
 
 // introduce tells metadata what this host is and offers, again where that has changed.
@@ -285,7 +307,7 @@ func (h *Host) startGateway() error {
 		leaseCap = h.guard.LeaseCap
 	}
 	h.gw = gateway.New(gateway.Config{LeaseCap: leaseCap, Host: h.cfg.Name, Cluster: h.cfg.Cluster, Meta: h.meta, Local: local, Usage: h.usage, Resized: h.resized, FillRenew: h.say, OnRenewed: h.keeper.Heard, Dialer: link.Dialer{Paths: h.paths, DSCP: h.cfg.Network.DSCP}, Keys: h.keys, Vault: h.vault,
-		OnClosed: h.closed, Users: func(name string) int { return h.nbd.Conns(name) }, Grace: h.cfg.ReplaceWait, Alone: true, Log: h.log})
+		OnClosed: h.closed, Users: func(name string) int { return h.nbd.Conns(name) }, Grace: h.cfg.ReplaceWait, Views: filepath.Join(h.cfg.Dir, "views.json"), Alone: true, Log: h.log})
 	h.keys.OnUnknown(h.gw.RenewNow)
 	return h.serveNBD()
 }

@@ -72,26 +72,30 @@ const tellAgain = time.Hour
 // tellErrors puts into the event log that users of a volume were answered with an
 // error: at once, and then not again for tellAgain.
 func (h *Host) tellErrors(ctx context.Context) {
-	const look = time.Second
+	const look = 1200 * time.Millisecond
 	type seen struct {
-		errors uint64
-		told   time.Time
+		at   time.Duration // of its last error
+		told time.Time
 	}
 	last := map[string]seen{}
-	for linux.Sleep(ctx, look); ctx.Err() == nil; linux.Sleep(ctx, look) {
+	for failed := uint64(0); linux.Sleep(ctx, linux.UntilNext(look)) == nil; {
+		if h.nbd.Failed() == failed {
+			continue
+		}
+		failed = h.nbd.Failed()
 		now := map[string]seen{} // those of volumes that are attached no more are forgotten
 		for _, v := range h.gw.Volumes() {
 			x, l := h.nbd.Stats(v.Name()), last[v.Name()]
-			if x.Errors > l.errors && time.Since(l.told) > tellAgain {
+			if x.Errors > 0 && x.ErrorAt != l.at && time.Since(l.told) > tellAgain {
 				what := fmt.Sprintf("volume %s: a request of its users was answered with an error: %v", v.Name(), x.Error)
 				if _, err := h.meta.Do(ctx, &pb.Command{Op: &pb.Command_Note{Note: &pb.Note{What: what}}}); err != nil {
 					h.log.Warn("not in the event log yet", "what", what, "err", err)
-					x.Errors = l.errors // again at the next look
+					x.ErrorAt, failed = l.at, 0 // again at the next look
 				} else {
 					l.told = time.Now()
 				}
 			}
-			now[v.Name()] = seen{x.Errors, l.told}
+			now[v.Name()] = seen{x.ErrorAt, l.told}
 		}
 		last = now
 	}

@@ -8,12 +8,13 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/mount"
+	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/config"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// stepEvery is the time between steps of the stores' background work.
+// stepEvery is the time between steps of the stores' background work, unless all rest.
 const stepEvery = 100 * time.Millisecond
 
 // hostStore is an open store, and what the cluster uses it for.
@@ -46,6 +47,9 @@ func (h *Host) openStores() error {
 			errs = append(errs, err)
 			continue
 		}
+		if note := s.Usage().Note; note != "" {
+			h.log.Warn("a store was found damaged", "store", s.ID().Short(), "what", note)
+		}
 		h.stores = append(h.stores, &hostStore{s, sc.Class})
 		h.undo = append(h.undo, s.Close)
 	}
@@ -57,20 +61,17 @@ func (h *Host) openStores() error {
 
 // stepStores drives the stores' background work and remembers how far they are.
 func (h *Host) stepStores(ctx context.Context) {
-	t := time.NewTicker(stepEvery)
-	defer t.Stop()
 	start := time.Now()
 	rules := followRules(h.cfg.Name)
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-t.C:
-			h.setRules(rules)
-			for _, s := range h.stores {
-				if err := s.Step(time.Since(start)); err != nil {
-					h.log.Warn("what a store has done is not recorded", "store", s.ID().Short(), "err", err)
-				}
+	for every := stepEvery; linux.Sleep(ctx, linux.UntilNext(every)) == nil; {
+		h.setRules(rules)
+		every = volume.RestingTick
+		for _, s := range h.stores {
+			if err := s.Step(time.Since(start)); err != nil {
+				h.log.Warn("what a store has done is not recorded", "store", s.ID().Short(), "err", err)
+			}
+			if rules != nil || !s.Rests(time.Since(start)) {
+				every = stepEvery
 			}
 		}
 	}

@@ -170,7 +170,9 @@ func embedCluster(ctx context.Context, l *Cluster) (_ runner, err error) {
 	log := slog.New(slog.NewTextHandler(e.log, nil))
 	var away []error
 	e.metas, away = startAll(len(l.Meta), func(i int) (*metanode.Node, error) {
-		m, err := metanode.Start(l.metaConfig(i), log, api.Serve)
+		cfg := l.metaConfig(i)
+		cfg.TimeoutMs = togetherTimeoutMs
+		m, err := metanode.Start(cfg, log, api.Serve)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", l.Meta[i].ID, err)
 		}
@@ -179,6 +181,9 @@ func embedCluster(ctx context.Context, l *Cluster) (_ runner, err error) {
 	if !l.enough(len(e.metas), len(l.Hosts)) {
 		return nil, errors.Join(append(away, e.stop())...)
 	}
+	starting, started := context.WithCancel(ctx)
+	defer started()
+	go elect(starting, e.metas)
 	var without []error
 	e.hosts, without = startAll(len(l.Hosts), func(i int) (*host.Host, error) {
 		cfg := l.hostConfig(i)
@@ -213,6 +218,25 @@ func embedCluster(ctx context.Context, l *Cluster) (_ runner, err error) {
 		}()
 	}
 	return e, nil
+}
+
+// togetherTimeoutMs is the election timeout of nodes in one process. None of them dies or hangs
+// alone, so a short one would only depose leaders on a busy machine.
+const togetherTimeoutMs = 2000
+
+// elect spares a cluster that starts that timeout: one node after the other asks for votes. One
+// that has a leader, or has voted, does nothing.
+func elect(ctx context.Context, metas []*metanode.Node) {
+	for _, m := range metas {
+		for !m.Campaign() {
+			if linux.Sleep(ctx, 5*time.Millisecond) != nil {
+				return
+			}
+		}
+		if linux.Sleep(ctx, 200*time.Millisecond) != nil {
+			return
+		}
+	}
 }
 
 // enough reports whether a cluster is of use with so many of its parts: a majority

@@ -13,6 +13,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/build"
@@ -24,6 +25,7 @@ import (
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/placement/driver"
+	"github.com/cairnstore/cairn/proto/pb"
 )
 
 // Node is one running metadata node. A node that ends because it is in doubt is
@@ -38,7 +40,8 @@ type Node struct {
 	stop    func()          // ends what wg waits for
 	wg      sync.WaitGroup
 	beside  []io.Closer
-	Done    chan struct{} // closed when the node has ended for good
+	worker  atomic.Pointer[Worker] // the one of them that is one
+	Done    chan struct{}          // closed when the node has ended for good
 
 	mu     sync.Mutex // guards both below
 	srv    *server.Server
@@ -47,6 +50,16 @@ type Node struct {
 
 // Beside serves something more at a node, with its key, as long as it runs.
 type Beside func(cfg *config.MetaNode, keys *keyring.Ring, log *slog.Logger) (io.Closer, error)
+
+// Worker is what a Beside returns that has rebuilds and backups to tell of.
+type Worker interface{ Work() []*pb.Work }
+
+func (m *Node) work() []*pb.Work {
+	if w := m.worker.Load(); w != nil {
+		return (*w).Work()
+	}
+	return nil
+}
 
 func Start(cfg *config.MetaNode, log *slog.Logger, beside ...Beside) (*Node, error) {
 	m := &Node{Cfg: cfg, log: log, Done: make(chan struct{})}
@@ -85,6 +98,9 @@ func Start(cfg *config.MetaNode, log *slog.Logger, beside ...Beside) (*Node, err
 			return nil, errors.Join(err, m.Close())
 		}
 		m.beside = append(m.beside, c)
+		if w, is := c.(Worker); is {
+			m.worker.Store(&w)
+		}
 	}
 	return m, nil
 }
@@ -119,6 +135,7 @@ func (m *Node) open() (*server.Server, error) {
 	}
 	sc := ServerConfig(m.Cfg)
 	sc.RaftListener, sc.APIListener, sc.Placer, sc.Log, sc.Keys, sc.Audit = raftL, apiL, driver.New(), m.log, m.keys, m.audit
+	sc.Work = m.work
 	for _, listen := range []func(string) (net.Listener, error){m.keys.ListenLocal, keyring.ListenOperators} {
 		if l, err := listen(m.Cfg.API); err != nil {
 			m.log.Warn("programs of this machine need a key", "err", err)
@@ -165,6 +182,9 @@ func (m *Node) watch() {
 	}
 	<-m.server().Done()
 }
+
+// Campaign is that of server.Server.
+func (m *Node) Campaign() bool { return m.server().Campaign() }
 
 func (m *Node) server() *server.Server {
 	m.mu.Lock()

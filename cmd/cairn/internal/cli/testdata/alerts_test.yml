@@ -34,7 +34,7 @@ tests:
     alert_rule_test:
       - eval_time: 1m
         alertname: CairnNoLeader
-        exp_alerts: [&noLeader {exp_labels: {severity: critical}, exp_annotations: {runbook_url: 'https://github.com/cairnstore/cairn/blob/main/docs/troubleshooting.md', 
+        exp_alerts: [&noLeader {exp_labels: {severity: critical}, exp_annotations: {runbook_url: 'https://github.com/cairnstore/cairn/blob/main/docs/troubleshooting.md#metadata', 
           summary: The metadata cluster has 0 leaders.,
           description: "Guests' writes go on, their reads wait after 8 s; nothing can be attached, allocated, excluded or changed."}}]
 
@@ -51,7 +51,7 @@ tests:
       - {eval_time: 10m, alertname: CairnNoLeader, exp_alerts: [*noLeader]}
       - eval_time: 10m
         alertname: CairnMetaNodeDown
-        exp_alerts: [{exp_labels: {severity: warning, job: storage, instance: m1}, exp_annotations: {runbook_url: 'https://github.com/cairnstore/cairn/blob/main/docs/troubleshooting.md#most-metadata-directories-are-lost', 
+        exp_alerts: [{exp_labels: {severity: warning, job: storage, instance: m1}, exp_annotations: {runbook_url: 'https://github.com/cairnstore/cairn/blob/main/docs/troubleshooting.md#metadata', 
           summary: Metadata node m1 does not answer.,
           description: "Start it again, or replace it with `cairn meta add --replace`."}}]
       - eval_time: 10m

@@ -32,6 +32,22 @@ func VolumeXML(c *command.Cluster) *cobra.Command {
 	return cmd
 }
 
+func domainXML(c *command.Cluster) *cobra.Command {
+	var host, version string
+	cmd := &cobra.Command{
+		Use: "xml NAME", Short: "Print a VM as a machine of libvirt's, with the same volumes", Args: cobra.ExactArgs(1),
+		Example: "  cairn vm xml web > web.xml\n  cairn vm stop web && virsh define web.xml && virsh start web",
+		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
+			text, err := s.DomainXML(ctx, args[0], host, version)
+			fmt.Print(text)
+			return err
+		}),
+	}
+	cmd.Flags().StringVar(&host, "host", "", "host whose libvirt it is for (default: where its first volume is attached, or would be)")
+	cmd.Flags().StringVar(&version, "libvirt", "", "version it is for, such as 9.0.0 (default: that of the libvirtd here)")
+	return cmd
+}
+
 func Libvirt() *cobra.Command {
 	var file, socket string
 	hook := &cobra.Command{

@@ -26,7 +26,7 @@ import (
 
 func Command(c *command.Cluster) *cobra.Command {
 	return command.Group(&cobra.Command{Use: "vm", Short: "Virtual machines whose disks are volumes"},
-		create(c), list(c), show(c), start(c), stop(c), reboot(c), reset(c), remove(c), set(c), disk(c), console(c), exec(c), display(c), logs(c), migrate(c), nic(c), network(c),
+		create(c), list(c), show(c), start(c), stop(c), reboot(c), reset(c), remove(c), set(c), disk(c), console(c), exec(c), display(c), logs(c), migrate(c), nic(c), network(c), domainXML(c),
 		simple(c, "pause", "Halt a VM's processors; its memory stays", "paused", pb.HostControlClient.PauseVM),
 		simple(c, "resume", "Let a paused VM go on", "running", pb.HostControlClient.ResumeVM))
 }

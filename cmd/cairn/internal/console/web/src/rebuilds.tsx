@@ -1,4 +1,4 @@
-// Copies that catch up and stores that are emptied: what is left, when that will be over, and
+// Copies that catch up and stores that are emptied or rebuilt: what is left, when that will be over, and
 // afterwards how right the estimate was.
 import { useKnown } from "./api";
 import { bytes, hindsight, outlook } from "./format";
@@ -23,7 +23,7 @@ export function Rebuilds({ host }: { host?: string }) {
                   <VolumeLink name={r.volume} /> <span>catches up on</span>
                 </>
               ) : (
-                `Store ${r.store.slice(0, 8)} is emptied on`
+                `Store ${r.store.slice(0, 8)} is ${r.lost ? "rebuilt elsewhere: it was" : "emptied"} on`
               )}{" "}
               <span>
                 <HostLink name={r.host} />

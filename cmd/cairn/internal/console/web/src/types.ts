@@ -69,6 +69,7 @@ export interface Cluster {
   problems: string[];
   tenants: Tenant[];
   volumes: Volume[];
+  work: Work[];
 }
 
 export interface Counts {
@@ -399,6 +400,7 @@ export interface Rebuild {
   host: string;
   leftBytes: number;
   leftMs: number;
+  lost: boolean;
   percent: number;
   sentBytes: number;
   state: string;
@@ -513,6 +515,7 @@ export interface StoreDetail {
 }
 
 export interface Summary {
+  ageMs: number;
   cluster: string;
   evidence: Finding[];
   hosts: Host[];
@@ -634,6 +637,16 @@ export interface Without {
   attachedThere: boolean;
   copiesLeft: number;
   volume: string;
+}
+
+export interface Work {
+  bytesPerSecond: number;
+  estimatedMs: number;
+  leftBytes: number;
+  leftMs: number;
+  state: string;
+  tookMs: number;
+  what: string;
 }
 
 export interface reachView {

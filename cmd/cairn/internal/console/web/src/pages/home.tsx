@@ -117,7 +117,7 @@ function Overview() {
       <div class={`verdict ${v.is}`} role="status">
         <h1>{v.title}</h1>
         {v.text && <p>{v.text}</p>}
-        {(k.at > 0 || k.error) && <Age of={k} />}
+        {(k.at > 0 || k.error) && <Age of={{ ...k, at: k.at - (s?.ageMs ?? 0) }} />}
       </div>
       {findings.length > 0 && (
         <ul class="findings" aria-label="What is wrong, the worst first">

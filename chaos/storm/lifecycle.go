@@ -1,0 +1,185 @@
+package storm
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/cairnstore/cairn/chaos/check"
+	"github.com/cairnstore/cairn/proto/ids"
+)
+
+// Places in a life's volume: some blocks of its first chunk, and one of its second.
+const (
+	lifeBlocks = 4
+	lifeTail   = 100 << 20
+)
+
+// content is what the blocks of a volume begin with, by offset; "": zeros.
+type content map[int64]string
+
+// life takes a volume through all that an admin does with one, and knows at each step what it
+// must hold. The first failure makes all further steps do nothing.
+type life struct {
+	*commands
+	ctx  context.Context
+	rng  *rand.Rand
+	name string
+	err  error
+}
+
+// lifecycle has one volume after the other live, until ctx ends.
+func (p *play) lifecycle(ctx context.Context) error {
+	rng := rand.New(rand.NewPCG(p.x.Seed, 3000))
+	for n := 1; ctx.Err() == nil; n++ {
+		l := &life{commands: newCommands(p.rig, p.x.Number), ctx: context.WithoutCancel(ctx), rng: rng, name: fmt.Sprintf("life-%d-%d", p.x.Number, n)}
+		if l.live(); l.err != nil {
+			return fmt.Errorf("volume %s: %w", l.name, l.err)
+		}
+	}
+	return nil
+}
+
+func (l *life) live() {
+	has := content{lifeTail: "tail"}
+	for i := range int64(lifeBlocks) {
+		has[i*check.BlockBytes] = fmt.Sprint("first ", i)
+	}
+	create := []string{"create", l.name, "--size", "128M"}
+	if l.rng.IntN(2) == 0 {
+		create = append(create, "--encrypt")
+	}
+	l.volume(create...)
+	l.write(has, has)
+	l.shrink(has)
+	first, then := ids.SnapshotName(l.name, "first"), maps.Clone(has)
+	l.volume("snapshot", "create", l.name, "--name", "first")
+	l.backUp(has)
+	l.undelete(first, then)
+	l.expect("after a snapshot between two others has gone", l.name, has)
+	l.expect("in the end", first, then)
+	l.volume("rollback", first)
+	l.expect("after a rollback", l.name, then)
+	l.volume("rm", l.name, "--now")
+}
+
+// shrink cuts the tail off for good, grows again, and writes there.
+func (l *life) shrink(has content) {
+	l.volume("resize", l.name, "--size", "64M", "--discard-tail")
+	l.volume("undo-shrink", l.name, "--forget")
+	l.volume("resize", l.name, "--size", "128M")
+	has[lifeTail] = ""
+	l.compare("after a shrink", l.name, has)
+	l.write(has, content{lifeTail: "second tail"})
+	l.volume("detach", l.name, "--force")
+	l.expect("after growing again", l.name, has)
+}
+
+// backUp makes two backups, between which a snapshot comes and goes, and restores the second.
+func (l *life) backUp(has content) {
+	repo, again := filepath.Join(l.r.run(), l.name), l.name+"-restored"
+	l.volume("backup", l.name, repo)
+	l.write(has, content{check.BlockBytes: "second", 2 * check.BlockBytes: ""})
+	l.volume("snapshot", "create", l.name, "--name", "between")
+	l.write(has, content{3 * check.BlockBytes: "third"})
+	l.volume("detach", l.name, "--force")
+	l.volume("snapshot", "rm", ids.SnapshotName(l.name, "between"))
+	l.volume("backup", l.name, repo)
+	l.volume("restore", repo, l.name, again)
+	l.expect("after a restore", again, has)
+	l.volume("rm", again, "--now")
+	l.err = errors.Join(l.err, os.RemoveAll(repo))
+}
+
+// undelete has a clone back, for which its snapshot has had to stay.
+func (l *life) undelete(snapshot string, has content) {
+	clone := l.name + "-clone"
+	l.volume("clone", snapshot, clone)
+	l.volume("rm", clone)
+	if l.err != nil {
+		return
+	}
+	if _, err := l.r.Cairn(l.ctx, "volume", "snapshot", "rm", snapshot); err == nil {
+		l.err = fmt.Errorf("%s was removed, though its clone can be had back", snapshot)
+	}
+	l.volume("undelete", clone)
+	l.expect("after it was had back", clone, has)
+	l.volume("rm", clone, "--now")
+}
+
+// volume gives a command of `cairn volume`.
+func (l *life) volume(args ...string) {
+	if l.err == nil {
+		_, l.err = l.ask(l.ctx, append([]string{"volume"}, args...)...)
+	}
+}
+
+// write changes blocks durably, and has too.
+func (l *life) write(has, changes content) {
+	l.use(l.name, func(d check.Device) (err error) {
+		for off, text := range changes {
+			if text == "" {
+				err = errors.Join(err, d.WriteZeroes(off, check.BlockBytes))
+			} else {
+				_, werr := d.WriteAt(blockOf(text), off)
+				err = errors.Join(err, werr)
+			}
+		}
+		return errors.Join(err, d.Flush())
+	})
+	maps.Copy(has, changes)
+}
+
+func blockOf(text string) []byte {
+	return append([]byte(text), make([]byte, check.BlockBytes-len(text))...)
+}
+
+// expect compares a volume or a snapshot, and leaves it free.
+func (l *life) expect(when, name string, want content) {
+	l.compare(when, name, want)
+	l.volume("detach", name, "--force")
+}
+
+func (l *life) compare(when, name string, want content) {
+	l.use(name, func(d check.Device) error {
+		got := make([]byte, check.BlockBytes)
+		for off, text := range want {
+			if _, err := d.ReadAt(got, off); err != nil {
+				return fmt.Errorf("%s, byte %d of %s: %w", when, off, name, err)
+			}
+			if !bytes.Equal(got, blockOf(text)) {
+				return fmt.Errorf("%s, byte %d of %s begins %q, and not %q", when, off, name, strings.TrimRight(string(got[:32]), "\x00"), text)
+			}
+		}
+		return nil
+	})
+}
+
+// use does something with a volume wherever it can be had, again if the connection is lost.
+func (l *life) use(name string, do func(check.Device) error) {
+	if l.err != nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(l.ctx, healWait)
+	defer cancel()
+	var answer error
+	err := l.r.Await(ctx, name+" answers", func(ctx context.Context) (bool, string, error) {
+		uri, err := l.attach(ctx, name, l.rng)
+		if err != nil {
+			return false, "", err
+		}
+		d, err := check.NBD(uri, nil)(ctx)
+		if err != nil {
+			return false, "", err
+		}
+		answer = using(ctx, d, do)
+		return !errors.Is(answer, check.ErrDisconnected) && !isGone(answer), fmt.Sprint(answer), nil
+	})
+	l.err = errors.Join(err, answer)
+}

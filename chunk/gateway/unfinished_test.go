@@ -1,0 +1,51 @@
+package gateway
+
+import (
+	"context"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// interrupted loses the answer to its first command, which it has done or not.
+type interrupted struct {
+	*memMeta
+	done   bool
+	cancel context.CancelFunc
+	once   sync.Once
+}
+
+func (m *interrupted) Do(ctx context.Context, cmd *pb.Command) (res *pb.Result, err error) {
+	m.once.Do(m.cancel)
+	if ctx.Err() == nil || m.done {
+		res, err = m.memMeta.Do(ctx, cmd)
+	}
+	if ctx.Err() != nil {
+		return nil, ctx.Err()
+	}
+	return res, err
+}
+
+// A takeover whose command ends while it waits leaves the volume served by whom metadata names.
+func TestAnInterruptedTakeover(t *testing.T) {
+	for _, done := range []bool{true, false} {
+		m := newMeta(t)
+		if _, err := testGateway(t, m, "h1").Attach(t.Context(), "v", false); err != nil {
+			t.Fatal(err)
+		}
+		ctx, cancel := context.WithCancel(t.Context())
+		g := testGateway(t, &interrupted{memMeta: m, done: done, cancel: cancel}, "h2")
+		if _, err := g.Attach(ctx, "v", true); err == nil {
+			t.Fatal("it was not interrupted")
+		}
+		serves := func() bool { _, err := g.Volume("v"); return err == nil }
+		for end := time.Now().Add(map[bool]time.Duration{true: time.Minute, false: 100 * time.Millisecond}[done]); !serves() && time.Now().Before(end); {
+			time.Sleep(time.Millisecond)
+		}
+		if holder := m.holder(); serves() != done || (holder == "h2") != done {
+			t.Errorf("done by metadata: %v; it names %s, and h2 serves: %v", done, holder, serves())
+		}
+	}
+}

@@ -1,0 +1,24 @@
+package health
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// All nodes see a rebuild, and it is told once; a backup only the node that makes it.
+func TestWorkIsToldOnce(t *testing.T) {
+	rebuild := &pb.Work{Rebuild: true, What: "rebuild", State: "running", LeftBytes: 3 << 30, BytesPerSecond: 32 << 20, LeftMs: 96_000}
+	early := &pb.Work{Rebuild: true, What: "move", State: "running"}
+	backup := &pb.Work{What: "backup", State: "done", TookMs: 50_000, EstimatedMs: 40_200}
+	var got []string
+	for _, w := range WorkOf([]MetaNode{{}, {Work: []*pb.Work{rebuild, early}}, {Work: []*pb.Work{rebuild, backup}}}) {
+		got = append(got, w.What+": "+w.Outlook(time.Date(2030, 1, 1, 12, 0, 0, 0, time.UTC)))
+	}
+	want := []string{"rebuild: 3 GiB left at 32 MiB/s, ends in about 1m36s, at 12:01:36", "move: its end is not known yet", "backup: took 50s, estimated were 40s"}
+	if !slices.Equal(got, want) {
+		t.Errorf("%q, want %q", got, want)
+	}
+}

@@ -1,0 +1,50 @@
+package libvirt
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// The hook finds an exported VM's disks, and libvirt's own schema takes the whole, where it is
+// installed.
+func TestAVMAsADomain(t *testing.T) {
+	for _, c := range []struct {
+		vm           *pb.VM
+		disks, lacks string
+	}{
+		{&pb.VM{Name: "a", Cpus: 1, MemoryBytes: 1 << 28, Volume: "root", Kernel: "/boot/k", Append: "a='<b>'"}, "[root:vda]", ""},
+		{&pb.VM{Name: "b", Cpus: 4, MemoryBytes: 1 << 30, Volume: "c", Disks: []string{"b-uefi", "setup", "data", "b-tpm"}, Boot: []string{"setup"}, Firmware: "uefi-secure", Display: "vnc",
+			Roles: map[string]string{"b-uefi": "firmware", "setup": "cdrom", "b-tpm": "tpm"},
+			Nics:  []*pb.NIC{{Bridge: "br0", Vlan: 5, Mac: "52:54:00:00:00:01"}, {Bridge: ":user", Mac: "52:54:00:00:00:02"}}}, "[c:vda setup:sda data:vdb]", "UEFI TPM filters"},
+	} {
+		text, lacks, err := Domain(c.vm, "/run/nbd.sock", 0)
+		m, rerr := readMachine(text)
+		if err != nil || rerr != nil {
+			t.Fatal(err, rerr)
+		}
+		var disks []string
+		for _, d := range m.disksOn("/run/nbd.sock") {
+			disks = append(disks, d.Export+":"+d.Target)
+		}
+		if fmt.Sprint(disks) != c.disks || len(lacks) != len(strings.Fields(c.lacks)) {
+			t.Errorf("VM %s has the disks %v and lacks %q", c.vm.Name, disks, lacks)
+		}
+		if _, err := exec.LookPath("virsh"); err != nil {
+			continue
+		}
+		file := filepath.Join(t.TempDir(), "vm.xml")
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		// Its built-in test driver needs no daemon, and has no KVM: it says so once the schema is content.
+		if out, err := exec.Command("virsh", "-c", "test:///default", "define", "--validate", file).CombinedOutput(); err != nil && !strings.Contains(string(out), "could not find capabilities") {
+			t.Errorf("%v: %s\n%s", err, out, text)
+		}
+	}
+}
