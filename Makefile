@@ -9,6 +9,8 @@ SHELL := /bin/bash
 GO ?= go
 # One file that runs on any Linux, and starts sooner. Only the race detector needs C.
 export CGO_ENABLED := 0
+# The program, its tests and the linters share what is compiled, also between clones.
+export GOFLAGS += -trimpath
 CAIRN := bin/cairn
 # Packages whose tests start processes, guests or network namespaces. They run
 # without the race detector, which would slow the guests and the load below what
@@ -22,12 +24,12 @@ UNIT_PKGS = $$($(GO) list ./... $(foreach d,$(INT_LANE1) $(INT_LANE2) $(INT_LANE
 FUZZ_SECONDS ?= 10
 CHAOS_SECONDS ?= 600
 
-.PHONY: console test-console install packages release build check lint test test-unit test-int test-lane1 test-lane2 test-lane3 test-packages deps proto proto-check api-check api-release demo bench chaos fuzz clean
+.PHONY: console test-console install packages release build check lint test test-unit test-cores test-race test-race-many test-calm test-tools test-int test-lane1 test-lane2 test-lane3 test-idle test-packages deps proto proto-check api-check api-release demo bench chaos fuzz clean
 
 # The commit, for builds where Go does not look for one itself; none without git.
 COMMIT = $(shell c=$$(git rev-parse --short=12 HEAD 2>/dev/null) && { git diff --quiet HEAD || c="$$c, changed"; echo "$$c"; })
 
-BUILD = -trimpath -ldflags '-X "github.com/cairnstore/cairn/cmd/cairn/internal/build.stamped=$(COMMIT)"'
+BUILD = -ldflags '-X "github.com/cairnstore/cairn/cmd/cairn/internal/build.stamped=$(COMMIT)"'
 
 build:
 	$(GO) build $(BUILD) -o bin/ ./cmd/cairn
@@ -125,16 +127,31 @@ lint:
 check: lint
 	$(GO) test -short $(UNIT_PKGS)
 
-# Everything CI runs. The aim: < 30 minutes on 2 cores.
-test: deps lint proto-check api-check test-unit test-int test-console test-packages
+# Everything CI runs. The aim: < 30 minutes on 2 cores. What computes gets the time in which
+# the lanes wait. Raft's tests come after them: beside the lanes their leaders are deposed.
+test: deps test-tools
+	$(MAKE) --no-print-directory -j4 test-lane1 test-lane2 test-lane3 test-idle
+	$(MAKE) --no-print-directory -j2 test-calm test-race-many
 
-# Crash points and simulated seeds are many: a sample
-# runs with the race detector, all of them without.
-MANY := chunk/store chunk/backup chaos/sim
-test-unit:
-	CGO_ENABLED=1 $(GO) test -race -timeout 15m $$($(GO) list $(UNIT_PKGS) $(foreach d,$(MANY),| grep -v '/$(d)$$'))
-	CGO_ENABLED=1 $(GO) test -race -short -timeout 20m $(addprefix ./,$(MANY))
-	$(GO) test -timeout 20m $(addprefix ./,$(MANY))
+test-calm:
+	MAKEFLAGS= $(MAKE) --no-print-directory test-race test-console test-packages
+
+test-idle:
+	MAKEFLAGS= nice -n 19 $(MAKE) --no-print-directory lint proto-check api-check test-cores
+
+# Cores have one thread, so that the race detector would only slow them down. Where crash points
+# are many, a sample runs with it and all of them without.
+CORES := chunk/volume meta/state meta/fence chaos/sim chaos/place
+MANY := chunk/store chunk/backup
+ONE_THREAD := ^Test(Crash|EveryIO|WriteAmplification|Inspect|ALyingCache|OneHistory)
+TEST = $(GO) test -vet=off -count=1
+test-unit: test-cores test-race test-race-many
+test-cores:
+	$(TEST) -timeout 1h . $(addprefix ./,$(CORES) $(MANY))
+test-race:
+	CGO_ENABLED=1 $(TEST) -race -timeout 15m $$($(GO) list $(UNIT_PKGS) $(foreach d,cairnstore/cairn $(CORES) $(MANY),| grep -v '/$(d)$$'))
+test-race-many:
+	CGO_ENABLED=1 nice -n 19 $(TEST) -race -timeout 15m -p 1 -short -skip '$(ONE_THREAD)' $(addprefix ./,$(MANY))
 
 # The S3 server that backups are tested against: a program of its own, so that none
 # of its modules become cairn's.
@@ -152,8 +169,12 @@ $(CINDER): | deps
 	for d in *.deb; do dpkg-deb -x $$d ..; done; rm -r ../deb
 	mv $@.new $@
 
-test-int: build $(VERSITYGW) $(CINDER)
+# All that the lanes need of the network; the test fetches the guests' kernel.
+test-tools: build $(VERSITYGW) $(CINDER)
 	$(GO) mod download
+	$(TEST) -run TestEnsureAtOnce ./chaos/guest
+
+test-int: test-tools
 	$(MAKE) --no-print-directory -j3 test-lane1 test-lane2 test-lane3
 
 # A Debian for the package to live in, from where this machine has its own packages.
@@ -180,7 +201,7 @@ test-packages: $(DEBIAN)
 	rm -rf $(BEFORE)
 
 # The other lanes have a network of their own: all look for free ports.
-INT_TEST = CAIRN_BIN=$(CURDIR)/$(CAIRN) CAIRN_VERSITYGW=$(CURDIR)/$(VERSITYGW) CAIRN_CINDER=$(CURDIR)/$(CINDER)/usr/lib/python3/dist-packages $(GO) test -p 1 -count=1 -timeout 30m
+INT_TEST = CAIRN_BIN=$(CURDIR)/$(CAIRN) CAIRN_VERSITYGW=$(CURDIR)/$(VERSITYGW) CAIRN_CINDER=$(CURDIR)/$(CINDER)/usr/lib/python3/dist-packages $(TEST) -p 1 -timeout 30m
 ALONE := unshare --net bash -euc 'ip link set lo up; exec "$$@"' lane env
 test-lane1:
 	$(INT_TEST) $(addprefix ./,$(INT_LANE1))
@@ -189,7 +210,7 @@ test-lane2:
 	$(ALONE) $(INT_TEST) $(addprefix ./,$(INT_LANE2))
 test-lane3:
 	$(ALONE) $(INT_TEST) -skip '^Test[A-D]' ./$(CLI)
-	$(ALONE) $(INT_TEST) $(addprefix ./,$(INT_LANE3))
+	$(ALONE) $(INT_TEST) -skip TestEnsureAtOnce $(addprefix ./,$(INT_LANE3))
 
 # command-or-file:package; nothing is asked of apt when all are there.
 NEEDS := cbc:coinor-cbc qemu-system-x86_64:qemu-system-x86 qemu-nbd:qemu-utils nbdkit:nbdkit nbdinfo:libnbd-bin nbdsh:python3-libnbd \
@@ -247,7 +268,7 @@ demo: deps build
 	$(CAIRN) demo
 
 bench: deps build
-	$(CAIRN) bench --beside insecure,degraded,nbdkit,ceph $(BENCH)
+	$(CAIRN) bench --beside insecure,degraded,nbdkit,ceph,mirror,null $(BENCH)
 
 # The long run: every planted bug must be found (what was found before, by the
 # same state file, is passed over), then real processes under attack.
