@@ -69,7 +69,7 @@ scp() { # -p cluster/10.0.0.N/* root@10.0.0.N:/etc/cairn
   touch "$ALL/${to%%:*}/copied"
 }
 mount --bind $ROOT/etc /etc
-for u in cairn-meta.service cairn-host.service; do # as the package has them
+for u in cairn-meta.service cairn-host.service cairn-guard.service; do # as the package has them
   cairn config sample $u > /etc/systemd/system/$u
 done
 mount --bind $ROOT/lib /var/lib
@@ -77,10 +77,12 @@ ip link set lo up
 ip link set eth0 up
 ip addr add 10.0.0.$1/24 dev eth0
 systemctl() {
+  local u unit
   for u in "$@"; do
-    if test -e /etc/systemd/system/$u.service; then
-      $(sed -n 's:^ExecStartPre=/usr/bin/::p' /etc/systemd/system/$u.service)
-      $(sed -n 's:^ExecStart=/usr/bin/::p' /etc/systemd/system/$u.service) 2> $ROOT/$u.log &
+    if unit=/etc/systemd/system/${u%.service}.service; test -e $unit; then
+      $(sed -n 's:^ExecStartPre=/usr/bin/::p' $unit)
+      $(sed -n 's:^ExecStart=/usr/bin/::p' $unit) 2> $ROOT/${u%.service}.log &
+      systemctl $(sed -n 's:^Wants=::p' $unit | grep -o 'cairn-[a-z]*')
     fi
   done
 }
@@ -120,6 +122,8 @@ func TestDayOneByTheLetter(t *testing.T) {
 	}
 	script := machineScript + "if [ $1 = 1 ]; then cd $ROOT\n" + configure + "fi\nuntil [ -e $ROOT/copied ]; do sleep 0.1; done\n" +
 		"sed -i 's/^size/thin = true\\n&/' /etc/cairn/host.toml\n" + start + firewall +
+		// A guard that does not run is a finding only after some seconds: a fast machine would not see it.
+		"until grep -qs 'an epoch begins' $ROOT/cairn-guard.log; do sleep 0.1; done\n" +
 		strings.Replace(use, "cairn status\n", "until cairn status --exit-code && [ $(cairn host ls | wc -l) = 4 ]; do sleep 0.1; done\n[ $1 = 1 ] || wait\n", 1) + monitor + afterwards + scrape
 	root := dir(t)
 	if err := os.MkdirAll(filepath.Join(root, "bin"), 0o700); err != nil {
@@ -131,7 +135,7 @@ func TestDayOneByTheLetter(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(root, "machine"), []byte(script), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.Command("timeout", "60", "unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "bash", "-eu", "-c", dayOne)
+	cmd := exec.Command("timeout", "180", "unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "bash", "-eu", "-c", dayOne)
 	cmd.Env = append(os.Environ(), "ROOT="+root, "PATH="+filepath.Join(root, "bin")+":"+os.Getenv("PATH")+":/usr/sbin:/sbin")
 	out, err := cmd.CombinedOutput()
 	for _, want := range []string{"\nnbd+unix:///v?socket=", "virtual size: 100 GiB",

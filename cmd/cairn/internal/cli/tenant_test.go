@@ -60,10 +60,13 @@ func TestATenantWorksAlone(t *testing.T) {
 			t.Errorf("%v: %s", list, out)
 		}
 	}
-	follow := run(t, "timeout", "-s", "INT", "2", "env", "HOME="+filepath.Dir(n.dir), "XDG_CONFIG_HOME=", bin(t), "events", "--follow")
-	if !strings.Contains(follow.out, "acme.v created") || strings.Contains(follow.out, "zeta") {
-		t.Errorf("cairn events --follow: %s %s", follow.out, follow.err)
-	}
+	until(t, "events are followed", func() bool {
+		follow := run(t, "timeout", "-s", "INT", "2", "env", "HOME="+filepath.Dir(n.dir), "XDG_CONFIG_HOME=", bin(t), "events", "--follow")
+		if strings.Contains(follow.out, "zeta") {
+			t.Errorf("cairn events --follow: %s %s", follow.out, follow.err)
+		}
+		return strings.Contains(follow.out, "acme.v created")
+	})
 	for _, ask := range [][]string{
 		{"volume", "show", "X.v"}, {"volume", "attach", "X.v"}, {"volume", "attach", "X.v@s"}, {"volume", "detach", "X.v"}, {"volume", "stats", "X.v"},
 		{"volume", "rm", "X.v"}, {"volume", "snapshot", "X.v", "--name", "t"}, {"volume", "clone", "X.v@s", "acme.x"}, {"volume", "export", "X.v", "/dev/null"},
