@@ -175,11 +175,18 @@ func beyondLoopback(a net.Addr) bool {
 	return ok && !t.IP.IsLoopback()
 }
 
+// unixSendBytes, which the kernel doubles, let a large read be sent while its client still takes
+// the one before. TCP finds its own size.
+const unixSendBytes = 512 << 10
+
 // accept starts a connection. When the house is full the oldest one that has
 // not finished its handshake makes room: half-open connections cannot lock
 // clients out.
 func (s *Server) accept(nc net.Conn, far bool, only func(export string) bool) {
 	c := &conn{s: s, nc: nc, tcp: nc.RemoteAddr().Network() == "tcp", far: far, only: only, addr: nc.RemoteAddr().String(), freezes: s.freezes.Load()}
+	if u, ok := nc.(*net.UnixConn); ok {
+		_ = u.SetWriteBuffer(unixSendBytes) // only speed depends on it
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed || (len(s.conns) >= s.cfg.MaxConns && !s.evict()) || c.tcp && s.remote() >= s.cfg.MaxConns-s.cfg.MaxConns/localShare {
