@@ -15,6 +15,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -131,8 +132,7 @@ func (b *bench) turns(ctx context.Context, sides []side, jobs []job) error {
 			if round == 0 {
 				b.samples[j.name] = make([][]sample, len(sides))
 			}
-			for i := range sides {
-				k := (i + round) % len(sides)
+			for _, k := range order(len(sides), round) {
 				if err := b.settle(); err != nil {
 					return err
 				}
@@ -145,6 +145,19 @@ func (b *bench) turns(ctx context.Context, sides []side, jobs []job) error {
 		}
 	}
 	return nil
+}
+
+// order is that of the sides in a round. Every other one goes backwards: a run inherits from the
+// one before it, a throttled disk for one, and rotation alone would keep the neighbours.
+func order(sides, round int) []int {
+	ks := make([]int, sides)
+	for i := range ks {
+		ks[i] = (i + round/2) % sides
+	}
+	if round%2 == 1 {
+		slices.Reverse(ks)
+	}
+	return ks
 }
 
 // settle writes out what the last run has left in the page cache: the next would pay for it.

@@ -233,3 +233,24 @@ func TestRun(t *testing.T) {
 		t.Errorf("left behind: %v (%v)", left, err)
 	}
 }
+
+// Of two sides neither goes before the other more often, and each is the first at some time.
+func TestOrderFavoursNoSide(t *testing.T) {
+	for sides := 2; sides <= 8; sides++ {
+		before, first := map[[2]int]int{}, map[int]bool{}
+		for round := range 2 * sides {
+			ks := order(sides, round)
+			first[ks[0]] = true
+			for i, a := range ks {
+				for _, b := range ks[i+1:] {
+					before[[2]int{a, b}]++
+				}
+			}
+		}
+		for pair, n := range before {
+			if n != sides || len(first) != sides {
+				t.Errorf("of %d sides %d are first, and %d goes before %d in %d rounds of %d", sides, len(first), pair[0], pair[1], n, 2*sides)
+			}
+		}
+	}
+}
