@@ -73,7 +73,23 @@ func (p *Pages) reopen(compacts bool) {
 		return
 	}
 	defer p.using.Unlock()
-	if p.poor || p.db != nil && p.compacts == compacts {
+	if p.db == nil || p.compacts != compacts {
+		p.openAgain(compacts)
+	}
+}
+
+// flush has the database write what it holds in memory into a table now. Closing does that
+// otherwise, when guests wait for it; nothing but closing makes Badger do it.
+func (p *Pages) flush() {
+	p.using.Lock()
+	defer p.using.Unlock()
+	if free, err := p.free(); err == nil && free >= p.reserve && !p.large() {
+		p.openAgain(p.compacts)
+	}
+}
+
+func (p *Pages) openAgain(compacts bool) {
+	if p.poor {
 		return
 	}
 	closed := p.closeDB() // its files are as after a crash then

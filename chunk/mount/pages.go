@@ -21,14 +21,18 @@ import (
 const (
 	memTableBytes   = 8 << 20
 	memTables       = 2
-	blockCacheBytes = 16 << 20
+	tableBlockBytes = 16 << 10
 	// freeReserve is what a batch leaves of the file system below: the database
 	// maps its files, and a full file system is a signal there, not an error.
 	freeReserve = 256 << 20
 	// openReserve is what an empty database and its log may need.
 	openReserve = 64 << 20
-	// ownerFile marks a directory as ours to empty.
+	// ownerFile marks a directory as ours to empty. It has a byte for each opening since the
+	// last one that read the pages to their end.
 	ownerFile = "CAIRN-INDEX-PAGES"
+	// openTries of them, and the pages are given up: Badger panics over some damage, in
+	// goroutines of its own, and the host would never start again.
+	openTries = 3
 )
 
 // Pages is one store's saved index pages, in a Badger database: what does not fit into
@@ -62,7 +66,8 @@ var _ store.Pages = (*Pages)(nil)
 
 // OpenPages takes dir for the pages of one store; it is made if it is missing. A
 // directory with something else in it is refused (status.Exists). A database
-// that does not open is emptied: the log knows all of it.
+// that does not open is emptied: the log knows all of it. It is opened while the
+// store reads its log, and the first call waits for that.
 func OpenPages(dir string) (*Pages, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("make the directory of index pages: %w", err)
@@ -81,17 +86,39 @@ func OpenPages(dir string) (*Pages, error) {
 		}
 	}
 	p := &Pages{dir: dir, reserve: freeReserve, saves: make(chan save, 1)}
+	p.using.Lock()
+	p.wg.Go(func() {
+		p.first()
+		p.using.Unlock()
+		p.work()
+	})
+	return p, nil
+}
+
+// first opens the database. If not even an empty one opens, every call says why.
+func (p *Pages) first() {
 	if p.compacts = p.large(); !p.compacts {
 		p.readAhead()
 	}
-	if p.db, err = p.open(); err != nil {
-		if err := p.Wipe(); err != nil {
-			return nil, err
-		}
+	if p.countTry() <= openTries {
+		p.db, _ = p.open() // why not is of no use: there will be another
 	}
-	p.wg.Go(p.work)
-	return p, nil
+	if p.db == nil {
+		p.why = p.wipe()
+	}
 }
+
+// countTry counts an opening, if it can.
+func (p *Pages) countTry() int64 {
+	mark := filepath.Join(p.dir, ownerFile)
+	st, err := os.Stat(mark)
+	if err != nil || os.Truncate(mark, st.Size()+1) != nil {
+		return 0
+	}
+	return st.Size() + 1
+}
+
+func (p *Pages) succeeded() { _ = os.Truncate(filepath.Join(p.dir, ownerFile), 0) }
 
 func (p *Pages) options() badger.Options {
 	o := badger.DefaultOptions(filepath.Join(p.dir, "db")).
@@ -103,10 +130,11 @@ func (p *Pages) options() badger.Options {
 		WithCompression(options.None). // versions and checksums do not compress
 		WithMemTableSize(memTableBytes).
 		WithNumMemtables(memTables).
-		WithBlockCacheSize(blockCacheBytes).
+		WithBlockSize(tableBlockBytes).
+		WithBlockCacheSize(0).                         // tables are mapped
 		WithValueThreshold(store.TaggedPageBytes + 1). // in the tables: no value log to collect
 		WithValueLogFileSize(16 << 20).
-		WithChecksumVerificationMode(options.OnTableRead)
+		WithChecksumVerificationMode(options.OnBlockRead)
 	if p.compacts {
 		return o.WithNumCompactors(2) // the fewest
 	}
@@ -118,6 +146,10 @@ func (p *Pages) options() badger.Options {
 func (p *Pages) Wipe() error {
 	p.using.Lock()
 	defer p.using.Unlock()
+	return p.wipe()
+}
+
+func (p *Pages) wipe() error {
 	if err := p.closeDB(); err != nil {
 		return err
 	}
@@ -125,6 +157,7 @@ func (p *Pages) Wipe() error {
 	if err := os.RemoveAll(o.Dir); err != nil {
 		return fmt.Errorf("empty the index pages: %w", err)
 	}
+	p.succeeded()
 	var err error
 	if p.db, err = p.open(); err != nil {
 		p.why = fmt.Errorf("open the index pages: %w", err)
@@ -271,6 +304,7 @@ func (p *Pages) Load(at uint64, f func(s store.SavedPage, newer bool) error) (to
 			}
 		}
 	}
+	p.succeeded()
 	return top, give()
 }
 
@@ -288,6 +322,7 @@ func (p *Pages) Close() error {
 	p.wg.Wait()
 	p.using.Lock()
 	defer p.using.Unlock()
+	p.succeeded()
 	return p.closeDB()
 }
 

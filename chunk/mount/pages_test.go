@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -26,6 +27,8 @@ func open(t *testing.T, dir string) *Pages {
 	if err != nil {
 		t.Fatal(err)
 	}
+	p.using.RLock() // it is open then
+	defer p.using.RUnlock()
 	return p
 }
 
@@ -212,6 +215,50 @@ func TestBrokenDatabaseIsEmptied(t *testing.T) {
 	}
 }
 
+// damagedEnv names pages for a process to read that may die of them.
+const damagedEnv = "CAIRN_DAMAGED_PAGES"
+
+// Whichever part of a table is damaged, one of the next processes gets past it, and none is
+// given a wrong page.
+func TestDamagedTableKeepsNoHostDown(t *testing.T) {
+	if dir := os.Getenv(damagedEnv); dir != "" {
+		if got, _ := as(t, open(t, dir), 9); got != "" && got != "k=v" {
+			t.Fatalf("there is %q", got)
+		}
+		return
+	}
+	whole := filepath.Join(t.TempDir(), "pages")
+	p := open(t, whole)
+	saved(t, p, 1, store.SavedPage{Key: []byte("k"), Page: []byte("v")})
+	if err := p.Close(); err != nil {
+		t.Fatal(err)
+	}
+	table, err := os.ReadFile(p.tables()[0])
+	if err != nil {
+		t.Fatal(err)
+	}
+	died := 0
+	for at := 0; at < len(table) && (at < 48 || died == 0); at += 3 { // the block comes first
+		dir, damaged := filepath.Join(t.TempDir(), "pages"), slices.Clone(table)
+		damaged[at] ^= 0x40
+		if err := errors.Join(os.CopyFS(dir, os.DirFS(whole)), os.WriteFile(filepath.Join(dir, "db", filepath.Base(p.tables()[0])), damaged, 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		for try := 0; ; try++ {
+			cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
+			cmd.Env = append(os.Environ(), damagedEnv+"="+dir)
+			out, err := cmd.CombinedOutput()
+			if err == nil {
+				break
+			}
+			if died++; try == openTries || bytes.Contains(out, []byte("there is")) {
+				t.Fatalf("byte %d, process %d: %v\n%s", at, try+1, err, out)
+			}
+		}
+	}
+	t.Logf("%d processes died", died)
+}
+
 func TestForeignDirectoryIsRefused(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "thesis.txt"), []byte("x"), 0o600); err != nil {
@@ -304,6 +351,38 @@ func TestCompactorsComeAndGo(t *testing.T) {
 	p.rest()
 	has(crowdedTables+1, 0)
 	if err := p.Close(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// A store that was prepared for its end has no log to replay, and no page is left to Close.
+func TestAPreparedStoreOpensWithoutReplay(t *testing.T) {
+	dir := t.TempDir()
+	cfg := Config{Path: filepath.Join(dir, "store"), SizeBytes: 256 << 20, Thin: true, Cluster: "c", Boot: "b", Dir: dir, Number: 1}
+	s, err := Open(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	data := bytes.Repeat([]byte{7}, ids.BlockSize)
+	for b := range ids.Block(16 << 20 / ids.BlockSize) {
+		k, ver := make(sink, 1), ids.MakeVersion(1, uint64(b+1))
+		s.Submit([]*wire.Request{{Kind: wire.Write, Volume: 1, Chunk: 1, Block: b, Count: 1, Version: ver, Data: data, Sums: []uint32{wire.BlockSum(1, 1, 0, b, ver, data)}}}, k)
+		if r := <-k; r.Status != status.OK {
+			t.Fatal(r.Err())
+		}
+	}
+	s.Prepare(t.Context())
+	tables := len(s.pages.tables())
+	if err := s.Close(); err != nil || tables != 1 || len(s.pages.tables()) != 1 {
+		t.Fatalf("%d tables before Close, %d after it: %v", tables, len(s.pages.tables()), err)
+	}
+	if s, err = Open(cfg); err != nil {
+		t.Fatal(err)
+	}
+	if u := s.Usage(); u.ReplayedBytes > 1<<20 || u.LiveBytes != 16<<20 {
+		t.Errorf("%d bytes were replayed, and %d live", u.ReplayedBytes, u.LiveBytes)
+	}
+	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
 }

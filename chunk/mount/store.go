@@ -1,6 +1,7 @@
 package mount
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/chunk/store"
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -179,6 +181,17 @@ const restsAfter = 2 * time.Second
 
 // Rests reports that, to who does the steps.
 func (s *Store) Rests(now time.Duration) bool { return now-s.moved >= restsAfter && s.Resting() }
+
+// Prepare makes Close and the next Open short, while requests go on: the log gets a
+// checkpoint at its end, if that is done before ctx is.
+func (s *Store) Prepare(ctx context.Context) {
+	for s.Checkpoint(); s.Checkpointing(); {
+		if linux.Sleep(ctx, 2*time.Millisecond) != nil {
+			return
+		}
+	}
+	s.pages.flush()
+}
 
 // Close closes the store, and all that was opened with it.
 func (s *Store) Close() error {

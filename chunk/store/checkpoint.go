@@ -2,6 +2,7 @@ package store
 
 import (
 	"slices"
+	"time"
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
@@ -41,6 +42,11 @@ const (
 	// after large writes, whose batches are not in the page cache and are read one by one.
 	cheapCheckpointBytes = 64 << 20
 	cheapCheckpointPart  = 128
+	// A store that is written slowly has the time for dearer ones: its next opening is then
+	// short, too.
+	lateCheckpointAfter = 30 * time.Second
+	lateCheckpointBytes = 8 << 20
+	lateCheckpointPart  = 4
 	// savePace: a tick saves at least this many pages, and this part of all.
 	savePace     = 512
 	savePacePart = 16
@@ -69,27 +75,56 @@ type checkpoint struct {
 	pages, deletions uint64 // done when as many have left the index's queues
 	credit           int    // pages that may be saved before the next tick
 	loggedBefore     int64  // bytes of the log when the last one began
+	began            time.Duration
+	hurry            bool // somebody waits for it
 }
 
 // checkpointDue reports whether enough was logged since the last one.
-func (s *Store) checkpointDue() bool {
-	lag := s.logged - s.ckpt.loggedBefore
-	cheap := lag >= cheapCheckpointBytes && int64(len(s.idx.queue))*fullSize*cheapCheckpointPart <= lag
-	return s.idx.pages != nil && !s.ckpt.on && len(s.leaving) == 0 && (cheap || lag >= s.cfg.CheckpointBytes)
+func (s *Store) checkpointDue(now time.Duration) bool {
+	lag, cost := s.checkpointLag(), int64(len(s.idx.queue))*fullSize
+	cheap := lag >= cheapCheckpointBytes && cost*cheapCheckpointPart <= lag
+	late := now-s.ckpt.began >= lateCheckpointAfter && lag >= lateCheckpointBytes && cost*lateCheckpointPart <= lag
+	return cheap || late || lag >= s.cfg.CheckpointBytes
+}
+
+func (s *Store) checkpointLag() int64 { return s.logged - s.ckpt.loggedBefore }
+
+func (s *Store) mayCheckpoint() bool { return s.idx.pages != nil && !s.ckpt.on && len(s.leaving) == 0 }
+
+// Checkpoint makes one at full speed while requests go on, for an opening that is to come
+// soon, unless that would have little to replay. Checkpointing says when it is over.
+func (s *Store) Checkpoint() {
+	var out outbox
+	s.mu.Lock()
+	if s.failed == nil && !s.closed {
+		if s.mayCheckpoint() && s.checkpointLag() >= lateCheckpointBytes {
+			s.beginCheckpoint(s.ckpt.began)
+		}
+		s.ckpt.hurry = true
+		s.proceed(&out)
+	}
+	s.unlock(&out)
+}
+
+// Checkpointing reports whether a checkpoint is under way.
+func (s *Store) Checkpointing() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.ckpt.on && s.failed == nil
 }
 
 // beginCheckpoint fixes what the checkpoint has to hold. The batch that takes
 // records now is replayed whole.
-func (s *Store) beginCheckpoint() {
+func (s *Store) beginCheckpoint(now time.Duration) {
 	x := &s.idx
-	s.ckpt = checkpoint{on: true, from: s.lsn - 1, pages: x.pagesOut + uint64(len(x.queue)), deletions: x.deletionsOut + uint64(len(x.deletions)), loggedBefore: s.logged}
+	s.ckpt = checkpoint{on: true, from: s.lsn - 1, pages: x.pagesOut + uint64(len(x.queue)), deletions: x.deletionsOut + uint64(len(x.deletions)), loggedBefore: s.logged, began: now}
 }
 
 // checkpointStep is the tick's part: it begins and ends checkpoints, and lets
 // pages be saved.
-func (s *Store) checkpointStep() error {
-	if s.checkpointDue() {
-		s.beginCheckpoint()
+func (s *Store) checkpointStep(now time.Duration) error {
+	if s.mayCheckpoint() && s.checkpointDue(now) {
+		s.beginCheckpoint(now)
 	}
 	if s.ckpt.on {
 		s.ckpt.credit = max(savePace, (len(s.idx.queue)+len(s.idx.deletions))/savePacePart)
@@ -134,7 +169,7 @@ func (s *Store) savePages(out *outbox) {
 	if x.pages == nil || x.busy || x.broken != nil || s.closed || s.failed != nil || len(x.queue)+len(x.deletions) == 0 {
 		return
 	}
-	if !x.over() && !(s.ckpt.on && s.ckpt.credit > 0 && (x.pagesOut < s.ckpt.pages || x.deletionsOut < s.ckpt.deletions)) {
+	if !x.over() && !(s.ckpt.on && (s.ckpt.credit > 0 || s.ckpt.hurry) && (x.pagesOut < s.ckpt.pages || x.deletionsOut < s.ckpt.deletions)) {
 		return
 	}
 	batch := x.take(saveBatch)

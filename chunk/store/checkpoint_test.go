@@ -411,7 +411,7 @@ func TestARootBehindAHead(t *testing.T) {
 		p.s.mu.Lock()
 		err := p.s.openSegment()
 		if err == nil {
-			p.s.beginCheckpoint()
+			p.s.beginCheckpoint(0)
 			err = p.s.endCheckpoint()
 		}
 		p.s.pump(&out)
@@ -503,5 +503,35 @@ func TestCheapCheckpointsComeEarly(t *testing.T) {
 		if p.step(3); (p.s.roots[0] != before) != early {
 			t.Errorf("%d pages for 64 MiB of log: a checkpoint is wanted: %v; the roots are %v", pages, early, p.s.roots)
 		}
+	}
+}
+
+// A store that is written slowly gets a checkpoint after a while, and one that is to stop gets
+// it at once; neither for a log that is short.
+func TestCheckpointsForTheNextOpening(t *testing.T) {
+	for name, cause := range map[string]func(p *paged){
+		"time passes":     func(p *paged) { p.step(int(lateCheckpointAfter / time.Second)) },
+		"it is asked for": func(p *paged) { p.s.Checkpoint() },
+	} {
+		p := newPaged(t, 1<<60, 0)
+		before := p.checkpoint()
+		for i := range 300 {
+			p.write(ids.ChunkID(1+i), 0, 1, 7)
+		}
+		if cause(p); p.s.roots[0] != before {
+			t.Errorf("%s: a checkpoint for %d bytes", name, p.s.checkpointLag())
+		}
+		before = p.checkpoint()
+		p.write(1, 0, 1, 8)
+		p.s.ckpt.loggedBefore -= lateCheckpointBytes
+		if p.step(3); p.s.roots[0] != before {
+			t.Errorf("%s: the checkpoint has not waited for that", name)
+		}
+		if cause(p); p.s.roots[0] == before || p.s.Checkpointing() {
+			t.Errorf("%s: no checkpoint is made", name)
+		}
+		p.kill()
+		p.holds(1, 0, 1, 8)
+		p.holds(300, 0, 1, 7)
 	}
 }

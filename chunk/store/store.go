@@ -320,7 +320,7 @@ func (s *Store) Usage() Usage {
 	}
 	u.LogBytes, u.CopiedBytes, u.ChecksumErrors = uint64(s.logged), s.copied*blockBytes, s.badSums.Load()
 	u.IndexBytes, u.IndexMisses = uint64(s.idx.held()), s.idx.misses
-	u.ReplayedBytes, u.CheckpointLag = uint64(s.replayed), uint64(max(s.logged-s.ckpt.loggedBefore, 0))
+	u.ReplayedBytes, u.CheckpointLag = uint64(s.replayed), uint64(max(s.checkpointLag(), 0))
 	if s.starved {
 		u.State = NoRoom + ": the file system under the store is full"
 	} else if s.idx.short() {
@@ -394,7 +394,7 @@ func (s *Store) step(now time.Duration, out *outbox) error {
 			return err
 		}
 	}
-	if err := s.checkpointStep(); err != nil {
+	if err := s.checkpointStep(now); err != nil {
 		return err
 	}
 	if err := s.scrub.step(s, now, out); err != nil {

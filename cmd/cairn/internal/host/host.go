@@ -494,7 +494,9 @@ func (h *Host) uri(volume string) string {
 
 // Close undoes what was started, last first.
 func (h *Host) Close() error {
-	h.together = h.othersStop()
+	if h.together = h.othersStop(); h.gw != nil && !h.together {
+		h.prepareStores()
+	}
 	var errs []error
 	for i := len(h.undo) - 1; i >= 0; i-- {
 		errs = append(errs, link.IgnoreClosed(h.undo[i]()))

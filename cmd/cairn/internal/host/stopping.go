@@ -2,6 +2,7 @@ package host
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"github.com/cairnstore/cairn/proto/pb"
@@ -16,7 +17,21 @@ const (
 	stopEvery  = 200 * time.Millisecond
 	stopAsks   = 5 // the others may hear of it a little later
 	stopAnswer = time.Second
+
+	prepareWait = 5 * time.Second
 )
+
+// prepareStores does, while the host still serves, what would keep its guests waiting for the
+// next process.
+func (h *Host) prepareStores() {
+	ctx, cancel := context.WithTimeout(context.Background(), prepareWait)
+	defer cancel()
+	var wg sync.WaitGroup
+	for _, s := range h.stores {
+		wg.Go(func() { s.Prepare(ctx) })
+	}
+	wg.Wait()
+}
 
 // othersStop reports whether other hosts stop at the same time, or nobody can tell.
 func (h *Host) othersStop() bool {
