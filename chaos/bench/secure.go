@@ -25,6 +25,9 @@ const encryptedTarget = 0.75
 // firstIOTargetMs bounds the time from `cairn up` to the first write's answer.
 const firstIOTargetMs = 1500
 
+// firstIORounds are enough for a time that varies little; rates need many more.
+const firstIORounds = 7
+
 // SecureResult is what `cairn bench secure -o json` prints.
 type SecureResult struct {
 	TwinsResult
@@ -62,10 +65,10 @@ func RunSecure(ctx context.Context, cfg Config) error {
 // firstIOs starts new clusters, one after the other.
 func (b *bench) firstIOs(ctx context.Context, dir string, r *FirstIO) error {
 	var took [2][]float64
-	for round := range b.cfg.Rounds {
-		b.cfg.talk("round %d of %d: cairn up to the first I/O", round+1, b.cfg.Rounds)
-		for i := range secureArgs {
-			k := (i + round) % len(secureArgs)
+	rounds := min(b.cfg.Rounds, firstIORounds)
+	for round := range rounds {
+		b.cfg.talk("round %d of %d: cairn up to the first I/O", round+1, rounds)
+		for _, k := range order(len(secureArgs), round) {
 			ms, err := b.firstIO(ctx, filepath.Join(dir, fmt.Sprintf("up%d-%d", k, round)), secureArgs[k])
 			if err != nil {
 				return err
