@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -98,6 +99,28 @@ func TestCutsHeal(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A link that is back before OSPF may announce its loss is used again, however short that was.
+// Whether BIRD overlooks it depends on the moment, so several labs try.
+func TestAShortCutHealsUnderOSPF(t *testing.T) {
+	var wg sync.WaitGroup
+	for n := range 8 {
+		wg.Go(func() {
+			t.Run(fmt.Sprint(n), func(t *testing.T) {
+				l := newLab(t, topology.OSPF, 2, 3)
+				must(t, l.LinkDown(2, 1))
+				await(t, "the cut is noticed", func() bool {
+					hops, err := l.Hops("host-1")
+					must(t, err)
+					return hops[netip.PrefixFrom(Stable(2), 32)] == 1
+				})
+				must(t, l.LinkUp(2, 1))
+				converge(t, l)
+			})
+		})
+	}
+	wg.Wait()
 }
 
 // A dead and a wedged BIRD come back by themselves, and routes with them.

@@ -141,12 +141,13 @@ bfd1       BFD        ---        up     12:00:00.000
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("sessions %+v", got)
 	}
-	near := neighbours(`to_host_2_4:
+	near := `to_host_2_4:
 Router ID   	Pri	     State     	DTime	Interface  Router IP
 10.255.1.2  	  1	Full/PtP  	 3.880	s2         10.102.2.0
 10.255.1.1  	  1	Init/PtP  	 3.924	s1         10.101.2.0
-`)
-	if near != "10.255.1.2 Full/PtP s2\n10.255.1.1 Init/PtP s1\n" {
-		t.Errorf("neighbours %q", near)
+`
+	own := "\trouter 10.255.0.2\n\t\tdistance 0\n\t\trouter 10.255.1.2 metric 65535\n"
+	if !unreached(near, own) || unreached(near, own+"\n\trouter 10.255.1.2\n\t\tdistance 65535\n") {
+		t.Error("a link to a full neighbour is taken for a way to it, or a way is not seen")
 	}
 }

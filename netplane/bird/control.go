@@ -108,18 +108,19 @@ func parseSessions(text string) (out []Session) {
 	return out
 }
 
-// neighbours takes the rows of "show ospf neighbors" without their timers:
+// unreached reports whether a full neighbour of "show ospf neighbors"
 //
 //	Router ID   Pri  State     DTime  Interface  Router IP
 //	10.255.1.2    1  Full/PtP  3.880  s2         10.102.2.0
-func neighbours(text string) string {
-	var b strings.Builder
-	for line := range strings.Lines(text) {
-		if f := strings.Fields(line); len(f) == 6 && strings.Contains(f[2], "/") {
-			fmt.Fprintln(&b, f[0], f[2], f[4])
+//
+// has no line of its own in "show ospf topology", which lists the routers that there is a way to.
+func unreached(neighbours, topology string) bool {
+	for line := range strings.Lines(neighbours) {
+		if f := strings.Fields(line); len(f) == 6 && strings.HasPrefix(f[2], "Full/") && !strings.Contains(topology, "router "+f[0]+"\n") {
+			return true
 		}
 	}
-	return b.String()
+	return false
 }
 
 // flushRoutes removes BIRD's routes of the calling thread's namespace.

@@ -211,7 +211,6 @@ func (d *Daemon) supervise(p *running) {
 	t := time.NewTicker(watchEvery)
 	defer t.Stop()
 	wait := restartFirst
-	known := map[string]string{}
 	for {
 		var why error
 		select {
@@ -223,7 +222,7 @@ func (d *Daemon) supervise(p *running) {
 		case <-t.C:
 			out, err := d.ask("show protocols")
 			if err == nil {
-				err = d.nudge(out, known)
+				err = d.nudge(out)
 			}
 			if err == nil {
 				wait = restartFirst
@@ -240,28 +239,29 @@ func (d *Daemon) supervise(p *running) {
 	}
 }
 
-// nudge has BIRD compute the routes of an OSPF session anew when a neighbour's
-// state has changed: known, by session, is what they were. BIRD itself does it
-// when an announcement changes, and a link that comes back before its loss was
-// announced (every 5 s at most) changes none: the way over it would stay unused
-// until something else changes, for up to half an hour.
-func (d *Daemon) nudge(protocols string, known map[string]string) error {
+// nudge has BIRD compute the routes of an OSPF session anew when it has no way to a
+// neighbour. BIRD itself does it when an announcement changes, and a link that comes back
+// before its loss was announced (every 5 s at most) changes none: the way over it would stay
+// unused until something else changes. Its loss may be too short to be seen from here.
+func (d *Daemon) nudge(protocols string) error {
 	for _, s := range parseSessions(protocols) {
 		if s.Kind != "OSPF" {
 			continue
 		}
-		out, err := d.ask("show ospf neighbors " + s.Name)
+		near, err := d.ask("show ospf neighbors " + s.Name)
+		var reached string
+		if err == nil {
+			reached, err = d.ask("show ospf topology " + s.Name)
+		}
 		if status.Of(err) == status.Invalid {
 			continue // it is gone since
 		}
 		if err != nil {
 			return err
 		}
-		now := neighbours(out)
-		if now == known[s.Name] {
+		if !unreached(near, reached) {
 			continue
 		}
-		known[s.Name] = now
 		_, err = d.ask("reload in " + s.Name)
 		if status.Of(err) == status.Invalid {
 			_, err = d.ask("reload filters in " + s.Name) // as BIRD 3 calls it

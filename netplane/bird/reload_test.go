@@ -32,6 +32,8 @@ func TestReloadAsEachBIRDCallsIt(t *testing.T) {
 				switch {
 				case strings.HasPrefix(line, "show ospf neighbors"):
 					fmt.Fprint(c, "1013-ospf4:\n 10.255.1.2  1  Full/PtP  3.880  s2  10.102.2.0\n0000 \n")
+				case strings.HasPrefix(line, "show ospf topology"):
+					fmt.Fprint(c, "1016-\n area 0.0.0.0\n \trouter 10.255.0.2\n0000 \n")
 				case line == reload:
 					fmt.Fprint(c, "0015 Reloading\n")
 				default:
@@ -41,7 +43,7 @@ func TestReloadAsEachBIRDCallsIt(t *testing.T) {
 				_ = c.Close() // the other end has its answer
 			}
 		}()
-		if err := d.nudge("ospf4 OSPF master4 up 12:00:00 Running", map[string]string{}); err != nil {
+		if err := d.nudge("ospf4 OSPF master4 up 12:00:00 Running"); err != nil {
 			t.Errorf("BIRD %d: %v", version, err)
 		}
 		if err := l.Close(); err != nil {
