@@ -44,7 +44,10 @@ func TestAllConnectionsHoldSoMuch(t *testing.T) {
 	must(t, greedy.Close())
 	m.letGo()
 	mustRead(t, other, make([]byte, 3*(16+piece))) // its others follow
-	waitFor(t, "the first to end", func() bool { return s.Conns("v") == 1 })
+	waitFor(t, "the first to end, and the other's last reply to count as sent", func() bool {
+		_, held := s.Held()
+		return s.Conns("v") == 1 && held == 0
+	})
 	m.hold()
 	ask(10)
 	waitFor(t, "the whole budget to be there again", func() bool { return m.kept() == 4 })
