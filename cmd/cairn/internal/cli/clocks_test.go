@@ -2,84 +2,36 @@ package cli
 
 import (
 	"encoding/json"
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 )
 
-// A clock that is wrong for some of a cluster's processes: those whose command line has a
-// word of CAIRN_TEST_CLOCKS are so many seconds off, as in "/meta-1/ -31536000".
-const wrongClocks = `package time
-
-import "syscall"
-
-var wrong = func() int64 {
-	spec, _ := syscall.Getenv("CAIRN_TEST_CLOCKS")
-	fd, err := syscall.Open("/proc/self/cmdline", syscall.O_RDONLY, 0)
-	if spec == "" || err != nil {
-		return 0
-	}
-	defer syscall.Close(fd)
-	b := make([]byte, 4096)
-	n, _ := syscall.Read(fd, b)
-	var words []string
-	for from, i := 0, 0; i <= len(spec); i++ {
-		if i == len(spec) || spec[i] == ' ' {
-			words, from = append(words, spec[from:i]), i+1
-		}
-	}
-	for i := 0; i+1 < len(words); i += 2 {
-		for at := 0; at+len(words[i]) <= n; at++ {
-			if string(b[at:at+len(words[i])]) == words[i] {
-				off, _ := atoi(words[i+1])
-				return int64(off)
-			}
-		}
-	}
-	return 0
-}()
-`
-
-// withWrongClocks builds the program with such a clock.
+// withWrongClocks builds the program with testdata/clock in its main package. A clock that is
+// wrong in Go's package time would have everything compiled anew.
 func withWrongClocks(t *testing.T) (program string) {
 	t.Helper()
+	here, err := os.Getwd()
+	if err != nil {
+		t.Fatal(err)
+	}
+	added := map[string]string{}
+	for _, name := range []string{"clock.go", "clock_amd64.s"} {
+		added[filepath.Join(here, "..", "..", name)] = filepath.Join(here, "testdata", "clock", name)
+	}
+	b, err := json.Marshal(map[string]any{"Replace": added})
 	dir := t.TempDir()
-	put := func(name string, b []byte) string {
-		path := filepath.Join(dir, name)
-		if err := os.WriteFile(path, b, 0o600); err != nil {
-			t.Fatal(err)
-		}
-		return path
-	}
-	root, err := exec.Command("go", "env", "GOROOT").Output()
-	if err != nil {
+	overlay, program := filepath.Join(dir, "overlay"), filepath.Join(dir, "cairn")
+	if err := errors.Join(err, os.WriteFile(overlay, b, 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	clock := filepath.Join(strings.TrimSpace(string(root)), "src", "time")
-	b, err := os.ReadFile(filepath.Join(clock, "time.go"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	const now = "sec, nsec, mono := runtimeNow()"
-	text := strings.Replace(string(b), now, now+"\n\tsec += wrong", 1)
-	if text == string(b) {
-		t.Fatalf("Go's time.Now has no %q any more: look how it is now", now)
-	}
-	overlay, err := json.Marshal(map[string]any{"Replace": map[string]string{
-		filepath.Join(clock, "time.go"):  put("time.go", []byte(text)),
-		filepath.Join(clock, "wrong.go"): put("wrong.go", []byte(wrongClocks)),
-	}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	program = filepath.Join(dir, "cairn")
-	out, err := exec.Command("go", "build", "-trimpath", "-overlay", put("overlay", overlay), "-o", program, "github.com/cairnstore/cairn/cmd/cairn").CombinedOutput()
-	if err != nil {
+	if out, err := exec.Command("go", "build", "-trimpath", "-ldflags=-checklinkname=0", "-overlay", overlay, "-o", program, "../..").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	return program
@@ -89,8 +41,8 @@ func withWrongClocks(t *testing.T) (program string) {
 // starts, lets somebody in, has a volume taken over, and does so again when somebody has set
 // the clocks.
 func TestAClusterWithWrongClocks(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it builds all of the program anew")
+	if runtime.GOARCH != "amd64" {
+		t.Skip("the wrong clock is written for amd64")
 	}
 	t.Setenv("CAIRN_BIN", withWrongClocks(t))
 	d := dir(t)
