@@ -129,7 +129,8 @@ check: lint
 
 # Everything CI runs. The aim: < 30 minutes on 2 cores. What computes gets the time in which
 # the lanes wait. Raft's tests come after them: beside the lanes their leaders are deposed.
-test: deps test-tools
+test:
+	$(MAKE) --no-print-directory -j2 test-tools
 	$(MAKE) --no-print-directory -j4 test-lane1 test-lane2 test-lane3 test-idle
 	$(MAKE) --no-print-directory -j2 test-calm test-race-many
 
@@ -148,10 +149,11 @@ TEST = $(GO) test -vet=off -count=1
 test-unit: test-cores test-race test-race-many
 test-cores:
 	$(TEST) -timeout 1h . $(addprefix ./,$(CORES) $(MANY))
+RACE = CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(TEST) -race
 test-race:
-	CGO_ENABLED=1 $(TEST) -race -timeout 15m $$($(GO) list $(UNIT_PKGS) $(foreach d,cairnstore/cairn $(CORES) $(MANY),| grep -v '/$(d)$$'))
+	$(RACE) -timeout 15m $$($(GO) list $(UNIT_PKGS) $(foreach d,cairnstore/cairn $(CORES) $(MANY),| grep -v '/$(d)$$'))
 test-race-many:
-	CGO_ENABLED=1 nice -n 19 $(TEST) -race -timeout 15m -p 1 -short -skip '$(ONE_THREAD)' $(addprefix ./,$(MANY))
+	nice -n 19 env $(RACE) -timeout 15m -p 1 -short -skip '$(ONE_THREAD)' $(addprefix ./,$(MANY))
 
 # The S3 server that backups are tested against: a program of its own, so that none
 # of its modules become cairn's.
@@ -170,7 +172,7 @@ $(CINDER): | deps
 	mv $@.new $@
 
 # All that the lanes need of the network; the test fetches the guests' kernel.
-test-tools: build $(VERSITYGW) $(CINDER)
+test-tools: deps build $(CINDER) $(VERSITYGW)
 	$(GO) mod download
 	$(TEST) -run TestEnsureAtOnce ./chaos/guest
 

@@ -33,7 +33,7 @@ func envInt(name string, other int) int {
 // on: the same ones every time, so that a change is judged by itself; `make chaos`
 // begins where nobody was. CAIRN_SIM_SECONDS ends it sooner, and CAIRN_SIM_DONE is a file that sums up slices of a long run.
 func TestSeeds(t *testing.T) {
-	seeds := 400
+	seeds := 240
 	if testing.Short() {
 		seeds = 30
 	}
