@@ -118,7 +118,8 @@ func (p *Pages) countTry() int64 {
 	return st.Size() + 1
 }
 
-func (p *Pages) succeeded() { _ = os.Truncate(filepath.Join(p.dir, ownerFile), 0) }
+// forgetTries begins that count anew.
+func (p *Pages) forgetTries() error { return os.Truncate(filepath.Join(p.dir, ownerFile), 0) }
 
 func (p *Pages) options() badger.Options {
 	o := badger.DefaultOptions(filepath.Join(p.dir, "db")).
@@ -154,10 +155,9 @@ func (p *Pages) wipe() error {
 		return err
 	}
 	o := p.options()
-	if err := os.RemoveAll(o.Dir); err != nil {
+	if err := errors.Join(os.RemoveAll(o.Dir), p.forgetTries()); err != nil {
 		return fmt.Errorf("empty the index pages: %w", err)
 	}
-	p.succeeded()
 	var err error
 	if p.db, err = p.open(); err != nil {
 		p.why = fmt.Errorf("open the index pages: %w", err)
@@ -304,8 +304,7 @@ func (p *Pages) Load(at uint64, f func(s store.SavedPage, newer bool) error) (to
 			}
 		}
 	}
-	p.succeeded()
-	return top, give()
+	return top, errors.Join(give(), p.forgetTries())
 }
 
 // Keep lets Badger drop, from the next batch on, what no version from at on sees.
@@ -322,8 +321,7 @@ func (p *Pages) Close() error {
 	p.wg.Wait()
 	p.using.Lock()
 	defer p.using.Unlock()
-	p.succeeded()
-	return p.closeDB()
+	return errors.Join(p.closeDB(), p.forgetTries())
 }
 
 func (p *Pages) closeDB() error {
