@@ -2,11 +2,11 @@ package gateway
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -84,9 +84,10 @@ func (m *memMeta) holder() string {
 }
 
 func testGateway(t *testing.T, m Meta, host string) *Gateway {
-	g := New(Config{Host: host, Meta: m, Alone: true, Renew: time.Hour, Log: slog.New(slog.DiscardHandler)})
+	g := withoutHeartbeat(Config{Host: host, Meta: m, Alone: true, Log: slog.New(slog.DiscardHandler)})
 	t.Cleanup(func() {
-		if err := g.Close(context.Background()); err != nil {
+		_, err := g.renew() // the last flush needs a lease
+		if err := errors.Join(err, g.Close(context.Background())); err != nil {
 			t.Error(err)
 		}
 	})

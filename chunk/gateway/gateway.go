@@ -112,6 +112,13 @@ type Gateway struct {
 
 // New starts a gateway without volumes.
 func New(cfg Config) *Gateway {
+	g := withoutHeartbeat(cfg)
+	g.wg.Go(g.renewLoop)
+	return g
+}
+
+// withoutHeartbeat is a gateway that renews only when it is told to.
+func withoutHeartbeat(cfg Config) *Gateway {
 	cfg.Renew = cmp.Or(cfg.Renew, 2*time.Second)
 	cfg.Log = cmp.Or(cfg.Log, slog.Default())
 	cfg.Vault = cmp.Or(cfg.Vault, vault.New(nil))
@@ -130,7 +137,6 @@ func New(cfg Config) *Gateway {
 	g.budget = &copyBudget{perSecond: float64(cfg.Copies)}
 	g.members = &memberBatch{ctx: g.ctx, meta: cfg.Meta}
 	g.loadViews()
-	g.wg.Go(g.renewLoop)
 	g.wg.Go(g.tickLoop)
 	return g
 }

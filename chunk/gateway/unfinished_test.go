@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cairnstore/cairn/proto/pb"
@@ -31,21 +32,21 @@ func (m *interrupted) Do(ctx context.Context, cmd *pb.Command) (res *pb.Result, 
 // A takeover whose command ends while it waits leaves the volume served by whom metadata names.
 func TestAnInterruptedTakeover(t *testing.T) {
 	for _, done := range []bool{true, false} {
-		m := newMeta(t)
-		if _, err := testGateway(t, m, "h1").Attach(t.Context(), "v", false); err != nil {
-			t.Fatal(err)
-		}
-		ctx, cancel := context.WithCancel(t.Context())
-		g := testGateway(t, &interrupted{memMeta: m, done: done, cancel: cancel}, "h2")
-		if _, err := g.Attach(ctx, "v", true); err == nil {
-			t.Fatal("it was not interrupted")
-		}
-		serves := func() bool { _, err := g.Volume("v"); return err == nil }
-		for end := time.Now().Add(map[bool]time.Duration{true: time.Minute, false: 100 * time.Millisecond}[done]); !serves() && time.Now().Before(end); {
-			time.Sleep(time.Millisecond)
-		}
-		if holder := m.holder(); serves() != done || (holder == "h2") != done {
-			t.Errorf("done by metadata: %v; it names %s, and h2 serves: %v", done, holder, serves())
-		}
+		synctest.Test(t, func(t *testing.T) {
+			m := newMeta(t)
+			if _, err := testGateway(t, m, "h1").Attach(t.Context(), "v", false); err != nil {
+				t.Fatal(err)
+			}
+			ctx, cancel := context.WithCancel(t.Context())
+			g := testGateway(t, &interrupted{memMeta: m, done: done, cancel: cancel}, "h2")
+			if _, err := g.Attach(ctx, "v", true); err == nil {
+				t.Fatal("it was not interrupted")
+			}
+			<-time.After(time.Minute) // virtual: past all of unfinishedLooks
+			_, err := g.Volume("v")
+			if holder := m.holder(); (err == nil) != done || (holder == "h2") != done {
+				t.Errorf("done by metadata: %v; it names %s, and h2 says: %v", done, holder, err)
+			}
+		})
 	}
 }
