@@ -9,6 +9,9 @@ import (
 // cacheMaxBytes bounds a disk's cache; writes beyond it are done at once.
 const cacheMaxBytes = 64 << 20
 
+// pageBytes is what a cache writes back as a whole.
+const pageBytes = 4096
+
 // cache is writes that were answered and not done, as in a disk's own memory: a kill of
 // the process loses them, which no kill does to writes that the kernel has.
 type cache struct {
@@ -19,18 +22,18 @@ type cache struct {
 	bytes int64      // of all, ≤ cacheMaxBytes
 }
 
-// keep takes a write in; false when there is no room for it.
-func (c *cache) keep(op *Op) bool {
+// keep takes a write in, and returns its bytes; nil when there is no room for it.
+func (c *cache) keep(op *Op) []byte {
 	n := total(op.Bufs)
 	b := append(Aligned(int(n))[:0], bytes.Join(op.Bufs, nil)...)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.bytes+n > cacheMaxBytes {
-		return false
+		return nil
 	}
 	c.bytes += n
 	c.ops = append(c.ops, &Op{Kind: Write, Off: op.Off, Bufs: [][]byte{b}})
-	return true
+	return b
 }
 
 // concerns reports whether op is a sync, or touches what is in the cache.

@@ -1,6 +1,12 @@
 package disk
 
-import "testing"
+import (
+	"bytes"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+)
 
 // A cached write is read as written, is gone when nobody syncs, and is there after a sync, a
 // change of the rules or a close in order.
@@ -46,4 +52,58 @@ func TestCachedWrites(t *testing.T) {
 	if got := content(t, m, 0, 8192); got[0] != 1 || got[4096] != 2 {
 		t.Error("a later write was overtaken by a cached one")
 	}
+}
+
+// Of writes that tear, some leave their beginning on the disk, some their end, and all are whole
+// after a sync.
+func TestWritesThatTear(t *testing.T) {
+	f, m := faulty(t, "write tears")
+	left := map[[2]byte]bool{}
+	for i := range int64(32) {
+		if err := WriteAt(f, fill(2*pageBytes, 1), i*2*pageBytes); err != nil {
+			t.Fatal(err)
+		}
+		b := content(t, m, i*2*pageBytes, 2*pageBytes)
+		left[[2]byte{b[0], b[pageBytes]}] = true
+	}
+	if len(left) != 4 {
+		t.Errorf("the disk has had only %v of two pages", left)
+	}
+	if err := SyncAll(f); err != nil || !bytes.Equal(content(t, m, 0, 64*pageBytes), fill(64*pageBytes, 1)) {
+		t.Errorf("not all is there after a sync: %v", err)
+	}
+}
+
+// A sync that is slow has made nothing durable before its time, whatever rules come meanwhile.
+func TestASlowSyncLeavesTheCacheAlone(t *testing.T) {
+	f, m := faulty(t, "write cached")
+	var due func()
+	f.after = func(_ time.Duration, do func()) { due = do }
+	rules, err := ParseRules("sync slow 1s; write cached")
+	if err := errors.Join(err, WriteAt(f, fill(4096, 1), 0)); err != nil {
+		t.Fatal(err)
+	}
+	f.SetRules(rules)
+	done := make(chan error, 1)
+	f.Submit(&Op{Kind: Sync, Done: func(err error) { done <- err }})
+	if due == nil || content(t, m, 0, 1)[0] != 0 {
+		t.Fatal("the cache was written at once")
+	}
+	due()
+	if err := <-done; err != nil || content(t, m, 0, 1)[0] != 1 {
+		t.Errorf("the cache was not written: %v", err)
+	}
+}
+
+// A fault ends though nobody does anything but wait for the disk.
+func TestRulesAreFollowed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, _ := faulty(t, "write fails EIO")
+		f.Follow(func() (Rules, bool) { return nil, true })
+		before := WriteAt(f, fill(4096, 1), 0)
+		time.Sleep(2 * followEvery)
+		if after := errors.Join(WriteAt(f, fill(4096, 1), 0), f.Close()); before == nil || after != nil {
+			t.Errorf("before: %v, after: %v", before, after)
+		}
+	})
 }

@@ -3,6 +3,7 @@ package disk
 import (
 	"errors"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -13,8 +14,9 @@ import (
 // Faulty is a disk over another that does wrong what its rules say. What it
 // does is decided by the rules, the seed and the order of operations alone.
 type Faulty struct {
-	under Disk
-	after func(time.Duration, func()) // runs a slow operation when its time has come
+	under  Disk
+	after  func(time.Duration, func()) // runs a slow operation when its time has come
+	closed chan struct{}
 
 	mu    sync.Mutex // guards the fields below
 	rules Rules
@@ -35,17 +37,40 @@ var (
 // NewFaulty returns a disk over under, which it closes when it is closed. seed
 // decides what P% hits.
 func NewFaulty(under Disk, rules Rules, seed uint64) *Faulty {
-	f := &Faulty{under: under, rng: rand.New(rand.NewPCG(seed, 7)), after: func(d time.Duration, do func()) { time.AfterFunc(d, do) }}
+	f := &Faulty{under: under, closed: make(chan struct{}), rng: rand.New(rand.NewPCG(seed, 7)), after: func(d time.Duration, do func()) { time.AfterFunc(d, do) }}
 	f.SetRules(rules)
 	return f
 }
 
-// SetRules replaces the rules; counting begins anew. What was cached is done first.
+// SetRules replaces the rules; counting begins anew. What was cached is done first, unless the
+// new ones cache too.
 func (f *Faulty) SetRules(rules Rules) {
-	_ = f.cache.flush(f.under) // what cannot be written is told at the next sync
+	if !slices.ContainsFunc(rules, Rule.caches) {
+		_ = f.cache.flush(f.under) // what cannot be written is told at the next sync
+	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.rules, f.fit, f.hit = rules, make([]uint64, len(rules)), make([]uint64, len(rules))
+}
+
+// followEvery is between two looks for new rules.
+const followEvery = 50 * time.Millisecond
+
+// Follow asks for new rules again and again, until the disk is closed. So a fault ends in time
+// also while whoever uses the disk waits for it.
+func (f *Faulty) Follow(next func() (rules Rules, changed bool)) {
+	f.slow.Go(func() {
+		for {
+			select {
+			case <-f.closed:
+				return
+			case <-time.After(followEvery):
+			}
+			if rules, changed := next(); changed {
+				f.SetRules(rules)
+			}
+		}
+	})
 }
 
 // Hits returns how many operations each rule has decided.
@@ -61,6 +86,9 @@ func (f *Faulty) Size() int64 { return f.under.Size() }
 // Close does what hangs, waits for what is slow, and closes the disk below.
 func (f *Faulty) Close() error {
 	f.mu.Lock()
+	if !f.done {
+		close(f.closed)
+	}
 	f.done = true
 	held := f.held
 	f.held = nil
@@ -90,10 +118,46 @@ func (f *Faulty) ReadNow(b []byte, off int64) bool {
 // Submit starts op, or what the rules make of it.
 func (f *Faulty) Submit(op *Op) {
 	r := f.decide(op)
-	if r != nil && r.Effect == Cached && f.cache.keep(op) {
+	switch {
+	case r == nil:
+		f.pass(op, nil)
+	case r.Effect == Slow: // a sync takes nothing out of the cache before its time
+		f.after(r.Delay, func() {
+			f.pass(op, nil)
+			f.slow.Done()
+		})
+	case r.caches():
+		f.keep(op, r.Effect == Tears)
+	default:
+		f.pass(op, r)
+	}
+}
+
+// keep puts a write into the cache. Of one that tears, the pages before or behind a drawn
+// place are done as well.
+func (f *Faulty) keep(op *Op, tears bool) {
+	b := f.cache.keep(op)
+	if b == nil {
+		f.pass(op, nil)
+		return
+	}
+	from, to := 0, 0
+	if tears {
+		f.mu.Lock()
+		if to = pageBytes * f.rng.IntN(len(b)/pageBytes+1); f.rng.IntN(2) == 0 {
+			from, to = to, len(b)
+		}
+		f.mu.Unlock()
+	}
+	if from == to {
 		op.Done(nil)
 		return
 	}
+	f.under.Submit(&Op{Kind: Write, Off: op.Off + int64(from), Bufs: [][]byte{b[from:to]}, Done: op.Done})
+}
+
+// pass takes an operation past the cache.
+func (f *Faulty) pass(op *Op, r *Rule) {
 	if !f.cache.concerns(op) {
 		f.act(op, r)
 		return
@@ -112,7 +176,7 @@ func (f *Faulty) Submit(op *Op) {
 }
 
 func (f *Faulty) act(op *Op, r *Rule) {
-	if r == nil || r.Effect == Cached { // the cache is full
+	if r == nil {
 		f.under.Submit(op)
 		return
 	}
@@ -127,11 +191,6 @@ func (f *Faulty) act(op *Op, r *Rule) {
 		f.flip(op, r.N)
 	case Torn:
 		f.tear(op, r.N)
-	case Slow:
-		f.after(r.Delay, func() {
-			f.under.Submit(op)
-			f.slow.Done()
-		})
 	}
 }
 

@@ -28,6 +28,7 @@ import (
 //	       | slow DURATION    done and answered that much later
 //	       | hangs            done and answered when the disk is closed
 //	       | cached           answered OK; done at the next sync, and never if the process is killed: a power cut (write)
+//	       | tears            cached, but its beginning or its end is done at once (write)
 //
 // For example:
 //
@@ -51,6 +52,8 @@ type Rule struct {
 	Delay       time.Duration
 }
 
+func (r Rule) caches() bool { return r.Effect == Cached || r.Effect == Tears }
+
 // Effect is what goes wrong.
 type Effect uint8
 
@@ -64,9 +67,10 @@ const (
 	Slow
 	Hangs
 	Cached
+	Tears
 )
 
-var effectNames = [...]string{Fails: "fails", Lost: "lost", Misdirected: "misdirected", Flips: "flips", Torn: "torn", Slow: "slow", Hangs: "hangs", Cached: "cached"}
+var effectNames = [...]string{Fails: "fails", Lost: "lost", Misdirected: "misdirected", Flips: "flips", Torn: "torn", Slow: "slow", Hangs: "hangs", Cached: "cached", Tears: "tears"}
 
 // String returns the word for it.
 func (e Effect) String() string { return effectNames[e] }
@@ -153,7 +157,7 @@ func parseRule(in []string) (Rule, error) {
 			return r, err
 		}
 	}
-	return r, fmt.Errorf("it does not say what happens: fails, lost, misdirected, flips, torn, slow, hangs or cached")
+	return r, fmt.Errorf("it does not say what happens: fails, lost, misdirected, flips, torn, slow, hangs, cached or tears")
 }
 
 func (r *Rule) setKind(word string) error {
@@ -247,7 +251,7 @@ func (r *Rule) setEffect(w *words) error {
 	}
 	e := slices.Index(effectNames[:], word)
 	if e < 0 {
-		return fmt.Errorf("%q is neither a condition nor an effect: fails, lost, misdirected, flips, torn, slow, hangs or cached", word)
+		return fmt.Errorf("%q is neither a condition nor an effect: fails, lost, misdirected, flips, torn, slow, hangs, cached or tears", word)
 	}
 	r.Effect = Effect(e)
 	switch r.Effect {
@@ -296,7 +300,7 @@ func (r *Rule) fits() error {
 		ok = !r.Any && r.Kind != Read && r.Kind != Allocate
 	case Misdirected, Flips:
 		ok = transfers
-	case Torn, Cached:
+	case Torn, Cached, Tears:
 		ok = !r.Any && r.Kind == Write
 	}
 	if !ok {

@@ -38,6 +38,8 @@ type Config struct {
 	Dir       string     // of pages-N, seen-N and scrub-N.json
 	Number    int        // N
 	Rules     disk.Rules // nil: the disk does right
+
+	NextRules func() (disk.Rules, bool) // see disk.Faulty.Follow; nil: they stay
 }
 
 func (c *Config) beside(name string) string {
@@ -95,7 +97,10 @@ func Open(cfg Config) (_ *Store, err error) {
 		return nil, err
 	}
 	if cfg.Rules != nil {
-		s.disk = disk.NewFaulty(f, cfg.Rules, uint64(cfg.Number))
+		faulty := disk.NewFaulty(f, cfg.Rules, uint64(cfg.Number))
+		if s.disk = faulty; cfg.NextRules != nil {
+			faulty.Follow(cfg.NextRules)
+		}
 	}
 	if s.pages, err = OpenPages(cfg.beside("pages")); err != nil {
 		return nil, err
@@ -123,13 +128,6 @@ func Open(cfg Config) (_ *Store, err error) {
 		return s, s.Doubt(why)
 	}
 	return s, s.Trust()
-}
-
-// SetRules has the disk go wrong in other ways from now on, if it ever was to (Config.Rules).
-func (s *Store) SetRules(rules disk.Rules) {
-	if f, ok := s.disk.(*disk.Faulty); ok {
-		f.SetRules(rules)
-	}
 }
 
 // Path is where the store is.

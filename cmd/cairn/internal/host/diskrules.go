@@ -43,34 +43,20 @@ func diskRules(host string) (disk.Rules, error) {
 	return append(disk.Rules{}, rules...), nil
 }
 
-// followRules returns a function that gives the rules of a file again when they have
-// changed; nil when the environment names no file.
-func followRules(host string) func() (disk.Rules, bool, error) {
+// followRules returns a function that gives the rules of a file as they are now, and says
+// whether they have changed; nil when the environment names no file.
+func (h *Host) followRules(first disk.Rules) func() (disk.Rules, bool) {
 	if !strings.HasPrefix(os.Getenv(rulesEnv), "@") {
 		return nil
 	}
-	last := ""
-	return func() (disk.Rules, bool, error) {
-		rules, err := diskRules(host)
+	last := fmt.Sprint(first, nil)
+	return func() (disk.Rules, bool) {
+		rules, err := diskRules(h.cfg.Name)
 		now := fmt.Sprint(rules, err)
 		changed := now != last
-		last = now
-		return rules, changed, err
-	}
-}
-
-func (h *Host) setRules(next func() (disk.Rules, bool, error)) {
-	if next == nil {
-		return
-	}
-	rules, changed, err := next()
-	switch {
-	case !changed:
-	case err != nil:
-		h.log.Warn("the disks keep their faults", "err", err)
-	default:
-		for _, s := range h.stores {
-			s.SetRules(rules)
+		if last = now; changed && err != nil {
+			h.log.Warn("the disks keep their faults", "err", err)
 		}
+		return rules, changed && err == nil
 	}
 }

@@ -37,7 +37,7 @@ func (h *Host) openStores() error {
 	var errs []error
 	for i, sc := range h.cfg.Stores {
 		s, err := mount.Open(mount.Config{Path: sc.Path, SizeBytes: cmp.Or(sc.SizeBytes, config.DefaultStoreSize), Thin: sc.Thin, ScrubPace: sc.ScrubPace,
-			Cluster: h.cfg.Cluster, Boot: boot, Dir: h.cfg.Dir, Number: i + 1, Rules: rules})
+			Cluster: h.cfg.Cluster, Boot: boot, Dir: h.cfg.Dir, Number: i + 1, Rules: rules, NextRules: h.followRules(rules)})
 		if status.Of(err) == status.NotFound {
 			err = status.Errorf(status.Corrupt, "its superblocks are gone: if the disk is damaged, or what was there may go, move the file away (a device: erase it with `wipefs -a` and `blkdiscard -z`) and start the host, which makes a new store there; the other copies are whole: `cairn store retire` the old one")
 		}
@@ -62,15 +62,13 @@ func (h *Host) openStores() error {
 // stepStores drives the stores' background work and remembers how far they are.
 func (h *Host) stepStores(ctx context.Context) {
 	start := time.Now()
-	rules := followRules(h.cfg.Name)
 	for every := stepEvery; linux.Sleep(ctx, linux.UntilNext(every)) == nil; {
-		h.setRules(rules)
 		every = volume.RestingTick
 		for _, s := range h.stores {
 			if err := s.Step(time.Since(start)); err != nil {
 				h.log.Warn("what a store has done is not recorded", "store", s.ID().Short(), "err", err)
 			}
-			if rules != nil || !s.Rests(time.Since(start)) {
+			if !s.Rests(time.Since(start)) {
 				every = stepEvery
 			}
 		}
