@@ -44,10 +44,13 @@ func partSpan(block uint64, part int) span {
 		off: int64(block)*BlockBytes + int64(from), n: partBounds[part+1] - from}
 }
 
+// BlockOf is the block that a register is, or is a part of.
+func BlockOf(register uint64) uint64 { return register & (1<<partShift - 1) }
+
 // RegisterName says what a history's Block field stands for.
 func RegisterName(register uint64) string {
 	if part := register >> partShift; part != 0 {
-		return fmt.Sprintf("block %d part %d", register&(1<<partShift-1), part-1)
+		return fmt.Sprintf("block %d part %d", BlockOf(register), part-1)
 	}
 	return fmt.Sprintf("block %d", register)
 }

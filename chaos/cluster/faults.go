@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"sort"
 	"strconv"
 	"strings"
@@ -76,15 +77,15 @@ func (c *Cluster) MetaLeader() (string, error) {
 	return "", status.Errorf(status.Unavailable, "the metadata nodes have no leader now")
 }
 
-// KillMachine ends all that runs of a host or metadata node at once: its process, its guard's
-// and its guests'. What is not held is started again.
-func (c *Cluster) KillMachine(name string) error {
+// KillMachines ends all that runs of hosts or metadata nodes at once: their processes, their
+// guards' and their guests'. What is not held is started again.
+func (c *Cluster) KillMachines(names ...string) error {
 	all, err := c.processes()
 	if err != nil {
 		return err
 	}
 	for _, p := range all {
-		if !hasPath(p.args, filepath.Join(c.cfg.Dir, name)) {
+		if !slices.ContainsFunc(names, func(name string) bool { return hasPath(p.args, filepath.Join(c.cfg.Dir, name)) }) {
 			continue
 		}
 		if err := kill(p.pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
@@ -92,6 +93,19 @@ func (c *Cluster) KillMachine(name string) error {
 		}
 	}
 	return nil
+}
+
+// MachinesOf lists the hosts on which a machine of a VM runs.
+func (c *Cluster) MachinesOf(vm string) (hosts []string, err error) {
+	all, err := c.processes()
+	for _, host := range c.Names(fault.KindHost) {
+		if slices.ContainsFunc(all, func(p process) bool {
+			return hasPath(p.args, "guest="+vm) && hasPath(p.args, filepath.Join(c.cfg.Dir, host))
+		}) {
+			hosts = append(hosts, host)
+		}
+	}
+	return hosts, err
 }
 
 // KillAll ends every node's process at about the same instant, held, and

@@ -136,7 +136,7 @@ func (c *Cluster) Names(kind string) (out []string) {
 func Can(r fault.Rule) error {
 	_, ofNetwork := packetRules[r.Do]
 	switch {
-	case r.Do == fault.Cut && r.How == "one":
+	case r.Do == fault.Cut && r.How != "" && r.How != "in" && r.How != "out":
 	case ofNetwork && r.Target != fault.All:
 		return nil
 	case strings.HasPrefix(r.Target, fault.KindSpine):

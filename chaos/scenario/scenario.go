@@ -26,6 +26,7 @@ import (
 //	load blocks 2000                          what clients do, and how much a second
 //	check P1 P5 P7                            the guarantees that must have been put to the test
 //	need 1000 operations                      fewer of them, or of faults, prove nothing
+//	patience 10s                              no request of the load blocks may wait for longer
 //	for 1m                                    how long a round of it takes
 //	then restart host-2                       a fault without a time: once the one before is over, and all is well
 //	play crashes network                      nothing of its own: rounds of others, in turn
@@ -39,10 +40,11 @@ type Scenario struct {
 	Copies    int
 	Encrypted bool
 	Loads     []Load
-	Check     []string // P1 to P9
+	Check     []string // P1 to P10
 	Ops       int      // needed
 	Faults    int      // needed
 	For       time.Duration
+	Patience  time.Duration // 0: a minute
 	Play      []string
 	Script    fault.Script
 	InTurn    bool // the script's rules have no times: each waits for the one before
@@ -61,7 +63,10 @@ var Loads = [][2]string{
 	{"snapshots", "takes snapshots meanwhile, reads each of them and a clone of it, and grows the volume"},
 	{"lifecycle", "shrinks, backs up, restores, clones, undeletes and rolls back other volumes, and reads them after each step"},
 	{"metadata", "makes, changes and lists volumes by the command line, and repeats what fails"},
+	{"fill", "writes to other volumes until the stores are full, then over a snapshot, and removes them"},
+	{"protocol", "speaks to stores and metadata as a gateway does, and holds each of them to what it has answered"},
 	{"fio", "fio writes and verifies, through QEMU's NBD client"},
+	{"vms", "moves, stops and starts VMs that have no guest system, on hosts with room for one each"},
 	{"guest", "a VM whose databases, on ext4 and on xfs, acknowledge transactions"},
 }
 
@@ -76,6 +81,7 @@ var Guarantees = [][2]string{
 	{"P7", "one failure, no errors: clients wait, and see no error"},
 	{"P8", "commands can be repeated: the metadata is linearizable"},
 	{"P9", "one guest: a VM never lives twice"},
+	{"P10", "secret: the disks of an encrypted volume show neither its blocks, nor which of them are alike"},
 }
 
 // Defaults and limits.
@@ -147,12 +153,9 @@ func (s *Scenario) set(words []string) (own bool, err error) {
 	case "need":
 		err = s.setNeed(args)
 	case "for":
-		if len(args) == 1 {
-			s.For, err = time.ParseDuration(args[0])
-		}
-		if len(args) != 1 || err != nil || s.For < time.Second || s.For > time.Hour {
-			err = fmt.Errorf("write a time from 1s to 1h, as in for 1m")
-		}
+		s.For, err = length(words)
+	case "patience":
+		s.Patience, err = length(words)
 	case "play":
 		if s.Play = args; len(args) == 0 {
 			err = fmt.Errorf("name the scenarios to play")
@@ -161,6 +164,15 @@ func (s *Scenario) set(words []string) (own bool, err error) {
 		return false, nil
 	}
 	return true, err
+}
+
+func length(words []string) (time.Duration, error) {
+	if len(words) == 2 {
+		if d, err := time.ParseDuration(words[1]); err == nil && d >= time.Second && d <= time.Hour {
+			return d, nil
+		}
+	}
+	return 0, fmt.Errorf("write a time from 1s to 1h, as in %s 1m", words[0])
 }
 
 func number(args []string, from, to int) (int, error) {
@@ -248,6 +260,13 @@ func (s *Scenario) complete() error {
 	if len(s.Loads) == 0 {
 		s.Loads = []Load{{Kind: "blocks"}}
 	}
+	if _, fills := s.Has("fill"); fills && slices.ContainsFunc(s.Loads, func(l Load) bool { return l.Kind != "fill" && l.Kind != "blocks" }) {
+		return status.Errorf(status.Invalid, "beside the load fill only blocks can work, as the others need room: take them out")
+	}
+	_, guest := s.Has("guest")
+	if _, vms := s.Has("vms"); vms && (guest || s.Hosts < 3) {
+		return status.Errorf(status.Invalid, "the load vms needs the room of 3 hosts or more to itself: write hosts 4, and no load guest")
+	}
 	if s.Copies > s.Hosts {
 		return status.Errorf(status.Invalid, "%d copies need as many hosts, and there are %d: write hosts %d", s.Copies, s.Hosts, s.Copies)
 	}
@@ -263,10 +282,15 @@ func (s *Scenario) Has(kind string) (Load, bool) {
 	return s.Loads[i], true
 }
 
+// Does reports whether it has one of these faults.
+func (s *Scenario) Does(verbs ...fault.Verb) bool {
+	return slices.ContainsFunc(s.Script.Rules, func(r fault.Rule) bool { return slices.Contains(verbs, r.Do) })
+}
+
 // NeedsCell reports whether it has faults that only a cell's own networks, disks and boots
 // make possible.
 func (s *Scenario) NeedsCell() bool {
 	return len(s.Play) > 0 || slices.ContainsFunc(s.Script.Rules, func(r fault.Rule) bool {
-		return !slices.Contains([]fault.Verb{fault.Kill, fault.Pause, fault.Hold, fault.Restart, fault.Lose, fault.Steal, fault.Move}, r.Do)
+		return !slices.Contains([]fault.Verb{fault.Kill, fault.Pause, fault.Hold, fault.Restart, fault.Lose, fault.Steal, fault.Move, fault.Idle}, r.Do)
 	})
 }

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/fault"
@@ -16,9 +17,6 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/together"
 )
-
-// cachedFor is how long a disk keeps writes to itself before its power is cut.
-const cachedFor = 1200 * time.Millisecond
 
 // Break does what fault.Run cannot do by itself.
 func (r *rig) Break(ctx context.Context, a fault.Action, name string) (undo func() error, err error) {
@@ -32,13 +30,15 @@ func (r *rig) Break(ctx context.Context, a fault.Action, name string) (undo func
 		return r.dark(name)
 	case fault.Steal, fault.Move:
 		return nil, r.reattach(ctx, a.Do, name)
+	case fault.Idle:
+		return r.round.clients.idle(ctx)
 	}
 	if r.hub == nil {
 		return nil, status.Errorf(status.Unsupported, "%v: outside a cell of its own a cluster has no disks and networks that break: run it by `cairn chaos run`", a)
 	}
 	switch a.Do {
 	case fault.Unplug:
-		return nil, r.unplug(ctx, name)
+		return nil, r.fatal(r.unplug(ctx, name))
 	case fault.Upgrade:
 		return nil, r.upgrade(name)
 	case fault.Skew:
@@ -46,8 +46,8 @@ func (r *rig) Break(ctx context.Context, a fault.Action, name string) (undo func
 	case fault.Wipe:
 		return nil, r.wipe(ctx, name)
 	case fault.Rollback:
-		return r.rollback(name)
-	case fault.Full, fault.Slow, fault.Fail, fault.Flip, fault.Forget, fault.Misplace:
+		return r.rollback(name, a.How == "machine")
+	case fault.Full, fault.Slow, fault.SlowSync, fault.Fail, fault.Flip, fault.Forget, fault.Misplace:
 		return r.breakDisk(a, name)
 	}
 	return r.breakNetwork(a, name)
@@ -61,7 +61,7 @@ func (r *rig) breakAll(ctx context.Context, a fault.Action) error {
 	case fault.Pause:
 		return together.Do(names, func(name string) error { return r.Pause(name, a.For) })
 	case fault.Unplug:
-		return r.clients.blackout(ctx, r)
+		return r.fatal(r.blackout(ctx))
 	}
 	return status.Errorf(status.Unsupported, "%v: only kill, pause and unplug hit all at once", a)
 }
@@ -76,7 +76,7 @@ func (r *rig) dark(names ...string) (undo func() error, err error) {
 	if err := together.Do(held, r.Hold); err != nil {
 		return undo, err
 	}
-	return undo, together.Do(names, r.KillMachine)
+	return undo, r.KillMachines(names...)
 }
 
 // reattach has another host serve the volume, asked or not.
@@ -96,21 +96,6 @@ func (r *rig) reattach(ctx context.Context, do fault.Verb, name string) error {
 		return status.Errorf(status.Unavailable, "the volume stays: %s", short(err)) // whoever is asked may be down
 	}
 	return nil
-}
-
-// unplug cuts a host's power: its disks have kept writes to themselves for a while, which
-// are gone with the process, and its next start is another boot.
-func (r *rig) unplug(ctx context.Context, name string) error {
-	on, err := r.disks.add(name, "write cached")
-	if err != nil {
-		return err
-	}
-	if err := newBoot(r.run(), name); err != nil {
-		return errors.Join(err, on())
-	}
-	_ = linux.Sleep(ctx, cachedFor) // at the run's end its power goes at once
-	again, err := r.dark(name)
-	return errors.Join(err, on(), again())
 }
 
 // upgrade starts a node as the other build, or as the first one again.
@@ -147,6 +132,7 @@ func (r *rig) breakDisk(a fault.Action, name string) (undo func() error, err err
 	rule := map[fault.Verb]string{
 		fault.Full:     "allocate fails ENOSPC",
 		fault.Slow:     "any slow " + cmp.Or(a.How, "20ms"),
+		fault.SlowSync: "sync slow " + cmp.Or(a.How, "300ms"),
 		fault.Fail:     cmp.Or(a.How, "write") + " fails EIO",
 		fault.Flip:     "write " + cmp.Or(a.How, "1%") + " flips 35000",
 		fault.Forget:   "write " + cmp.Or(a.How, "1%") + " lost",
@@ -175,6 +161,9 @@ func (r *rig) breakNetwork(a fault.Action, name string) (undo func() error, err 
 	if a.Do == fault.Cut && a.How == "one" {
 		others = others[int(a.At/time.Millisecond)%len(others):][:1]
 	}
+	if a.Do == fault.Cut && namesOthers(a.How) {
+		others = slices.DeleteFunc(others, func(o string) bool { return !isOf(o, a.How) })
+	}
 	var undos []func()
 	for _, o := range others {
 		if a.How != "out" {
@@ -195,6 +184,13 @@ func (r *rig) breakNetwork(a fault.Action, name string) (undo func() error, err 
 		return nil, undo()
 	}
 	return undo, nil
+}
+
+// namesOthers tells a cut that is from a node, or from all of a kind.
+func namesOthers(how string) bool { return !slices.Contains([]string{"", "in", "out", "one"}, how) }
+
+func isOf(node, nameOrKind string) bool {
+	return node == nameOrKind || strings.HasPrefix(node, nameOrKind+"-")
 }
 
 const resetFor = 300 * time.Millisecond

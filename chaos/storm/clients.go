@@ -2,14 +2,12 @@ package storm
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
-	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/proto/linux"
 )
 
@@ -23,9 +21,8 @@ type clients struct {
 
 	fail atomic.Pointer[context.CancelCauseFunc] // called with the first failure
 
-	power  sync.Mutex // one power cut at a time
-	cuts   int        // guarded by power
-	judged func(ctx context.Context, h *check.History) error
+	power sync.Mutex // one power cut at a time
+	cuts  int        // guarded by power
 }
 
 // start has them work until halt.
@@ -73,35 +70,28 @@ func (c *clients) answered() (n int) {
 	return n
 }
 
-// blackout cuts the power of all machines under load. What was flushed must be there when
-// it is back, and nothing that nobody has written; from then on, that is the truth.
-func (c *clients) blackout(ctx context.Context, r *rig) error {
+// idle has them rest until undo is called. A power cut of all waits for that.
+func (c *clients) idle(ctx context.Context) (undo func() error, err error) {
 	c.power.Lock()
-	defer c.power.Unlock()
-	hosts := r.Names(fault.KindHost)
-	var undos []func() error
-	undo := func() (err error) {
-		for _, u := range undos {
-			err = errors.Join(err, u())
-		}
-		return err
-	}
-	for _, host := range hosts {
-		u, err := r.disks.add(host, "write cached")
-		undos = append(undos, u)
-		if err = errors.Join(err, newBoot(r.run(), host)); err != nil {
-			return errors.Join(err, undo())
-		}
-	}
-	_ = linux.Sleep(ctx, cachedFor)
-	// What has begun is seen to its end, whatever the run does: it is about what comes after.
-	ctx = context.WithoutCancel(ctx)
-	on, err := r.dark(append(hosts, r.Names(fault.KindMeta)...)...)
-	if err = errors.Join(err, c.halt(), undo(), on()); err != nil {
-		return err
-	}
+	return func() error {
+		defer c.power.Unlock()
+		c.start(context.WithoutCancel(ctx))
+		return nil
+	}, c.halt()
+}
+
+// hush lets them begin nothing more.
+func (c *clients) hush() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.stop()
+}
+
+// resume looks at every block after a power cut, and has them work again. What was flushed
+// must be there, and nothing that nobody has written; from then on, that is the truth.
+func (c *clients) resume(ctx context.Context) error {
 	// What is read from now on may lack what was not flushed: the order ends here.
-	if err := c.judged(ctx, c.load.History()); err != nil {
+	if err := linearizable(ctx, c.load.History()); err != nil {
 		return err
 	}
 	before := c.load.History().Ops()

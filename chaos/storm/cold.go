@@ -2,19 +2,26 @@ package storm
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/report"
+	"github.com/cairnstore/cairn/proto/linux"
 )
 
 // The load writes all its blocks over within seconds, and so mends what a merge, a compaction
 // or a rebuild has lost. Cold blocks are written before a round's faults, and read after them.
+// Meanwhile some are zeroed, once, and must not come back.
 const (
 	coldBase   = 96 << 20
-	coldBlocks = 256
+	coldBlocks = 2048 // they fill segments of a store's log, which so are left as they are
+	coldZeroed = 64   // at most, from the middle on
+	coldMiddle = coldBlocks / 2 * check.BlockBytes
+	coldEvery  = 500 * time.Millisecond
 )
 
 // coldContent is what they hold in a round: each says which it is.
@@ -29,15 +36,37 @@ func (p *play) writeCold(ctx context.Context) error {
 	return p.onVolume(ctx, func(d check.Device) error { return d.WriteFUA(coldContent(p.x.Number), coldBase) })
 }
 
+// thinCold zeroes one after the other, durably, while the storm lasts.
+func (p *play) thinCold(ctx, storm context.Context) error {
+	for ; p.zeroed.Load() < coldZeroed && linux.Sleep(storm, coldEvery) == nil; p.zeroed.Add(1) {
+		err := p.onVolume(ctx, func(d check.Device) error {
+			return cmp.Or(d.WriteZeroes(coldBase+coldMiddle+p.zeroed.Load()*check.BlockBytes, check.BlockBytes), d.Flush())
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func (p *play) readCold(ctx context.Context, host string) error {
-	want := coldContent(p.x.Number)
-	got := make([]byte, len(want))
+	got := make([]byte, coldBlocks*check.BlockBytes)
 	if err := p.onVolume(ctx, func(d check.Device) error { _, err := d.ReadAt(got, coldBase); return err }); err != nil {
 		return err
 	}
+	return p.judgeCold(got, host)
+}
+
+// judgeCold compares what a host has. The next block to be zeroed may be so already.
+func (p *play) judgeCold(got []byte, host string) error {
+	want, zeroed := coldContent(p.x.Number), int(p.zeroed.Load())*check.BlockBytes
+	clear(want[coldMiddle:][:zeroed])
+	if next := coldMiddle + zeroed; got[next] == 0 {
+		clear(want[next:][:check.BlockBytes])
+	}
 	for at := 0; at < len(want); at += check.BlockBytes {
 		if !bytes.Equal(got[at:][:check.BlockBytes], want[at:][:check.BlockBytes]) {
-			return broken{"P2", fmt.Errorf("a block that was flushed before the faults is lost: on %s, byte %d begins %q", host, coldBase+at, got[at:][:32])}
+			return broken{"P2", fmt.Errorf("what was flushed to a block, which nobody has touched since, is lost: on %s, byte %d begins %q", host, coldBase+at, got[at:][:32])}
 		}
 	}
 	return nil

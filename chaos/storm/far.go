@@ -60,6 +60,11 @@ func possibleFar(sc *scenario.Scenario) error {
 	if _, ok := sc.Has("lifecycle"); ok {
 		return status.Errorf(status.Unsupported, "%s makes backups, which is done on a host: play it on a cluster of the run's own", sc.Name)
 	}
+	for _, kind := range []string{"fill", "protocol", "vms"} {
+		if _, ok := sc.Has(kind); ok {
+			return status.Errorf(status.Unsupported, "%s has the load %s, which wants a cluster to itself: play it on one of the run's own", sc.Name, kind)
+		}
+	}
 	for _, r := range sc.Script.Rules {
 		if err := remote.Can(r); err != nil {
 			return fmt.Errorf("%s: %w", sc.Name, err)

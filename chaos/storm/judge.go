@@ -157,9 +157,14 @@ func (p *play) credit(hosts int) {
 		}
 	}
 	add("P1", p.clients.answered(), "operations in one order, by porcupine")
-	add("P2", p.clients.cuts, "power cuts of all machines; flushed blocks looked at after each")
+	add("P2", p.clients.cuts, "power cuts of all copies; flushed blocks looked at after each")
+	if p.cfg.Scenario.Encrypted {
+		add("P10", p.looked, "copies whose disks were looked at")
+	}
 	add("P3", sum(fault.Kill, fault.Hold, fault.Lose, fault.Unplug), "crashes and power cuts; every block read since")
 	add("P4", sum(fault.Steal, fault.Move), "changes of the gateway under load")
+	add("P4", int(p.probed.Load()), "epochs in which stores and metadata were held to their word")
+	add("P9", len(p.fleet), "VMs that were moved, stopped and started; no machine stayed where it did not belong")
 	add("P5", hosts, "copies read from end to end, and compared")
 	add("P6", sum(fault.Flip, fault.Forget, fault.Misplace, fault.Fail), "disks that lied or failed; all stores verified since")
 	add("P7", p.x.Faults, "faults under which no client saw an error")

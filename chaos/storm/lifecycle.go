@@ -34,11 +34,16 @@ type life struct {
 	err  error
 }
 
+// newLife returns one that is lived to its end, also when ctx ends before.
+func (p *play) newLife(ctx context.Context, rng *rand.Rand, name string) *life {
+	return &life{commands: newCommands(p.rig, p.x.Number), ctx: context.WithoutCancel(ctx), rng: rng, name: name}
+}
+
 // lifecycle has one volume after the other live, until ctx ends.
 func (p *play) lifecycle(ctx context.Context) error {
 	rng := rand.New(rand.NewPCG(p.x.Seed, 3000))
 	for n := 1; ctx.Err() == nil; n++ {
-		l := &life{commands: newCommands(p.rig, p.x.Number), ctx: context.WithoutCancel(ctx), rng: rng, name: fmt.Sprintf("life-%d-%d", p.x.Number, n)}
+		l := p.newLife(ctx, rng, fmt.Sprintf("life-%d-%d", p.x.Number, n))
 		if l.live(); l.err != nil {
 			return fmt.Errorf("volume %s: %w", l.name, l.err)
 		}
@@ -82,15 +87,21 @@ func (l *life) shrink(has content) {
 }
 
 // backUp makes two backups, between which a snapshot comes and goes, and restores the second.
+// Two branches grow from that snapshot, so that its layer is still there.
 func (l *life) backUp(has content) {
 	repo, again := filepath.Join(l.r.run(), l.name), l.name+"-restored"
 	l.volume("backup", l.name, repo)
-	l.write(has, content{check.BlockBytes: "second", 2 * check.BlockBytes: ""})
+	l.write(has, content{check.BlockBytes: "second", 2 * check.BlockBytes: "", lifeTail: "third tail"})
 	l.volume("snapshot", "create", l.name, "--name", "between")
+	l.volume("snapshot", "create", l.name, "--name", "aside")
+	l.volume("detach", l.name, "--force")
+	between := ids.SnapshotName(l.name, "between")
+	l.volume("rollback", between)
 	l.write(has, content{3 * check.BlockBytes: "third"})
 	l.volume("detach", l.name, "--force")
-	l.volume("snapshot", "rm", ids.SnapshotName(l.name, "between"))
+	l.volume("snapshot", "rm", between)
 	l.volume("backup", l.name, repo)
+	l.volume("snapshot", "rm", ids.SnapshotName(l.name, "aside"))
 	l.volume("restore", repo, l.name, again)
 	l.expect("after a restore", again, has)
 	l.volume("rm", again, "--now")

@@ -27,6 +27,9 @@ var signs = []struct {
 	{"blocks of an encrypted volume are not what was written", "P6", "a store had wrong blocks, though no disk lied", true},
 }
 
+// lies are the faults after which a disk may lack what it has answered for.
+var lies = []fault.Verb{fault.Flip, fault.Forget, fault.Misplace, fault.Fail, fault.Rollback}
+
 // logs are how many bytes each of the cluster's had.
 type logs map[string]int64
 
@@ -43,9 +46,7 @@ func (r *rig) logsNow() logs {
 
 // judge looks at what was added since.
 func (at logs) judge(events []report.Event) error {
-	lied := slices.ContainsFunc(events, func(e report.Event) bool {
-		return slices.Contains([]fault.Verb{fault.Flip, fault.Forget, fault.Misplace, fault.Fail, fault.Rollback}, fault.Verb(e.Do))
-	})
+	lied := slices.ContainsFunc(events, func(e report.Event) bool { return slices.Contains(lies, fault.Verb(e.Do)) })
 	for name, from := range at {
 		all, err := os.ReadFile(name)
 		if err != nil {

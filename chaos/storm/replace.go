@@ -98,13 +98,20 @@ func (r *rig) forget(ctx context.Context, host string, old []storeRow) error {
 	return err
 }
 
-// rollback copies a host's disks; what undoes it puts the copies back.
-func (r *rig) rollback(host string) (undo func() error, err error) {
+// rollback copies a host's disks; what undoes it puts the copies back. An image of the whole
+// machine also has the index pages, and the note by which a host knows an older disk.
+func (r *rig) rollback(host string, machine bool) (undo func() error, err error) {
+	kinds := []string{"store"}
+	if machine {
+		kinds = append(kinds, "pages", "seen")
+	}
 	var saved []string
-	err = r.stopped(host, func() error {
-		files, err := r.files(host)
-		for _, f := range files {
-			saved = append(saved, f)
+	err = r.stopped(host, func() (err error) {
+		for _, kind := range kinds {
+			files, gerr := filepath.Glob(filepath.Join(r.Dir(), host, kind+"-[0-9]*"))
+			saved, err = append(saved, files...), errors.Join(err, gerr)
+		}
+		for _, f := range saved {
 			err = errors.Join(err, copySparse(f, f+".old"))
 		}
 		return err
@@ -112,7 +119,7 @@ func (r *rig) rollback(host string) (undo func() error, err error) {
 	return func() error {
 		return r.stopped(host, func() (err error) {
 			for _, f := range saved {
-				err = errors.Join(err, os.Rename(f+".old", f))
+				err = errors.Join(err, os.RemoveAll(f), os.Rename(f+".old", f))
 			}
 			return err
 		})
@@ -120,7 +127,7 @@ func (r *rig) rollback(host string) (undo func() error, err error) {
 }
 
 func copySparse(from, to string) error {
-	if out, err := exec.Command("cp", "--sparse=always", from, to).CombinedOutput(); err != nil {
+	if out, err := exec.Command("cp", "--archive", "--sparse=always", from, to).CombinedOutput(); err != nil {
 		return fmt.Errorf("cp %s %s: %w: %s", from, to, err, out)
 	}
 	return nil

@@ -17,6 +17,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/hub"
+	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
@@ -34,8 +35,10 @@ type rig struct {
 
 	where whereabouts
 
-	clients *clients // of this round
-	repair  repairs
+	meta *client.Client // for what no command tells; nil: the cluster is not the run's own
+
+	round  *play
+	repair repairs
 }
 
 var (
@@ -69,7 +72,7 @@ func startRig(ctx context.Context, cfg cluster.Config, metas int, other string, 
 	}
 	r.Cluster, err = cluster.Start(ctx, cfg)
 	if err == nil {
-		if err = errors.Join(<-wired, r.lendKeys()); err != nil {
+		if err = errors.Join(<-wired, r.lendKeys(), r.dialMeta(ctx)); err != nil {
 			err = errors.Join(err, r.Close())
 		}
 	}
@@ -80,6 +83,20 @@ func startRig(ctx context.Context, cfg cluster.Config, metas int, other string, 
 		err = errors.Join(err, r.hub.Close())
 	}
 	return nil, err
+}
+
+// dialMeta makes the run a client of the metadata, with the rights of whoever has started it.
+func (r *rig) dialMeta(ctx context.Context) error {
+	nodes, err := r.MetaNodes(ctx)
+	if err != nil {
+		return err
+	}
+	cfg := client.Config{Who: "chaos"}
+	for _, n := range nodes {
+		cfg.Addrs = append(cfg.Addrs, n.Addr)
+	}
+	r.meta = client.New(cfg)
+	return nil
 }
 
 func nodeNames(hosts, metas int) (out []string) {
@@ -219,6 +236,9 @@ func portsOf(file string) (map[string][]string, bool, error) {
 // close stops the cluster, and takes its network down.
 func (r *rig) close() error {
 	err := r.Close()
+	if r.meta != nil {
+		err = errors.Join(err, r.meta.Close())
+	}
 	if r.hub != nil {
 		err = errors.Join(err, r.hub.Close())
 	}
@@ -280,7 +300,7 @@ type disks struct {
 
 type diskRule struct{ host, rule string }
 
-// add gives a host's disks one more fault, until undo is called.
+// add gives a host's disks one more fault, which goes before the others, until undo is called.
 func (d *disks) add(host, rule string) (undo func() error, err error) {
 	one := &diskRule{host, rule}
 	change := func(f func([]*diskRule) []*diskRule) error {
@@ -293,7 +313,7 @@ func (d *disks) add(host, rule string) (undo func() error, err error) {
 		}
 		return linux.Replace(d.file, []byte(b.String()))
 	}
-	err = change(func(rs []*diskRule) []*diskRule { return append(rs, one) })
+	err = change(func(rs []*diskRule) []*diskRule { return slices.Insert(rs, 0, one) })
 	return func() error {
 		return change(func(rs []*diskRule) []*diskRule {
 			return slices.DeleteFunc(rs, func(r *diskRule) bool { return r == one })

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
@@ -40,7 +41,7 @@ func (s *storm) round(ctx context.Context, most time.Duration) (*report.Round, e
 	err := s.boot(ctx, sc)
 	p := s.newPlay(sc, x, held)
 	if err == nil {
-		err = p.writeCold(ctx)
+		err = cmp.Or(p.writeCold(ctx), p.startFleet(ctx))
 	}
 	if err == nil {
 		err = p.attack(ctx, min(most, sc.For))
@@ -52,6 +53,8 @@ func (s *storm) round(ctx context.Context, most time.Duration) (*report.Round, e
 	err = cmp.Or(err, halted)
 	if err == nil {
 		s.state.Held, err = p.judge(ctx, logs)
+	} else {
+		err = errors.Join(err, logs.judge(x.Events)) // they may say why
 	}
 	if err == nil {
 		err = s.mend(ctx)
@@ -78,6 +81,11 @@ type play struct {
 	snaps   *snapshots
 	teller  *teller
 	fio     *fio
+	fleet   []string // the VMs of the load vms
+
+	zeroed atomic.Int64 // cold blocks
+	looked int          // copies, each on its own disk
+	probed atomic.Int64 // epochs of the load protocol that went through
 
 	mu sync.Mutex // guards x.Events
 }
@@ -86,10 +94,15 @@ func (s *storm) newPlay(sc *scenario.Scenario, x *report.Round, held map[uint64]
 	p := &play{storm: s, sc: sc, x: x, rec: report.NewRecorder()}
 	blocks, _ := sc.Has("blocks")
 	first := x.Number * clientsOfRound
-	l := check.NewLoad(check.Config{Dial: s.rig.dial(p.rec), Seed: s.state.Content, Base: areaBase, Blocks: areaBlocks, Conns: conns, Depth: depth, Rate: cmp.Or(s.cfg.Rate, blocks.Rate), FirstClient: first})
+	cfg := check.Config{Dial: s.rig.dial(p.rec), Seed: s.state.Content, Base: areaBase, Blocks: areaBlocks, Conns: conns, Depth: depth, Rate: cmp.Or(s.cfg.Rate, blocks.Rate), FirstClient: first,
+		Patient: sc.Patience}
+	if _, ok := sc.Has("fill"); ok {
+		cfg.Tolerate = isFull
+	}
+	l := check.NewLoad(cfg)
 	l.AfterPowerLoss(held)
-	p.clients = &clients{load: l, judged: linearizable}
-	s.rig.clients = p.clients
+	p.clients = &clients{load: l}
+	s.rig.round = p
 	if _, ok := sc.Has("metadata"); ok {
 		p.command = newCommands(s.rig, x.Number)
 	}
@@ -121,6 +134,18 @@ func (s *storm) boot(ctx context.Context, sc *scenario.Scenario) error {
 	return nil
 }
 
+// sideLoads keep nothing from one stage to the next. A failure that names no guarantee breaks
+// the load's.
+var sideLoads = map[string]struct {
+	guarantee string
+	run       func(*play, context.Context) error
+}{
+	"lifecycle": {"P1", (*play).lifecycle},
+	"fill":      {"P7", (*play).fill},
+	"protocol":  {"P7", (*play).protocol},
+	"vms":       {"P7", (*play).vms},
+}
+
 // attack breaks the cluster under the load until the time is over, or the faults are.
 func (p *play) attack(round context.Context, most time.Duration) error {
 	ctx, failed := context.WithCancelCause(round)
@@ -133,7 +158,7 @@ func (p *play) attack(round context.Context, most time.Duration) error {
 	beside := func(guarantee string, f func() error) {
 		others.Go(func() {
 			if err := f(); err != nil {
-				failed(broken{guarantee, err})
+				failed(broken{cmp.Or(named(err), guarantee), err})
 			}
 		})
 	}
@@ -144,8 +169,11 @@ func (p *play) attack(round context.Context, most time.Duration) error {
 	if p.snaps != nil {
 		beside("P1", func() error { return p.snaps.run(storm) })
 	}
-	if _, ok := p.sc.Has("lifecycle"); ok {
-		beside("P1", func() error { return p.lifecycle(storm) })
+	beside("P7", func() error { return p.thinCold(ctx, storm) })
+	for _, l := range p.sc.Loads {
+		if side, ok := sideLoads[l.Kind]; ok {
+			beside(side.guarantee, func() error { return side.run(p, storm) })
+		}
 	}
 	if p.fio != nil {
 		beside("P1", func() error { return p.fio.run(storm) })
@@ -260,6 +288,12 @@ type broken struct {
 
 func (b broken) Unwrap() error { return b.error }
 
+// named is the guarantee that an error says it breaks; "": none.
+func named(err error) string {
+	b, _ := errors.AsType[broken](err)
+	return b.guarantee
+}
+
 // blame says whose fault a round's end was: that of a guarantee, or of the run itself.
 func (s *storm) blame(x *report.Round, err error, h *check.History) {
 	x.Failure = err.Error()
@@ -281,7 +315,6 @@ func (s *storm) blame(x *report.Round, err error, h *check.History) {
 }
 
 func guaranteeOf(err error) string {
-	var b broken
 	var c clientError
 	switch {
 	case errors.Is(err, errTwoWriters):
@@ -290,8 +323,8 @@ func guaranteeOf(err error) string {
 		return "P3"
 	case errors.Is(err, check.ErrNotDurable):
 		return "P2"
-	case errors.As(err, &b):
-		return b.guarantee
+	case named(err) != "":
+		return named(err)
 	case errors.Is(err, check.ErrNotLinearizable):
 		return "P1"
 	case errors.As(err, &c):

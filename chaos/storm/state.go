@@ -69,6 +69,7 @@ func (s *storm) load(dir string) (err error) {
 	if s.rep.Scenario != s.cfg.Scenario.Name {
 		return status.Errorf(status.Invalid, "the run in %s is of the scenario %s: name that, or another folder", dir, s.rep.Scenario)
 	}
+	s.rep.Guarantees = append(s.rep.Guarantees, s.newReport().Guarantees[min(len(s.rep.Guarantees), len(scenario.Guarantees)):]...) // an older build knew fewer
 	if s.rep.Verdict == report.Failed {
 		return status.Errorf(status.Invalid, "the run in %s has failed (%s), and is kept as it is: name another folder", dir, s.rep.Why)
 	}

@@ -156,8 +156,8 @@ func (s *storm) possible() error {
 		if sc.NeedsCell() && !cell.Inside() {
 			return status.Errorf(status.Unsupported, "%s breaks networks, disks or power, which needs a cell of its own: run it by `cairn chaos run`", sc.Name)
 		}
-		names := map[string][]string{}
-		for _, name := range nodeNames(s.cfg.Scenario.Hosts, s.cfg.Scenario.Metas) {
+		names, nodes := map[string][]string{}, nodeNames(s.cfg.Scenario.Hosts, s.cfg.Scenario.Metas)
+		for _, name := range nodes {
 			kind, _, _ := strings.Cut(name, "-")
 			names[kind] = append(names[kind], name)
 		}
@@ -168,6 +168,12 @@ func (s *storm) possible() error {
 			if r.Do == "upgrade" && s.cfg.Other == "" {
 				return status.Errorf(status.Invalid, "%s starts nodes as another build: name its program with --other", sc.Name)
 			}
+			if r.Do == fault.Cut && namesOthers(r.How) && !slices.ContainsFunc(nodes, func(n string) bool { return isOf(n, r.How) }) {
+				return status.Errorf(status.Invalid, "%q: the cluster has no %s", r, r.How)
+			}
+		}
+		if _, ok := sc.Has("protocol"); ok && (sc.Does(lies...) || sc.Does(fault.Wipe)) {
+			return status.Errorf(status.Invalid, "%s has the load protocol, which holds each store to its word, and disks that lie, fail or are replaced: play them apart", sc.Name)
 		}
 	}
 	return nil

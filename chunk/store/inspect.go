@@ -96,13 +96,8 @@ func Inspect(d disk.Disk, progress func(done, of int)) (*Report, error) {
 	if err := p.fits(d); err != nil {
 		return rep, err
 	}
-	s := newStore(Config{Disk: readOnly{d}, BootID: "inspection"}, *p)
-	c := &course{w: newWindow(s.disk), cut: 1<<64 - 1}
-	c.uses = s.findUses(&c.w)
-	if err := s.survey(c); err != nil {
-		return rep, err
-	}
-	if err := s.replay(c); err != nil {
+	s, c, err := asFound(d, p)
+	if err != nil {
 		return rep, err
 	}
 	if c.damage != "" {
@@ -113,6 +108,47 @@ func Inspect(d disk.Disk, progress func(done, of int)) (*Report, error) {
 		return rep, err
 	}
 	return rep, rep.volumes(s)
+}
+
+// asFound reads a store's log as after a loss of power, and writes nothing.
+func asFound(d disk.Disk, p *super) (*Store, *course, error) {
+	s := newStore(Config{Disk: readOnly{d}, BootID: "inspection"}, *p)
+	c := &course{w: newWindow(s.disk), cut: 1<<64 - 1}
+	c.uses = s.findUses(&c.w)
+	if err := s.survey(c); err != nil {
+		return nil, nil, err
+	}
+	return s, c, s.replay(c)
+}
+
+// Peek does read requests on the disk of a store that does not run, and changes nothing. Each
+// one's Into gets the blocks as they lie there: neither verified nor decrypted.
+func Peek(d disk.Disk, reads []*wire.Request) error {
+	p, _, err := readSuper(d)
+	if err != nil {
+		return err
+	}
+	s, c, err := asFound(d, p)
+	if err != nil {
+		return err
+	}
+	defer c.w.release()
+	for _, q := range reads {
+		r := &read{chunk: q.Chunk, layer: q.Layer, chain: q.Chain, block: q.Block, ents: make([]entry, q.Count), depth: make([]uint8, q.Count)}
+		if err := s.resolve(s.vols[q.Volume], r); err != nil {
+			return err
+		}
+		clear(q.Into)
+		for i, e := range r.ents {
+			if e.kind != kindData {
+				continue
+			}
+			if err := disk.ReadAt(d, q.Into[i*blockBytes:][:blockBytes], offset(e.loc)); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // readOnly refuses to change the disk below.

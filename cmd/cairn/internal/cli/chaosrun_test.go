@@ -60,10 +60,12 @@ func TestChaosRun(t *testing.T) {
 		t.Errorf("the report is %+v", rep)
 	}
 	for text, says := range map[string]string{
-		"every 3s kill cat\n":       "the cluster has no cat",
-		"# ?\nhosts 3\nload tea\n":  `faults.txt, line 3, "load tea": the loads are blocks`,
-		"at 3s upgrade host\n":      "name its program with --other",
-		"play crashes\nload blocks": "no faults or loads of its own",
+		"every 3s kill cat\n":             "the cluster has no cat",
+		"# ?\nhosts 3\nload tea\n":        `faults.txt, line 3, "load tea": the loads are blocks`,
+		"at 3s upgrade host\n":            "name its program with --other",
+		"at 1s cut host 1s host-9\n":      "the cluster has no host-9",
+		"load protocol\nthen wipe host\n": "play them apart",
+		"play crashes\nload blocks":       "no faults or loads of its own",
 	} {
 		write(text)
 		if r, _ := chaos(t, script); r.status != exitUsage || !strings.Contains(r.err, says) || strings.Count(r.err, "\n") > 1 {
@@ -75,14 +77,24 @@ func TestChaosRun(t *testing.T) {
 	}
 }
 
-// Volumes go through all that an admin does with them, beside an encrypted one under load.
-func TestChaosRunOfLifecycles(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "lives.txt")
-	if err := os.WriteFile(file, []byte("volume 128M 3 encrypted\nload blocks 500\nload lifecycle\nat 2s kill host-2\nfor 3s\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if r, rep := chaos(t, file); r.status != exitOK || rep == nil || rep.Faults != 1 {
-		t.Fatalf("status %d: %s\n%s", r.status, r.out, r.err)
+// Each load does its work under faults, and what it is for counts as tested.
+func TestChaosRunOfEachLoad(t *testing.T) {
+	for name, text := range map[string]string{
+		"lifecycle": "volume 128M 3 encrypted; load lifecycle; then kill host-2; then unplug all; check P2 P10",
+		"fill":      "hosts 1; metas 1; load fill; at 4s slow host-1 1s 1ms",
+		"protocol":  "load protocol; then kill host-2; then unplug host-3; check P4",
+		"vms":       "load vms; then kill meta leader; then hold host-3 2s; check P9",
+		"one copy":  "hosts 2; volume 128M 1; then move host-2; then unplug host-1; check P2",
+	} {
+		t.Run(name, func(t *testing.T) {
+			file := filepath.Join(t.TempDir(), "loads.txt")
+			if err := os.WriteFile(file, []byte("load blocks 1000\n"+strings.ReplaceAll(text, ";", "\n")), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			if r, _ := chaos(t, file); r.status != exitOK {
+				t.Fatalf("status %d: %s\n%s", r.status, r.out, r.err)
+			}
+		})
 	}
 }
 
@@ -109,7 +121,7 @@ func TestEveryFault(t *testing.T) {
 	var suite struct {
 		Tests int `xml:"tests,attr"`
 	}
-	if err := xml.Unmarshal(unit, &suite); err != nil || suite.Tests != 10 {
+	if err := xml.Unmarshal(unit, &suite); err != nil || suite.Tests != 11 {
 		t.Errorf("%d tests, %v", suite.Tests, err)
 	}
 	if page, perr := rep.HTML(); err != nil || perr != nil || bytes.Contains(page, []byte("src=")) {

@@ -1,0 +1,43 @@
+package storm
+
+import (
+	"crypto/rand"
+	"testing"
+
+	"github.com/cairnstore/cairn/chaos/check"
+	"github.com/cairnstore/cairn/chaos/report"
+)
+
+// Cold blocks give themselves away in clear, and under one stream of key bytes for all.
+func TestSecret(t *testing.T) {
+	under := func(period int) []byte {
+		cold, stream := coldContent(1), make([]byte, period)
+		rand.Read(stream)
+		for i := range cold {
+			cold[i] ^= stream[i%period]
+		}
+		clear(cold[:2*check.BlockBytes]) // zeroed ones are alike, and that is no secret
+		return cold
+	}
+	if err := secret(under(coldBlocks * check.BlockBytes)); err != nil {
+		t.Error(err)
+	}
+	for _, cold := range [][]byte{coldContent(1), under(check.BlockBytes)} {
+		if err := secret(cold); guaranteeOf(err) != "P10" {
+			t.Errorf("%q…: %v", cold[len(cold)-8:], err)
+		}
+	}
+}
+
+// What was zeroed must be, the next block may be, and no other.
+func TestJudgeCold(t *testing.T) {
+	p := &play{x: &report.Round{Number: 1}}
+	p.zeroed.Store(2)
+	for zeroed, want := range []string{"P2", "P2", "", "", "P2"} {
+		got := coldContent(1)
+		clear(got[coldMiddle:][:zeroed*check.BlockBytes])
+		if err := p.judgeCold(got, "host-1"); guaranteeOf(err) != want {
+			t.Errorf("%d are zeros: %v", zeroed, err)
+		}
+	}
+}

@@ -1,0 +1,77 @@
+package storm
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+
+	"github.com/cairnstore/cairn/chaos/check"
+	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/proto/together"
+)
+
+const (
+	fillBytes   = 256 << 20 // of one volume
+	fillRequest = 8 << 20
+	fillWriters = 8
+)
+
+func isFull(err error) bool { return status.Of(err) == status.NoSpace }
+
+// fill uses up the stores, again and again until ctx ends: first with new blocks, and then what
+// they keep for changes after a snapshot. Each write must be done or refused, and none may wait
+// for room that nobody makes.
+func (p *play) fill(ctx context.Context) error {
+	rng := rand.New(rand.NewPCG(p.x.Seed, 4000))
+	for n := 1; ctx.Err() == nil; n++ {
+		l := p.newLife(ctx, rng, "")
+		var names []string
+		for full := false; !full && l.err == nil && ctx.Err() == nil; {
+			name := fmt.Sprintf("fill-%d-%d-%d", p.x.Number, n, len(names))
+			l.volume("create", name, "--size", fmt.Sprint(fillBytes), "--replicas", fmt.Sprint(p.cfg.Scenario.Copies))
+			if full = l.pour(name); len(names) == 0 && !full {
+				l.volume("snapshot", "create", name, "--name", "full")
+			}
+			names = append(names, name)
+		}
+		if len(names) > 1 {
+			l.pour(names[0])
+		}
+		for _, name := range names {
+			l.volume("detach", name, "--force")
+			l.volume("rm", name, "--now")
+		}
+		if l.err != nil {
+			return l.err
+		}
+	}
+	return nil
+}
+
+// pour writes all of a volume, and reports whether some of that was refused.
+func (l *life) pour(name string) (full bool) {
+	data := bytes.Repeat([]byte(name), fillRequest/len(name)+1)[:fillRequest]
+	var places []int64
+	for off := int64(0); off < fillBytes; off += fillRequest {
+		places = append(places, off)
+	}
+	l.use(name, func(d check.Device) error {
+		for some := range slices.Chunk(places, fillWriters) {
+			refused := make([]bool, len(places))
+			err := together.Do(some, func(off int64) error {
+				_, err := d.WriteAt(data, off)
+				if refused[off/fillRequest] = isFull(err); isFull(err) {
+					return nil
+				}
+				return err
+			})
+			if full = full || slices.Contains(refused, true); err != nil {
+				return fmt.Errorf("writes are neither done nor refused: %w", err)
+			}
+		}
+		return nil
+	})
+	return full
+}
