@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/fault"
@@ -17,7 +18,7 @@ import (
 const (
 	strandedMost = time.Minute      // twice the time after which a silent host's VMs go elsewhere
 	strayMost    = 20 * time.Second // ten heartbeats
-	moveMost     = 5 * time.Second  // of waiting for one migration
+	moveMost     = 5 * time.Second  // of waiting for one command; what it has begun goes on
 )
 
 // fleet is VMs without a guest system, on all hosts but the first, with an admin who moves,
@@ -26,7 +27,6 @@ type fleet struct {
 	*commands
 	names []string
 	rng   *rand.Rand
-	since map[string]time.Time // for what has been wrong ever since, by its sentence
 }
 
 // vms works until ctx ends, and then takes the VMs away.
@@ -34,8 +34,9 @@ func (p *play) vms(ctx context.Context) error {
 	f := &fleet{commands: newCommands(p.rig, p.x.Number), names: p.fleet, rng: rand.New(rand.NewPCG(p.x.Seed, 5000))}
 	rest := context.WithoutCancel(ctx)
 	watching, seen := context.WithCancelCause(rest)
-	defer seen(nil)
-	go func() { seen(f.watch(watching)) }()
+	var watcher sync.WaitGroup
+	defer func() { seen(nil); watcher.Wait() }()
+	watcher.Go(func() { seen(f.watch(watching)) })
 	for ctx.Err() == nil && watching.Err() == nil {
 		if err := f.work(ctx); err != nil {
 			return err
@@ -59,7 +60,7 @@ func (p *play) startFleet(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		most := metastate.Limit(h.Host)[0]/2000 + 1 // of its processors
+		most := metastate.Limit(h.Host)[0]/2000 + 1 // more than half of its processors
 		name := fmt.Sprintf("vm-%d-of-%s", p.x.Number, host)
 		for _, args := range [][]string{
 			{"volume", "create", name, "--size", "64M"},
@@ -119,6 +120,7 @@ func (f *fleet) vm(ctx context.Context, name string) *pb.VM {
 
 // watch looks, until ctx ends, for what the cluster should have put right by now.
 func (f *fleet) watch(ctx context.Context) error {
+	var before map[string]time.Time // since when, by its sentence
 	for linux.Sleep(ctx, time.Second) == nil {
 		wrong, err := f.wrong(ctx)
 		if err != nil {
@@ -126,7 +128,7 @@ func (f *fleet) watch(ctx context.Context) error {
 		}
 		since := map[string]time.Time{}
 		for _, w := range wrong {
-			began, ok := f.since[w.Error()]
+			began, ok := before[w.Error()]
 			if !ok {
 				began = time.Now()
 			}
@@ -134,7 +136,7 @@ func (f *fleet) watch(ctx context.Context) error {
 				return fmt.Errorf("for more than %v: %w", w.most, w.broken)
 			}
 		}
-		f.since = since
+		before = since
 	}
 	return nil
 }
