@@ -313,6 +313,7 @@ func TestEveryIOHasFailed(t *testing.T) {
 		}
 		failed[d.failed]++
 	}
+	failed[failedPeek(t)]++
 	all := ioSites(t)
 	var missing []string
 	for _, s := range all {
@@ -388,4 +389,26 @@ func afterFailure(t *testing.T, d *tracer, p *player, models []model, err error)
 		}
 		q.recovered(models, what)
 	}
+}
+
+// failedPeek reads a block from a store's disk, and again with its last call failing. It returns
+// where that came from.
+func failedPeek(t *testing.T) string {
+	t.Helper()
+	m := formatMem(t)
+	s, w := open(t, m, testBoot), put(9, 0, 1, ids.MakeVersion(1, 1), 7)
+	mustOK(t, ask(s, w))
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	reads := []*wire.Request{{Volume: 1, Chunk: 9, Count: 1, Into: make([]byte, blockBytes)}}
+	plan := &tracer{Mem: m, pages: newMemPages()}
+	if err := Peek(plan, reads); err != nil || string(reads[0].Into) != string(blockOf(7)) {
+		t.Fatalf("a block that was written is not found: %v", err)
+	}
+	d := &tracer{Mem: m, pages: newMemPages(), fail: plan.n}
+	if Peek(d, reads) == nil {
+		t.Fatalf("a read (%s) failed and nobody was told", d.failed)
+	}
+	return d.failed
 }
