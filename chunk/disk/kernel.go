@@ -68,7 +68,13 @@ func (linux) size(f *os.File) (int64, bool, error) {
 func (linux) truncate(f *os.File, n int64) error { return f.Truncate(n) }
 func (linux) fsync(f *os.File) error             { return f.Sync() }
 func (linux) remove(path string) error           { return os.Remove(path) }
-func (linux) close(f *os.File) error             { return f.Close() }
+
+// close lets go of the lock first: a process that is just being started has a copy of the
+// descriptor, and would keep it.
+func (linux) close(f *os.File) error {
+	_ = unix.Flock(int(f.Fd()), unix.LOCK_UN) // it fails on a file that is closed already
+	return f.Close()
+}
 
 func (linux) read(fd int, bufs [][]byte, off int64) (int, error) {
 	return waitFor(unix.SYS_PREADV, fd, bufs, off)
