@@ -24,7 +24,7 @@ UNIT_PKGS = $$($(GO) list ./... $(foreach d,$(INT_LANE1) $(INT_LANE2) $(INT_LANE
 FUZZ_SECONDS ?= 10
 CHAOS_SECONDS ?= 600
 
-.PHONY: console test-console install packages release build check lint test test-unit test-cores test-race test-race-many test-calm test-tools test-int test-lane1 test-lane2 test-lane3 test-idle test-packages deps proto proto-check api-check api-release demo bench chaos fuzz clean
+.PHONY: console test-console install packages release build check lint test test-unit test-cores test-race test-race-many test-calm test-tools test-int test-lane1 test-lane2 test-lane3 test-idle test-packages test-long deps proto proto-check api-check api-release demo bench chaos fuzz clean
 
 # The commit, for builds where Go does not look for one itself; none without git.
 COMMIT = $(shell c=$$(git rev-parse --short=12 HEAD 2>/dev/null) && { git diff --quiet HEAD || c="$$c, changed"; echo "$$c"; })
@@ -120,8 +120,8 @@ release: $(GOMOD)
 
 lint:
 	@bad=$$(gofmt -l $$(git ls-files '*.go')); if [ -n "$$bad" ]; then echo "not gofmt-ed: $$bad" >&2; exit 1; fi
-	$(GO) vet ./...
-	$(GO) tool staticcheck ./...
+	$(GO) vet -tags long ./...
+	$(GO) tool staticcheck -tags long ./...
 
 # Before every commit: < 3 minutes.
 check: lint
@@ -213,6 +213,12 @@ test-lane2:
 test-lane3:
 	$(ALONE) $(INT_TEST) -skip '^Test[A-D]' ./$(CLI)
 	$(ALONE) $(INT_TEST) -skip TestEnsureAtOnce $(addprefix ./,$(INT_LANE3))
+
+# Tests that take too long for CI: TestLong…, in files with the build tag "long". LONG picks some.
+LONG ?= ^TestLong
+test-long: deps build
+	$(ALONE) CAIRN_BIN=$(CURDIR)/$(CAIRN) $(TEST) -tags long -p 1 -timeout 6h -run '$(LONG)' \
+	  $$(git grep -l '^//go:build long' -- '*_test.go' | xargs -n 1 dirname | sort -u | sed 's,^,./,')
 
 # command-or-file:package; nothing is asked of apt when all are there.
 NEEDS := cbc:coinor-cbc qemu-system-x86_64:qemu-system-x86 qemu-nbd:qemu-utils nbdkit:nbdkit nbdinfo:libnbd-bin nbdsh:python3-libnbd \

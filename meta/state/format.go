@@ -21,12 +21,13 @@ import (
 //	5  many volumes can be created by one command (CreateVolumes); the capacity of all
 //	   stores is a pair of its own, so that no allocation has to sum them up
 //	6  what came after the first release; the functions that ask for version 6 say what
+//	7  what came after the second release; the functions that ask for version 7 say what
 //
 // Which one a cluster uses is in its state, the same on every node, and never
 // falls: the leader raises it once every member knows a newer one. Until then, what
 // is newer is left out by every program just as an older one leaves it out, so that
 // nodes of both make one state of one log.
-const Format = uint32(6)
+const Format = uint32(7)
 
 var formatKey = key(tMeta, "format")
 
