@@ -98,6 +98,9 @@ func hunt(t *testing.T, patch string) string {
 	t.Helper()
 	dir := t.TempDir()
 	bin, overlay := filepath.Join(dir, "sim.test"), plant(t, dir, patch)
+	if pkg, test, ok := namedTest(t, patch); ok {
+		return runNamedTest(t, overlay, pkg, test)
+	}
 	if filepath.Dir(patch) == coreBugs {
 		return coreTests(t, patch, overlay)
 	}
@@ -256,6 +259,11 @@ func TestPlantedPatchesApply(t *testing.T) {
 	names = append(names, bugs(t, coreBugs, "*")...)
 	names = append(names, bugs(t, filepath.Join("planted", "unfound"), "*")...)
 	for _, n := range names {
-		t.Run(bugName(n), func(t *testing.T) { plant(t, t.TempDir(), n) })
+		t.Run(bugName(n), func(t *testing.T) {
+			plant(t, t.TempDir(), n)
+			if pkg, test, ok := namedTest(t, n); ok && !declaresTest(t, pkg, test) {
+				t.Errorf("%s names %s, which %s does not have", n, test, pkg)
+			}
+		})
 	}
 }
