@@ -11,11 +11,14 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/cairnstore/cairn/chaos/scenario"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/api"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/config"
 	"github.com/cairnstore/cairn/netplane/topology"
 )
@@ -23,11 +26,13 @@ import (
 // What a release promises to scripts stands in testdata/released, a line each, written
 // by the release itself: more may come, nothing there may go or change.
 //
-//	commands  every command with its flags, their defaults, and how many arguments it takes
-//	json      every key of every -o json, with its type
-//	config    every key of the configuration files, with its type
-//	metrics   every metric
-//	statuses  exit statuses of commands
+//	commands   every command with its flags, their defaults, and how many arguments it takes
+//	json       every key of every -o json, with its type
+//	config     every key of the configuration files, with its type
+//	metrics    every metric
+//	statuses   exit statuses of commands
+//	http       every route of the HTTP API, with its parameters and the keys of its bodies
+//	scenarios  what the files in scenarios/ mean, and the names of the built-in scenarios
 //
 // CAIRN_RELEASE=write adds what a new release has.
 const released = "testdata/released"
@@ -131,12 +136,108 @@ func settings() map[string]bool {
 	return is
 }
 
+// The routes are taken from the OpenAPI document, which is generated from the handlers' types.
+func TestReleasedHTTP(t *testing.T) {
+	type object = map[string]any
+	is := map[string]bool{}
+	var describe func(path string, schema object)
+	describe = func(path string, schema object) {
+		if ref, ok := schema["$ref"].(string); ok {
+			is[path+" is "+filepath.Base(ref)] = true
+			return
+		}
+		is[fmt.Sprintf("%s %v", path, schema["type"])] = true
+		values, _ := schema["enum"].([]any)
+		for _, v := range values {
+			is[fmt.Sprintf("%s may be %v", path, v)] = true
+		}
+		for key, suffix := range map[string]string{"items": "[]", "additionalProperties": ".*"} {
+			if of, ok := schema[key].(object); ok {
+				describe(path+suffix, of)
+			}
+		}
+		fields, _ := schema["properties"].(object)
+		for name, of := range fields {
+			describe(path+"."+name, of.(object))
+		}
+	}
+	body := func(path string, b any) {
+		for kind, content := range b.(object)["content"].(object) {
+			describe(path+" "+kind+":", content.(object)["schema"].(object))
+		}
+	}
+	doc := api.Document()
+	for path, methods := range doc["paths"].(object) {
+		for method, o := range methods.(object) {
+			op, route := o.(object), strings.ToUpper(method)+" "+path
+			is[fmt.Sprintf("%s is called %s", route, op["operationId"])] = true
+			params, _ := op["parameters"].([]any)
+			for _, p := range params {
+				p := p.(object)
+				describe(fmt.Sprintf("%s %s %s", route, p["in"], p["name"]), p["schema"].(object))
+			}
+			if b := op["requestBody"]; b != nil {
+				body(route+" takes", b)
+			}
+			for code, b := range op["responses"].(object) {
+				body(route+" answers "+code, b)
+			}
+		}
+	}
+	for name, schema := range doc["components"].(object)["schemas"].(object) {
+		describe(name, schema.(object))
+	}
+	promised(t, "http", is)
+}
+
+// Scenario files that were written for a release keep their meaning.
+func TestReleasedScenarios(t *testing.T) {
+	is := map[string]bool{}
+	library, err := scenario.Library()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, s := range library {
+		is["built in: "+s.Name] = true
+	}
+	dir := filepath.Join(released, "scenarios")
+	files, err := os.ReadDir(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, f := range files {
+		text, err := os.ReadFile(filepath.Join(dir, f.Name()))
+		if err != nil {
+			t.Fatal(err)
+		}
+		s, err := scenario.Parse(f.Name(), string(text))
+		if err == nil {
+			_, err = s.Rounds()
+		}
+		if err != nil {
+			t.Errorf("%s: %v", f.Name(), err)
+			continue
+		}
+		add := func(format string, args ...any) { is[f.Name()+": "+fmt.Sprintf(format, args...)] = true }
+		add("%d hosts, %d metadata nodes, %d bytes, %d replicas, encrypted %t", s.Hosts, s.Metas, s.Bytes, s.Copies, s.Encrypted)
+		add("checks %v, needs %d operations and %d faults", s.Check, s.Ops, s.Faults)
+		add("for %v, patience %v, plays %v, in turn %t, again %t, keeps %v", s.For, s.Patience, s.Play, s.InTurn, s.Again, s.Script.Keep)
+		for _, l := range s.Loads {
+			add("load %s at rate %d", l.Kind, l.Rate)
+		}
+		for i, r := range s.Script.Rules {
+			add("fault %d: %s", i+1, r)
+		}
+	}
+	promised(t, "scenarios", is)
+}
+
 // keys adds a line for each key of a JSON value.
 func keys(path string, v any, is map[string]bool) {
 	switch v := v.(type) {
 	case map[string]any:
 		for k, x := range v {
-			if regexp.MustCompile(`[-0-9]`).MatchString(k) || strings.HasSuffix(path, ".tags") || strings.HasSuffix(path, ".labels") {
+			if regexp.MustCompile(`[-0-9]`).MatchString(k) || slices.Contains([]string{".tags", ".labels", ".records", ".volumesLiveBytes"}, filepath.Ext(path)) {
 				k = "*" // named by whoever made it
 			}
 			keys(path+"."+k, x, is)
@@ -160,21 +261,32 @@ func TestReleasedAnswers(t *testing.T) {
 		m.config("meta.toml", n)
 		m.start(fmt.Sprintf("meta-%d", n))
 	}
+	key, image := filepath.Join(m.dir, "volume.key"), filepath.Join(m.dir, "image.raw")
+	if r := run(t, bin(t), "config", "key", key); r.status != 0 {
+		t.Fatal(r.err)
+	}
+	if err := os.WriteFile(image, []byte(strings.Repeat("data", 1<<18)), 0o600); err != nil {
+		t.Fatal(err)
+	}
 	for n := 1; n <= 2; n++ {
-		m.config("host.toml", n)
+		m.config("host.toml", n, fmt.Sprintf("[[key]]\nname = \"default\"\nfile = %q", key))
 		m.start(fmt.Sprintf("host-%d", n))
 	}
 	statuses, answers, metrics := map[string]bool{}, map[string]bool{}, map[string]bool{}
 	repo := filepath.Join(m.dir, "repo")
-	for _, line := range strings.Split(strings.TrimSpace(releasedSession), "\n") {
-		args := strings.Fields(strings.ReplaceAll(line, "REPO", repo))
-		r := m.cairn(args...)
+	var stores []struct{ ID string }
+	if err := json.Unmarshal([]byte(m.ok("store", "ls", "-o", "json")), &stores); err != nil || len(stores) == 0 {
+		t.Fatalf("stores: %v, %v", stores, err)
+	}
+	names := strings.NewReplacer("REPO", repo, "IMAGE", image, "STORE", stores[0].ID, "DIR", m.dir)
+	ask := func(line string) {
+		r := m.cairn(strings.Fields(names.Replace(line))...)
 		statuses[fmt.Sprintf("%d %s", r.status, line)] = true
-		if strings.HasPrefix(line, "volume attach") && r.status == 0 {
+		if strings.HasPrefix(line, "volume attach") && r.status == 0 && !strings.HasSuffix(line, "-o json") {
 			tool(t, "qemu-io", "-f", "raw", "-c", "write 0 1M", "-c", "read 0 1M", "-c", "flush", r.out)
 		}
 		if !strings.HasSuffix(line, "-o json") || r.status != 0 {
-			continue
+			return
 		}
 		var v any
 		if err := json.Unmarshal([]byte(r.out), &v); err != nil {
@@ -182,12 +294,18 @@ func TestReleasedAnswers(t *testing.T) {
 		}
 		keys(strings.TrimSuffix(line, " -o json")+":", v, answers)
 	}
+	for _, line := range strings.Split(strings.TrimSpace(releasedSession+secondReleaseSession), "\n") {
+		ask(line)
+	}
 	for n := 1; n <= 3; n++ { // some are the leader's alone
 		m.scrape(fmt.Sprintf("127.0.0.%d%s", n, m.port[":7102"]), metrics)
 	}
 	for n := 1; n <= 2; n++ {
 		m.scrape(fmt.Sprintf("127.0.0.%d%s", n, m.port[":7112"]), metrics)
 	}
+	m.stop("host-2", syscall.SIGTERM)
+	ask("store dump DIR/host-2/store-1 -o json")
+	ask("store verify DIR/host-2/store-1 -o json")
 	promised(t, "statuses", statuses)
 	promised(t, "json", answers)
 	promised(t, "metrics", metrics)
@@ -262,3 +380,52 @@ vm rm m
 fly
 volume fly
 --version`
+
+// secondReleaseSession continues releasedSession with what 978e5665 added.
+const secondReleaseSession = `
+volume create e --size 64M --replicas 2 --encrypt -o json
+volume attach e --host host-1 -o json
+volume attach e --host host-1
+volume attach e --host host-2 --armed -o json
+volume detach e --host host-2
+volume rekey e
+volume rekey nothing
+volume show e -o json
+volume snapshot create e w --name both -o json
+volume snapshot ls -o json
+volume clone e@both f -o json
+volume show f -o json
+volume diff e@both e -o json
+volume detach e --force
+volume rollback e@both
+volume rollback e@nothing
+volume recover e -o json
+volume rm f
+volume undelete f
+volume undelete nothing
+image import base IMAGE --replicas 2
+image ls -o json
+image rm nothing
+volume ls --all -o json
+vm network set lan --bridge br0 --vlan 5 --subnet 10.0.5.0/24 --range 10.0.5.100-10.0.5.199 --gateway 10.0.5.1 --dns 10.0.5.1
+vm network ls -o json
+vm create g --volume r --cpus 1 --memory 64M
+vm nic add g network=lan -o json
+vm show g -o json
+vm migrate nothing
+vm rm g
+vm network rm lan
+user ls -o json
+host here --config DIR/host-1.toml -o json
+host witnesses -o json
+store show STORE -o json
+store verify STORE -o json
+store show nothing
+top --every 200ms -o json
+top --chunks v -o json
+why v -o json
+net show -o json
+route ls -o json
+chaos ls -o json
+meta backup DIR/metadata
+version`
