@@ -3032,6 +3032,7 @@ type HostStatusReply struct {
 	Armed         []string               `protobuf:"bytes,211,rep,name=armed,proto3" json:"armed,omitempty"`                                       // volumes that it serves before they come
 	Keys          []*KeyTrouble          `protobuf:"bytes,290,rep,name=keys,proto3" json:"keys,omitempty"`                                         // key services that do not answer it
 	VmsTrouble    string                 `protobuf:"bytes,212,opt,name=vms_trouble,json=vmsTrouble,proto3" json:"vms_trouble,omitempty"`           // what its guard keeps from its VMs, and why; empty: nothing
+	Retries       []*Retry               `protobuf:"bytes,740,rep,name=retries,proto3" json:"retries,omitempty"`                                   // start-up work that has failed so far
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3199,6 +3200,13 @@ func (x *HostStatusReply) GetVmsTrouble() string {
 	return ""
 }
 
+func (x *HostStatusReply) GetRetries() []*Retry {
+	if x != nil {
+		return x.Retries
+	}
+	return nil
+}
+
 type FindHeaderReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
@@ -3259,7 +3267,76 @@ func (x *FindHeaderReply) GetHeader() *Header {
 	return nil
 }
 
-// KeyTrouble is a key of a service that this host could not use when it tried last.
+// Retry is start-up work that has failed, and that the host tries again.
+type Retry struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"` // volume, snapshot, device or vms
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"` // empty: all of that kind
+	Why           string                 `protobuf:"bytes,3,opt,name=why,proto3" json:"why,omitempty"`   // the last error
+	SinceUnixNs   int64                  `protobuf:"varint,4,opt,name=since_unix_ns,json=sinceUnixNs,proto3" json:"since_unix_ns,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Retry) Reset() {
+	*x = Retry{}
+	mi := &file_proto_pb_host_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Retry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Retry) ProtoMessage() {}
+
+func (x *Retry) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_host_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Retry.ProtoReflect.Descriptor instead.
+func (*Retry) Descriptor() ([]byte, []int) {
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *Retry) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *Retry) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Retry) GetWhy() string {
+	if x != nil {
+		return x.Why
+	}
+	return ""
+}
+
+func (x *Retry) GetSinceUnixNs() int64 {
+	if x != nil {
+		return x.SinceUnixNs
+	}
+	return 0
+}
+
+// KeyTrouble is an encryption key that this host could not use when it tried last.
 type KeyTrouble struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -3271,7 +3348,7 @@ type KeyTrouble struct {
 
 func (x *KeyTrouble) Reset() {
 	*x = KeyTrouble{}
-	mi := &file_proto_pb_host_proto_msgTypes[41]
+	mi := &file_proto_pb_host_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3283,7 +3360,7 @@ func (x *KeyTrouble) String() string {
 func (*KeyTrouble) ProtoMessage() {}
 
 func (x *KeyTrouble) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[41]
+	mi := &file_proto_pb_host_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3296,7 +3373,7 @@ func (x *KeyTrouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyTrouble.ProtoReflect.Descriptor instead.
 func (*KeyTrouble) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{41}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *KeyTrouble) GetName() string {
@@ -3331,7 +3408,7 @@ type BadCount struct {
 
 func (x *BadCount) Reset() {
 	*x = BadCount{}
-	mi := &file_proto_pb_host_proto_msgTypes[42]
+	mi := &file_proto_pb_host_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3343,7 +3420,7 @@ func (x *BadCount) String() string {
 func (*BadCount) ProtoMessage() {}
 
 func (x *BadCount) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[42]
+	mi := &file_proto_pb_host_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3356,7 +3433,7 @@ func (x *BadCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BadCount.ProtoReflect.Descriptor instead.
 func (*BadCount) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{42}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *BadCount) GetStore() []byte {
@@ -3390,7 +3467,7 @@ type CutRequest struct {
 
 func (x *CutRequest) Reset() {
 	*x = CutRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[43]
+	mi := &file_proto_pb_host_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3402,7 +3479,7 @@ func (x *CutRequest) String() string {
 func (*CutRequest) ProtoMessage() {}
 
 func (x *CutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[43]
+	mi := &file_proto_pb_host_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3415,7 +3492,7 @@ func (x *CutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutRequest.ProtoReflect.Descriptor instead.
 func (*CutRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{43}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *CutRequest) GetVolume() string {
@@ -3448,7 +3525,7 @@ type CutReply struct {
 
 func (x *CutReply) Reset() {
 	*x = CutReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[44]
+	mi := &file_proto_pb_host_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3460,7 +3537,7 @@ func (x *CutReply) String() string {
 func (*CutReply) ProtoMessage() {}
 
 func (x *CutReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[44]
+	mi := &file_proto_pb_host_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3473,7 +3550,7 @@ func (x *CutReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutReply.ProtoReflect.Descriptor instead.
 func (*CutReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{44}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *CutReply) GetStatus() uint32 {
@@ -3543,7 +3620,7 @@ type DiffRequest struct {
 
 func (x *DiffRequest) Reset() {
 	*x = DiffRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[45]
+	mi := &file_proto_pb_host_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3555,7 +3632,7 @@ func (x *DiffRequest) String() string {
 func (*DiffRequest) ProtoMessage() {}
 
 func (x *DiffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[45]
+	mi := &file_proto_pb_host_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3568,7 +3645,7 @@ func (x *DiffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRequest.ProtoReflect.Descriptor instead.
 func (*DiffRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{45}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DiffRequest) GetVolume() string {
@@ -3604,7 +3681,7 @@ type DiffReply struct {
 
 func (x *DiffReply) Reset() {
 	*x = DiffReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[46]
+	mi := &file_proto_pb_host_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3616,7 +3693,7 @@ func (x *DiffReply) String() string {
 func (*DiffReply) ProtoMessage() {}
 
 func (x *DiffReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[46]
+	mi := &file_proto_pb_host_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3629,7 +3706,7 @@ func (x *DiffReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffReply.ProtoReflect.Descriptor instead.
 func (*DiffReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{46}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DiffReply) GetStatus() uint32 {
@@ -3664,7 +3741,7 @@ type Range struct {
 
 func (x *Range) Reset() {
 	*x = Range{}
-	mi := &file_proto_pb_host_proto_msgTypes[47]
+	mi := &file_proto_pb_host_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3676,7 +3753,7 @@ func (x *Range) String() string {
 func (*Range) ProtoMessage() {}
 
 func (x *Range) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[47]
+	mi := &file_proto_pb_host_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3689,7 +3766,7 @@ func (x *Range) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Range.ProtoReflect.Descriptor instead.
 func (*Range) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{47}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Range) GetOffset() uint64 {
@@ -3724,7 +3801,7 @@ type LatencyBucket struct {
 
 func (x *LatencyBucket) Reset() {
 	*x = LatencyBucket{}
-	mi := &file_proto_pb_host_proto_msgTypes[48]
+	mi := &file_proto_pb_host_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3736,7 +3813,7 @@ func (x *LatencyBucket) String() string {
 func (*LatencyBucket) ProtoMessage() {}
 
 func (x *LatencyBucket) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[48]
+	mi := &file_proto_pb_host_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3749,7 +3826,7 @@ func (x *LatencyBucket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LatencyBucket.ProtoReflect.Descriptor instead.
 func (*LatencyBucket) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{48}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *LatencyBucket) GetMaxUs() uint64 {
@@ -3784,7 +3861,7 @@ type OpStats struct {
 
 func (x *OpStats) Reset() {
 	*x = OpStats{}
-	mi := &file_proto_pb_host_proto_msgTypes[49]
+	mi := &file_proto_pb_host_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3796,7 +3873,7 @@ func (x *OpStats) String() string {
 func (*OpStats) ProtoMessage() {}
 
 func (x *OpStats) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[49]
+	mi := &file_proto_pb_host_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3809,7 +3886,7 @@ func (x *OpStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpStats.ProtoReflect.Descriptor instead.
 func (*OpStats) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{49}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *OpStats) GetOp() string {
@@ -3896,7 +3973,7 @@ type VolumeStatsReply struct {
 
 func (x *VolumeStatsReply) Reset() {
 	*x = VolumeStatsReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[50]
+	mi := &file_proto_pb_host_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3908,7 +3985,7 @@ func (x *VolumeStatsReply) String() string {
 func (*VolumeStatsReply) ProtoMessage() {}
 
 func (x *VolumeStatsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[50]
+	mi := &file_proto_pb_host_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3921,7 +3998,7 @@ func (x *VolumeStatsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeStatsReply.ProtoReflect.Descriptor instead.
 func (*VolumeStatsReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{50}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *VolumeStatsReply) GetStatus() uint32 {
@@ -3980,7 +4057,7 @@ type SlowLeg struct {
 
 func (x *SlowLeg) Reset() {
 	*x = SlowLeg{}
-	mi := &file_proto_pb_host_proto_msgTypes[51]
+	mi := &file_proto_pb_host_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3992,7 +4069,7 @@ func (x *SlowLeg) String() string {
 func (*SlowLeg) ProtoMessage() {}
 
 func (x *SlowLeg) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[51]
+	mi := &file_proto_pb_host_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4005,7 +4082,7 @@ func (x *SlowLeg) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowLeg.ProtoReflect.Descriptor instead.
 func (*SlowLeg) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{51}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *SlowLeg) GetHost() string {
@@ -4063,7 +4140,7 @@ type SlowRequest struct {
 
 func (x *SlowRequest) Reset() {
 	*x = SlowRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[52]
+	mi := &file_proto_pb_host_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4075,7 +4152,7 @@ func (x *SlowRequest) String() string {
 func (*SlowRequest) ProtoMessage() {}
 
 func (x *SlowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[52]
+	mi := &file_proto_pb_host_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4088,7 +4165,7 @@ func (x *SlowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowRequest.ProtoReflect.Descriptor instead.
 func (*SlowRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{52}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *SlowRequest) GetOp() string {
@@ -4179,7 +4256,7 @@ type SlowRequestsReply struct {
 
 func (x *SlowRequestsReply) Reset() {
 	*x = SlowRequestsReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[53]
+	mi := &file_proto_pb_host_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4191,7 +4268,7 @@ func (x *SlowRequestsReply) String() string {
 func (*SlowRequestsReply) ProtoMessage() {}
 
 func (x *SlowRequestsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[53]
+	mi := &file_proto_pb_host_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4204,7 +4281,7 @@ func (x *SlowRequestsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowRequestsReply.ProtoReflect.Descriptor instead.
 func (*SlowRequestsReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{53}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SlowRequestsReply) GetStatus() uint32 {
@@ -4237,7 +4314,7 @@ type NetRequest struct {
 
 func (x *NetRequest) Reset() {
 	*x = NetRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[54]
+	mi := &file_proto_pb_host_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4249,7 +4326,7 @@ func (x *NetRequest) String() string {
 func (*NetRequest) ProtoMessage() {}
 
 func (x *NetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[54]
+	mi := &file_proto_pb_host_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4262,7 +4339,7 @@ func (x *NetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetRequest.ProtoReflect.Descriptor instead.
 func (*NetRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{54}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *NetRequest) GetAfter() uint64 {
@@ -4283,7 +4360,7 @@ type NetReply struct {
 
 func (x *NetReply) Reset() {
 	*x = NetReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[55]
+	mi := &file_proto_pb_host_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4295,7 +4372,7 @@ func (x *NetReply) String() string {
 func (*NetReply) ProtoMessage() {}
 
 func (x *NetReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[55]
+	mi := &file_proto_pb_host_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4308,7 +4385,7 @@ func (x *NetReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetReply.ProtoReflect.Descriptor instead.
 func (*NetReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{55}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *NetReply) GetStatus() uint32 {
@@ -4341,7 +4418,7 @@ type RouteRequest struct {
 
 func (x *RouteRequest) Reset() {
 	*x = RouteRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[56]
+	mi := &file_proto_pb_host_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4353,7 +4430,7 @@ func (x *RouteRequest) String() string {
 func (*RouteRequest) ProtoMessage() {}
 
 func (x *RouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[56]
+	mi := &file_proto_pb_host_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4366,7 +4443,7 @@ func (x *RouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRequest.ProtoReflect.Descriptor instead.
 func (*RouteRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{56}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RouteRequest) GetRoute() string {
@@ -4386,7 +4463,7 @@ type RekeyRequest struct {
 
 func (x *RekeyRequest) Reset() {
 	*x = RekeyRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[57]
+	mi := &file_proto_pb_host_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4398,7 +4475,7 @@ func (x *RekeyRequest) String() string {
 func (*RekeyRequest) ProtoMessage() {}
 
 func (x *RekeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[57]
+	mi := &file_proto_pb_host_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4411,7 +4488,7 @@ func (x *RekeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RekeyRequest.ProtoReflect.Descriptor instead.
 func (*RekeyRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{57}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RekeyRequest) GetVolume() string {
@@ -4440,7 +4517,7 @@ type ExecVMRequest struct {
 
 func (x *ExecVMRequest) Reset() {
 	*x = ExecVMRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[58]
+	mi := &file_proto_pb_host_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4452,7 +4529,7 @@ func (x *ExecVMRequest) String() string {
 func (*ExecVMRequest) ProtoMessage() {}
 
 func (x *ExecVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[58]
+	mi := &file_proto_pb_host_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4465,7 +4542,7 @@ func (x *ExecVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecVMRequest.ProtoReflect.Descriptor instead.
 func (*ExecVMRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{58}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ExecVMRequest) GetVm() string {
@@ -4511,7 +4588,7 @@ type ExecVMReply struct {
 
 func (x *ExecVMReply) Reset() {
 	*x = ExecVMReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[59]
+	mi := &file_proto_pb_host_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4523,7 +4600,7 @@ func (x *ExecVMReply) String() string {
 func (*ExecVMReply) ProtoMessage() {}
 
 func (x *ExecVMReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[59]
+	mi := &file_proto_pb_host_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4536,7 +4613,7 @@ func (x *ExecVMReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecVMReply.ProtoReflect.Descriptor instead.
 func (*ExecVMReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{59}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ExecVMReply) GetStatus() uint32 {
@@ -4858,7 +4935,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\vVolumeUsage\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x1d\n" +
 	"\n" +
-	"live_bytes\x18\x02 \x01(\x04R\tliveBytes\"\xe8\x04\n" +
+	"live_bytes\x18\x02 \x01(\x04R\tliveBytes\"\x94\x05\n" +
 	"\x0fHostStatusReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
@@ -4879,11 +4956,17 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x05armed\x18\xd3\x01 \x03(\tR\x05armed\x12)\n" +
 	"\x04keys\x18\xa2\x02 \x03(\v2\x14.cairn.v1.KeyTroubleR\x04keys\x12 \n" +
 	"\vvms_trouble\x18\xd4\x01 \x01(\tR\n" +
-	"vmsTrouble\"k\n" +
+	"vmsTrouble\x12*\n" +
+	"\aretries\x18\xe4\x05 \x03(\v2\x0f.cairn.v1.RetryR\aretries\"k\n" +
 	"\x0fFindHeaderReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12(\n" +
-	"\x06header\x18\x03 \x01(\v2\x10.cairn.v1.HeaderR\x06header\"V\n" +
+	"\x06header\x18\x03 \x01(\v2\x10.cairn.v1.HeaderR\x06header\"e\n" +
+	"\x05Retry\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
+	"\x03why\x18\x03 \x01(\tR\x03why\x12\"\n" +
+	"\rsince_unix_ns\x18\x04 \x01(\x03R\vsinceUnixNs\"V\n" +
 	"\n" +
 	"KeyTrouble\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
@@ -5058,7 +5141,7 @@ func file_proto_pb_host_proto_rawDescGZIP() []byte {
 	return file_proto_pb_host_proto_rawDescData
 }
 
-var file_proto_pb_host_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
+var file_proto_pb_host_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
 var file_proto_pb_host_proto_goTypes = []any{
 	(*StoreRef)(nil),              // 0: cairn.v1.StoreRef
 	(*ScrubStoreRequest)(nil),     // 1: cairn.v1.ScrubStoreRequest
@@ -5101,156 +5184,158 @@ var file_proto_pb_host_proto_goTypes = []any{
 	(*VolumeUsage)(nil),           // 38: cairn.v1.VolumeUsage
 	(*HostStatusReply)(nil),       // 39: cairn.v1.HostStatusReply
 	(*FindHeaderReply)(nil),       // 40: cairn.v1.FindHeaderReply
-	(*KeyTrouble)(nil),            // 41: cairn.v1.KeyTrouble
-	(*BadCount)(nil),              // 42: cairn.v1.BadCount
-	(*CutRequest)(nil),            // 43: cairn.v1.CutRequest
-	(*CutReply)(nil),              // 44: cairn.v1.CutReply
-	(*DiffRequest)(nil),           // 45: cairn.v1.DiffRequest
-	(*DiffReply)(nil),             // 46: cairn.v1.DiffReply
-	(*Range)(nil),                 // 47: cairn.v1.Range
-	(*LatencyBucket)(nil),         // 48: cairn.v1.LatencyBucket
-	(*OpStats)(nil),               // 49: cairn.v1.OpStats
-	(*VolumeStatsReply)(nil),      // 50: cairn.v1.VolumeStatsReply
-	(*SlowLeg)(nil),               // 51: cairn.v1.SlowLeg
-	(*SlowRequest)(nil),           // 52: cairn.v1.SlowRequest
-	(*SlowRequestsReply)(nil),     // 53: cairn.v1.SlowRequestsReply
-	(*NetRequest)(nil),            // 54: cairn.v1.NetRequest
-	(*NetReply)(nil),              // 55: cairn.v1.NetReply
-	(*RouteRequest)(nil),          // 56: cairn.v1.RouteRequest
-	(*RekeyRequest)(nil),          // 57: cairn.v1.RekeyRequest
-	(*ExecVMRequest)(nil),         // 58: cairn.v1.ExecVMRequest
-	(*ExecVMReply)(nil),           // 59: cairn.v1.ExecVMReply
-	nil,                           // 60: cairn.v1.InspectVMReply.SaysEntry
-	(*StoreUsage)(nil),            // 61: cairn.v1.StoreUsage
-	(*NICState)(nil),              // 62: cairn.v1.NICState
-	(*VM)(nil),                    // 63: cairn.v1.VM
-	(*Header)(nil),                // 64: cairn.v1.Header
-	(*NICRequest)(nil),            // 65: cairn.v1.NICRequest
+	(*Retry)(nil),                 // 41: cairn.v1.Retry
+	(*KeyTrouble)(nil),            // 42: cairn.v1.KeyTrouble
+	(*BadCount)(nil),              // 43: cairn.v1.BadCount
+	(*CutRequest)(nil),            // 44: cairn.v1.CutRequest
+	(*CutReply)(nil),              // 45: cairn.v1.CutReply
+	(*DiffRequest)(nil),           // 46: cairn.v1.DiffRequest
+	(*DiffReply)(nil),             // 47: cairn.v1.DiffReply
+	(*Range)(nil),                 // 48: cairn.v1.Range
+	(*LatencyBucket)(nil),         // 49: cairn.v1.LatencyBucket
+	(*OpStats)(nil),               // 50: cairn.v1.OpStats
+	(*VolumeStatsReply)(nil),      // 51: cairn.v1.VolumeStatsReply
+	(*SlowLeg)(nil),               // 52: cairn.v1.SlowLeg
+	(*SlowRequest)(nil),           // 53: cairn.v1.SlowRequest
+	(*SlowRequestsReply)(nil),     // 54: cairn.v1.SlowRequestsReply
+	(*NetRequest)(nil),            // 55: cairn.v1.NetRequest
+	(*NetReply)(nil),              // 56: cairn.v1.NetReply
+	(*RouteRequest)(nil),          // 57: cairn.v1.RouteRequest
+	(*RekeyRequest)(nil),          // 58: cairn.v1.RekeyRequest
+	(*ExecVMRequest)(nil),         // 59: cairn.v1.ExecVMRequest
+	(*ExecVMReply)(nil),           // 60: cairn.v1.ExecVMReply
+	nil,                           // 61: cairn.v1.InspectVMReply.SaysEntry
+	(*StoreUsage)(nil),            // 62: cairn.v1.StoreUsage
+	(*NICState)(nil),              // 63: cairn.v1.NICState
+	(*VM)(nil),                    // 64: cairn.v1.VM
+	(*Header)(nil),                // 65: cairn.v1.Header
+	(*NICRequest)(nil),            // 66: cairn.v1.NICRequest
 }
 var file_proto_pb_host_proto_depIdxs = []int32{
-	61, // 0: cairn.v1.StoreReply.usage:type_name -> cairn.v1.StoreUsage
+	62, // 0: cairn.v1.StoreReply.usage:type_name -> cairn.v1.StoreUsage
 	3,  // 1: cairn.v1.StoreReply.scrub:type_name -> cairn.v1.ScrubState
 	4,  // 2: cairn.v1.StoreReply.bad:type_name -> cairn.v1.BadBlock
 	38, // 3: cairn.v1.StoreReply.volumes:type_name -> cairn.v1.VolumeUsage
 	18, // 4: cairn.v1.RecoverVolumeReply.report:type_name -> cairn.v1.RecoveryReport
 	19, // 5: cairn.v1.RecoveryReport.copies:type_name -> cairn.v1.RecoveryCopy
-	47, // 6: cairn.v1.RecoveryReport.lost:type_name -> cairn.v1.Range
-	47, // 7: cairn.v1.RecoveryReport.unlike:type_name -> cairn.v1.Range
+	48, // 6: cairn.v1.RecoveryReport.lost:type_name -> cairn.v1.Range
+	48, // 7: cairn.v1.RecoveryReport.unlike:type_name -> cairn.v1.Range
 	28, // 8: cairn.v1.VMReply.migration:type_name -> cairn.v1.VMMigration
-	62, // 9: cairn.v1.VMReply.nics:type_name -> cairn.v1.NICState
-	60, // 10: cairn.v1.InspectVMReply.says:type_name -> cairn.v1.InspectVMReply.SaysEntry
-	63, // 11: cairn.v1.ReceiveVMRequest.vm:type_name -> cairn.v1.VM
-	63, // 12: cairn.v1.LandVMRequest.vm:type_name -> cairn.v1.VM
+	63, // 9: cairn.v1.VMReply.nics:type_name -> cairn.v1.NICState
+	61, // 10: cairn.v1.InspectVMReply.says:type_name -> cairn.v1.InspectVMReply.SaysEntry
+	64, // 11: cairn.v1.ReceiveVMRequest.vm:type_name -> cairn.v1.VM
+	64, // 12: cairn.v1.LandVMRequest.vm:type_name -> cairn.v1.VM
 	28, // 13: cairn.v1.LandVMRequest.so_far:type_name -> cairn.v1.VMMigration
 	36, // 14: cairn.v1.AttachmentStatus.replicas:type_name -> cairn.v1.ReplicaStatus
 	37, // 15: cairn.v1.HostStatusReply.attachments:type_name -> cairn.v1.AttachmentStatus
-	61, // 16: cairn.v1.HostStatusReply.stores:type_name -> cairn.v1.StoreUsage
+	62, // 16: cairn.v1.HostStatusReply.stores:type_name -> cairn.v1.StoreUsage
 	38, // 17: cairn.v1.HostStatusReply.volumes:type_name -> cairn.v1.VolumeUsage
-	42, // 18: cairn.v1.HostStatusReply.bad:type_name -> cairn.v1.BadCount
-	41, // 19: cairn.v1.HostStatusReply.keys:type_name -> cairn.v1.KeyTrouble
-	64, // 20: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
-	47, // 21: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
-	48, // 22: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
-	49, // 23: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
-	51, // 24: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
-	52, // 25: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
-	12, // 26: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
-	6,  // 27: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
-	14, // 28: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
-	10, // 29: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
-	5,  // 30: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
-	5,  // 31: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
-	8,  // 32: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
-	7,  // 33: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
-	7,  // 34: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
-	7,  // 35: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
-	7,  // 36: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
-	7,  // 37: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
-	7,  // 38: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
-	65, // 39: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
-	65, // 40: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
-	7,  // 41: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
-	7,  // 42: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
-	23, // 43: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
-	24, // 44: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
-	26, // 45: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
-	58, // 46: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
-	29, // 47: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
-	7,  // 48: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
-	31, // 49: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
-	7,  // 50: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
-	7,  // 51: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
-	32, // 52: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
-	34, // 53: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
-	35, // 54: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
-	54, // 55: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
-	54, // 56: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
-	56, // 57: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
-	56, // 58: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
-	43, // 59: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
-	43, // 60: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
-	43, // 61: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
-	16, // 62: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
-	5,  // 63: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
-	57, // 64: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
-	5,  // 65: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
-	5,  // 66: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
-	45, // 67: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
-	5,  // 68: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
-	5,  // 69: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
-	0,  // 70: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
-	1,  // 71: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
-	13, // 72: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
-	9,  // 73: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
-	15, // 74: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
-	11, // 75: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
-	9,  // 76: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
-	9,  // 77: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
-	9,  // 78: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
-	9,  // 79: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
-	9,  // 80: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
-	9,  // 81: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
-	9,  // 82: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
-	9,  // 83: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
-	20, // 84: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
-	9,  // 85: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
-	9,  // 86: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
-	21, // 87: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
-	22, // 88: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
-	9,  // 89: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
-	25, // 90: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
-	27, // 91: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
-	59, // 92: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
-	30, // 93: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
-	9,  // 94: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
-	9,  // 95: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
-	9,  // 96: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
-	9,  // 97: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
-	33, // 98: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
-	9,  // 99: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
-	39, // 100: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
-	55, // 101: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
-	55, // 102: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
-	9,  // 103: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
-	9,  // 104: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
-	44, // 105: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
-	44, // 106: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
-	44, // 107: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
-	17, // 108: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
-	9,  // 109: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
-	9,  // 110: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
-	40, // 111: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
-	9,  // 112: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
-	46, // 113: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
-	50, // 114: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
-	53, // 115: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
-	2,  // 116: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
-	9,  // 117: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
-	72, // [72:118] is the sub-list for method output_type
-	26, // [26:72] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	43, // 18: cairn.v1.HostStatusReply.bad:type_name -> cairn.v1.BadCount
+	42, // 19: cairn.v1.HostStatusReply.keys:type_name -> cairn.v1.KeyTrouble
+	41, // 20: cairn.v1.HostStatusReply.retries:type_name -> cairn.v1.Retry
+	65, // 21: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
+	48, // 22: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
+	49, // 23: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
+	50, // 24: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
+	52, // 25: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
+	53, // 26: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
+	12, // 27: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
+	6,  // 28: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
+	14, // 29: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
+	10, // 30: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
+	5,  // 31: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
+	5,  // 32: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
+	8,  // 33: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
+	7,  // 34: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
+	7,  // 35: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
+	7,  // 36: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
+	7,  // 37: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
+	7,  // 38: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
+	7,  // 39: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
+	66, // 40: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
+	66, // 41: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
+	7,  // 42: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
+	7,  // 43: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
+	23, // 44: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
+	24, // 45: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
+	26, // 46: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
+	59, // 47: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
+	29, // 48: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
+	7,  // 49: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
+	31, // 50: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
+	7,  // 51: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
+	7,  // 52: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
+	32, // 53: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
+	34, // 54: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
+	35, // 55: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
+	55, // 56: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
+	55, // 57: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
+	57, // 58: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
+	57, // 59: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
+	44, // 60: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
+	44, // 61: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
+	44, // 62: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
+	16, // 63: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
+	5,  // 64: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
+	58, // 65: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
+	5,  // 66: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
+	5,  // 67: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
+	46, // 68: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
+	5,  // 69: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
+	5,  // 70: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
+	0,  // 71: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
+	1,  // 72: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
+	13, // 73: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
+	9,  // 74: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
+	15, // 75: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
+	11, // 76: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
+	9,  // 77: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
+	9,  // 78: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
+	9,  // 79: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
+	9,  // 80: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
+	9,  // 81: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
+	9,  // 82: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
+	9,  // 83: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
+	9,  // 84: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
+	20, // 85: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
+	9,  // 86: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
+	9,  // 87: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
+	21, // 88: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
+	22, // 89: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
+	9,  // 90: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
+	25, // 91: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
+	27, // 92: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
+	60, // 93: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
+	30, // 94: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
+	9,  // 95: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
+	9,  // 96: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
+	9,  // 97: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
+	9,  // 98: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
+	33, // 99: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
+	9,  // 100: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
+	39, // 101: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
+	56, // 102: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
+	56, // 103: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
+	9,  // 104: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
+	9,  // 105: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
+	45, // 106: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
+	45, // 107: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
+	45, // 108: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
+	17, // 109: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
+	9,  // 110: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
+	9,  // 111: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
+	40, // 112: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
+	9,  // 113: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
+	47, // 114: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
+	51, // 115: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
+	54, // 116: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
+	2,  // 117: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
+	9,  // 118: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
+	73, // [73:119] is the sub-list for method output_type
+	27, // [27:73] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_host_proto_init() }
@@ -5266,7 +5351,7 @@ func file_proto_pb_host_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_host_proto_rawDesc), len(file_proto_pb_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   61,
+			NumMessages:   62,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

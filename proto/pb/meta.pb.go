@@ -123,7 +123,7 @@ func (x ChunkMove_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChunkMove_Step.Descriptor instead.
 func (ChunkMove_Step) EnumDescriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{59, 0}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{60, 0}
 }
 
 type Store struct {
@@ -239,6 +239,7 @@ type Host struct {
 	Lost            uint64                 `protobuf:"varint,222,opt,name=lost,proto3" json:"lost,omitempty"`                                                                            // epochs up to this one are over, as nothing was heard of the host
 	KeepsTags       bool                   `protobuf:"varint,230,opt,name=keeps_tags,json=keepsTags,proto3" json:"keeps_tags,omitempty"`                                                 // its program keeps and moves encrypted blocks
 	Wraps           map[string]string      `protobuf:"bytes,231,rep,name=wraps,proto3" json:"wraps,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // the keys with which it can open those of volumes, by name; the value tells one from another of its name
+	WrongKeys       []string               `protobuf:"bytes,740,rep,name=wrong_keys,json=wrongKeys,proto3" json:"wrong_keys,omitempty"`                                                  // names in wraps whose fingerprint is not the cluster's; set by the state
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -381,6 +382,13 @@ func (x *Host) GetKeepsTags() bool {
 func (x *Host) GetWraps() map[string]string {
 	if x != nil {
 		return x.Wraps
+	}
+	return nil
+}
+
+func (x *Host) GetWrongKeys() []string {
+	if x != nil {
+		return x.WrongKeys
 	}
 	return nil
 }
@@ -2063,6 +2071,7 @@ type Command struct {
 	//	*Command_LoseHost
 	//	*Command_NameWitnesses
 	//	*Command_LoseWitnesses
+	//	*Command_AdoptKey
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2642,6 +2651,15 @@ func (x *Command) GetLoseWitnesses() *LoseWitnesses {
 	return nil
 }
 
+func (x *Command) GetAdoptKey() *AdoptKey {
+	if x != nil {
+		if x, ok := x.Op.(*Command_AdoptKey); ok {
+			return x.AdoptKey
+		}
+	}
+	return nil
+}
+
 type isCommand_Op interface {
 	isCommand_Op()
 }
@@ -2866,6 +2884,10 @@ type Command_LoseWitnesses struct {
 	LoseWitnesses *LoseWitnesses `protobuf:"bytes,223,opt,name=lose_witnesses,json=loseWitnesses,proto3,oneof"`
 }
 
+type Command_AdoptKey struct {
+	AdoptKey *AdoptKey `protobuf:"bytes,740,opt,name=adopt_key,json=adoptKey,proto3,oneof"`
+}
+
 func (*Command_OpenSession) isCommand_Op() {}
 
 func (*Command_RegisterHost) isCommand_Op() {}
@@ -2975,6 +2997,8 @@ func (*Command_LoseHost) isCommand_Op() {}
 func (*Command_NameWitnesses) isCommand_Op() {}
 
 func (*Command_LoseWitnesses) isCommand_Op() {}
+
+func (*Command_AdoptKey) isCommand_Op() {}
 
 // LoseWitnesses is an admin's word that these witnesses are dead for good: groups of which
 // they are most have no say any more.
@@ -4711,6 +4735,59 @@ func (x *RegisterHost) GetJoinToken() string {
 	return ""
 }
 
+// AdoptKey makes the encryption key that a host has under a name the cluster's key of that name.
+type AdoptKey struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Host          string                 `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AdoptKey) Reset() {
+	*x = AdoptKey{}
+	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AdoptKey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AdoptKey) ProtoMessage() {}
+
+func (x *AdoptKey) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AdoptKey.ProtoReflect.Descriptor instead.
+func (*AdoptKey) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *AdoptKey) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *AdoptKey) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
 // RegisterStore adds a store, or updates its host, capacity and incarnation.
 // A store that comes with another incarnation is out of sync everywhere. With
 // the same incarnation and a life that is no higher, or from another host, it
@@ -4726,7 +4803,7 @@ type RegisterStore struct {
 
 func (x *RegisterStore) Reset() {
 	*x = RegisterStore{}
-	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	mi := &file_proto_pb_meta_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4738,7 +4815,7 @@ func (x *RegisterStore) String() string {
 func (*RegisterStore) ProtoMessage() {}
 
 func (x *RegisterStore) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	mi := &file_proto_pb_meta_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4751,7 +4828,7 @@ func (x *RegisterStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterStore.ProtoReflect.Descriptor instead.
 func (*RegisterStore) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{46}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RegisterStore) GetStore() *Store {
@@ -4787,7 +4864,7 @@ type StoreRuns struct {
 
 func (x *StoreRuns) Reset() {
 	*x = StoreRuns{}
-	mi := &file_proto_pb_meta_proto_msgTypes[47]
+	mi := &file_proto_pb_meta_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4799,7 +4876,7 @@ func (x *StoreRuns) String() string {
 func (*StoreRuns) ProtoMessage() {}
 
 func (x *StoreRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[47]
+	mi := &file_proto_pb_meta_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4812,7 +4889,7 @@ func (x *StoreRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreRuns.ProtoReflect.Descriptor instead.
 func (*StoreRuns) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{47}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *StoreRuns) GetLast() uint64 {
@@ -4848,7 +4925,7 @@ type StoreMark struct {
 
 func (x *StoreMark) Reset() {
 	*x = StoreMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[48]
+	mi := &file_proto_pb_meta_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4860,7 +4937,7 @@ func (x *StoreMark) String() string {
 func (*StoreMark) ProtoMessage() {}
 
 func (x *StoreMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[48]
+	mi := &file_proto_pb_meta_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4873,7 +4950,7 @@ func (x *StoreMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreMark.ProtoReflect.Descriptor instead.
 func (*StoreMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{48}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *StoreMark) GetStore() []byte {
@@ -4907,7 +4984,7 @@ type MarkStores struct {
 
 func (x *MarkStores) Reset() {
 	*x = MarkStores{}
-	mi := &file_proto_pb_meta_proto_msgTypes[49]
+	mi := &file_proto_pb_meta_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4919,7 +4996,7 @@ func (x *MarkStores) String() string {
 func (*MarkStores) ProtoMessage() {}
 
 func (x *MarkStores) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[49]
+	mi := &file_proto_pb_meta_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4932,7 +5009,7 @@ func (x *MarkStores) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MarkStores.ProtoReflect.Descriptor instead.
 func (*MarkStores) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{49}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *MarkStores) GetMarks() []*StoreMark {
@@ -4960,7 +5037,7 @@ type CreateVolume struct {
 
 func (x *CreateVolume) Reset() {
 	*x = CreateVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[50]
+	mi := &file_proto_pb_meta_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4972,7 +5049,7 @@ func (x *CreateVolume) String() string {
 func (*CreateVolume) ProtoMessage() {}
 
 func (x *CreateVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[50]
+	mi := &file_proto_pb_meta_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4985,7 +5062,7 @@ func (x *CreateVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolume.ProtoReflect.Descriptor instead.
 func (*CreateVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{50}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *CreateVolume) GetName() string {
@@ -5069,7 +5146,7 @@ type CreateVolumes struct {
 
 func (x *CreateVolumes) Reset() {
 	*x = CreateVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[51]
+	mi := &file_proto_pb_meta_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5081,7 +5158,7 @@ func (x *CreateVolumes) String() string {
 func (*CreateVolumes) ProtoMessage() {}
 
 func (x *CreateVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[51]
+	mi := &file_proto_pb_meta_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5094,7 +5171,7 @@ func (x *CreateVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumes.ProtoReflect.Descriptor instead.
 func (*CreateVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{51}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *CreateVolumes) GetLike() *CreateVolume {
@@ -5121,7 +5198,7 @@ type RenameVolume struct {
 
 func (x *RenameVolume) Reset() {
 	*x = RenameVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[52]
+	mi := &file_proto_pb_meta_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5133,7 +5210,7 @@ func (x *RenameVolume) String() string {
 func (*RenameVolume) ProtoMessage() {}
 
 func (x *RenameVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[52]
+	mi := &file_proto_pb_meta_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5146,7 +5223,7 @@ func (x *RenameVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameVolume.ProtoReflect.Descriptor instead.
 func (*RenameVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{52}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RenameVolume) GetVolume() string {
@@ -5173,7 +5250,7 @@ type ResizeVolume struct {
 
 func (x *ResizeVolume) Reset() {
 	*x = ResizeVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[53]
+	mi := &file_proto_pb_meta_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5185,7 +5262,7 @@ func (x *ResizeVolume) String() string {
 func (*ResizeVolume) ProtoMessage() {}
 
 func (x *ResizeVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[53]
+	mi := &file_proto_pb_meta_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5198,7 +5275,7 @@ func (x *ResizeVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeVolume.ProtoReflect.Descriptor instead.
 func (*ResizeVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{53}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ResizeVolume) GetVolume() string {
@@ -5226,7 +5303,7 @@ type DeleteVolume struct {
 
 func (x *DeleteVolume) Reset() {
 	*x = DeleteVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[54]
+	mi := &file_proto_pb_meta_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5238,7 +5315,7 @@ func (x *DeleteVolume) String() string {
 func (*DeleteVolume) ProtoMessage() {}
 
 func (x *DeleteVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[54]
+	mi := &file_proto_pb_meta_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5251,7 +5328,7 @@ func (x *DeleteVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolume.ProtoReflect.Descriptor instead.
 func (*DeleteVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{54}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DeleteVolume) GetVolume() string {
@@ -5289,7 +5366,7 @@ type Attach struct {
 
 func (x *Attach) Reset() {
 	*x = Attach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[55]
+	mi := &file_proto_pb_meta_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5301,7 +5378,7 @@ func (x *Attach) String() string {
 func (*Attach) ProtoMessage() {}
 
 func (x *Attach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[55]
+	mi := &file_proto_pb_meta_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5314,7 +5391,7 @@ func (x *Attach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attach.ProtoReflect.Descriptor instead.
 func (*Attach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{55}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Attach) GetVolume() string {
@@ -5412,7 +5489,7 @@ type StoreCopy struct {
 
 func (x *StoreCopy) Reset() {
 	*x = StoreCopy{}
-	mi := &file_proto_pb_meta_proto_msgTypes[56]
+	mi := &file_proto_pb_meta_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5424,7 +5501,7 @@ func (x *StoreCopy) String() string {
 func (*StoreCopy) ProtoMessage() {}
 
 func (x *StoreCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[56]
+	mi := &file_proto_pb_meta_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5437,7 +5514,7 @@ func (x *StoreCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreCopy.ProtoReflect.Descriptor instead.
 func (*StoreCopy) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{56}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *StoreCopy) GetStore() []byte {
@@ -5473,7 +5550,7 @@ type RecoverVolume struct {
 
 func (x *RecoverVolume) Reset() {
 	*x = RecoverVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[57]
+	mi := &file_proto_pb_meta_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5485,7 +5562,7 @@ func (x *RecoverVolume) String() string {
 func (*RecoverVolume) ProtoMessage() {}
 
 func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[57]
+	mi := &file_proto_pb_meta_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5498,7 +5575,7 @@ func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolume.ProtoReflect.Descriptor instead.
 func (*RecoverVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{57}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RecoverVolume) GetVolumeId() uint64 {
@@ -5575,7 +5652,7 @@ type HandOver struct {
 
 func (x *HandOver) Reset() {
 	*x = HandOver{}
-	mi := &file_proto_pb_meta_proto_msgTypes[58]
+	mi := &file_proto_pb_meta_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5587,7 +5664,7 @@ func (x *HandOver) String() string {
 func (*HandOver) ProtoMessage() {}
 
 func (x *HandOver) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[58]
+	mi := &file_proto_pb_meta_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5600,7 +5677,7 @@ func (x *HandOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOver.ProtoReflect.Descriptor instead.
 func (*HandOver) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{58}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *HandOver) GetVolumeId() uint64 {
@@ -5667,7 +5744,7 @@ type ChunkMove struct {
 
 func (x *ChunkMove) Reset() {
 	*x = ChunkMove{}
-	mi := &file_proto_pb_meta_proto_msgTypes[59]
+	mi := &file_proto_pb_meta_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5679,7 +5756,7 @@ func (x *ChunkMove) String() string {
 func (*ChunkMove) ProtoMessage() {}
 
 func (x *ChunkMove) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[59]
+	mi := &file_proto_pb_meta_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5692,7 +5769,7 @@ func (x *ChunkMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkMove.ProtoReflect.Descriptor instead.
 func (*ChunkMove) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{59}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ChunkMove) GetIndex() uint32 {
@@ -5752,7 +5829,7 @@ type MoveChunks struct {
 
 func (x *MoveChunks) Reset() {
 	*x = MoveChunks{}
-	mi := &file_proto_pb_meta_proto_msgTypes[60]
+	mi := &file_proto_pb_meta_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5764,7 +5841,7 @@ func (x *MoveChunks) String() string {
 func (*MoveChunks) ProtoMessage() {}
 
 func (x *MoveChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[60]
+	mi := &file_proto_pb_meta_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5777,7 +5854,7 @@ func (x *MoveChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunks.ProtoReflect.Descriptor instead.
 func (*MoveChunks) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{60}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *MoveChunks) GetVolumeId() uint64 {
@@ -5820,7 +5897,7 @@ type SetReplicas struct {
 
 func (x *SetReplicas) Reset() {
 	*x = SetReplicas{}
-	mi := &file_proto_pb_meta_proto_msgTypes[61]
+	mi := &file_proto_pb_meta_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5832,7 +5909,7 @@ func (x *SetReplicas) String() string {
 func (*SetReplicas) ProtoMessage() {}
 
 func (x *SetReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[61]
+	mi := &file_proto_pb_meta_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5845,7 +5922,7 @@ func (x *SetReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetReplicas.ProtoReflect.Descriptor instead.
 func (*SetReplicas) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{61}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *SetReplicas) GetVolume() string {
@@ -5873,7 +5950,7 @@ type Detach struct {
 
 func (x *Detach) Reset() {
 	*x = Detach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[62]
+	mi := &file_proto_pb_meta_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5885,7 +5962,7 @@ func (x *Detach) String() string {
 func (*Detach) ProtoMessage() {}
 
 func (x *Detach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[62]
+	mi := &file_proto_pb_meta_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5898,7 +5975,7 @@ func (x *Detach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Detach.ProtoReflect.Descriptor instead.
 func (*Detach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{62}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Detach) GetVolumeId() uint64 {
@@ -5931,7 +6008,7 @@ type Allocate struct {
 
 func (x *Allocate) Reset() {
 	*x = Allocate{}
-	mi := &file_proto_pb_meta_proto_msgTypes[63]
+	mi := &file_proto_pb_meta_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5943,7 +6020,7 @@ func (x *Allocate) String() string {
 func (*Allocate) ProtoMessage() {}
 
 func (x *Allocate) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[63]
+	mi := &file_proto_pb_meta_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5956,7 +6033,7 @@ func (x *Allocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocate.ProtoReflect.Descriptor instead.
 func (*Allocate) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{63}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Allocate) GetVolumeId() uint64 {
@@ -6016,7 +6093,7 @@ type MemberChange struct {
 
 func (x *MemberChange) Reset() {
 	*x = MemberChange{}
-	mi := &file_proto_pb_meta_proto_msgTypes[64]
+	mi := &file_proto_pb_meta_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6028,7 +6105,7 @@ func (x *MemberChange) String() string {
 func (*MemberChange) ProtoMessage() {}
 
 func (x *MemberChange) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[64]
+	mi := &file_proto_pb_meta_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6041,7 +6118,7 @@ func (x *MemberChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberChange.ProtoReflect.Descriptor instead.
 func (*MemberChange) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{64}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *MemberChange) GetVolumeId() uint64 {
@@ -6104,7 +6181,7 @@ type ChangeMembers struct {
 
 func (x *ChangeMembers) Reset() {
 	*x = ChangeMembers{}
-	mi := &file_proto_pb_meta_proto_msgTypes[65]
+	mi := &file_proto_pb_meta_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6116,7 +6193,7 @@ func (x *ChangeMembers) String() string {
 func (*ChangeMembers) ProtoMessage() {}
 
 func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[65]
+	mi := &file_proto_pb_meta_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6129,7 +6206,7 @@ func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMembers.ProtoReflect.Descriptor instead.
 func (*ChangeMembers) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{65}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ChangeMembers) GetChanges() []*MemberChange {
@@ -6150,7 +6227,7 @@ type PutVM struct {
 
 func (x *PutVM) Reset() {
 	*x = PutVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[66]
+	mi := &file_proto_pb_meta_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6162,7 +6239,7 @@ func (x *PutVM) String() string {
 func (*PutVM) ProtoMessage() {}
 
 func (x *PutVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[66]
+	mi := &file_proto_pb_meta_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6175,7 +6252,7 @@ func (x *PutVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutVM.ProtoReflect.Descriptor instead.
 func (*PutVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{66}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *PutVM) GetVm() *VM {
@@ -6208,7 +6285,7 @@ type DeleteVM struct {
 
 func (x *DeleteVM) Reset() {
 	*x = DeleteVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[67]
+	mi := &file_proto_pb_meta_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6220,7 +6297,7 @@ func (x *DeleteVM) String() string {
 func (*DeleteVM) ProtoMessage() {}
 
 func (x *DeleteVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[67]
+	mi := &file_proto_pb_meta_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6233,7 +6310,7 @@ func (x *DeleteVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVM.ProtoReflect.Descriptor instead.
 func (*DeleteVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{67}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DeleteVM) GetName() string {
@@ -6264,7 +6341,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	mi := &file_proto_pb_meta_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6276,7 +6353,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	mi := &file_proto_pb_meta_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6289,7 +6366,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{68}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Result) GetStatus() uint32 {
@@ -6394,7 +6471,7 @@ type MemberResult struct {
 
 func (x *MemberResult) Reset() {
 	*x = MemberResult{}
-	mi := &file_proto_pb_meta_proto_msgTypes[69]
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6406,7 +6483,7 @@ func (x *MemberResult) String() string {
 func (*MemberResult) ProtoMessage() {}
 
 func (x *MemberResult) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[69]
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6419,7 +6496,7 @@ func (x *MemberResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberResult.ProtoReflect.Descriptor instead.
 func (*MemberResult) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *MemberResult) GetStatus() uint32 {
@@ -6481,7 +6558,7 @@ type QueryRequest struct {
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6493,7 +6570,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6506,7 +6583,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *QueryRequest) GetQ() isQueryRequest_Q {
@@ -6857,7 +6934,7 @@ type GiveVolume struct {
 
 func (x *GiveVolume) Reset() {
 	*x = GiveVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6869,7 +6946,7 @@ func (x *GiveVolume) String() string {
 func (*GiveVolume) ProtoMessage() {}
 
 func (x *GiveVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6882,7 +6959,7 @@ func (x *GiveVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GiveVolume.ProtoReflect.Descriptor instead.
 func (*GiveVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *GiveVolume) GetVolume() string {
@@ -6909,7 +6986,7 @@ type GoneVolumes struct {
 
 func (x *GoneVolumes) Reset() {
 	*x = GoneVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6921,7 +6998,7 @@ func (x *GoneVolumes) String() string {
 func (*GoneVolumes) ProtoMessage() {}
 
 func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6934,7 +7011,7 @@ func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GoneVolumes.ProtoReflect.Descriptor instead.
 func (*GoneVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *GoneVolumes) GetVolumeIds() []uint64 {
@@ -6954,7 +7031,7 @@ type Events struct {
 
 func (x *Events) Reset() {
 	*x = Events{}
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6966,7 +7043,7 @@ func (x *Events) String() string {
 func (*Events) ProtoMessage() {}
 
 func (x *Events) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6979,7 +7056,7 @@ func (x *Events) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Events.ProtoReflect.Descriptor instead.
 func (*Events) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Events) GetAfter() uint64 {
@@ -7007,7 +7084,7 @@ type PlaceVM struct {
 
 func (x *PlaceVM) Reset() {
 	*x = PlaceVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7019,7 +7096,7 @@ func (x *PlaceVM) String() string {
 func (*PlaceVM) ProtoMessage() {}
 
 func (x *PlaceVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7032,7 +7109,7 @@ func (x *PlaceVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceVM.ProtoReflect.Descriptor instead.
 func (*PlaceVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *PlaceVM) GetVm() string {
@@ -7050,43 +7127,44 @@ func (x *PlaceVM) GetExceptHosts() []string {
 }
 
 type QueryReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
-	Detail        string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
-	Leader        string                 `protobuf:"bytes,3,opt,name=leader,proto3" json:"leader,omitempty"`
-	Volumes       []*Volume              `protobuf:"bytes,4,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	Chunks        []*Chunk               `protobuf:"bytes,5,rep,name=chunks,proto3" json:"chunks,omitempty"`
-	Hosts         []*HostState           `protobuf:"bytes,6,rep,name=hosts,proto3" json:"hosts,omitempty"`
-	Vms           []*VM                  `protobuf:"bytes,7,rep,name=vms,proto3" json:"vms,omitempty"`
-	Gone          []uint64               `protobuf:"varint,8,rep,packed,name=gone,proto3" json:"gone,omitempty"`
-	Events        []*Event               `protobuf:"bytes,9,rep,name=events,proto3" json:"events,omitempty"`
-	ClusterId     string                 `protobuf:"bytes,10,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Nodes         []*NodeReply           `protobuf:"bytes,11,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	PlaceHost     string                 `protobuf:"bytes,12,opt,name=place_host,json=placeHost,proto3" json:"place_host,omitempty"`
-	PlaceReason   string                 `protobuf:"bytes,13,opt,name=place_reason,json=placeReason,proto3" json:"place_reason,omitempty"`
-	Tenants       []*Tenant              `protobuf:"bytes,40,rep,name=tenants,proto3" json:"tenants,omitempty"`
-	Pool          *Pool                  `protobuf:"bytes,41,opt,name=pool,proto3" json:"pool,omitempty"`
-	Tokens        []*JoinToken           `protobuf:"bytes,42,rep,name=tokens,proto3" json:"tokens,omitempty"`
-	Revision      uint64                 `protobuf:"varint,43,opt,name=revision,proto3" json:"revision,omitempty"` // the state's, for Watch
-	Waste         []*ChunkCopy           `protobuf:"bytes,44,rep,name=waste,proto3" json:"waste,omitempty"`
-	Layers        []*VolumeLayers        `protobuf:"bytes,60,rep,name=layers,proto3" json:"layers,omitempty"`
-	Origins       []*OriginState         `protobuf:"bytes,61,rep,name=origins,proto3" json:"origins,omitempty"` // nearest first
-	Place         *PlaceAnswer           `protobuf:"bytes,80,opt,name=place,proto3" json:"place,omitempty"`
-	LateMs        int64                  `protobuf:"varint,130,opt,name=late_ms,json=lateMs,proto3" json:"late_ms,omitempty"`      // hosts: for how long the oldest deadline of a deleted or shrunk volume has been over
-	PoolMark      *PoolMark              `protobuf:"bytes,112,opt,name=pool_mark,json=poolMark,proto3" json:"pool_mark,omitempty"` // hosts: the threshold the event log says the pool has passed
-	Parts         bool                   `protobuf:"varint,160,opt,name=parts,proto3" json:"parts,omitempty"`                      // the answer is long, and is not here: ask for its Parts
-	Runs          []*ChunkRun            `protobuf:"bytes,161,rep,name=runs,proto3" json:"runs,omitempty"`                         // by index, instead of chunks
-	Trust         *Trust                 `protobuf:"bytes,200,opt,name=trust,proto3" json:"trust,omitempty"`                       // if the caller's list is older
-	Grants        []*Grant               `protobuf:"bytes,230,rep,name=grants,proto3" json:"grants,omitempty"`                     // with_origins: to a host, for what the volume reads through, and its snapshots
-	Networks      []*Network             `protobuf:"bytes,260,rep,name=networks,proto3" json:"networks,omitempty"`
-	Witnesses     *Witnesses             `protobuf:"bytes,270,opt,name=witnesses,proto3" json:"witnesses,omitempty"` // hosts
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Status          uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
+	Detail          string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
+	Leader          string                 `protobuf:"bytes,3,opt,name=leader,proto3" json:"leader,omitempty"`
+	Volumes         []*Volume              `protobuf:"bytes,4,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	Chunks          []*Chunk               `protobuf:"bytes,5,rep,name=chunks,proto3" json:"chunks,omitempty"`
+	Hosts           []*HostState           `protobuf:"bytes,6,rep,name=hosts,proto3" json:"hosts,omitempty"`
+	Vms             []*VM                  `protobuf:"bytes,7,rep,name=vms,proto3" json:"vms,omitempty"`
+	Gone            []uint64               `protobuf:"varint,8,rep,packed,name=gone,proto3" json:"gone,omitempty"`
+	Events          []*Event               `protobuf:"bytes,9,rep,name=events,proto3" json:"events,omitempty"`
+	ClusterId       string                 `protobuf:"bytes,10,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Nodes           []*NodeReply           `protobuf:"bytes,11,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	PlaceHost       string                 `protobuf:"bytes,12,opt,name=place_host,json=placeHost,proto3" json:"place_host,omitempty"`
+	PlaceReason     string                 `protobuf:"bytes,13,opt,name=place_reason,json=placeReason,proto3" json:"place_reason,omitempty"`
+	Tenants         []*Tenant              `protobuf:"bytes,40,rep,name=tenants,proto3" json:"tenants,omitempty"`
+	Pool            *Pool                  `protobuf:"bytes,41,opt,name=pool,proto3" json:"pool,omitempty"`
+	Tokens          []*JoinToken           `protobuf:"bytes,42,rep,name=tokens,proto3" json:"tokens,omitempty"`
+	Revision        uint64                 `protobuf:"varint,43,opt,name=revision,proto3" json:"revision,omitempty"` // the state's, for Watch
+	Waste           []*ChunkCopy           `protobuf:"bytes,44,rep,name=waste,proto3" json:"waste,omitempty"`
+	Layers          []*VolumeLayers        `protobuf:"bytes,60,rep,name=layers,proto3" json:"layers,omitempty"`
+	Origins         []*OriginState         `protobuf:"bytes,61,rep,name=origins,proto3" json:"origins,omitempty"` // nearest first
+	Place           *PlaceAnswer           `protobuf:"bytes,80,opt,name=place,proto3" json:"place,omitempty"`
+	LateMs          int64                  `protobuf:"varint,130,opt,name=late_ms,json=lateMs,proto3" json:"late_ms,omitempty"`      // hosts: for how long the oldest deadline of a deleted or shrunk volume has been over
+	PoolMark        *PoolMark              `protobuf:"bytes,112,opt,name=pool_mark,json=poolMark,proto3" json:"pool_mark,omitempty"` // hosts: the threshold the event log says the pool has passed
+	Parts           bool                   `protobuf:"varint,160,opt,name=parts,proto3" json:"parts,omitempty"`                      // the answer is long, and is not here: ask for its Parts
+	Runs            []*ChunkRun            `protobuf:"bytes,161,rep,name=runs,proto3" json:"runs,omitempty"`                         // by index, instead of chunks
+	Trust           *Trust                 `protobuf:"bytes,200,opt,name=trust,proto3" json:"trust,omitempty"`                       // if the caller's list is older
+	Grants          []*Grant               `protobuf:"bytes,230,rep,name=grants,proto3" json:"grants,omitempty"`                     // with_origins: to a host, for what the volume reads through, and its snapshots
+	Networks        []*Network             `protobuf:"bytes,260,rep,name=networks,proto3" json:"networks,omitempty"`
+	Witnesses       *Witnesses             `protobuf:"bytes,270,opt,name=witnesses,proto3" json:"witnesses,omitempty"`                                                                                                              // hosts
+	KeyFingerprints map[string]string      `protobuf:"bytes,740,rep,name=key_fingerprints,json=keyFingerprints,proto3" json:"key_fingerprints,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // hosts: of the cluster's encryption keys, by name; "": hosts disagree, and none was adopted
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *QueryReply) Reset() {
 	*x = QueryReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7098,7 +7176,7 @@ func (x *QueryReply) String() string {
 func (*QueryReply) ProtoMessage() {}
 
 func (x *QueryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7111,7 +7189,7 @@ func (x *QueryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryReply.ProtoReflect.Descriptor instead.
 func (*QueryReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *QueryReply) GetStatus() uint32 {
@@ -7317,6 +7395,13 @@ func (x *QueryReply) GetWitnesses() *Witnesses {
 	return nil
 }
 
+func (x *QueryReply) GetKeyFingerprints() map[string]string {
+	if x != nil {
+		return x.KeyFingerprints
+	}
+	return nil
+}
+
 // ChunkRun is chunks that are laid out alike, with consecutive indexes and ids.
 type ChunkRun struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -7328,7 +7413,7 @@ type ChunkRun struct {
 
 func (x *ChunkRun) Reset() {
 	*x = ChunkRun{}
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7340,7 +7425,7 @@ func (x *ChunkRun) String() string {
 func (*ChunkRun) ProtoMessage() {}
 
 func (x *ChunkRun) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7353,7 +7438,7 @@ func (x *ChunkRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkRun.ProtoReflect.Descriptor instead.
 func (*ChunkRun) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ChunkRun) GetFirst() *Chunk {
@@ -7385,7 +7470,7 @@ type ReplyPart struct {
 
 func (x *ReplyPart) Reset() {
 	*x = ReplyPart{}
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7397,7 +7482,7 @@ func (x *ReplyPart) String() string {
 func (*ReplyPart) ProtoMessage() {}
 
 func (x *ReplyPart) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7410,7 +7495,7 @@ func (x *ReplyPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyPart.ProtoReflect.Descriptor instead.
 func (*ReplyPart) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ReplyPart) GetStatus() uint32 {
@@ -7452,7 +7537,7 @@ type PoolMark struct {
 
 func (x *PoolMark) Reset() {
 	*x = PoolMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7464,7 +7549,7 @@ func (x *PoolMark) String() string {
 func (*PoolMark) ProtoMessage() {}
 
 func (x *PoolMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7477,7 +7562,7 @@ func (x *PoolMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolMark.ProtoReflect.Descriptor instead.
 func (*PoolMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *PoolMark) GetPercent() uint32 {
@@ -7507,7 +7592,7 @@ type OriginState struct {
 
 func (x *OriginState) Reset() {
 	*x = OriginState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7519,7 +7604,7 @@ func (x *OriginState) String() string {
 func (*OriginState) ProtoMessage() {}
 
 func (x *OriginState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7532,7 +7617,7 @@ func (x *OriginState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OriginState.ProtoReflect.Descriptor instead.
 func (*OriginState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *OriginState) GetVolume() *Volume {
@@ -7580,7 +7665,7 @@ type StoreUsage struct {
 
 func (x *StoreUsage) Reset() {
 	*x = StoreUsage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7592,7 +7677,7 @@ func (x *StoreUsage) String() string {
 func (*StoreUsage) ProtoMessage() {}
 
 func (x *StoreUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7605,7 +7690,7 @@ func (x *StoreUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreUsage.ProtoReflect.Descriptor instead.
 func (*StoreUsage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *StoreUsage) GetStore() []byte {
@@ -7686,7 +7771,7 @@ type StoreState struct {
 
 func (x *StoreState) Reset() {
 	*x = StoreState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7698,7 +7783,7 @@ func (x *StoreState) String() string {
 func (*StoreState) ProtoMessage() {}
 
 func (x *StoreState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7711,7 +7796,7 @@ func (x *StoreState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreState.ProtoReflect.Descriptor instead.
 func (*StoreState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *StoreState) GetStore() *Store {
@@ -7778,7 +7863,7 @@ type HostState struct {
 
 func (x *HostState) Reset() {
 	*x = HostState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7790,7 +7875,7 @@ func (x *HostState) String() string {
 func (*HostState) ProtoMessage() {}
 
 func (x *HostState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7803,7 +7888,7 @@ func (x *HostState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostState.ProtoReflect.Descriptor instead.
 func (*HostState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *HostState) GetHost() *Host {
@@ -7866,7 +7951,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7878,7 +7963,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7891,7 +7976,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *Lease) GetVolumeId() uint64 {
@@ -7933,7 +8018,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7945,7 +8030,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7958,7 +8043,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *RenewRequest) GetHost() string {
@@ -8056,7 +8141,7 @@ type RenewReply struct {
 
 func (x *RenewReply) Reset() {
 	*x = RenewReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8068,7 +8153,7 @@ func (x *RenewReply) String() string {
 func (*RenewReply) ProtoMessage() {}
 
 func (x *RenewReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8081,7 +8166,7 @@ func (x *RenewReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
 func (*RenewReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *RenewReply) GetStatus() uint32 {
@@ -8213,7 +8298,7 @@ type NodeRequest struct {
 
 func (x *NodeRequest) Reset() {
 	*x = NodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8225,7 +8310,7 @@ func (x *NodeRequest) String() string {
 func (*NodeRequest) ProtoMessage() {}
 
 func (x *NodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8238,7 +8323,7 @@ func (x *NodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeRequest.ProtoReflect.Descriptor instead.
 func (*NodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *NodeRequest) GetTermOnly() bool {
@@ -8294,7 +8379,7 @@ type NodeReply struct {
 
 func (x *NodeReply) Reset() {
 	*x = NodeReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8306,7 +8391,7 @@ func (x *NodeReply) String() string {
 func (*NodeReply) ProtoMessage() {}
 
 func (x *NodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8319,7 +8404,7 @@ func (x *NodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReply.ProtoReflect.Descriptor instead.
 func (*NodeReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *NodeReply) GetId() string {
@@ -8556,7 +8641,7 @@ type Work struct {
 
 func (x *Work) Reset() {
 	*x = Work{}
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8568,7 +8653,7 @@ func (x *Work) String() string {
 func (*Work) ProtoMessage() {}
 
 func (x *Work) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8581,7 +8666,7 @@ func (x *Work) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Work.ProtoReflect.Descriptor instead.
 func (*Work) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *Work) GetWhat() string {
@@ -8650,7 +8735,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8662,7 +8747,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8675,7 +8760,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -8706,7 +8791,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8718,7 +8803,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8731,7 +8816,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *Change) GetWhat() isChange_What {
@@ -8870,7 +8955,7 @@ type WatchReply struct {
 
 func (x *WatchReply) Reset() {
 	*x = WatchReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8882,7 +8967,7 @@ func (x *WatchReply) String() string {
 func (*WatchReply) ProtoMessage() {}
 
 func (x *WatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8895,7 +8980,7 @@ func (x *WatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchReply.ProtoReflect.Descriptor instead.
 func (*WatchReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *WatchReply) GetRevision() uint64 {
@@ -8937,7 +9022,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8949,7 +9034,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8962,7 +9047,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *AddNodeRequest) GetApiAddr() string {
@@ -8996,7 +9081,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9008,7 +9093,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9021,7 +9106,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -9050,7 +9135,7 @@ type NodesReply struct {
 
 func (x *NodesReply) Reset() {
 	*x = NodesReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9062,7 +9147,7 @@ func (x *NodesReply) String() string {
 func (*NodesReply) ProtoMessage() {}
 
 func (x *NodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9075,7 +9160,7 @@ func (x *NodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesReply.ProtoReflect.Descriptor instead.
 func (*NodesReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *NodesReply) GetStatus() uint32 {
@@ -9114,7 +9199,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9126,7 +9211,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9139,7 +9224,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
 }
 
 type BackupPiece struct {
@@ -9154,7 +9239,7 @@ type BackupPiece struct {
 
 func (x *BackupPiece) Reset() {
 	*x = BackupPiece{}
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9166,7 +9251,7 @@ func (x *BackupPiece) String() string {
 func (*BackupPiece) ProtoMessage() {}
 
 func (x *BackupPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9179,7 +9264,7 @@ func (x *BackupPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPiece.ProtoReflect.Descriptor instead.
 func (*BackupPiece) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *BackupPiece) GetStatus() uint32 {
@@ -9222,7 +9307,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x0ecapacity_bytes\x18\x04 \x01(\x04R\rcapacityBytes\x12\x18\n" +
 	"\aretired\x18\x05 \x01(\bR\aretired\x12\x12\n" +
 	"\x04life\x18Z \x01(\x04R\x04life\x12\x14\n" +
-	"\x05class\x18P \x01(\tR\x05class\"\xf9\x04\n" +
+	"\x05class\x18P \x01(\tR\x05class\"\x99\x05\n" +
 	"\x04Host\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\tdata_addr\x18\x02 \x01(\tR\bdataAddr\x12!\n" +
@@ -9240,7 +9325,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04lost\x18\xde\x01 \x01(\x04R\x04lost\x12\x1e\n" +
 	"\n" +
 	"keeps_tags\x18\xe6\x01 \x01(\bR\tkeepsTags\x120\n" +
-	"\x05wraps\x18\xe7\x01 \x03(\v2\x19.cairn.v1.Host.WrapsEntryR\x05wraps\x1a9\n" +
+	"\x05wraps\x18\xe7\x01 \x03(\v2\x19.cairn.v1.Host.WrapsEntryR\x05wraps\x12\x1e\n" +
+	"\n" +
+	"wrong_keys\x18\xe4\x05 \x03(\tR\twrongKeys\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a8\n" +
@@ -9420,7 +9507,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xe8\x1a\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\x9c\x1b\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -9494,7 +9581,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"beginEpoch\x122\n" +
 	"\tlose_host\x18\xdd\x01 \x01(\v2\x12.cairn.v1.LoseHostH\x00R\bloseHost\x12A\n" +
 	"\x0ename_witnesses\x18\xde\x01 \x01(\v2\x17.cairn.v1.NameWitnessesH\x00R\rnameWitnesses\x12A\n" +
-	"\x0elose_witnesses\x18\xdf\x01 \x01(\v2\x17.cairn.v1.LoseWitnessesH\x00R\rloseWitnessesB\x04\n" +
+	"\x0elose_witnesses\x18\xdf\x01 \x01(\v2\x17.cairn.v1.LoseWitnessesH\x00R\rloseWitnesses\x122\n" +
+	"\tadopt_key\x18\xe4\x05 \x01(\v2\x12.cairn.v1.AdoptKeyH\x00R\badoptKeyB\x04\n" +
 	"\x02op\"%\n" +
 	"\rLoseWitnesses\x12\x14\n" +
 	"\x05hosts\x18\x01 \x03(\tR\x05hosts\"W\n" +
@@ -9631,7 +9719,10 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fRegisterHost\x12\"\n" +
 	"\x04host\x18\x01 \x01(\v2\x0e.cairn.v1.HostR\x04host\x12\x1d\n" +
 	"\n" +
-	"join_token\x18( \x01(\tR\tjoinToken\"u\n" +
+	"join_token\x18( \x01(\tR\tjoinToken\"2\n" +
+	"\bAdoptKey\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\"u\n" +
 	"\rRegisterStore\x12%\n" +
 	"\x05store\x18\x01 \x01(\v2\x0f.cairn.v1.StoreR\x05store\x12'\n" +
 	"\x04runs\x18x \x01(\v2\x13.cairn.v1.StoreRunsR\x04runs\x12\x14\n" +
@@ -9824,7 +9915,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\"<\n" +
 	"\aPlaceVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12!\n" +
-	"\fexcept_hosts\x18\x02 \x03(\tR\vexceptHosts\"\xd0\b\n" +
+	"\fexcept_hosts\x18\x02 \x03(\tR\vexceptHosts\"\xeb\t\n" +
 	"\n" +
 	"QueryReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
@@ -9858,7 +9949,11 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05trust\x18\xc8\x01 \x01(\v2\x0f.cairn.v1.TrustR\x05trust\x12(\n" +
 	"\x06grants\x18\xe6\x01 \x03(\v2\x0f.cairn.v1.GrantR\x06grants\x12.\n" +
 	"\bnetworks\x18\x84\x02 \x03(\v2\x11.cairn.v1.NetworkR\bnetworks\x122\n" +
-	"\twitnesses\x18\x8e\x02 \x01(\v2\x13.cairn.v1.WitnessesR\twitnesses\"G\n" +
+	"\twitnesses\x18\x8e\x02 \x01(\v2\x13.cairn.v1.WitnessesR\twitnesses\x12U\n" +
+	"\x10key_fingerprints\x18\xe4\x05 \x03(\v2).cairn.v1.QueryReply.KeyFingerprintsEntryR\x0fkeyFingerprints\x1aB\n" +
+	"\x14KeyFingerprintsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"G\n" +
 	"\bChunkRun\x12%\n" +
 	"\x05first\x18\x01 \x01(\v2\x0f.cairn.v1.ChunkR\x05first\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\rR\x05count\"i\n" +
@@ -10069,7 +10164,7 @@ func file_proto_pb_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 103)
+var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 105)
 var file_proto_pb_meta_proto_goTypes = []any{
 	(ChunkState)(0),           // 0: cairn.v1.ChunkState
 	(ChunkMove_Step)(0),       // 1: cairn.v1.ChunkMove.Step
@@ -10119,131 +10214,133 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*InitCluster)(nil),       // 45: cairn.v1.InitCluster
 	(*OpenSession)(nil),       // 46: cairn.v1.OpenSession
 	(*RegisterHost)(nil),      // 47: cairn.v1.RegisterHost
-	(*RegisterStore)(nil),     // 48: cairn.v1.RegisterStore
-	(*StoreRuns)(nil),         // 49: cairn.v1.StoreRuns
-	(*StoreMark)(nil),         // 50: cairn.v1.StoreMark
-	(*MarkStores)(nil),        // 51: cairn.v1.MarkStores
-	(*CreateVolume)(nil),      // 52: cairn.v1.CreateVolume
-	(*CreateVolumes)(nil),     // 53: cairn.v1.CreateVolumes
-	(*RenameVolume)(nil),      // 54: cairn.v1.RenameVolume
-	(*ResizeVolume)(nil),      // 55: cairn.v1.ResizeVolume
-	(*DeleteVolume)(nil),      // 56: cairn.v1.DeleteVolume
-	(*Attach)(nil),            // 57: cairn.v1.Attach
-	(*StoreCopy)(nil),         // 58: cairn.v1.StoreCopy
-	(*RecoverVolume)(nil),     // 59: cairn.v1.RecoverVolume
-	(*HandOver)(nil),          // 60: cairn.v1.HandOver
-	(*ChunkMove)(nil),         // 61: cairn.v1.ChunkMove
-	(*MoveChunks)(nil),        // 62: cairn.v1.MoveChunks
-	(*SetReplicas)(nil),       // 63: cairn.v1.SetReplicas
-	(*Detach)(nil),            // 64: cairn.v1.Detach
-	(*Allocate)(nil),          // 65: cairn.v1.Allocate
-	(*MemberChange)(nil),      // 66: cairn.v1.MemberChange
-	(*ChangeMembers)(nil),     // 67: cairn.v1.ChangeMembers
-	(*PutVM)(nil),             // 68: cairn.v1.PutVM
-	(*DeleteVM)(nil),          // 69: cairn.v1.DeleteVM
-	(*Result)(nil),            // 70: cairn.v1.Result
-	(*MemberResult)(nil),      // 71: cairn.v1.MemberResult
-	(*QueryRequest)(nil),      // 72: cairn.v1.QueryRequest
-	(*GiveVolume)(nil),        // 73: cairn.v1.GiveVolume
-	(*GoneVolumes)(nil),       // 74: cairn.v1.GoneVolumes
-	(*Events)(nil),            // 75: cairn.v1.Events
-	(*PlaceVM)(nil),           // 76: cairn.v1.PlaceVM
-	(*QueryReply)(nil),        // 77: cairn.v1.QueryReply
-	(*ChunkRun)(nil),          // 78: cairn.v1.ChunkRun
-	(*ReplyPart)(nil),         // 79: cairn.v1.ReplyPart
-	(*PoolMark)(nil),          // 80: cairn.v1.PoolMark
-	(*OriginState)(nil),       // 81: cairn.v1.OriginState
-	(*StoreUsage)(nil),        // 82: cairn.v1.StoreUsage
-	(*StoreState)(nil),        // 83: cairn.v1.StoreState
-	(*HostState)(nil),         // 84: cairn.v1.HostState
-	(*Lease)(nil),             // 85: cairn.v1.Lease
-	(*RenewRequest)(nil),      // 86: cairn.v1.RenewRequest
-	(*RenewReply)(nil),        // 87: cairn.v1.RenewReply
-	(*NodeRequest)(nil),       // 88: cairn.v1.NodeRequest
-	(*NodeReply)(nil),         // 89: cairn.v1.NodeReply
-	(*Work)(nil),              // 90: cairn.v1.Work
-	(*WatchRequest)(nil),      // 91: cairn.v1.WatchRequest
-	(*Change)(nil),            // 92: cairn.v1.Change
-	(*WatchReply)(nil),        // 93: cairn.v1.WatchReply
-	(*AddNodeRequest)(nil),    // 94: cairn.v1.AddNodeRequest
-	(*RemoveNodeRequest)(nil), // 95: cairn.v1.RemoveNodeRequest
-	(*NodesReply)(nil),        // 96: cairn.v1.NodesReply
-	(*BackupRequest)(nil),     // 97: cairn.v1.BackupRequest
-	(*BackupPiece)(nil),       // 98: cairn.v1.BackupPiece
-	nil,                       // 99: cairn.v1.Host.LabelsEntry
-	nil,                       // 100: cairn.v1.Host.WrapsEntry
-	nil,                       // 101: cairn.v1.Volume.TagsEntry
-	nil,                       // 102: cairn.v1.VM.RolesEntry
-	nil,                       // 103: cairn.v1.UpdateVolume.SetTagsEntry
-	nil,                       // 104: cairn.v1.CreateVolume.TagsEntry
-	(*HostPromise)(nil),       // 105: cairn.v1.HostPromise
-	(*Layer)(nil),             // 106: cairn.v1.Layer
-	(*Origin)(nil),            // 107: cairn.v1.Origin
-	(*VMNeeds)(nil),           // 108: cairn.v1.VMNeeds
-	(*VMQueue)(nil),           // 109: cairn.v1.VMQueue
-	(*NIC)(nil),               // 110: cairn.v1.NIC
-	(*PrepareSnapshot)(nil),   // 111: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),     // 112: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),    // 113: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),       // 114: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),    // 115: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),     // 116: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),        // 117: cairn.v1.PruneLayer
-	(*BindVM)(nil),            // 118: cairn.v1.BindVM
-	(*SetPlacement)(nil),      // 119: cairn.v1.SetPlacement
-	(*ChangeTrust)(nil),       // 120: cairn.v1.ChangeTrust
-	(*PutNetwork)(nil),        // 121: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),     // 122: cairn.v1.DeleteNetwork
-	(*Join)(nil),              // 123: cairn.v1.Join
-	(*KeyChange)(nil),         // 124: cairn.v1.KeyChange
-	(*Trust)(nil),             // 125: cairn.v1.Trust
-	(*Grant)(nil),             // 126: cairn.v1.Grant
-	(*LayersOf)(nil),          // 127: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),     // 128: cairn.v1.PlaceQuestion
-	(*VolumeLayers)(nil),      // 129: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),       // 130: cairn.v1.PlaceAnswer
-	(*Network)(nil),           // 131: cairn.v1.Network
-	(*Witnesses)(nil),         // 132: cairn.v1.Witnesses
-	(*VolumeHeat)(nil),        // 133: cairn.v1.VolumeHeat
-	(*VolumeWishes)(nil),      // 134: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),       // 135: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),  // 136: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),         // 137: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),    // 138: cairn.v1.ChangeKeyReply
+	(*AdoptKey)(nil),          // 48: cairn.v1.AdoptKey
+	(*RegisterStore)(nil),     // 49: cairn.v1.RegisterStore
+	(*StoreRuns)(nil),         // 50: cairn.v1.StoreRuns
+	(*StoreMark)(nil),         // 51: cairn.v1.StoreMark
+	(*MarkStores)(nil),        // 52: cairn.v1.MarkStores
+	(*CreateVolume)(nil),      // 53: cairn.v1.CreateVolume
+	(*CreateVolumes)(nil),     // 54: cairn.v1.CreateVolumes
+	(*RenameVolume)(nil),      // 55: cairn.v1.RenameVolume
+	(*ResizeVolume)(nil),      // 56: cairn.v1.ResizeVolume
+	(*DeleteVolume)(nil),      // 57: cairn.v1.DeleteVolume
+	(*Attach)(nil),            // 58: cairn.v1.Attach
+	(*StoreCopy)(nil),         // 59: cairn.v1.StoreCopy
+	(*RecoverVolume)(nil),     // 60: cairn.v1.RecoverVolume
+	(*HandOver)(nil),          // 61: cairn.v1.HandOver
+	(*ChunkMove)(nil),         // 62: cairn.v1.ChunkMove
+	(*MoveChunks)(nil),        // 63: cairn.v1.MoveChunks
+	(*SetReplicas)(nil),       // 64: cairn.v1.SetReplicas
+	(*Detach)(nil),            // 65: cairn.v1.Detach
+	(*Allocate)(nil),          // 66: cairn.v1.Allocate
+	(*MemberChange)(nil),      // 67: cairn.v1.MemberChange
+	(*ChangeMembers)(nil),     // 68: cairn.v1.ChangeMembers
+	(*PutVM)(nil),             // 69: cairn.v1.PutVM
+	(*DeleteVM)(nil),          // 70: cairn.v1.DeleteVM
+	(*Result)(nil),            // 71: cairn.v1.Result
+	(*MemberResult)(nil),      // 72: cairn.v1.MemberResult
+	(*QueryRequest)(nil),      // 73: cairn.v1.QueryRequest
+	(*GiveVolume)(nil),        // 74: cairn.v1.GiveVolume
+	(*GoneVolumes)(nil),       // 75: cairn.v1.GoneVolumes
+	(*Events)(nil),            // 76: cairn.v1.Events
+	(*PlaceVM)(nil),           // 77: cairn.v1.PlaceVM
+	(*QueryReply)(nil),        // 78: cairn.v1.QueryReply
+	(*ChunkRun)(nil),          // 79: cairn.v1.ChunkRun
+	(*ReplyPart)(nil),         // 80: cairn.v1.ReplyPart
+	(*PoolMark)(nil),          // 81: cairn.v1.PoolMark
+	(*OriginState)(nil),       // 82: cairn.v1.OriginState
+	(*StoreUsage)(nil),        // 83: cairn.v1.StoreUsage
+	(*StoreState)(nil),        // 84: cairn.v1.StoreState
+	(*HostState)(nil),         // 85: cairn.v1.HostState
+	(*Lease)(nil),             // 86: cairn.v1.Lease
+	(*RenewRequest)(nil),      // 87: cairn.v1.RenewRequest
+	(*RenewReply)(nil),        // 88: cairn.v1.RenewReply
+	(*NodeRequest)(nil),       // 89: cairn.v1.NodeRequest
+	(*NodeReply)(nil),         // 90: cairn.v1.NodeReply
+	(*Work)(nil),              // 91: cairn.v1.Work
+	(*WatchRequest)(nil),      // 92: cairn.v1.WatchRequest
+	(*Change)(nil),            // 93: cairn.v1.Change
+	(*WatchReply)(nil),        // 94: cairn.v1.WatchReply
+	(*AddNodeRequest)(nil),    // 95: cairn.v1.AddNodeRequest
+	(*RemoveNodeRequest)(nil), // 96: cairn.v1.RemoveNodeRequest
+	(*NodesReply)(nil),        // 97: cairn.v1.NodesReply
+	(*BackupRequest)(nil),     // 98: cairn.v1.BackupRequest
+	(*BackupPiece)(nil),       // 99: cairn.v1.BackupPiece
+	nil,                       // 100: cairn.v1.Host.LabelsEntry
+	nil,                       // 101: cairn.v1.Host.WrapsEntry
+	nil,                       // 102: cairn.v1.Volume.TagsEntry
+	nil,                       // 103: cairn.v1.VM.RolesEntry
+	nil,                       // 104: cairn.v1.UpdateVolume.SetTagsEntry
+	nil,                       // 105: cairn.v1.CreateVolume.TagsEntry
+	nil,                       // 106: cairn.v1.QueryReply.KeyFingerprintsEntry
+	(*HostPromise)(nil),       // 107: cairn.v1.HostPromise
+	(*Layer)(nil),             // 108: cairn.v1.Layer
+	(*Origin)(nil),            // 109: cairn.v1.Origin
+	(*VMNeeds)(nil),           // 110: cairn.v1.VMNeeds
+	(*VMQueue)(nil),           // 111: cairn.v1.VMQueue
+	(*NIC)(nil),               // 112: cairn.v1.NIC
+	(*PrepareSnapshot)(nil),   // 113: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),     // 114: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),    // 115: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),       // 116: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),    // 117: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),     // 118: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),        // 119: cairn.v1.PruneLayer
+	(*BindVM)(nil),            // 120: cairn.v1.BindVM
+	(*SetPlacement)(nil),      // 121: cairn.v1.SetPlacement
+	(*ChangeTrust)(nil),       // 122: cairn.v1.ChangeTrust
+	(*PutNetwork)(nil),        // 123: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),     // 124: cairn.v1.DeleteNetwork
+	(*Join)(nil),              // 125: cairn.v1.Join
+	(*KeyChange)(nil),         // 126: cairn.v1.KeyChange
+	(*Trust)(nil),             // 127: cairn.v1.Trust
+	(*Grant)(nil),             // 128: cairn.v1.Grant
+	(*LayersOf)(nil),          // 129: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),     // 130: cairn.v1.PlaceQuestion
+	(*VolumeLayers)(nil),      // 131: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),       // 132: cairn.v1.PlaceAnswer
+	(*Network)(nil),           // 133: cairn.v1.Network
+	(*Witnesses)(nil),         // 134: cairn.v1.Witnesses
+	(*VolumeHeat)(nil),        // 135: cairn.v1.VolumeHeat
+	(*VolumeWishes)(nil),      // 136: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),       // 137: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),  // 138: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),         // 139: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),    // 140: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
-	99,  // 0: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
-	105, // 1: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
-	100, // 2: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
+	100, // 0: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
+	107, // 1: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
+	101, // 2: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
 	0,   // 3: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
 	6,   // 4: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
 	4,   // 5: cairn.v1.Volume.members:type_name -> cairn.v1.Member
-	101, // 6: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
+	102, // 6: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
 	9,   // 7: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	106, // 8: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	107, // 9: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	108, // 8: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	109, // 9: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
 	8,   // 10: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
-	108, // 11: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	109, // 12: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	110, // 13: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	102, // 14: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	110, // 11: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	111, // 12: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	112, // 13: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	103, // 14: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
 	15,  // 15: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
 	16,  // 16: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
 	17,  // 17: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
 	17,  // 18: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
 	46,  // 19: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
 	47,  // 20: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
-	48,  // 21: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
-	52,  // 22: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
-	54,  // 23: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
-	55,  // 24: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
-	56,  // 25: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
-	57,  // 26: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
-	64,  // 27: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
-	65,  // 28: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
-	67,  // 29: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
-	68,  // 30: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
-	69,  // 31: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
+	49,  // 21: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
+	53,  // 22: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
+	55,  // 23: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
+	56,  // 24: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
+	57,  // 25: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
+	58,  // 26: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
+	65,  // 27: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
+	66,  // 28: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
+	68,  // 29: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
+	69,  // 30: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
+	70,  // 31: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
 	45,  // 32: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
 	27,  // 33: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
 	28,  // 34: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
@@ -10259,139 +10356,141 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	42,  // 44: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
 	43,  // 45: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
 	39,  // 46: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
-	62,  // 47: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
-	63,  // 48: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
-	60,  // 49: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	111, // 50: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	112, // 51: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	113, // 52: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	114, // 53: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	115, // 54: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	116, // 55: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	117, // 56: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	118, // 57: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	119, // 58: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	63,  // 47: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
+	64,  // 48: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
+	61,  // 49: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
+	113, // 50: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	114, // 51: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	115, // 52: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	116, // 53: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	117, // 54: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	118, // 55: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	119, // 56: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	120, // 57: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	121, // 58: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
 	25,  // 59: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
 	26,  // 60: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
-	51,  // 61: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	53,  // 62: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
-	59,  // 63: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
+	52,  // 61: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
+	54,  // 62: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
+	60,  // 63: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
 	23,  // 64: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
 	24,  // 65: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
 	41,  // 66: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	120, // 67: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	121, // 68: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	122, // 69: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	122, // 67: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	123, // 68: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	124, // 69: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
 	21,  // 70: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
 	22,  // 71: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
 	20,  // 72: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
 	19,  // 73: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
-	15,  // 74: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	50,  // 75: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	33,  // 76: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	123, // 77: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	124, // 78: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	125, // 79: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	38,  // 80: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	103, // 81: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	9,   // 82: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	44,  // 83: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	3,   // 84: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	2,   // 85: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	49,  // 86: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	50,  // 87: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	104, // 88: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	9,   // 89: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	52,  // 90: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	58,  // 91: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	5,   // 92: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	60,  // 93: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	118, // 94: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	1,   // 95: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	61,  // 96: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	5,   // 97: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	66,  // 98: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	13,  // 99: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	7,   // 100: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	5,   // 101: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	71,  // 102: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	13,  // 103: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	7,   // 104: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	126, // 105: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	74,  // 106: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	75,  // 107: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	76,  // 108: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	127, // 109: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	128, // 110: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	73,  // 111: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	126, // 112: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	7,   // 113: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	5,   // 114: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	84,  // 115: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	13,  // 116: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	14,  // 117: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	89,  // 118: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	10,  // 119: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	11,  // 120: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	12,  // 121: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	38,  // 122: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	129, // 123: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	81,  // 124: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	130, // 125: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	80,  // 126: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	78,  // 127: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	125, // 128: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	126, // 129: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	131, // 130: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	132, // 131: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	5,   // 132: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	7,   // 133: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	5,   // 134: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	2,   // 135: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	82,  // 136: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	3,   // 137: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	83,  // 138: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	85,  // 139: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	85,  // 140: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	82,  // 141: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	133, // 142: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	85,  // 143: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	7,   // 144: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	13,  // 145: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	134, // 146: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	125, // 147: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	126, // 148: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	89,  // 149: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	90,  // 150: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	92,  // 151: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	89,  // 152: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	18,  // 153: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	72,  // 154: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	72,  // 155: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	86,  // 156: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	88,  // 157: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	91,  // 158: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	94,  // 159: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	95,  // 160: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	135, // 161: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	136, // 162: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	97,  // 163: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	70,  // 164: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	77,  // 165: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	79,  // 166: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	87,  // 167: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	89,  // 168: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	93,  // 169: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	96,  // 170: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	96,  // 171: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	137, // 172: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	138, // 173: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	98,  // 174: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	164, // [164:175] is the sub-list for method output_type
-	153, // [153:164] is the sub-list for method input_type
-	153, // [153:153] is the sub-list for extension type_name
-	153, // [153:153] is the sub-list for extension extendee
-	0,   // [0:153] is the sub-list for field type_name
+	48,  // 74: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
+	15,  // 75: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	51,  // 76: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	33,  // 77: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	125, // 78: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	126, // 79: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	127, // 80: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	38,  // 81: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	104, // 82: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	9,   // 83: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	44,  // 84: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	3,   // 85: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	2,   // 86: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	50,  // 87: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	51,  // 88: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	105, // 89: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	9,   // 90: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	53,  // 91: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	59,  // 92: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	5,   // 93: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	61,  // 94: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	120, // 95: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	1,   // 96: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	62,  // 97: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	5,   // 98: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	67,  // 99: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	13,  // 100: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	7,   // 101: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	5,   // 102: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	72,  // 103: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	13,  // 104: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	7,   // 105: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	128, // 106: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	75,  // 107: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	76,  // 108: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	77,  // 109: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	129, // 110: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	130, // 111: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	74,  // 112: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	128, // 113: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	7,   // 114: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	5,   // 115: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	85,  // 116: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	13,  // 117: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	14,  // 118: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	90,  // 119: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	10,  // 120: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	11,  // 121: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	12,  // 122: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	38,  // 123: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	131, // 124: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	82,  // 125: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	132, // 126: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	81,  // 127: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	79,  // 128: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	127, // 129: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	128, // 130: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	133, // 131: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	134, // 132: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	106, // 133: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	5,   // 134: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	7,   // 135: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	5,   // 136: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	2,   // 137: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	83,  // 138: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	3,   // 139: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	84,  // 140: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	86,  // 141: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	86,  // 142: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	83,  // 143: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	135, // 144: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	86,  // 145: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	7,   // 146: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	13,  // 147: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	136, // 148: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	127, // 149: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	128, // 150: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	90,  // 151: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	91,  // 152: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	93,  // 153: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	90,  // 154: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	18,  // 155: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	73,  // 156: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	73,  // 157: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	87,  // 158: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	89,  // 159: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	92,  // 160: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	95,  // 161: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	96,  // 162: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	137, // 163: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	138, // 164: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	98,  // 165: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	71,  // 166: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	78,  // 167: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	80,  // 168: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	88,  // 169: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	90,  // 170: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	94,  // 171: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	97,  // 172: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	97,  // 173: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	139, // 174: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	140, // 175: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	99,  // 176: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	166, // [166:177] is the sub-list for method output_type
+	155, // [155:166] is the sub-list for method input_type
+	155, // [155:155] is the sub-list for extension type_name
+	155, // [155:155] is the sub-list for extension extendee
+	0,   // [0:155] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -10466,11 +10565,12 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_LoseHost)(nil),
 		(*Command_NameWitnesses)(nil),
 		(*Command_LoseWitnesses)(nil),
+		(*Command_AdoptKey)(nil),
 	}
 	file_proto_pb_meta_proto_msgTypes[30].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[38].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[40].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[70].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[71].OneofWrappers = []any{
 		(*QueryRequest_Volume)(nil),
 		(*QueryRequest_Volumes)(nil),
 		(*QueryRequest_Hosts)(nil),
@@ -10489,8 +10589,8 @@ func file_proto_pb_meta_proto_init() {
 		(*QueryRequest_Give)(nil),
 		(*QueryRequest_Networks)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[80].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[90].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[81].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[91].OneofWrappers = []any{
 		(*Change_Volume)(nil),
 		(*Change_Host)(nil),
 		(*Change_Store)(nil),
@@ -10505,7 +10605,7 @@ func file_proto_pb_meta_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_meta_proto_rawDesc), len(file_proto_pb_meta_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   103,
+			NumMessages:   105,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
