@@ -5073,7 +5073,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x06signal\x18\x04 \x01(\x05R\x06signal\x12\x10\n" +
 	"\x03out\x18\x05 \x01(\fR\x03out\x12\x10\n" +
 	"\x03err\x18\x06 \x01(\fR\x03err\x12\x1a\n" +
-	"\bwithheld\x18\a \x01(\bR\bwithheld2\xb7\x15\n" +
+	"\bwithheld\x18\a \x01(\bR\bwithheld2\xf7\x15\n" +
 	"\vHostControl\x12J\n" +
 	"\fAttachVolume\x12\x1d.cairn.v1.AttachVolumeRequest\x1a\x1b.cairn.v1.AttachVolumeReply\x12B\n" +
 	"\fDetachVolume\x12\x1d.cairn.v1.DetachVolumeRequest\x1a\x13.cairn.v1.HostReply\x12J\n" +
@@ -5117,7 +5117,8 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"ReleaseCut\x12\x14.cairn.v1.CutRequest\x1a\x12.cairn.v1.CutReply\x12M\n" +
 	"\rRecoverVolume\x12\x1e.cairn.v1.RecoverVolumeRequest\x1a\x1c.cairn.v1.RecoverVolumeReply\x129\n" +
 	"\rFlattenVolume\x12\x13.cairn.v1.VolumeRef\x1a\x13.cairn.v1.HostReply\x12:\n" +
-	"\vRekeyVolume\x12\x16.cairn.v1.RekeyRequest\x1a\x13.cairn.v1.HostReply\x12<\n" +
+	"\vRekeyVolume\x12\x16.cairn.v1.RekeyRequest\x1a\x13.cairn.v1.HostReply\x12>\n" +
+	"\x0fRotateVolumeKey\x12\x16.cairn.v1.RekeyRequest\x1a\x13.cairn.v1.HostReply\x12<\n" +
 	"\n" +
 	"FindHeader\x12\x13.cairn.v1.VolumeRef\x1a\x19.cairn.v1.FindHeaderReply\x129\n" +
 	"\rReclaimVolume\x12\x13.cairn.v1.VolumeRef\x1a\x13.cairn.v1.HostReply\x12:\n" +
@@ -5278,61 +5279,63 @@ var file_proto_pb_host_proto_depIdxs = []int32{
 	16, // 63: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
 	5,  // 64: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
 	58, // 65: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
-	5,  // 66: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
-	5,  // 67: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
-	46, // 68: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
-	5,  // 69: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
-	5,  // 70: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
-	0,  // 71: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
-	1,  // 72: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
-	13, // 73: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
-	9,  // 74: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
-	15, // 75: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
-	11, // 76: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
-	9,  // 77: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
-	9,  // 78: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
-	9,  // 79: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
-	9,  // 80: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
-	9,  // 81: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
-	9,  // 82: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
-	9,  // 83: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
-	9,  // 84: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
-	20, // 85: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
-	9,  // 86: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
-	9,  // 87: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
-	21, // 88: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
-	22, // 89: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
-	9,  // 90: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
-	25, // 91: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
-	27, // 92: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
-	60, // 93: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
-	30, // 94: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
-	9,  // 95: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
-	9,  // 96: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
-	9,  // 97: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
-	9,  // 98: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
-	33, // 99: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
-	9,  // 100: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
-	39, // 101: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
-	56, // 102: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
-	56, // 103: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
-	9,  // 104: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
-	9,  // 105: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
-	45, // 106: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
-	45, // 107: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
-	45, // 108: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
-	17, // 109: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
-	9,  // 110: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
-	9,  // 111: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
-	40, // 112: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
-	9,  // 113: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
-	47, // 114: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
-	51, // 115: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
-	54, // 116: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
-	2,  // 117: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
-	9,  // 118: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
-	73, // [73:119] is the sub-list for method output_type
-	27, // [27:73] is the sub-list for method input_type
+	58, // 66: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
+	5,  // 67: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
+	5,  // 68: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
+	46, // 69: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
+	5,  // 70: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
+	5,  // 71: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
+	0,  // 72: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
+	1,  // 73: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
+	13, // 74: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
+	9,  // 75: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
+	15, // 76: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
+	11, // 77: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
+	9,  // 78: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
+	9,  // 79: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
+	9,  // 80: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
+	9,  // 81: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
+	9,  // 82: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
+	9,  // 83: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
+	9,  // 84: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
+	9,  // 85: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
+	20, // 86: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
+	9,  // 87: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
+	9,  // 88: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
+	21, // 89: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
+	22, // 90: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
+	9,  // 91: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
+	25, // 92: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
+	27, // 93: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
+	60, // 94: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
+	30, // 95: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
+	9,  // 96: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
+	9,  // 97: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
+	9,  // 98: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
+	9,  // 99: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
+	33, // 100: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
+	9,  // 101: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
+	39, // 102: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
+	56, // 103: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
+	56, // 104: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
+	9,  // 105: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
+	9,  // 106: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
+	45, // 107: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
+	45, // 108: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
+	45, // 109: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
+	17, // 110: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
+	9,  // 111: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
+	9,  // 112: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
+	9,  // 113: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
+	40, // 114: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
+	9,  // 115: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
+	47, // 116: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
+	51, // 117: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
+	54, // 118: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
+	2,  // 119: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
+	9,  // 120: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
+	74, // [74:121] is the sub-list for method output_type
+	27, // [27:74] is the sub-list for method input_type
 	27, // [27:27] is the sub-list for extension type_name
 	27, // [27:27] is the sub-list for extension extendee
 	0,  // [0:27] is the sub-list for field type_name

@@ -21,52 +21,53 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	HostControl_AttachVolume_FullMethodName   = "/cairn.v1.HostControl/AttachVolume"
-	HostControl_DetachVolume_FullMethodName   = "/cairn.v1.HostControl/DetachVolume"
-	HostControl_VolumeDevice_FullMethodName   = "/cairn.v1.HostControl/VolumeDevice"
-	HostControl_BorrowVolume_FullMethodName   = "/cairn.v1.HostControl/BorrowVolume"
-	HostControl_UnusedVolume_FullMethodName   = "/cairn.v1.HostControl/UnusedVolume"
-	HostControl_RefreshVolume_FullMethodName  = "/cairn.v1.HostControl/RefreshVolume"
-	HostControl_ShrinkVolume_FullMethodName   = "/cairn.v1.HostControl/ShrinkVolume"
-	HostControl_StartVM_FullMethodName        = "/cairn.v1.HostControl/StartVM"
-	HostControl_StopVM_FullMethodName         = "/cairn.v1.HostControl/StopVM"
-	HostControl_PauseVM_FullMethodName        = "/cairn.v1.HostControl/PauseVM"
-	HostControl_ResumeVM_FullMethodName       = "/cairn.v1.HostControl/ResumeVM"
-	HostControl_RebootVM_FullMethodName       = "/cairn.v1.HostControl/RebootVM"
-	HostControl_ShowVM_FullMethodName         = "/cairn.v1.HostControl/ShowVM"
-	HostControl_PlugNIC_FullMethodName        = "/cairn.v1.HostControl/PlugNIC"
-	HostControl_UnplugNIC_FullMethodName      = "/cairn.v1.HostControl/UnplugNIC"
-	HostControl_InspectVM_FullMethodName      = "/cairn.v1.HostControl/InspectVM"
-	HostControl_ChangeVM_FullMethodName       = "/cairn.v1.HostControl/ChangeVM"
-	HostControl_UnplugVM_FullMethodName       = "/cairn.v1.HostControl/UnplugVM"
-	HostControl_VMLog_FullMethodName          = "/cairn.v1.HostControl/VMLog"
-	HostControl_ReachVM_FullMethodName        = "/cairn.v1.HostControl/ReachVM"
-	HostControl_ExecVM_FullMethodName         = "/cairn.v1.HostControl/ExecVM"
-	HostControl_ReceiveVM_FullMethodName      = "/cairn.v1.HostControl/ReceiveVM"
-	HostControl_ArriveVM_FullMethodName       = "/cairn.v1.HostControl/ArriveVM"
-	HostControl_LandVM_FullMethodName         = "/cairn.v1.HostControl/LandVM"
-	HostControl_AbandonVM_FullMethodName      = "/cairn.v1.HostControl/AbandonVM"
-	HostControl_LookNow_FullMethodName        = "/cairn.v1.HostControl/LookNow"
-	HostControl_ReadVolume_FullMethodName     = "/cairn.v1.HostControl/ReadVolume"
-	HostControl_HandOverVolume_FullMethodName = "/cairn.v1.HostControl/HandOverVolume"
-	HostControl_HostStatus_FullMethodName     = "/cairn.v1.HostControl/HostStatus"
-	HostControl_NetReport_FullMethodName      = "/cairn.v1.HostControl/NetReport"
-	HostControl_NetEvents_FullMethodName      = "/cairn.v1.HostControl/NetEvents"
-	HostControl_AddRoute_FullMethodName       = "/cairn.v1.HostControl/AddRoute"
-	HostControl_RemoveRoute_FullMethodName    = "/cairn.v1.HostControl/RemoveRoute"
-	HostControl_PrepareCut_FullMethodName     = "/cairn.v1.HostControl/PrepareCut"
-	HostControl_HoldCut_FullMethodName        = "/cairn.v1.HostControl/HoldCut"
-	HostControl_ReleaseCut_FullMethodName     = "/cairn.v1.HostControl/ReleaseCut"
-	HostControl_RecoverVolume_FullMethodName  = "/cairn.v1.HostControl/RecoverVolume"
-	HostControl_FlattenVolume_FullMethodName  = "/cairn.v1.HostControl/FlattenVolume"
-	HostControl_RekeyVolume_FullMethodName    = "/cairn.v1.HostControl/RekeyVolume"
-	HostControl_FindHeader_FullMethodName     = "/cairn.v1.HostControl/FindHeader"
-	HostControl_ReclaimVolume_FullMethodName  = "/cairn.v1.HostControl/ReclaimVolume"
-	HostControl_DiffVolume_FullMethodName     = "/cairn.v1.HostControl/DiffVolume"
-	HostControl_VolumeStats_FullMethodName    = "/cairn.v1.HostControl/VolumeStats"
-	HostControl_SlowRequests_FullMethodName   = "/cairn.v1.HostControl/SlowRequests"
-	HostControl_ShowStore_FullMethodName      = "/cairn.v1.HostControl/ShowStore"
-	HostControl_ScrubStore_FullMethodName     = "/cairn.v1.HostControl/ScrubStore"
+	HostControl_AttachVolume_FullMethodName    = "/cairn.v1.HostControl/AttachVolume"
+	HostControl_DetachVolume_FullMethodName    = "/cairn.v1.HostControl/DetachVolume"
+	HostControl_VolumeDevice_FullMethodName    = "/cairn.v1.HostControl/VolumeDevice"
+	HostControl_BorrowVolume_FullMethodName    = "/cairn.v1.HostControl/BorrowVolume"
+	HostControl_UnusedVolume_FullMethodName    = "/cairn.v1.HostControl/UnusedVolume"
+	HostControl_RefreshVolume_FullMethodName   = "/cairn.v1.HostControl/RefreshVolume"
+	HostControl_ShrinkVolume_FullMethodName    = "/cairn.v1.HostControl/ShrinkVolume"
+	HostControl_StartVM_FullMethodName         = "/cairn.v1.HostControl/StartVM"
+	HostControl_StopVM_FullMethodName          = "/cairn.v1.HostControl/StopVM"
+	HostControl_PauseVM_FullMethodName         = "/cairn.v1.HostControl/PauseVM"
+	HostControl_ResumeVM_FullMethodName        = "/cairn.v1.HostControl/ResumeVM"
+	HostControl_RebootVM_FullMethodName        = "/cairn.v1.HostControl/RebootVM"
+	HostControl_ShowVM_FullMethodName          = "/cairn.v1.HostControl/ShowVM"
+	HostControl_PlugNIC_FullMethodName         = "/cairn.v1.HostControl/PlugNIC"
+	HostControl_UnplugNIC_FullMethodName       = "/cairn.v1.HostControl/UnplugNIC"
+	HostControl_InspectVM_FullMethodName       = "/cairn.v1.HostControl/InspectVM"
+	HostControl_ChangeVM_FullMethodName        = "/cairn.v1.HostControl/ChangeVM"
+	HostControl_UnplugVM_FullMethodName        = "/cairn.v1.HostControl/UnplugVM"
+	HostControl_VMLog_FullMethodName           = "/cairn.v1.HostControl/VMLog"
+	HostControl_ReachVM_FullMethodName         = "/cairn.v1.HostControl/ReachVM"
+	HostControl_ExecVM_FullMethodName          = "/cairn.v1.HostControl/ExecVM"
+	HostControl_ReceiveVM_FullMethodName       = "/cairn.v1.HostControl/ReceiveVM"
+	HostControl_ArriveVM_FullMethodName        = "/cairn.v1.HostControl/ArriveVM"
+	HostControl_LandVM_FullMethodName          = "/cairn.v1.HostControl/LandVM"
+	HostControl_AbandonVM_FullMethodName       = "/cairn.v1.HostControl/AbandonVM"
+	HostControl_LookNow_FullMethodName         = "/cairn.v1.HostControl/LookNow"
+	HostControl_ReadVolume_FullMethodName      = "/cairn.v1.HostControl/ReadVolume"
+	HostControl_HandOverVolume_FullMethodName  = "/cairn.v1.HostControl/HandOverVolume"
+	HostControl_HostStatus_FullMethodName      = "/cairn.v1.HostControl/HostStatus"
+	HostControl_NetReport_FullMethodName       = "/cairn.v1.HostControl/NetReport"
+	HostControl_NetEvents_FullMethodName       = "/cairn.v1.HostControl/NetEvents"
+	HostControl_AddRoute_FullMethodName        = "/cairn.v1.HostControl/AddRoute"
+	HostControl_RemoveRoute_FullMethodName     = "/cairn.v1.HostControl/RemoveRoute"
+	HostControl_PrepareCut_FullMethodName      = "/cairn.v1.HostControl/PrepareCut"
+	HostControl_HoldCut_FullMethodName         = "/cairn.v1.HostControl/HoldCut"
+	HostControl_ReleaseCut_FullMethodName      = "/cairn.v1.HostControl/ReleaseCut"
+	HostControl_RecoverVolume_FullMethodName   = "/cairn.v1.HostControl/RecoverVolume"
+	HostControl_FlattenVolume_FullMethodName   = "/cairn.v1.HostControl/FlattenVolume"
+	HostControl_RekeyVolume_FullMethodName     = "/cairn.v1.HostControl/RekeyVolume"
+	HostControl_RotateVolumeKey_FullMethodName = "/cairn.v1.HostControl/RotateVolumeKey"
+	HostControl_FindHeader_FullMethodName      = "/cairn.v1.HostControl/FindHeader"
+	HostControl_ReclaimVolume_FullMethodName   = "/cairn.v1.HostControl/ReclaimVolume"
+	HostControl_DiffVolume_FullMethodName      = "/cairn.v1.HostControl/DiffVolume"
+	HostControl_VolumeStats_FullMethodName     = "/cairn.v1.HostControl/VolumeStats"
+	HostControl_SlowRequests_FullMethodName    = "/cairn.v1.HostControl/SlowRequests"
+	HostControl_ShowStore_FullMethodName       = "/cairn.v1.HostControl/ShowStore"
+	HostControl_ScrubStore_FullMethodName      = "/cairn.v1.HostControl/ScrubStore"
 )
 
 // HostControlClient is the client API for HostControl service.
@@ -146,6 +147,9 @@ type HostControlClient interface {
 	FlattenVolume(ctx context.Context, in *VolumeRef, opts ...grpc.CallOption) (*HostReply, error)
 	// RekeyVolume gives a volume a new key and encrypts everything anew.
 	RekeyVolume(ctx context.Context, in *RekeyRequest, opts ...grpc.CallOption) (*HostReply, error)
+	// RotateVolumeKey is RekeyVolume for a caller that has not told the metadata of the key: the
+	// host does. Unsupported (an older host, or state version 6): use UpdateVolume and RekeyVolume.
+	RotateVolumeKey(ctx context.Context, in *RekeyRequest, opts ...grpc.CallOption) (*HostReply, error)
 	// FindHeader looks through this host's stores for the keys of a volume whose metadata is
 	// from a backup.
 	FindHeader(ctx context.Context, in *VolumeRef, opts ...grpc.CallOption) (*FindHeaderReply, error)
@@ -576,6 +580,16 @@ func (c *hostControlClient) RekeyVolume(ctx context.Context, in *RekeyRequest, o
 	return out, nil
 }
 
+func (c *hostControlClient) RotateVolumeKey(ctx context.Context, in *RekeyRequest, opts ...grpc.CallOption) (*HostReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(HostReply)
+	err := c.cc.Invoke(ctx, HostControl_RotateVolumeKey_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *hostControlClient) FindHeader(ctx context.Context, in *VolumeRef, opts ...grpc.CallOption) (*FindHeaderReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(FindHeaderReply)
@@ -732,6 +746,9 @@ type HostControlServer interface {
 	FlattenVolume(context.Context, *VolumeRef) (*HostReply, error)
 	// RekeyVolume gives a volume a new key and encrypts everything anew.
 	RekeyVolume(context.Context, *RekeyRequest) (*HostReply, error)
+	// RotateVolumeKey is RekeyVolume for a caller that has not told the metadata of the key: the
+	// host does. Unsupported (an older host, or state version 6): use UpdateVolume and RekeyVolume.
+	RotateVolumeKey(context.Context, *RekeyRequest) (*HostReply, error)
 	// FindHeader looks through this host's stores for the keys of a volume whose metadata is
 	// from a backup.
 	FindHeader(context.Context, *VolumeRef) (*FindHeaderReply, error)
@@ -873,6 +890,9 @@ func (UnimplementedHostControlServer) FlattenVolume(context.Context, *VolumeRef)
 }
 func (UnimplementedHostControlServer) RekeyVolume(context.Context, *RekeyRequest) (*HostReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method RekeyVolume not implemented")
+}
+func (UnimplementedHostControlServer) RotateVolumeKey(context.Context, *RekeyRequest) (*HostReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method RotateVolumeKey not implemented")
 }
 func (UnimplementedHostControlServer) FindHeader(context.Context, *VolumeRef) (*FindHeaderReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method FindHeader not implemented")
@@ -1589,6 +1609,24 @@ func _HostControl_RekeyVolume_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _HostControl_RotateVolumeKey_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RekeyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HostControlServer).RotateVolumeKey(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HostControl_RotateVolumeKey_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HostControlServer).RotateVolumeKey(ctx, req.(*RekeyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _HostControl_FindHeader_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(VolumeRef)
 	if err := dec(in); err != nil {
@@ -1858,6 +1896,10 @@ var HostControl_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RekeyVolume",
 			Handler:    _HostControl_RekeyVolume_Handler,
+		},
+		{
+			MethodName: "RotateVolumeKey",
+			Handler:    _HostControl_RotateVolumeKey_Handler,
 		},
 		{
 			MethodName: "FindHeader",

@@ -123,7 +123,7 @@ func (x ChunkMove_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChunkMove_Step.Descriptor instead.
 func (ChunkMove_Step) EnumDescriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{60, 0}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{63, 0}
 }
 
 type Store struct {
@@ -696,6 +696,11 @@ type Volume struct {
 	ReplicasWanted  uint32                 `protobuf:"varint,160,opt,name=replicas_wanted,json=replicasWanted,proto3" json:"replicas_wanted,omitempty"`  // it gets so many as soon as there is room; 0: it has what it wants
 	WrappedBy       string                 `protobuf:"bytes,230,opt,name=wrapped_by,json=wrappedBy,proto3" json:"wrapped_by,omitempty"`                  // name of the key that wraps its own, which are in its header; "": it is not encrypted
 	WasPlain        bool                   `protobuf:"varint,231,opt,name=was_plain,json=wasPlain,proto3" json:"was_plain,omitempty"`                    // some of its blocks may be from before it was encrypted
+	OtherKeys       []string               `protobuf:"bytes,710,rep,name=other_keys,json=otherKeys,proto3" json:"other_keys,omitempty"`                  // keys that may wrap the header instead of wrapped_by, while a rekey changes it
+	Rekeying        bool                   `protobuf:"varint,711,opt,name=rekeying,proto3" json:"rekeying,omitempty"`                                    // a rekey has begun and has not rewritten every block yet
+	PartlyPlain     bool                   `protobuf:"varint,712,opt,name=partly_plain,json=partlyPlain,proto3" json:"partly_plain,omitempty"`           // it is encrypted, and still shows blocks that are not
+	KeysUnverified  bool                   `protobuf:"varint,713,opt,name=keys_unverified,json=keysUnverified,proto3" json:"keys_unverified,omitempty"`  // the key names here and in its layers must be compared with the headers
+	OriginKeys      []string               `protobuf:"bytes,714,rep,name=origin_keys,json=originKeys,proto3" json:"origin_keys,omitempty"`               // keys that a clone needs to read its origins; in query replies only
 	Parting         bool                   `protobuf:"varint,290,opt,name=parting,proto3" json:"parting,omitempty"`                                      // a clone that reads with another tenant's key: it is being copied, and then lets go of its origin
 	Client          string                 `protobuf:"bytes,300,opt,name=client,proto3" json:"client,omitempty"`                                         // who has it open from a machine that is no host, by one gateway at a time; "": nobody
 	Unleased        bool                   `protobuf:"varint,301,opt,name=unleased,proto3" json:"unleased,omitempty"`                                    // of a client's: its gateway answers reads by confirmation alone, so that the next one waits for no lease
@@ -1004,6 +1009,41 @@ func (x *Volume) GetWasPlain() bool {
 		return x.WasPlain
 	}
 	return false
+}
+
+func (x *Volume) GetOtherKeys() []string {
+	if x != nil {
+		return x.OtherKeys
+	}
+	return nil
+}
+
+func (x *Volume) GetRekeying() bool {
+	if x != nil {
+		return x.Rekeying
+	}
+	return false
+}
+
+func (x *Volume) GetPartlyPlain() bool {
+	if x != nil {
+		return x.PartlyPlain
+	}
+	return false
+}
+
+func (x *Volume) GetKeysUnverified() bool {
+	if x != nil {
+		return x.KeysUnverified
+	}
+	return false
+}
+
+func (x *Volume) GetOriginKeys() []string {
+	if x != nil {
+		return x.OriginKeys
+	}
+	return nil
 }
 
 func (x *Volume) GetParting() bool {
@@ -2071,6 +2111,8 @@ type Command struct {
 	//	*Command_LoseHost
 	//	*Command_NameWitnesses
 	//	*Command_LoseWitnesses
+	//	*Command_BeginRekey
+	//	*Command_RecordKeys
 	//	*Command_AdoptKey
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
@@ -2651,6 +2693,24 @@ func (x *Command) GetLoseWitnesses() *LoseWitnesses {
 	return nil
 }
 
+func (x *Command) GetBeginRekey() *BeginRekey {
+	if x != nil {
+		if x, ok := x.Op.(*Command_BeginRekey); ok {
+			return x.BeginRekey
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetRecordKeys() *RecordKeys {
+	if x != nil {
+		if x, ok := x.Op.(*Command_RecordKeys); ok {
+			return x.RecordKeys
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetAdoptKey() *AdoptKey {
 	if x != nil {
 		if x, ok := x.Op.(*Command_AdoptKey); ok {
@@ -2884,6 +2944,14 @@ type Command_LoseWitnesses struct {
 	LoseWitnesses *LoseWitnesses `protobuf:"bytes,223,opt,name=lose_witnesses,json=loseWitnesses,proto3,oneof"`
 }
 
+type Command_BeginRekey struct {
+	BeginRekey *BeginRekey `protobuf:"bytes,710,opt,name=begin_rekey,json=beginRekey,proto3,oneof"`
+}
+
+type Command_RecordKeys struct {
+	RecordKeys *RecordKeys `protobuf:"bytes,711,opt,name=record_keys,json=recordKeys,proto3,oneof"`
+}
+
 type Command_AdoptKey struct {
 	AdoptKey *AdoptKey `protobuf:"bytes,740,opt,name=adopt_key,json=adoptKey,proto3,oneof"`
 }
@@ -2997,6 +3065,10 @@ func (*Command_LoseHost) isCommand_Op() {}
 func (*Command_NameWitnesses) isCommand_Op() {}
 
 func (*Command_LoseWitnesses) isCommand_Op() {}
+
+func (*Command_BeginRekey) isCommand_Op() {}
+
+func (*Command_RecordKeys) isCommand_Op() {}
 
 func (*Command_AdoptKey) isCommand_Op() {}
 
@@ -4346,6 +4418,206 @@ func (x *UpdateVolume) GetWrappedBy() string {
 	return ""
 }
 
+// BeginRekey announces that the epoch's writer is about to give a volume a new key, wrapped by
+// the key of this name. It precedes the change of the header.
+type BeginRekey struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	VolumeId      uint64                 `protobuf:"varint,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
+	Epoch         uint32                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	WrappedBy     string                 `protobuf:"bytes,3,opt,name=wrapped_by,json=wrappedBy,proto3" json:"wrapped_by,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BeginRekey) Reset() {
+	*x = BeginRekey{}
+	mi := &file_proto_pb_meta_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BeginRekey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BeginRekey) ProtoMessage() {}
+
+func (x *BeginRekey) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BeginRekey.ProtoReflect.Descriptor instead.
+func (*BeginRekey) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *BeginRekey) GetVolumeId() uint64 {
+	if x != nil {
+		return x.VolumeId
+	}
+	return 0
+}
+
+func (x *BeginRekey) GetEpoch() uint32 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *BeginRekey) GetWrappedBy() string {
+	if x != nil {
+		return x.WrappedBy
+	}
+	return ""
+}
+
+// RecordKeys reports what the epoch's writer has read in a volume's headers.
+type RecordKeys struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	VolumeId      uint64                 `protobuf:"varint,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
+	Epoch         uint32                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Keys          []string               `protobuf:"bytes,3,rep,name=keys,proto3" json:"keys,omitempty"` // that wrap the volume's own header; empty: it has none
+	Snapshots     []*LayerKeys           `protobuf:"bytes,4,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
+	PartlyPlain   bool                   `protobuf:"varint,5,opt,name=partly_plain,json=partlyPlain,proto3" json:"partly_plain,omitempty"` // as of Volume
+	Rewritten     bool                   `protobuf:"varint,6,opt,name=rewritten,proto3" json:"rewritten,omitempty"`                        // no block has an older key than the newest: a rekey is complete
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecordKeys) Reset() {
+	*x = RecordKeys{}
+	mi := &file_proto_pb_meta_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecordKeys) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecordKeys) ProtoMessage() {}
+
+func (x *RecordKeys) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecordKeys.ProtoReflect.Descriptor instead.
+func (*RecordKeys) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *RecordKeys) GetVolumeId() uint64 {
+	if x != nil {
+		return x.VolumeId
+	}
+	return 0
+}
+
+func (x *RecordKeys) GetEpoch() uint32 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *RecordKeys) GetKeys() []string {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *RecordKeys) GetSnapshots() []*LayerKeys {
+	if x != nil {
+		return x.Snapshots
+	}
+	return nil
+}
+
+func (x *RecordKeys) GetPartlyPlain() bool {
+	if x != nil {
+		return x.PartlyPlain
+	}
+	return false
+}
+
+func (x *RecordKeys) GetRewritten() bool {
+	if x != nil {
+		return x.Rewritten
+	}
+	return false
+}
+
+// LayerKeys names the keys that wrap the header of a snapshot; none: it has no header.
+type LayerKeys struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Layer         uint32                 `protobuf:"varint,1,opt,name=layer,proto3" json:"layer,omitempty"`
+	Keys          []string               `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LayerKeys) Reset() {
+	*x = LayerKeys{}
+	mi := &file_proto_pb_meta_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LayerKeys) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LayerKeys) ProtoMessage() {}
+
+func (x *LayerKeys) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LayerKeys.ProtoReflect.Descriptor instead.
+func (*LayerKeys) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *LayerKeys) GetLayer() uint32 {
+	if x != nil {
+		return x.Layer
+	}
+	return 0
+}
+
+func (x *LayerKeys) GetKeys() []string {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
 // RemoveTenant forgets a tenant without volumes.
 type RemoveTenant struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -4356,7 +4628,7 @@ type RemoveTenant struct {
 
 func (x *RemoveTenant) Reset() {
 	*x = RemoveTenant{}
-	mi := &file_proto_pb_meta_proto_msgTypes[39]
+	mi := &file_proto_pb_meta_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4368,7 +4640,7 @@ func (x *RemoveTenant) String() string {
 func (*RemoveTenant) ProtoMessage() {}
 
 func (x *RemoveTenant) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[39]
+	mi := &file_proto_pb_meta_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4381,7 +4653,7 @@ func (x *RemoveTenant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveTenant.ProtoReflect.Descriptor instead.
 func (*RemoveTenant) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{39}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RemoveTenant) GetTenant() string {
@@ -4406,7 +4678,7 @@ type SetTenant struct {
 
 func (x *SetTenant) Reset() {
 	*x = SetTenant{}
-	mi := &file_proto_pb_meta_proto_msgTypes[40]
+	mi := &file_proto_pb_meta_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4418,7 +4690,7 @@ func (x *SetTenant) String() string {
 func (*SetTenant) ProtoMessage() {}
 
 func (x *SetTenant) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[40]
+	mi := &file_proto_pb_meta_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4431,7 +4703,7 @@ func (x *SetTenant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenant.ProtoReflect.Descriptor instead.
 func (*SetTenant) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{40}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SetTenant) GetTenant() string {
@@ -4488,7 +4760,7 @@ type TrustVolume struct {
 
 func (x *TrustVolume) Reset() {
 	*x = TrustVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[41]
+	mi := &file_proto_pb_meta_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4500,7 +4772,7 @@ func (x *TrustVolume) String() string {
 func (*TrustVolume) ProtoMessage() {}
 
 func (x *TrustVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[41]
+	mi := &file_proto_pb_meta_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4513,7 +4785,7 @@ func (x *TrustVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrustVolume.ProtoReflect.Descriptor instead.
 func (*TrustVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{41}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *TrustVolume) GetVolume() string {
@@ -4544,7 +4816,7 @@ type Header struct {
 
 func (x *Header) Reset() {
 	*x = Header{}
-	mi := &file_proto_pb_meta_proto_msgTypes[42]
+	mi := &file_proto_pb_meta_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4556,7 +4828,7 @@ func (x *Header) String() string {
 func (*Header) ProtoMessage() {}
 
 func (x *Header) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[42]
+	mi := &file_proto_pb_meta_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4569,7 +4841,7 @@ func (x *Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Header.ProtoReflect.Descriptor instead.
 func (*Header) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{42}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Header) GetChunkId() uint64 {
@@ -4610,7 +4882,7 @@ type InitCluster struct {
 
 func (x *InitCluster) Reset() {
 	*x = InitCluster{}
-	mi := &file_proto_pb_meta_proto_msgTypes[43]
+	mi := &file_proto_pb_meta_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4622,7 +4894,7 @@ func (x *InitCluster) String() string {
 func (*InitCluster) ProtoMessage() {}
 
 func (x *InitCluster) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[43]
+	mi := &file_proto_pb_meta_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4635,7 +4907,7 @@ func (x *InitCluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitCluster.ProtoReflect.Descriptor instead.
 func (*InitCluster) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{43}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *InitCluster) GetClusterId() string {
@@ -4654,7 +4926,7 @@ type OpenSession struct {
 
 func (x *OpenSession) Reset() {
 	*x = OpenSession{}
-	mi := &file_proto_pb_meta_proto_msgTypes[44]
+	mi := &file_proto_pb_meta_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4666,7 +4938,7 @@ func (x *OpenSession) String() string {
 func (*OpenSession) ProtoMessage() {}
 
 func (x *OpenSession) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[44]
+	mi := &file_proto_pb_meta_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4679,7 +4951,7 @@ func (x *OpenSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSession.ProtoReflect.Descriptor instead.
 func (*OpenSession) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{44}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{47}
 }
 
 // RegisterHost adds or updates a host. Whether it is drained stays as it is.
@@ -4693,7 +4965,7 @@ type RegisterHost struct {
 
 func (x *RegisterHost) Reset() {
 	*x = RegisterHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[45]
+	mi := &file_proto_pb_meta_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4705,7 +4977,7 @@ func (x *RegisterHost) String() string {
 func (*RegisterHost) ProtoMessage() {}
 
 func (x *RegisterHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[45]
+	mi := &file_proto_pb_meta_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4718,7 +4990,7 @@ func (x *RegisterHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterHost.ProtoReflect.Descriptor instead.
 func (*RegisterHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{45}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RegisterHost) GetHost() *Host {
@@ -4746,7 +5018,7 @@ type AdoptKey struct {
 
 func (x *AdoptKey) Reset() {
 	*x = AdoptKey{}
-	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	mi := &file_proto_pb_meta_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4758,7 +5030,7 @@ func (x *AdoptKey) String() string {
 func (*AdoptKey) ProtoMessage() {}
 
 func (x *AdoptKey) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	mi := &file_proto_pb_meta_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4771,7 +5043,7 @@ func (x *AdoptKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptKey.ProtoReflect.Descriptor instead.
 func (*AdoptKey) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{46}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *AdoptKey) GetName() string {
@@ -4803,7 +5075,7 @@ type RegisterStore struct {
 
 func (x *RegisterStore) Reset() {
 	*x = RegisterStore{}
-	mi := &file_proto_pb_meta_proto_msgTypes[47]
+	mi := &file_proto_pb_meta_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4815,7 +5087,7 @@ func (x *RegisterStore) String() string {
 func (*RegisterStore) ProtoMessage() {}
 
 func (x *RegisterStore) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[47]
+	mi := &file_proto_pb_meta_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4828,7 +5100,7 @@ func (x *RegisterStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterStore.ProtoReflect.Descriptor instead.
 func (*RegisterStore) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{47}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RegisterStore) GetStore() *Store {
@@ -4864,7 +5136,7 @@ type StoreRuns struct {
 
 func (x *StoreRuns) Reset() {
 	*x = StoreRuns{}
-	mi := &file_proto_pb_meta_proto_msgTypes[48]
+	mi := &file_proto_pb_meta_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4876,7 +5148,7 @@ func (x *StoreRuns) String() string {
 func (*StoreRuns) ProtoMessage() {}
 
 func (x *StoreRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[48]
+	mi := &file_proto_pb_meta_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4889,7 +5161,7 @@ func (x *StoreRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreRuns.ProtoReflect.Descriptor instead.
 func (*StoreRuns) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{48}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *StoreRuns) GetLast() uint64 {
@@ -4925,7 +5197,7 @@ type StoreMark struct {
 
 func (x *StoreMark) Reset() {
 	*x = StoreMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[49]
+	mi := &file_proto_pb_meta_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4937,7 +5209,7 @@ func (x *StoreMark) String() string {
 func (*StoreMark) ProtoMessage() {}
 
 func (x *StoreMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[49]
+	mi := &file_proto_pb_meta_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4950,7 +5222,7 @@ func (x *StoreMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreMark.ProtoReflect.Descriptor instead.
 func (*StoreMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{49}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *StoreMark) GetStore() []byte {
@@ -4984,7 +5256,7 @@ type MarkStores struct {
 
 func (x *MarkStores) Reset() {
 	*x = MarkStores{}
-	mi := &file_proto_pb_meta_proto_msgTypes[50]
+	mi := &file_proto_pb_meta_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4996,7 +5268,7 @@ func (x *MarkStores) String() string {
 func (*MarkStores) ProtoMessage() {}
 
 func (x *MarkStores) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[50]
+	mi := &file_proto_pb_meta_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5009,7 +5281,7 @@ func (x *MarkStores) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MarkStores.ProtoReflect.Descriptor instead.
 func (*MarkStores) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{50}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *MarkStores) GetMarks() []*StoreMark {
@@ -5037,7 +5309,7 @@ type CreateVolume struct {
 
 func (x *CreateVolume) Reset() {
 	*x = CreateVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[51]
+	mi := &file_proto_pb_meta_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5049,7 +5321,7 @@ func (x *CreateVolume) String() string {
 func (*CreateVolume) ProtoMessage() {}
 
 func (x *CreateVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[51]
+	mi := &file_proto_pb_meta_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5062,7 +5334,7 @@ func (x *CreateVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolume.ProtoReflect.Descriptor instead.
 func (*CreateVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{51}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *CreateVolume) GetName() string {
@@ -5146,7 +5418,7 @@ type CreateVolumes struct {
 
 func (x *CreateVolumes) Reset() {
 	*x = CreateVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[52]
+	mi := &file_proto_pb_meta_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5158,7 +5430,7 @@ func (x *CreateVolumes) String() string {
 func (*CreateVolumes) ProtoMessage() {}
 
 func (x *CreateVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[52]
+	mi := &file_proto_pb_meta_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5171,7 +5443,7 @@ func (x *CreateVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumes.ProtoReflect.Descriptor instead.
 func (*CreateVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{52}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *CreateVolumes) GetLike() *CreateVolume {
@@ -5198,7 +5470,7 @@ type RenameVolume struct {
 
 func (x *RenameVolume) Reset() {
 	*x = RenameVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[53]
+	mi := &file_proto_pb_meta_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5210,7 +5482,7 @@ func (x *RenameVolume) String() string {
 func (*RenameVolume) ProtoMessage() {}
 
 func (x *RenameVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[53]
+	mi := &file_proto_pb_meta_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5223,7 +5495,7 @@ func (x *RenameVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameVolume.ProtoReflect.Descriptor instead.
 func (*RenameVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{53}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RenameVolume) GetVolume() string {
@@ -5250,7 +5522,7 @@ type ResizeVolume struct {
 
 func (x *ResizeVolume) Reset() {
 	*x = ResizeVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[54]
+	mi := &file_proto_pb_meta_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5262,7 +5534,7 @@ func (x *ResizeVolume) String() string {
 func (*ResizeVolume) ProtoMessage() {}
 
 func (x *ResizeVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[54]
+	mi := &file_proto_pb_meta_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5275,7 +5547,7 @@ func (x *ResizeVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeVolume.ProtoReflect.Descriptor instead.
 func (*ResizeVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{54}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ResizeVolume) GetVolume() string {
@@ -5303,7 +5575,7 @@ type DeleteVolume struct {
 
 func (x *DeleteVolume) Reset() {
 	*x = DeleteVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[55]
+	mi := &file_proto_pb_meta_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5315,7 +5587,7 @@ func (x *DeleteVolume) String() string {
 func (*DeleteVolume) ProtoMessage() {}
 
 func (x *DeleteVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[55]
+	mi := &file_proto_pb_meta_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5328,7 +5600,7 @@ func (x *DeleteVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolume.ProtoReflect.Descriptor instead.
 func (*DeleteVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{55}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DeleteVolume) GetVolume() string {
@@ -5366,7 +5638,7 @@ type Attach struct {
 
 func (x *Attach) Reset() {
 	*x = Attach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[56]
+	mi := &file_proto_pb_meta_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5378,7 +5650,7 @@ func (x *Attach) String() string {
 func (*Attach) ProtoMessage() {}
 
 func (x *Attach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[56]
+	mi := &file_proto_pb_meta_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5391,7 +5663,7 @@ func (x *Attach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attach.ProtoReflect.Descriptor instead.
 func (*Attach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{56}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Attach) GetVolume() string {
@@ -5489,7 +5761,7 @@ type StoreCopy struct {
 
 func (x *StoreCopy) Reset() {
 	*x = StoreCopy{}
-	mi := &file_proto_pb_meta_proto_msgTypes[57]
+	mi := &file_proto_pb_meta_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5501,7 +5773,7 @@ func (x *StoreCopy) String() string {
 func (*StoreCopy) ProtoMessage() {}
 
 func (x *StoreCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[57]
+	mi := &file_proto_pb_meta_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5514,7 +5786,7 @@ func (x *StoreCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreCopy.ProtoReflect.Descriptor instead.
 func (*StoreCopy) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{57}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *StoreCopy) GetStore() []byte {
@@ -5550,7 +5822,7 @@ type RecoverVolume struct {
 
 func (x *RecoverVolume) Reset() {
 	*x = RecoverVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[58]
+	mi := &file_proto_pb_meta_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5562,7 +5834,7 @@ func (x *RecoverVolume) String() string {
 func (*RecoverVolume) ProtoMessage() {}
 
 func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[58]
+	mi := &file_proto_pb_meta_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5575,7 +5847,7 @@ func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolume.ProtoReflect.Descriptor instead.
 func (*RecoverVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{58}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RecoverVolume) GetVolumeId() uint64 {
@@ -5652,7 +5924,7 @@ type HandOver struct {
 
 func (x *HandOver) Reset() {
 	*x = HandOver{}
-	mi := &file_proto_pb_meta_proto_msgTypes[59]
+	mi := &file_proto_pb_meta_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5664,7 +5936,7 @@ func (x *HandOver) String() string {
 func (*HandOver) ProtoMessage() {}
 
 func (x *HandOver) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[59]
+	mi := &file_proto_pb_meta_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5677,7 +5949,7 @@ func (x *HandOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOver.ProtoReflect.Descriptor instead.
 func (*HandOver) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{59}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *HandOver) GetVolumeId() uint64 {
@@ -5744,7 +6016,7 @@ type ChunkMove struct {
 
 func (x *ChunkMove) Reset() {
 	*x = ChunkMove{}
-	mi := &file_proto_pb_meta_proto_msgTypes[60]
+	mi := &file_proto_pb_meta_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5756,7 +6028,7 @@ func (x *ChunkMove) String() string {
 func (*ChunkMove) ProtoMessage() {}
 
 func (x *ChunkMove) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[60]
+	mi := &file_proto_pb_meta_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5769,7 +6041,7 @@ func (x *ChunkMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkMove.ProtoReflect.Descriptor instead.
 func (*ChunkMove) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{60}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ChunkMove) GetIndex() uint32 {
@@ -5829,7 +6101,7 @@ type MoveChunks struct {
 
 func (x *MoveChunks) Reset() {
 	*x = MoveChunks{}
-	mi := &file_proto_pb_meta_proto_msgTypes[61]
+	mi := &file_proto_pb_meta_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5841,7 +6113,7 @@ func (x *MoveChunks) String() string {
 func (*MoveChunks) ProtoMessage() {}
 
 func (x *MoveChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[61]
+	mi := &file_proto_pb_meta_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5854,7 +6126,7 @@ func (x *MoveChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunks.ProtoReflect.Descriptor instead.
 func (*MoveChunks) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{61}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *MoveChunks) GetVolumeId() uint64 {
@@ -5897,7 +6169,7 @@ type SetReplicas struct {
 
 func (x *SetReplicas) Reset() {
 	*x = SetReplicas{}
-	mi := &file_proto_pb_meta_proto_msgTypes[62]
+	mi := &file_proto_pb_meta_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5909,7 +6181,7 @@ func (x *SetReplicas) String() string {
 func (*SetReplicas) ProtoMessage() {}
 
 func (x *SetReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[62]
+	mi := &file_proto_pb_meta_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5922,7 +6194,7 @@ func (x *SetReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetReplicas.ProtoReflect.Descriptor instead.
 func (*SetReplicas) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{62}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *SetReplicas) GetVolume() string {
@@ -5950,7 +6222,7 @@ type Detach struct {
 
 func (x *Detach) Reset() {
 	*x = Detach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[63]
+	mi := &file_proto_pb_meta_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5962,7 +6234,7 @@ func (x *Detach) String() string {
 func (*Detach) ProtoMessage() {}
 
 func (x *Detach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[63]
+	mi := &file_proto_pb_meta_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5975,7 +6247,7 @@ func (x *Detach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Detach.ProtoReflect.Descriptor instead.
 func (*Detach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{63}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Detach) GetVolumeId() uint64 {
@@ -6008,7 +6280,7 @@ type Allocate struct {
 
 func (x *Allocate) Reset() {
 	*x = Allocate{}
-	mi := &file_proto_pb_meta_proto_msgTypes[64]
+	mi := &file_proto_pb_meta_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6020,7 +6292,7 @@ func (x *Allocate) String() string {
 func (*Allocate) ProtoMessage() {}
 
 func (x *Allocate) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[64]
+	mi := &file_proto_pb_meta_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6033,7 +6305,7 @@ func (x *Allocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocate.ProtoReflect.Descriptor instead.
 func (*Allocate) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{64}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Allocate) GetVolumeId() uint64 {
@@ -6093,7 +6365,7 @@ type MemberChange struct {
 
 func (x *MemberChange) Reset() {
 	*x = MemberChange{}
-	mi := &file_proto_pb_meta_proto_msgTypes[65]
+	mi := &file_proto_pb_meta_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6105,7 +6377,7 @@ func (x *MemberChange) String() string {
 func (*MemberChange) ProtoMessage() {}
 
 func (x *MemberChange) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[65]
+	mi := &file_proto_pb_meta_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6118,7 +6390,7 @@ func (x *MemberChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberChange.ProtoReflect.Descriptor instead.
 func (*MemberChange) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{65}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *MemberChange) GetVolumeId() uint64 {
@@ -6181,7 +6453,7 @@ type ChangeMembers struct {
 
 func (x *ChangeMembers) Reset() {
 	*x = ChangeMembers{}
-	mi := &file_proto_pb_meta_proto_msgTypes[66]
+	mi := &file_proto_pb_meta_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6193,7 +6465,7 @@ func (x *ChangeMembers) String() string {
 func (*ChangeMembers) ProtoMessage() {}
 
 func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[66]
+	mi := &file_proto_pb_meta_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6206,7 +6478,7 @@ func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMembers.ProtoReflect.Descriptor instead.
 func (*ChangeMembers) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{66}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ChangeMembers) GetChanges() []*MemberChange {
@@ -6227,7 +6499,7 @@ type PutVM struct {
 
 func (x *PutVM) Reset() {
 	*x = PutVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[67]
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6239,7 +6511,7 @@ func (x *PutVM) String() string {
 func (*PutVM) ProtoMessage() {}
 
 func (x *PutVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[67]
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6252,7 +6524,7 @@ func (x *PutVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutVM.ProtoReflect.Descriptor instead.
 func (*PutVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{67}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *PutVM) GetVm() *VM {
@@ -6285,7 +6557,7 @@ type DeleteVM struct {
 
 func (x *DeleteVM) Reset() {
 	*x = DeleteVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6297,7 +6569,7 @@ func (x *DeleteVM) String() string {
 func (*DeleteVM) ProtoMessage() {}
 
 func (x *DeleteVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6310,7 +6582,7 @@ func (x *DeleteVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVM.ProtoReflect.Descriptor instead.
 func (*DeleteVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{68}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DeleteVM) GetName() string {
@@ -6341,7 +6613,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_proto_pb_meta_proto_msgTypes[69]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6353,7 +6625,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[69]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6366,7 +6638,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Result) GetStatus() uint32 {
@@ -6471,7 +6743,7 @@ type MemberResult struct {
 
 func (x *MemberResult) Reset() {
 	*x = MemberResult{}
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6483,7 +6755,7 @@ func (x *MemberResult) String() string {
 func (*MemberResult) ProtoMessage() {}
 
 func (x *MemberResult) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6496,7 +6768,7 @@ func (x *MemberResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberResult.ProtoReflect.Descriptor instead.
 func (*MemberResult) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *MemberResult) GetStatus() uint32 {
@@ -6558,7 +6830,7 @@ type QueryRequest struct {
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6570,7 +6842,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6583,7 +6855,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *QueryRequest) GetQ() isQueryRequest_Q {
@@ -6934,7 +7206,7 @@ type GiveVolume struct {
 
 func (x *GiveVolume) Reset() {
 	*x = GiveVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6946,7 +7218,7 @@ func (x *GiveVolume) String() string {
 func (*GiveVolume) ProtoMessage() {}
 
 func (x *GiveVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6959,7 +7231,7 @@ func (x *GiveVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GiveVolume.ProtoReflect.Descriptor instead.
 func (*GiveVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *GiveVolume) GetVolume() string {
@@ -6986,7 +7258,7 @@ type GoneVolumes struct {
 
 func (x *GoneVolumes) Reset() {
 	*x = GoneVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6998,7 +7270,7 @@ func (x *GoneVolumes) String() string {
 func (*GoneVolumes) ProtoMessage() {}
 
 func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7011,7 +7283,7 @@ func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GoneVolumes.ProtoReflect.Descriptor instead.
 func (*GoneVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *GoneVolumes) GetVolumeIds() []uint64 {
@@ -7031,7 +7303,7 @@ type Events struct {
 
 func (x *Events) Reset() {
 	*x = Events{}
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7043,7 +7315,7 @@ func (x *Events) String() string {
 func (*Events) ProtoMessage() {}
 
 func (x *Events) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7056,7 +7328,7 @@ func (x *Events) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Events.ProtoReflect.Descriptor instead.
 func (*Events) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Events) GetAfter() uint64 {
@@ -7084,7 +7356,7 @@ type PlaceVM struct {
 
 func (x *PlaceVM) Reset() {
 	*x = PlaceVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7096,7 +7368,7 @@ func (x *PlaceVM) String() string {
 func (*PlaceVM) ProtoMessage() {}
 
 func (x *PlaceVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7109,7 +7381,7 @@ func (x *PlaceVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceVM.ProtoReflect.Descriptor instead.
 func (*PlaceVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *PlaceVM) GetVm() string {
@@ -7164,7 +7436,7 @@ type QueryReply struct {
 
 func (x *QueryReply) Reset() {
 	*x = QueryReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7176,7 +7448,7 @@ func (x *QueryReply) String() string {
 func (*QueryReply) ProtoMessage() {}
 
 func (x *QueryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7189,7 +7461,7 @@ func (x *QueryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryReply.ProtoReflect.Descriptor instead.
 func (*QueryReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *QueryReply) GetStatus() uint32 {
@@ -7413,7 +7685,7 @@ type ChunkRun struct {
 
 func (x *ChunkRun) Reset() {
 	*x = ChunkRun{}
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7425,7 +7697,7 @@ func (x *ChunkRun) String() string {
 func (*ChunkRun) ProtoMessage() {}
 
 func (x *ChunkRun) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7438,7 +7710,7 @@ func (x *ChunkRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkRun.ProtoReflect.Descriptor instead.
 func (*ChunkRun) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ChunkRun) GetFirst() *Chunk {
@@ -7470,7 +7742,7 @@ type ReplyPart struct {
 
 func (x *ReplyPart) Reset() {
 	*x = ReplyPart{}
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7482,7 +7754,7 @@ func (x *ReplyPart) String() string {
 func (*ReplyPart) ProtoMessage() {}
 
 func (x *ReplyPart) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7495,7 +7767,7 @@ func (x *ReplyPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyPart.ProtoReflect.Descriptor instead.
 func (*ReplyPart) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ReplyPart) GetStatus() uint32 {
@@ -7537,7 +7809,7 @@ type PoolMark struct {
 
 func (x *PoolMark) Reset() {
 	*x = PoolMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7549,7 +7821,7 @@ func (x *PoolMark) String() string {
 func (*PoolMark) ProtoMessage() {}
 
 func (x *PoolMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7562,7 +7834,7 @@ func (x *PoolMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolMark.ProtoReflect.Descriptor instead.
 func (*PoolMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *PoolMark) GetPercent() uint32 {
@@ -7592,7 +7864,7 @@ type OriginState struct {
 
 func (x *OriginState) Reset() {
 	*x = OriginState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7604,7 +7876,7 @@ func (x *OriginState) String() string {
 func (*OriginState) ProtoMessage() {}
 
 func (x *OriginState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7617,7 +7889,7 @@ func (x *OriginState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OriginState.ProtoReflect.Descriptor instead.
 func (*OriginState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *OriginState) GetVolume() *Volume {
@@ -7665,7 +7937,7 @@ type StoreUsage struct {
 
 func (x *StoreUsage) Reset() {
 	*x = StoreUsage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7677,7 +7949,7 @@ func (x *StoreUsage) String() string {
 func (*StoreUsage) ProtoMessage() {}
 
 func (x *StoreUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7690,7 +7962,7 @@ func (x *StoreUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreUsage.ProtoReflect.Descriptor instead.
 func (*StoreUsage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *StoreUsage) GetStore() []byte {
@@ -7771,7 +8043,7 @@ type StoreState struct {
 
 func (x *StoreState) Reset() {
 	*x = StoreState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7783,7 +8055,7 @@ func (x *StoreState) String() string {
 func (*StoreState) ProtoMessage() {}
 
 func (x *StoreState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7796,7 +8068,7 @@ func (x *StoreState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreState.ProtoReflect.Descriptor instead.
 func (*StoreState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *StoreState) GetStore() *Store {
@@ -7863,7 +8135,7 @@ type HostState struct {
 
 func (x *HostState) Reset() {
 	*x = HostState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7875,7 +8147,7 @@ func (x *HostState) String() string {
 func (*HostState) ProtoMessage() {}
 
 func (x *HostState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7888,7 +8160,7 @@ func (x *HostState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostState.ProtoReflect.Descriptor instead.
 func (*HostState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *HostState) GetHost() *Host {
@@ -7951,7 +8223,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7963,7 +8235,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7976,7 +8248,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *Lease) GetVolumeId() uint64 {
@@ -8018,7 +8290,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8030,7 +8302,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8043,7 +8315,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *RenewRequest) GetHost() string {
@@ -8134,6 +8406,7 @@ type RenewReply struct {
 	Stopping       []string               `protobuf:"bytes,190,rep,name=stopping,proto3" json:"stopping,omitempty"`                                     // to a host that is: all that are, itself too
 	Trust          *Trust                 `protobuf:"bytes,200,opt,name=trust,proto3" json:"trust,omitempty"`                                           // if the host's list is older
 	Grants         []*Grant               `protobuf:"bytes,230,rep,name=grants,proto3" json:"grants,omitempty"`                                         // for ungranted leases
+	Rekey          []string               `protobuf:"bytes,710,rep,name=rekey,proto3" json:"rekey,omitempty"`                                           // detached volumes whose rekey this host is asked to finish (Volume.rekeying)
 	Part           []string               `protobuf:"bytes,290,rep,name=part,proto3" json:"part,omitempty"`                                             // detached clones that this host is asked to copy (Volume.parting)
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -8141,7 +8414,7 @@ type RenewReply struct {
 
 func (x *RenewReply) Reset() {
 	*x = RenewReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8153,7 +8426,7 @@ func (x *RenewReply) String() string {
 func (*RenewReply) ProtoMessage() {}
 
 func (x *RenewReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8166,7 +8439,7 @@ func (x *RenewReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
 func (*RenewReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *RenewReply) GetStatus() uint32 {
@@ -8281,6 +8554,13 @@ func (x *RenewReply) GetGrants() []*Grant {
 	return nil
 }
 
+func (x *RenewReply) GetRekey() []string {
+	if x != nil {
+		return x.Rekey
+	}
+	return nil
+}
+
 func (x *RenewReply) GetPart() []string {
 	if x != nil {
 		return x.Part
@@ -8298,7 +8578,7 @@ type NodeRequest struct {
 
 func (x *NodeRequest) Reset() {
 	*x = NodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8310,7 +8590,7 @@ func (x *NodeRequest) String() string {
 func (*NodeRequest) ProtoMessage() {}
 
 func (x *NodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8323,7 +8603,7 @@ func (x *NodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeRequest.ProtoReflect.Descriptor instead.
 func (*NodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *NodeRequest) GetTermOnly() bool {
@@ -8379,7 +8659,7 @@ type NodeReply struct {
 
 func (x *NodeReply) Reset() {
 	*x = NodeReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8391,7 +8671,7 @@ func (x *NodeReply) String() string {
 func (*NodeReply) ProtoMessage() {}
 
 func (x *NodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8404,7 +8684,7 @@ func (x *NodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReply.ProtoReflect.Descriptor instead.
 func (*NodeReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *NodeReply) GetId() string {
@@ -8641,7 +8921,7 @@ type Work struct {
 
 func (x *Work) Reset() {
 	*x = Work{}
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8653,7 +8933,7 @@ func (x *Work) String() string {
 func (*Work) ProtoMessage() {}
 
 func (x *Work) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8666,7 +8946,7 @@ func (x *Work) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Work.ProtoReflect.Descriptor instead.
 func (*Work) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *Work) GetWhat() string {
@@ -8735,7 +9015,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8747,7 +9027,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8760,7 +9040,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -8791,7 +9071,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8803,7 +9083,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8816,7 +9096,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *Change) GetWhat() isChange_What {
@@ -8955,7 +9235,7 @@ type WatchReply struct {
 
 func (x *WatchReply) Reset() {
 	*x = WatchReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8967,7 +9247,7 @@ func (x *WatchReply) String() string {
 func (*WatchReply) ProtoMessage() {}
 
 func (x *WatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8980,7 +9260,7 @@ func (x *WatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchReply.ProtoReflect.Descriptor instead.
 func (*WatchReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *WatchReply) GetRevision() uint64 {
@@ -9022,7 +9302,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9034,7 +9314,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9047,7 +9327,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *AddNodeRequest) GetApiAddr() string {
@@ -9081,7 +9361,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9093,7 +9373,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9106,7 +9386,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -9135,7 +9415,7 @@ type NodesReply struct {
 
 func (x *NodesReply) Reset() {
 	*x = NodesReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9147,7 +9427,7 @@ func (x *NodesReply) String() string {
 func (*NodesReply) ProtoMessage() {}
 
 func (x *NodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9160,7 +9440,7 @@ func (x *NodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesReply.ProtoReflect.Descriptor instead.
 func (*NodesReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *NodesReply) GetStatus() uint32 {
@@ -9199,7 +9479,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9211,7 +9491,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9224,7 +9504,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
 }
 
 type BackupPiece struct {
@@ -9239,7 +9519,7 @@ type BackupPiece struct {
 
 func (x *BackupPiece) Reset() {
 	*x = BackupPiece{}
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9251,7 +9531,7 @@ func (x *BackupPiece) String() string {
 func (*BackupPiece) ProtoMessage() {}
 
 func (x *BackupPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9264,7 +9544,7 @@ func (x *BackupPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPiece.ProtoReflect.Descriptor instead.
 func (*BackupPiece) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *BackupPiece) GetStatus() uint32 {
@@ -9357,7 +9637,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aFilling\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\x1a\n" +
 	"\breplaces\x18\x02 \x01(\fR\breplaces\x12\x12\n" +
-	"\x04wish\x18P \x01(\bR\x04wish\"\x92\v\n" +
+	"\x04wish\x18P \x01(\bR\x04wish\"\xbf\f\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +
@@ -9407,7 +9687,14 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x0freplicas_wanted\x18\xa0\x01 \x01(\rR\x0ereplicasWanted\x12\x1e\n" +
 	"\n" +
 	"wrapped_by\x18\xe6\x01 \x01(\tR\twrappedBy\x12\x1c\n" +
-	"\twas_plain\x18\xe7\x01 \x01(\bR\bwasPlain\x12\x19\n" +
+	"\twas_plain\x18\xe7\x01 \x01(\bR\bwasPlain\x12\x1e\n" +
+	"\n" +
+	"other_keys\x18\xc6\x05 \x03(\tR\totherKeys\x12\x1b\n" +
+	"\brekeying\x18\xc7\x05 \x01(\bR\brekeying\x12\"\n" +
+	"\fpartly_plain\x18\xc8\x05 \x01(\bR\vpartlyPlain\x12(\n" +
+	"\x0fkeys_unverified\x18\xc9\x05 \x01(\bR\x0ekeysUnverified\x12 \n" +
+	"\vorigin_keys\x18\xca\x05 \x03(\tR\n" +
+	"originKeys\x12\x19\n" +
 	"\aparting\x18\xa2\x02 \x01(\bR\aparting\x12\x17\n" +
 	"\x06client\x18\xac\x02 \x01(\tR\x06client\x12\x1b\n" +
 	"\bunleased\x18\xad\x02 \x01(\bR\bunleased\x1a7\n" +
@@ -9507,7 +9794,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\x9c\x1b\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\x90\x1c\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -9581,7 +9868,11 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"beginEpoch\x122\n" +
 	"\tlose_host\x18\xdd\x01 \x01(\v2\x12.cairn.v1.LoseHostH\x00R\bloseHost\x12A\n" +
 	"\x0ename_witnesses\x18\xde\x01 \x01(\v2\x17.cairn.v1.NameWitnessesH\x00R\rnameWitnesses\x12A\n" +
-	"\x0elose_witnesses\x18\xdf\x01 \x01(\v2\x17.cairn.v1.LoseWitnessesH\x00R\rloseWitnesses\x122\n" +
+	"\x0elose_witnesses\x18\xdf\x01 \x01(\v2\x17.cairn.v1.LoseWitnessesH\x00R\rloseWitnesses\x128\n" +
+	"\vbegin_rekey\x18\xc6\x05 \x01(\v2\x14.cairn.v1.BeginRekeyH\x00R\n" +
+	"beginRekey\x128\n" +
+	"\vrecord_keys\x18\xc7\x05 \x01(\v2\x14.cairn.v1.RecordKeysH\x00R\n" +
+	"recordKeys\x122\n" +
 	"\tadopt_key\x18\xe4\x05 \x01(\v2\x12.cairn.v1.AdoptKeyH\x00R\badoptKeyB\x04\n" +
 	"\x02op\"%\n" +
 	"\rLoseWitnesses\x12\x14\n" +
@@ -9688,7 +9979,24 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fSetTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\t\n" +
-	"\a_tenant\"&\n" +
+	"\a_tenant\"^\n" +
+	"\n" +
+	"BeginRekey\x12\x1b\n" +
+	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x1d\n" +
+	"\n" +
+	"wrapped_by\x18\x03 \x01(\tR\twrappedBy\"\xc7\x01\n" +
+	"\n" +
+	"RecordKeys\x12\x1b\n" +
+	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x12\n" +
+	"\x04keys\x18\x03 \x03(\tR\x04keys\x121\n" +
+	"\tsnapshots\x18\x04 \x03(\v2\x13.cairn.v1.LayerKeysR\tsnapshots\x12!\n" +
+	"\fpartly_plain\x18\x05 \x01(\bR\vpartlyPlain\x12\x1c\n" +
+	"\trewritten\x18\x06 \x01(\bR\trewritten\"5\n" +
+	"\tLayerKeys\x12\x14\n" +
+	"\x05layer\x18\x01 \x01(\rR\x05layer\x12\x12\n" +
+	"\x04keys\x18\x02 \x03(\tR\x04keys\"&\n" +
 	"\fRemoveTenant\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\"\xb5\x02\n" +
 	"\tSetTenant\x12\x16\n" +
@@ -10021,7 +10329,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\bmachines\x18Q \x03(\tR\bmachines\x12\x1b\n" +
 	"\bstopping\x18\xbe\x01 \x01(\bR\bstopping\x12\x15\n" +
 	"\x05trust\x18\xc8\x01 \x01(\x04R\x05trust\x12\x1c\n" +
-	"\taudit_end\x18\xa2\x02 \x01(\tR\bauditEnd\"\xae\x04\n" +
+	"\taudit_end\x18\xa2\x02 \x01(\tR\bauditEnd\"\xc5\x04\n" +
 	"\n" +
 	"RenewReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
@@ -10040,7 +10348,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x06wishes\x18T \x03(\v2\x16.cairn.v1.VolumeWishesR\x06wishes\x12\x1b\n" +
 	"\bstopping\x18\xbe\x01 \x03(\tR\bstopping\x12&\n" +
 	"\x05trust\x18\xc8\x01 \x01(\v2\x0f.cairn.v1.TrustR\x05trust\x12(\n" +
-	"\x06grants\x18\xe6\x01 \x03(\v2\x0f.cairn.v1.GrantR\x06grants\x12\x13\n" +
+	"\x06grants\x18\xe6\x01 \x03(\v2\x0f.cairn.v1.GrantR\x06grants\x12\x15\n" +
+	"\x05rekey\x18\xc6\x05 \x03(\tR\x05rekey\x12\x13\n" +
 	"\x04part\x18\xa2\x02 \x03(\tR\x04part\"A\n" +
 	"\vNodeRequest\x12\x1b\n" +
 	"\tterm_only\x18\x01 \x01(\bR\btermOnly\x12\x15\n" +
@@ -10164,7 +10473,7 @@ func file_proto_pb_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 105)
+var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 108)
 var file_proto_pb_meta_proto_goTypes = []any{
 	(ChunkState)(0),           // 0: cairn.v1.ChunkState
 	(ChunkMove_Step)(0),       // 1: cairn.v1.ChunkMove.Step
@@ -10207,141 +10516,144 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*ChunkCopy)(nil),         // 38: cairn.v1.ChunkCopy
 	(*DroppedCopies)(nil),     // 39: cairn.v1.DroppedCopies
 	(*UpdateVolume)(nil),      // 40: cairn.v1.UpdateVolume
-	(*RemoveTenant)(nil),      // 41: cairn.v1.RemoveTenant
-	(*SetTenant)(nil),         // 42: cairn.v1.SetTenant
-	(*TrustVolume)(nil),       // 43: cairn.v1.TrustVolume
-	(*Header)(nil),            // 44: cairn.v1.Header
-	(*InitCluster)(nil),       // 45: cairn.v1.InitCluster
-	(*OpenSession)(nil),       // 46: cairn.v1.OpenSession
-	(*RegisterHost)(nil),      // 47: cairn.v1.RegisterHost
-	(*AdoptKey)(nil),          // 48: cairn.v1.AdoptKey
-	(*RegisterStore)(nil),     // 49: cairn.v1.RegisterStore
-	(*StoreRuns)(nil),         // 50: cairn.v1.StoreRuns
-	(*StoreMark)(nil),         // 51: cairn.v1.StoreMark
-	(*MarkStores)(nil),        // 52: cairn.v1.MarkStores
-	(*CreateVolume)(nil),      // 53: cairn.v1.CreateVolume
-	(*CreateVolumes)(nil),     // 54: cairn.v1.CreateVolumes
-	(*RenameVolume)(nil),      // 55: cairn.v1.RenameVolume
-	(*ResizeVolume)(nil),      // 56: cairn.v1.ResizeVolume
-	(*DeleteVolume)(nil),      // 57: cairn.v1.DeleteVolume
-	(*Attach)(nil),            // 58: cairn.v1.Attach
-	(*StoreCopy)(nil),         // 59: cairn.v1.StoreCopy
-	(*RecoverVolume)(nil),     // 60: cairn.v1.RecoverVolume
-	(*HandOver)(nil),          // 61: cairn.v1.HandOver
-	(*ChunkMove)(nil),         // 62: cairn.v1.ChunkMove
-	(*MoveChunks)(nil),        // 63: cairn.v1.MoveChunks
-	(*SetReplicas)(nil),       // 64: cairn.v1.SetReplicas
-	(*Detach)(nil),            // 65: cairn.v1.Detach
-	(*Allocate)(nil),          // 66: cairn.v1.Allocate
-	(*MemberChange)(nil),      // 67: cairn.v1.MemberChange
-	(*ChangeMembers)(nil),     // 68: cairn.v1.ChangeMembers
-	(*PutVM)(nil),             // 69: cairn.v1.PutVM
-	(*DeleteVM)(nil),          // 70: cairn.v1.DeleteVM
-	(*Result)(nil),            // 71: cairn.v1.Result
-	(*MemberResult)(nil),      // 72: cairn.v1.MemberResult
-	(*QueryRequest)(nil),      // 73: cairn.v1.QueryRequest
-	(*GiveVolume)(nil),        // 74: cairn.v1.GiveVolume
-	(*GoneVolumes)(nil),       // 75: cairn.v1.GoneVolumes
-	(*Events)(nil),            // 76: cairn.v1.Events
-	(*PlaceVM)(nil),           // 77: cairn.v1.PlaceVM
-	(*QueryReply)(nil),        // 78: cairn.v1.QueryReply
-	(*ChunkRun)(nil),          // 79: cairn.v1.ChunkRun
-	(*ReplyPart)(nil),         // 80: cairn.v1.ReplyPart
-	(*PoolMark)(nil),          // 81: cairn.v1.PoolMark
-	(*OriginState)(nil),       // 82: cairn.v1.OriginState
-	(*StoreUsage)(nil),        // 83: cairn.v1.StoreUsage
-	(*StoreState)(nil),        // 84: cairn.v1.StoreState
-	(*HostState)(nil),         // 85: cairn.v1.HostState
-	(*Lease)(nil),             // 86: cairn.v1.Lease
-	(*RenewRequest)(nil),      // 87: cairn.v1.RenewRequest
-	(*RenewReply)(nil),        // 88: cairn.v1.RenewReply
-	(*NodeRequest)(nil),       // 89: cairn.v1.NodeRequest
-	(*NodeReply)(nil),         // 90: cairn.v1.NodeReply
-	(*Work)(nil),              // 91: cairn.v1.Work
-	(*WatchRequest)(nil),      // 92: cairn.v1.WatchRequest
-	(*Change)(nil),            // 93: cairn.v1.Change
-	(*WatchReply)(nil),        // 94: cairn.v1.WatchReply
-	(*AddNodeRequest)(nil),    // 95: cairn.v1.AddNodeRequest
-	(*RemoveNodeRequest)(nil), // 96: cairn.v1.RemoveNodeRequest
-	(*NodesReply)(nil),        // 97: cairn.v1.NodesReply
-	(*BackupRequest)(nil),     // 98: cairn.v1.BackupRequest
-	(*BackupPiece)(nil),       // 99: cairn.v1.BackupPiece
-	nil,                       // 100: cairn.v1.Host.LabelsEntry
-	nil,                       // 101: cairn.v1.Host.WrapsEntry
-	nil,                       // 102: cairn.v1.Volume.TagsEntry
-	nil,                       // 103: cairn.v1.VM.RolesEntry
-	nil,                       // 104: cairn.v1.UpdateVolume.SetTagsEntry
-	nil,                       // 105: cairn.v1.CreateVolume.TagsEntry
-	nil,                       // 106: cairn.v1.QueryReply.KeyFingerprintsEntry
-	(*HostPromise)(nil),       // 107: cairn.v1.HostPromise
-	(*Layer)(nil),             // 108: cairn.v1.Layer
-	(*Origin)(nil),            // 109: cairn.v1.Origin
-	(*VMNeeds)(nil),           // 110: cairn.v1.VMNeeds
-	(*VMQueue)(nil),           // 111: cairn.v1.VMQueue
-	(*NIC)(nil),               // 112: cairn.v1.NIC
-	(*PrepareSnapshot)(nil),   // 113: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),     // 114: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),    // 115: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),       // 116: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),    // 117: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),     // 118: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),        // 119: cairn.v1.PruneLayer
-	(*BindVM)(nil),            // 120: cairn.v1.BindVM
-	(*SetPlacement)(nil),      // 121: cairn.v1.SetPlacement
-	(*ChangeTrust)(nil),       // 122: cairn.v1.ChangeTrust
-	(*PutNetwork)(nil),        // 123: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),     // 124: cairn.v1.DeleteNetwork
-	(*Join)(nil),              // 125: cairn.v1.Join
-	(*KeyChange)(nil),         // 126: cairn.v1.KeyChange
-	(*Trust)(nil),             // 127: cairn.v1.Trust
-	(*Grant)(nil),             // 128: cairn.v1.Grant
-	(*LayersOf)(nil),          // 129: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),     // 130: cairn.v1.PlaceQuestion
-	(*VolumeLayers)(nil),      // 131: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),       // 132: cairn.v1.PlaceAnswer
-	(*Network)(nil),           // 133: cairn.v1.Network
-	(*Witnesses)(nil),         // 134: cairn.v1.Witnesses
-	(*VolumeHeat)(nil),        // 135: cairn.v1.VolumeHeat
-	(*VolumeWishes)(nil),      // 136: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),       // 137: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),  // 138: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),         // 139: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),    // 140: cairn.v1.ChangeKeyReply
+	(*BeginRekey)(nil),        // 41: cairn.v1.BeginRekey
+	(*RecordKeys)(nil),        // 42: cairn.v1.RecordKeys
+	(*LayerKeys)(nil),         // 43: cairn.v1.LayerKeys
+	(*RemoveTenant)(nil),      // 44: cairn.v1.RemoveTenant
+	(*SetTenant)(nil),         // 45: cairn.v1.SetTenant
+	(*TrustVolume)(nil),       // 46: cairn.v1.TrustVolume
+	(*Header)(nil),            // 47: cairn.v1.Header
+	(*InitCluster)(nil),       // 48: cairn.v1.InitCluster
+	(*OpenSession)(nil),       // 49: cairn.v1.OpenSession
+	(*RegisterHost)(nil),      // 50: cairn.v1.RegisterHost
+	(*AdoptKey)(nil),          // 51: cairn.v1.AdoptKey
+	(*RegisterStore)(nil),     // 52: cairn.v1.RegisterStore
+	(*StoreRuns)(nil),         // 53: cairn.v1.StoreRuns
+	(*StoreMark)(nil),         // 54: cairn.v1.StoreMark
+	(*MarkStores)(nil),        // 55: cairn.v1.MarkStores
+	(*CreateVolume)(nil),      // 56: cairn.v1.CreateVolume
+	(*CreateVolumes)(nil),     // 57: cairn.v1.CreateVolumes
+	(*RenameVolume)(nil),      // 58: cairn.v1.RenameVolume
+	(*ResizeVolume)(nil),      // 59: cairn.v1.ResizeVolume
+	(*DeleteVolume)(nil),      // 60: cairn.v1.DeleteVolume
+	(*Attach)(nil),            // 61: cairn.v1.Attach
+	(*StoreCopy)(nil),         // 62: cairn.v1.StoreCopy
+	(*RecoverVolume)(nil),     // 63: cairn.v1.RecoverVolume
+	(*HandOver)(nil),          // 64: cairn.v1.HandOver
+	(*ChunkMove)(nil),         // 65: cairn.v1.ChunkMove
+	(*MoveChunks)(nil),        // 66: cairn.v1.MoveChunks
+	(*SetReplicas)(nil),       // 67: cairn.v1.SetReplicas
+	(*Detach)(nil),            // 68: cairn.v1.Detach
+	(*Allocate)(nil),          // 69: cairn.v1.Allocate
+	(*MemberChange)(nil),      // 70: cairn.v1.MemberChange
+	(*ChangeMembers)(nil),     // 71: cairn.v1.ChangeMembers
+	(*PutVM)(nil),             // 72: cairn.v1.PutVM
+	(*DeleteVM)(nil),          // 73: cairn.v1.DeleteVM
+	(*Result)(nil),            // 74: cairn.v1.Result
+	(*MemberResult)(nil),      // 75: cairn.v1.MemberResult
+	(*QueryRequest)(nil),      // 76: cairn.v1.QueryRequest
+	(*GiveVolume)(nil),        // 77: cairn.v1.GiveVolume
+	(*GoneVolumes)(nil),       // 78: cairn.v1.GoneVolumes
+	(*Events)(nil),            // 79: cairn.v1.Events
+	(*PlaceVM)(nil),           // 80: cairn.v1.PlaceVM
+	(*QueryReply)(nil),        // 81: cairn.v1.QueryReply
+	(*ChunkRun)(nil),          // 82: cairn.v1.ChunkRun
+	(*ReplyPart)(nil),         // 83: cairn.v1.ReplyPart
+	(*PoolMark)(nil),          // 84: cairn.v1.PoolMark
+	(*OriginState)(nil),       // 85: cairn.v1.OriginState
+	(*StoreUsage)(nil),        // 86: cairn.v1.StoreUsage
+	(*StoreState)(nil),        // 87: cairn.v1.StoreState
+	(*HostState)(nil),         // 88: cairn.v1.HostState
+	(*Lease)(nil),             // 89: cairn.v1.Lease
+	(*RenewRequest)(nil),      // 90: cairn.v1.RenewRequest
+	(*RenewReply)(nil),        // 91: cairn.v1.RenewReply
+	(*NodeRequest)(nil),       // 92: cairn.v1.NodeRequest
+	(*NodeReply)(nil),         // 93: cairn.v1.NodeReply
+	(*Work)(nil),              // 94: cairn.v1.Work
+	(*WatchRequest)(nil),      // 95: cairn.v1.WatchRequest
+	(*Change)(nil),            // 96: cairn.v1.Change
+	(*WatchReply)(nil),        // 97: cairn.v1.WatchReply
+	(*AddNodeRequest)(nil),    // 98: cairn.v1.AddNodeRequest
+	(*RemoveNodeRequest)(nil), // 99: cairn.v1.RemoveNodeRequest
+	(*NodesReply)(nil),        // 100: cairn.v1.NodesReply
+	(*BackupRequest)(nil),     // 101: cairn.v1.BackupRequest
+	(*BackupPiece)(nil),       // 102: cairn.v1.BackupPiece
+	nil,                       // 103: cairn.v1.Host.LabelsEntry
+	nil,                       // 104: cairn.v1.Host.WrapsEntry
+	nil,                       // 105: cairn.v1.Volume.TagsEntry
+	nil,                       // 106: cairn.v1.VM.RolesEntry
+	nil,                       // 107: cairn.v1.UpdateVolume.SetTagsEntry
+	nil,                       // 108: cairn.v1.CreateVolume.TagsEntry
+	nil,                       // 109: cairn.v1.QueryReply.KeyFingerprintsEntry
+	(*HostPromise)(nil),       // 110: cairn.v1.HostPromise
+	(*Layer)(nil),             // 111: cairn.v1.Layer
+	(*Origin)(nil),            // 112: cairn.v1.Origin
+	(*VMNeeds)(nil),           // 113: cairn.v1.VMNeeds
+	(*VMQueue)(nil),           // 114: cairn.v1.VMQueue
+	(*NIC)(nil),               // 115: cairn.v1.NIC
+	(*PrepareSnapshot)(nil),   // 116: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),     // 117: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),    // 118: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),       // 119: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),    // 120: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),     // 121: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),        // 122: cairn.v1.PruneLayer
+	(*BindVM)(nil),            // 123: cairn.v1.BindVM
+	(*SetPlacement)(nil),      // 124: cairn.v1.SetPlacement
+	(*ChangeTrust)(nil),       // 125: cairn.v1.ChangeTrust
+	(*PutNetwork)(nil),        // 126: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),     // 127: cairn.v1.DeleteNetwork
+	(*Join)(nil),              // 128: cairn.v1.Join
+	(*KeyChange)(nil),         // 129: cairn.v1.KeyChange
+	(*Trust)(nil),             // 130: cairn.v1.Trust
+	(*Grant)(nil),             // 131: cairn.v1.Grant
+	(*LayersOf)(nil),          // 132: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),     // 133: cairn.v1.PlaceQuestion
+	(*VolumeLayers)(nil),      // 134: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),       // 135: cairn.v1.PlaceAnswer
+	(*Network)(nil),           // 136: cairn.v1.Network
+	(*Witnesses)(nil),         // 137: cairn.v1.Witnesses
+	(*VolumeHeat)(nil),        // 138: cairn.v1.VolumeHeat
+	(*VolumeWishes)(nil),      // 139: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),       // 140: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),  // 141: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),         // 142: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),    // 143: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
-	100, // 0: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
-	107, // 1: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
-	101, // 2: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
+	103, // 0: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
+	110, // 1: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
+	104, // 2: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
 	0,   // 3: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
 	6,   // 4: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
 	4,   // 5: cairn.v1.Volume.members:type_name -> cairn.v1.Member
-	102, // 6: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
+	105, // 6: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
 	9,   // 7: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	108, // 8: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	109, // 9: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	111, // 8: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	112, // 9: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
 	8,   // 10: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
-	110, // 11: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	111, // 12: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	112, // 13: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	103, // 14: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	113, // 11: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	114, // 12: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	115, // 13: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	106, // 14: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
 	15,  // 15: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
 	16,  // 16: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
 	17,  // 17: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
 	17,  // 18: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	46,  // 19: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
-	47,  // 20: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
-	49,  // 21: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
-	53,  // 22: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
-	55,  // 23: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
-	56,  // 24: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
-	57,  // 25: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
-	58,  // 26: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
-	65,  // 27: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
-	66,  // 28: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
-	68,  // 29: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
-	69,  // 30: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
-	70,  // 31: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
-	45,  // 32: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
+	49,  // 19: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
+	50,  // 20: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
+	52,  // 21: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
+	56,  // 22: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
+	58,  // 23: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
+	59,  // 24: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
+	60,  // 25: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
+	61,  // 26: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
+	68,  // 27: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
+	69,  // 28: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
+	71,  // 29: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
+	72,  // 30: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
+	73,  // 31: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
+	48,  // 32: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
 	27,  // 33: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
 	28,  // 34: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
 	29,  // 35: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
@@ -10353,144 +10665,147 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	36,  // 41: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
 	37,  // 42: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
 	40,  // 43: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
-	42,  // 44: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
-	43,  // 45: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
+	45,  // 44: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
+	46,  // 45: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
 	39,  // 46: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
-	63,  // 47: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
-	64,  // 48: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
-	61,  // 49: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	113, // 50: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	114, // 51: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	115, // 52: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	116, // 53: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	117, // 54: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	118, // 55: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	119, // 56: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	120, // 57: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	121, // 58: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	66,  // 47: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
+	67,  // 48: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
+	64,  // 49: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
+	116, // 50: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	117, // 51: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	118, // 52: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	119, // 53: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	120, // 54: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	121, // 55: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	122, // 56: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	123, // 57: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	124, // 58: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
 	25,  // 59: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
 	26,  // 60: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
-	52,  // 61: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	54,  // 62: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
-	60,  // 63: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
+	55,  // 61: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
+	57,  // 62: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
+	63,  // 63: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
 	23,  // 64: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
 	24,  // 65: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
-	41,  // 66: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	122, // 67: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	123, // 68: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	124, // 69: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	44,  // 66: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
+	125, // 67: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	126, // 68: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	127, // 69: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
 	21,  // 70: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
 	22,  // 71: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
 	20,  // 72: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
 	19,  // 73: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
-	48,  // 74: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	15,  // 75: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	51,  // 76: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	33,  // 77: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	125, // 78: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	126, // 79: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	127, // 80: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	38,  // 81: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	104, // 82: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	9,   // 83: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	44,  // 84: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	3,   // 85: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	2,   // 86: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	50,  // 87: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	51,  // 88: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	105, // 89: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	9,   // 90: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	53,  // 91: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	59,  // 92: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	5,   // 93: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	61,  // 94: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	120, // 95: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	1,   // 96: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	62,  // 97: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	5,   // 98: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	67,  // 99: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	13,  // 100: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	7,   // 101: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	5,   // 102: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	72,  // 103: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	13,  // 104: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	7,   // 105: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	128, // 106: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	75,  // 107: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	76,  // 108: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	77,  // 109: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	129, // 110: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	130, // 111: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	74,  // 112: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	128, // 113: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	7,   // 114: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	5,   // 115: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	85,  // 116: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	13,  // 117: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	14,  // 118: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	90,  // 119: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	10,  // 120: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	11,  // 121: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	12,  // 122: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	38,  // 123: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	131, // 124: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	82,  // 125: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	132, // 126: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	81,  // 127: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	79,  // 128: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	127, // 129: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	128, // 130: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	133, // 131: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	134, // 132: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	106, // 133: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	5,   // 134: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	7,   // 135: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	5,   // 136: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	2,   // 137: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	83,  // 138: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	3,   // 139: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	84,  // 140: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	86,  // 141: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	86,  // 142: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	83,  // 143: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	135, // 144: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	86,  // 145: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	7,   // 146: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	13,  // 147: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	136, // 148: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	127, // 149: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	128, // 150: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	90,  // 151: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	91,  // 152: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	93,  // 153: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	90,  // 154: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	18,  // 155: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	73,  // 156: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	73,  // 157: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	87,  // 158: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	89,  // 159: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	92,  // 160: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	95,  // 161: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	96,  // 162: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	137, // 163: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	138, // 164: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	98,  // 165: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	71,  // 166: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	78,  // 167: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	80,  // 168: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	88,  // 169: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	90,  // 170: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	94,  // 171: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	97,  // 172: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	97,  // 173: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	139, // 174: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	140, // 175: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	99,  // 176: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	166, // [166:177] is the sub-list for method output_type
-	155, // [155:166] is the sub-list for method input_type
-	155, // [155:155] is the sub-list for extension type_name
-	155, // [155:155] is the sub-list for extension extendee
-	0,   // [0:155] is the sub-list for field type_name
+	41,  // 74: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
+	42,  // 75: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
+	51,  // 76: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
+	15,  // 77: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	54,  // 78: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	33,  // 79: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	128, // 80: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	129, // 81: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	130, // 82: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	38,  // 83: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	107, // 84: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	9,   // 85: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	43,  // 86: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	47,  // 87: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	3,   // 88: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	2,   // 89: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	53,  // 90: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	54,  // 91: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	108, // 92: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	9,   // 93: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	56,  // 94: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	62,  // 95: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	5,   // 96: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	64,  // 97: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	123, // 98: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	1,   // 99: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	65,  // 100: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	5,   // 101: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	70,  // 102: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	13,  // 103: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	7,   // 104: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	5,   // 105: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	75,  // 106: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	13,  // 107: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	7,   // 108: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	131, // 109: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	78,  // 110: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	79,  // 111: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	80,  // 112: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	132, // 113: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	133, // 114: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	77,  // 115: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	131, // 116: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	7,   // 117: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	5,   // 118: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	88,  // 119: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	13,  // 120: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	14,  // 121: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	93,  // 122: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	10,  // 123: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	11,  // 124: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	12,  // 125: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	38,  // 126: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	134, // 127: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	85,  // 128: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	135, // 129: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	84,  // 130: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	82,  // 131: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	130, // 132: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	131, // 133: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	136, // 134: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	137, // 135: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	109, // 136: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	5,   // 137: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	7,   // 138: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	5,   // 139: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	2,   // 140: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	86,  // 141: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	3,   // 142: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	87,  // 143: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	89,  // 144: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	89,  // 145: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	86,  // 146: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	138, // 147: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	89,  // 148: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	7,   // 149: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	13,  // 150: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	139, // 151: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	130, // 152: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	131, // 153: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	93,  // 154: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	94,  // 155: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	96,  // 156: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	93,  // 157: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	18,  // 158: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	76,  // 159: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	76,  // 160: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	90,  // 161: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	92,  // 162: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	95,  // 163: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	98,  // 164: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	99,  // 165: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	140, // 166: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	141, // 167: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	101, // 168: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	74,  // 169: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	81,  // 170: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	83,  // 171: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	91,  // 172: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	93,  // 173: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	97,  // 174: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	100, // 175: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	100, // 176: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	142, // 177: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	143, // 178: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	102, // 179: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	169, // [169:180] is the sub-list for method output_type
+	158, // [158:169] is the sub-list for method input_type
+	158, // [158:158] is the sub-list for extension type_name
+	158, // [158:158] is the sub-list for extension extendee
+	0,   // [0:158] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -10565,12 +10880,14 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_LoseHost)(nil),
 		(*Command_NameWitnesses)(nil),
 		(*Command_LoseWitnesses)(nil),
+		(*Command_BeginRekey)(nil),
+		(*Command_RecordKeys)(nil),
 		(*Command_AdoptKey)(nil),
 	}
 	file_proto_pb_meta_proto_msgTypes[30].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[38].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[40].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[71].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[43].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[74].OneofWrappers = []any{
 		(*QueryRequest_Volume)(nil),
 		(*QueryRequest_Volumes)(nil),
 		(*QueryRequest_Hosts)(nil),
@@ -10589,8 +10906,8 @@ func file_proto_pb_meta_proto_init() {
 		(*QueryRequest_Give)(nil),
 		(*QueryRequest_Networks)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[81].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[91].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[84].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[94].OneofWrappers = []any{
 		(*Change_Volume)(nil),
 		(*Change_Host)(nil),
 		(*Change_Store)(nil),
@@ -10605,7 +10922,7 @@ func file_proto_pb_meta_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_meta_proto_rawDesc), len(file_proto_pb_meta_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   105,
+			NumMessages:   108,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -88,6 +88,7 @@ type Layer struct {
 	Name          string                 `protobuf:"bytes,5,opt,name=name,proto3" json:"name,omitempty"` // of the snapshot
 	CreatedUnixNs int64                  `protobuf:"varint,6,opt,name=created_unix_ns,json=createdUnixNs,proto3" json:"created_unix_ns,omitempty"`
 	SizeBytes     uint64                 `protobuf:"varint,7,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"` // of the volume when the snapshot was taken
+	Keys          []string               `protobuf:"bytes,710,rep,name=keys,proto3" json:"keys,omitempty"`                           // that wrap the header as this layer shows it; empty: it has none, or see Volume.keys_unverified
 	OverCut       bool                   `protobuf:"varint,150,opt,name=over_cut,json=overCut,proto3" json:"over_cut,omitempty"`     // a snapshot taken while what a shrink had cut off could be had back: it lies in there, beyond size_bytes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -170,6 +171,13 @@ func (x *Layer) GetSizeBytes() uint64 {
 		return x.SizeBytes
 	}
 	return 0
+}
+
+func (x *Layer) GetKeys() []string {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
 }
 
 func (x *Layer) GetOverCut() bool {
@@ -900,7 +908,7 @@ var File_proto_pb_snapshot_proto protoreflect.FileDescriptor
 
 const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\n" +
-	"\x17proto/pb/snapshot.proto\x12\bcairn.v1\"\xf1\x01\n" +
+	"\x17proto/pb/snapshot.proto\x12\bcairn.v1\"\x86\x02\n" +
 	"\x05Layer\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x1d\n" +
 	"\n" +
@@ -910,7 +918,8 @@ const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\x04name\x18\x05 \x01(\tR\x04name\x12&\n" +
 	"\x0fcreated_unix_ns\x18\x06 \x01(\x03R\rcreatedUnixNs\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\a \x01(\x04R\tsizeBytes\x12\x1a\n" +
+	"size_bytes\x18\a \x01(\x04R\tsizeBytes\x12\x13\n" +
+	"\x04keys\x18\xc6\x05 \x03(\tR\x04keys\x12\x1a\n" +
 	"\bover_cut\x18\x96\x01 \x01(\bR\aoverCut\"Z\n" +
 	"\x06Origin\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
