@@ -77,6 +77,70 @@ func (ChunkState) EnumDescriptor() ([]byte, []int) {
 	return file_proto_pb_meta_proto_rawDescGZIP(), []int{0}
 }
 
+type VolumeHealth_Cause int32
+
+const (
+	VolumeHealth_NONE     VolumeHealth_Cause = 0
+	VolumeHealth_REPLICAS VolumeHealth_Cause = 1 // some of its own are unreachable, out of sync or not created yet
+	VolumeHealth_UNSERVED VolumeHealth_Cause = 2 // the host that has it attached does not serve it
+	VolumeHealth_ORIGIN   VolumeHealth_Cause = 3 // a clone's origin lacks replicas
+	VolumeHealth_KEY      VolumeHealth_Cause = 4 // no host that is up has its encryption key
+	VolumeHealth_CLOSED   VolumeHealth_Cause = 5 // it came out of a metadata backup and is not trusted yet
+	VolumeHealth_DAMAGE   VolumeHealth_Cause = 6 // a replica has unreadable blocks
+	VolumeHealth_WANTED   VolumeHealth_Cause = 7 // it has fewer replicas than Volume.replicas_wanted
+)
+
+// Enum value maps for VolumeHealth_Cause.
+var (
+	VolumeHealth_Cause_name = map[int32]string{
+		0: "NONE",
+		1: "REPLICAS",
+		2: "UNSERVED",
+		3: "ORIGIN",
+		4: "KEY",
+		5: "CLOSED",
+		6: "DAMAGE",
+		7: "WANTED",
+	}
+	VolumeHealth_Cause_value = map[string]int32{
+		"NONE":     0,
+		"REPLICAS": 1,
+		"UNSERVED": 2,
+		"ORIGIN":   3,
+		"KEY":      4,
+		"CLOSED":   5,
+		"DAMAGE":   6,
+		"WANTED":   7,
+	}
+)
+
+func (x VolumeHealth_Cause) Enum() *VolumeHealth_Cause {
+	p := new(VolumeHealth_Cause)
+	*p = x
+	return p
+}
+
+func (x VolumeHealth_Cause) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (VolumeHealth_Cause) Descriptor() protoreflect.EnumDescriptor {
+	return file_proto_pb_meta_proto_enumTypes[1].Descriptor()
+}
+
+func (VolumeHealth_Cause) Type() protoreflect.EnumType {
+	return &file_proto_pb_meta_proto_enumTypes[1]
+}
+
+func (x VolumeHealth_Cause) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use VolumeHealth_Cause.Descriptor instead.
+func (VolumeHealth_Cause) EnumDescriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{6, 0}
+}
+
 type ChunkMove_Step int32
 
 const (
@@ -110,11 +174,11 @@ func (x ChunkMove_Step) String() string {
 }
 
 func (ChunkMove_Step) Descriptor() protoreflect.EnumDescriptor {
-	return file_proto_pb_meta_proto_enumTypes[1].Descriptor()
+	return file_proto_pb_meta_proto_enumTypes[2].Descriptor()
 }
 
 func (ChunkMove_Step) Type() protoreflect.EnumType {
-	return &file_proto_pb_meta_proto_enumTypes[1]
+	return &file_proto_pb_meta_proto_enumTypes[2]
 }
 
 func (x ChunkMove_Step) Number() protoreflect.EnumNumber {
@@ -123,7 +187,7 @@ func (x ChunkMove_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChunkMove_Step.Descriptor instead.
 func (ChunkMove_Step) EnumDescriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{63, 0}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{64, 0}
 }
 
 type Store struct {
@@ -704,6 +768,7 @@ type Volume struct {
 	Parting         bool                   `protobuf:"varint,290,opt,name=parting,proto3" json:"parting,omitempty"`                                      // a clone that reads with another tenant's key: it is being copied, and then lets go of its origin
 	Client          string                 `protobuf:"bytes,300,opt,name=client,proto3" json:"client,omitempty"`                                         // who has it open from a machine that is no host, by one gateway at a time; "": nobody
 	Unleased        bool                   `protobuf:"varint,301,opt,name=unleased,proto3" json:"unleased,omitempty"`                                    // of a client's: its gateway answers reads by confirmation alone, so that the next one waits for no lease
+	Health          *VolumeHealth          `protobuf:"bytes,760,opt,name=health,proto3" json:"health,omitempty"`                                         // only in answers to with_health; it is never stored
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1067,6 +1132,90 @@ func (x *Volume) GetUnleased() bool {
 	return false
 }
 
+func (x *Volume) GetHealth() *VolumeHealth {
+	if x != nil {
+		return x.Health
+	}
+	return nil
+}
+
+// VolumeHealth is a volume's state as the metadata leader assesses it (meta/leader/health.go).
+type VolumeHealth struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	State         string                 `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"`   // healthy, degraded, unavailable
+	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"` // one phrase; empty if it is healthy
+	Cause         VolumeHealth_Cause     `protobuf:"varint,3,opt,name=cause,proto3,enum=cairn.v1.VolumeHealth_Cause" json:"cause,omitempty"`
+	ReplicasLeft  uint32                 `protobuf:"varint,4,opt,name=replicas_left,json=replicasLeft,proto3" json:"replicas_left,omitempty"` // reachable and in sync, of the volume's own chunk that has fewest
+	Expected      bool                   `protobuf:"varint,5,opt,name=expected,proto3" json:"expected,omitempty"`                             // degraded only by announced maintenance, or because it waits for more failure domains
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VolumeHealth) Reset() {
+	*x = VolumeHealth{}
+	mi := &file_proto_pb_meta_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VolumeHealth) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VolumeHealth) ProtoMessage() {}
+
+func (x *VolumeHealth) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VolumeHealth.ProtoReflect.Descriptor instead.
+func (*VolumeHealth) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *VolumeHealth) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *VolumeHealth) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *VolumeHealth) GetCause() VolumeHealth_Cause {
+	if x != nil {
+		return x.Cause
+	}
+	return VolumeHealth_NONE
+}
+
+func (x *VolumeHealth) GetReplicasLeft() uint32 {
+	if x != nil {
+		return x.ReplicasLeft
+	}
+	return 0
+}
+
+func (x *VolumeHealth) GetExpected() bool {
+	if x != nil {
+		return x.Expected
+	}
+	return false
+}
+
 // Recovered says what may be missing of a volume since its copies were made to
 // count again at somebody's word.
 type Recovered struct {
@@ -1081,7 +1230,7 @@ type Recovered struct {
 
 func (x *Recovered) Reset() {
 	*x = Recovered{}
-	mi := &file_proto_pb_meta_proto_msgTypes[6]
+	mi := &file_proto_pb_meta_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1093,7 +1242,7 @@ func (x *Recovered) String() string {
 func (*Recovered) ProtoMessage() {}
 
 func (x *Recovered) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[6]
+	mi := &file_proto_pb_meta_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1106,7 +1255,7 @@ func (x *Recovered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovered.ProtoReflect.Descriptor instead.
 func (*Recovered) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{6}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Recovered) GetUnixNs() int64 {
@@ -1151,7 +1300,7 @@ type Qos struct {
 
 func (x *Qos) Reset() {
 	*x = Qos{}
-	mi := &file_proto_pb_meta_proto_msgTypes[7]
+	mi := &file_proto_pb_meta_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1163,7 +1312,7 @@ func (x *Qos) String() string {
 func (*Qos) ProtoMessage() {}
 
 func (x *Qos) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[7]
+	mi := &file_proto_pb_meta_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1176,7 +1325,7 @@ func (x *Qos) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Qos.ProtoReflect.Descriptor instead.
 func (*Qos) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{7}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Qos) GetIopsMax() uint64 {
@@ -1233,7 +1382,7 @@ type Tenant struct {
 
 func (x *Tenant) Reset() {
 	*x = Tenant{}
-	mi := &file_proto_pb_meta_proto_msgTypes[8]
+	mi := &file_proto_pb_meta_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1245,7 +1394,7 @@ func (x *Tenant) String() string {
 func (*Tenant) ProtoMessage() {}
 
 func (x *Tenant) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[8]
+	mi := &file_proto_pb_meta_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1258,7 +1407,7 @@ func (x *Tenant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tenant.ProtoReflect.Descriptor instead.
 func (*Tenant) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{8}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Tenant) GetName() string {
@@ -1346,7 +1495,7 @@ type Pool struct {
 
 func (x *Pool) Reset() {
 	*x = Pool{}
-	mi := &file_proto_pb_meta_proto_msgTypes[9]
+	mi := &file_proto_pb_meta_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1358,7 +1507,7 @@ func (x *Pool) String() string {
 func (*Pool) ProtoMessage() {}
 
 func (x *Pool) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[9]
+	mi := &file_proto_pb_meta_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1371,7 +1520,7 @@ func (x *Pool) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pool.ProtoReflect.Descriptor instead.
 func (*Pool) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{9}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Pool) GetLogicalBytes() uint64 {
@@ -1432,7 +1581,7 @@ type JoinToken struct {
 
 func (x *JoinToken) Reset() {
 	*x = JoinToken{}
-	mi := &file_proto_pb_meta_proto_msgTypes[10]
+	mi := &file_proto_pb_meta_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1444,7 +1593,7 @@ func (x *JoinToken) String() string {
 func (*JoinToken) ProtoMessage() {}
 
 func (x *JoinToken) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[10]
+	mi := &file_proto_pb_meta_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1457,7 +1606,7 @@ func (x *JoinToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinToken.ProtoReflect.Descriptor instead.
 func (*JoinToken) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{10}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *JoinToken) GetSecretSha256() []byte {
@@ -1544,7 +1693,7 @@ type VM struct {
 
 func (x *VM) Reset() {
 	*x = VM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[11]
+	mi := &file_proto_pb_meta_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1556,7 +1705,7 @@ func (x *VM) String() string {
 func (*VM) ProtoMessage() {}
 
 func (x *VM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[11]
+	mi := &file_proto_pb_meta_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1569,7 +1718,7 @@ func (x *VM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VM.ProtoReflect.Descriptor instead.
 func (*VM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{11}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *VM) GetName() string {
@@ -1754,7 +1903,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_proto_pb_meta_proto_msgTypes[12]
+	mi := &file_proto_pb_meta_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1766,7 +1915,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[12]
+	mi := &file_proto_pb_meta_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1779,7 +1928,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{12}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Event) GetSeq() uint64 {
@@ -1841,7 +1990,7 @@ type Noticed struct {
 
 func (x *Noticed) Reset() {
 	*x = Noticed{}
-	mi := &file_proto_pb_meta_proto_msgTypes[13]
+	mi := &file_proto_pb_meta_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1853,7 +2002,7 @@ func (x *Noticed) String() string {
 func (*Noticed) ProtoMessage() {}
 
 func (x *Noticed) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[13]
+	mi := &file_proto_pb_meta_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1866,7 +2015,7 @@ func (x *Noticed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Noticed.ProtoReflect.Descriptor instead.
 func (*Noticed) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{13}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Noticed) GetWhat() isNoticed_What {
@@ -1952,7 +2101,7 @@ type AuditEnds struct {
 
 func (x *AuditEnds) Reset() {
 	*x = AuditEnds{}
-	mi := &file_proto_pb_meta_proto_msgTypes[14]
+	mi := &file_proto_pb_meta_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1964,7 +2113,7 @@ func (x *AuditEnds) String() string {
 func (*AuditEnds) ProtoMessage() {}
 
 func (x *AuditEnds) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[14]
+	mi := &file_proto_pb_meta_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1977,7 +2126,7 @@ func (x *AuditEnds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEnds.ProtoReflect.Descriptor instead.
 func (*AuditEnds) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{14}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AuditEnds) GetNodes() []*AuditEnd {
@@ -2004,7 +2153,7 @@ type AuditEnd struct {
 
 func (x *AuditEnd) Reset() {
 	*x = AuditEnd{}
-	mi := &file_proto_pb_meta_proto_msgTypes[15]
+	mi := &file_proto_pb_meta_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2016,7 +2165,7 @@ func (x *AuditEnd) String() string {
 func (*AuditEnd) ProtoMessage() {}
 
 func (x *AuditEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[15]
+	mi := &file_proto_pb_meta_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2029,7 +2178,7 @@ func (x *AuditEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEnd.ProtoReflect.Descriptor instead.
 func (*AuditEnd) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{15}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AuditEnd) GetNode() string {
@@ -2121,7 +2270,7 @@ type Command struct {
 
 func (x *Command) Reset() {
 	*x = Command{}
-	mi := &file_proto_pb_meta_proto_msgTypes[16]
+	mi := &file_proto_pb_meta_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2133,7 +2282,7 @@ func (x *Command) String() string {
 func (*Command) ProtoMessage() {}
 
 func (x *Command) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[16]
+	mi := &file_proto_pb_meta_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2146,7 +2295,7 @@ func (x *Command) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Command.ProtoReflect.Descriptor instead.
 func (*Command) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{16}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Command) GetSession() string {
@@ -3083,7 +3232,7 @@ type LoseWitnesses struct {
 
 func (x *LoseWitnesses) Reset() {
 	*x = LoseWitnesses{}
-	mi := &file_proto_pb_meta_proto_msgTypes[17]
+	mi := &file_proto_pb_meta_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3095,7 +3244,7 @@ func (x *LoseWitnesses) String() string {
 func (*LoseWitnesses) ProtoMessage() {}
 
 func (x *LoseWitnesses) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[17]
+	mi := &file_proto_pb_meta_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3108,7 +3257,7 @@ func (x *LoseWitnesses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoseWitnesses.ProtoReflect.Descriptor instead.
 func (*LoseWitnesses) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{17}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *LoseWitnesses) GetHosts() []string {
@@ -3131,7 +3280,7 @@ type NameWitnesses struct {
 
 func (x *NameWitnesses) Reset() {
 	*x = NameWitnesses{}
-	mi := &file_proto_pb_meta_proto_msgTypes[18]
+	mi := &file_proto_pb_meta_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3143,7 +3292,7 @@ func (x *NameWitnesses) String() string {
 func (*NameWitnesses) ProtoMessage() {}
 
 func (x *NameWitnesses) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[18]
+	mi := &file_proto_pb_meta_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3156,7 +3305,7 @@ func (x *NameWitnesses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameWitnesses.ProtoReflect.Descriptor instead.
 func (*NameWitnesses) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{18}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *NameWitnesses) GetNumber() uint64 {
@@ -3193,7 +3342,7 @@ type BeginEpoch struct {
 
 func (x *BeginEpoch) Reset() {
 	*x = BeginEpoch{}
-	mi := &file_proto_pb_meta_proto_msgTypes[19]
+	mi := &file_proto_pb_meta_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3205,7 +3354,7 @@ func (x *BeginEpoch) String() string {
 func (*BeginEpoch) ProtoMessage() {}
 
 func (x *BeginEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[19]
+	mi := &file_proto_pb_meta_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3218,7 +3367,7 @@ func (x *BeginEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginEpoch.ProtoReflect.Descriptor instead.
 func (*BeginEpoch) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{19}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *BeginEpoch) GetHost() string {
@@ -3248,7 +3397,7 @@ type LoseHost struct {
 
 func (x *LoseHost) Reset() {
 	*x = LoseHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[20]
+	mi := &file_proto_pb_meta_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3260,7 +3409,7 @@ func (x *LoseHost) String() string {
 func (*LoseHost) ProtoMessage() {}
 
 func (x *LoseHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[20]
+	mi := &file_proto_pb_meta_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3273,7 +3422,7 @@ func (x *LoseHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoseHost.ProtoReflect.Descriptor instead.
 func (*LoseHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{20}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *LoseHost) GetHost() string {
@@ -3310,7 +3459,7 @@ type LendVolume struct {
 
 func (x *LendVolume) Reset() {
 	*x = LendVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[21]
+	mi := &file_proto_pb_meta_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3322,7 +3471,7 @@ func (x *LendVolume) String() string {
 func (*LendVolume) ProtoMessage() {}
 
 func (x *LendVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[21]
+	mi := &file_proto_pb_meta_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3335,7 +3484,7 @@ func (x *LendVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LendVolume.ProtoReflect.Descriptor instead.
 func (*LendVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{21}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *LendVolume) GetVolumeId() uint64 {
@@ -3379,7 +3528,7 @@ type MaintainHost struct {
 
 func (x *MaintainHost) Reset() {
 	*x = MaintainHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[22]
+	mi := &file_proto_pb_meta_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3391,7 +3540,7 @@ func (x *MaintainHost) String() string {
 func (*MaintainHost) ProtoMessage() {}
 
 func (x *MaintainHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[22]
+	mi := &file_proto_pb_meta_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3404,7 +3553,7 @@ func (x *MaintainHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintainHost.ProtoReflect.Descriptor instead.
 func (*MaintainHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{22}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *MaintainHost) GetHost() string {
@@ -3440,7 +3589,7 @@ type RetireStore struct {
 
 func (x *RetireStore) Reset() {
 	*x = RetireStore{}
-	mi := &file_proto_pb_meta_proto_msgTypes[23]
+	mi := &file_proto_pb_meta_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3452,7 +3601,7 @@ func (x *RetireStore) String() string {
 func (*RetireStore) ProtoMessage() {}
 
 func (x *RetireStore) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[23]
+	mi := &file_proto_pb_meta_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3465,7 +3614,7 @@ func (x *RetireStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireStore.ProtoReflect.Descriptor instead.
 func (*RetireStore) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{23}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RetireStore) GetStore() []byte {
@@ -3492,7 +3641,7 @@ type RemoveStore struct {
 
 func (x *RemoveStore) Reset() {
 	*x = RemoveStore{}
-	mi := &file_proto_pb_meta_proto_msgTypes[24]
+	mi := &file_proto_pb_meta_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3504,7 +3653,7 @@ func (x *RemoveStore) String() string {
 func (*RemoveStore) ProtoMessage() {}
 
 func (x *RemoveStore) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[24]
+	mi := &file_proto_pb_meta_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3517,7 +3666,7 @@ func (x *RemoveStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveStore.ProtoReflect.Descriptor instead.
 func (*RemoveStore) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{24}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RemoveStore) GetStore() []byte {
@@ -3539,7 +3688,7 @@ type SetHost struct {
 
 func (x *SetHost) Reset() {
 	*x = SetHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[25]
+	mi := &file_proto_pb_meta_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3551,7 +3700,7 @@ func (x *SetHost) String() string {
 func (*SetHost) ProtoMessage() {}
 
 func (x *SetHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[25]
+	mi := &file_proto_pb_meta_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3564,7 +3713,7 @@ func (x *SetHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetHost.ProtoReflect.Descriptor instead.
 func (*SetHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{25}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SetHost) GetHost() string {
@@ -3592,7 +3741,7 @@ type RemoveHost struct {
 
 func (x *RemoveHost) Reset() {
 	*x = RemoveHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[26]
+	mi := &file_proto_pb_meta_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3604,7 +3753,7 @@ func (x *RemoveHost) String() string {
 func (*RemoveHost) ProtoMessage() {}
 
 func (x *RemoveHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[26]
+	mi := &file_proto_pb_meta_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3617,7 +3766,7 @@ func (x *RemoveHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveHost.ProtoReflect.Descriptor instead.
 func (*RemoveHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{26}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RemoveHost) GetHost() string {
@@ -3643,7 +3792,7 @@ type MakeToken struct {
 
 func (x *MakeToken) Reset() {
 	*x = MakeToken{}
-	mi := &file_proto_pb_meta_proto_msgTypes[27]
+	mi := &file_proto_pb_meta_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3655,7 +3804,7 @@ func (x *MakeToken) String() string {
 func (*MakeToken) ProtoMessage() {}
 
 func (x *MakeToken) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[27]
+	mi := &file_proto_pb_meta_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3668,7 +3817,7 @@ func (x *MakeToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeToken.ProtoReflect.Descriptor instead.
 func (*MakeToken) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{27}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *MakeToken) GetSecretSha256() []byte {
@@ -3722,7 +3871,7 @@ type RevokeToken struct {
 
 func (x *RevokeToken) Reset() {
 	*x = RevokeToken{}
-	mi := &file_proto_pb_meta_proto_msgTypes[28]
+	mi := &file_proto_pb_meta_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3734,7 +3883,7 @@ func (x *RevokeToken) String() string {
 func (*RevokeToken) ProtoMessage() {}
 
 func (x *RevokeToken) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[28]
+	mi := &file_proto_pb_meta_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3747,7 +3896,7 @@ func (x *RevokeToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeToken.ProtoReflect.Descriptor instead.
 func (*RevokeToken) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{28}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RevokeToken) GetSecretSha256() []byte {
@@ -3769,7 +3918,7 @@ type Note struct {
 
 func (x *Note) Reset() {
 	*x = Note{}
-	mi := &file_proto_pb_meta_proto_msgTypes[29]
+	mi := &file_proto_pb_meta_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3781,7 +3930,7 @@ func (x *Note) String() string {
 func (*Note) ProtoMessage() {}
 
 func (x *Note) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[29]
+	mi := &file_proto_pb_meta_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3794,7 +3943,7 @@ func (x *Note) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Note.ProtoReflect.Descriptor instead.
 func (*Note) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{29}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Note) GetWhat() string {
@@ -3840,7 +3989,7 @@ type Housekeeping struct {
 
 func (x *Housekeeping) Reset() {
 	*x = Housekeeping{}
-	mi := &file_proto_pb_meta_proto_msgTypes[30]
+	mi := &file_proto_pb_meta_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3852,7 +4001,7 @@ func (x *Housekeeping) String() string {
 func (*Housekeeping) ProtoMessage() {}
 
 func (x *Housekeeping) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[30]
+	mi := &file_proto_pb_meta_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3865,7 +4014,7 @@ func (x *Housekeeping) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Housekeeping.ProtoReflect.Descriptor instead.
 func (*Housekeeping) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{30}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Housekeeping) GetAudit() bool {
@@ -3956,7 +4105,7 @@ type MoreCopies struct {
 
 func (x *MoreCopies) Reset() {
 	*x = MoreCopies{}
-	mi := &file_proto_pb_meta_proto_msgTypes[31]
+	mi := &file_proto_pb_meta_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3968,7 +4117,7 @@ func (x *MoreCopies) String() string {
 func (*MoreCopies) ProtoMessage() {}
 
 func (x *MoreCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[31]
+	mi := &file_proto_pb_meta_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3981,7 +4130,7 @@ func (x *MoreCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoreCopies.ProtoReflect.Descriptor instead.
 func (*MoreCopies) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{31}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *MoreCopies) GetVolumeId() uint64 {
@@ -4009,7 +4158,7 @@ type UndeleteVolume struct {
 
 func (x *UndeleteVolume) Reset() {
 	*x = UndeleteVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[32]
+	mi := &file_proto_pb_meta_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4021,7 +4170,7 @@ func (x *UndeleteVolume) String() string {
 func (*UndeleteVolume) ProtoMessage() {}
 
 func (x *UndeleteVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[32]
+	mi := &file_proto_pb_meta_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4034,7 +4183,7 @@ func (x *UndeleteVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndeleteVolume.ProtoReflect.Descriptor instead.
 func (*UndeleteVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{32}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *UndeleteVolume) GetVolume() string {
@@ -4061,7 +4210,7 @@ type PurgeVolume struct {
 
 func (x *PurgeVolume) Reset() {
 	*x = PurgeVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[33]
+	mi := &file_proto_pb_meta_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4073,7 +4222,7 @@ func (x *PurgeVolume) String() string {
 func (*PurgeVolume) ProtoMessage() {}
 
 func (x *PurgeVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[33]
+	mi := &file_proto_pb_meta_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4086,7 +4235,7 @@ func (x *PurgeVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeVolume.ProtoReflect.Descriptor instead.
 func (*PurgeVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{33}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *PurgeVolume) GetVolume() string {
@@ -4112,7 +4261,7 @@ type ShrinkVolume struct {
 
 func (x *ShrinkVolume) Reset() {
 	*x = ShrinkVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[34]
+	mi := &file_proto_pb_meta_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4124,7 +4273,7 @@ func (x *ShrinkVolume) String() string {
 func (*ShrinkVolume) ProtoMessage() {}
 
 func (x *ShrinkVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[34]
+	mi := &file_proto_pb_meta_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4137,7 +4286,7 @@ func (x *ShrinkVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShrinkVolume.ProtoReflect.Descriptor instead.
 func (*ShrinkVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{34}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ShrinkVolume) GetVolumeId() uint64 {
@@ -4185,7 +4334,7 @@ type UndoShrink struct {
 
 func (x *UndoShrink) Reset() {
 	*x = UndoShrink{}
-	mi := &file_proto_pb_meta_proto_msgTypes[35]
+	mi := &file_proto_pb_meta_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4197,7 +4346,7 @@ func (x *UndoShrink) String() string {
 func (*UndoShrink) ProtoMessage() {}
 
 func (x *UndoShrink) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[35]
+	mi := &file_proto_pb_meta_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4210,7 +4359,7 @@ func (x *UndoShrink) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoShrink.ProtoReflect.Descriptor instead.
 func (*UndoShrink) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{35}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *UndoShrink) GetVolume() string {
@@ -4238,7 +4387,7 @@ type ChunkCopy struct {
 
 func (x *ChunkCopy) Reset() {
 	*x = ChunkCopy{}
-	mi := &file_proto_pb_meta_proto_msgTypes[36]
+	mi := &file_proto_pb_meta_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4250,7 +4399,7 @@ func (x *ChunkCopy) String() string {
 func (*ChunkCopy) ProtoMessage() {}
 
 func (x *ChunkCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[36]
+	mi := &file_proto_pb_meta_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4263,7 +4412,7 @@ func (x *ChunkCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkCopy.ProtoReflect.Descriptor instead.
 func (*ChunkCopy) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{36}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ChunkCopy) GetVolumeId() uint64 {
@@ -4291,7 +4440,7 @@ type DroppedCopies struct {
 
 func (x *DroppedCopies) Reset() {
 	*x = DroppedCopies{}
-	mi := &file_proto_pb_meta_proto_msgTypes[37]
+	mi := &file_proto_pb_meta_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4303,7 +4452,7 @@ func (x *DroppedCopies) String() string {
 func (*DroppedCopies) ProtoMessage() {}
 
 func (x *DroppedCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[37]
+	mi := &file_proto_pb_meta_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4316,7 +4465,7 @@ func (x *DroppedCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DroppedCopies.ProtoReflect.Descriptor instead.
 func (*DroppedCopies) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{37}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DroppedCopies) GetStore() []byte {
@@ -4348,7 +4497,7 @@ type UpdateVolume struct {
 
 func (x *UpdateVolume) Reset() {
 	*x = UpdateVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[38]
+	mi := &file_proto_pb_meta_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4360,7 +4509,7 @@ func (x *UpdateVolume) String() string {
 func (*UpdateVolume) ProtoMessage() {}
 
 func (x *UpdateVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[38]
+	mi := &file_proto_pb_meta_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4373,7 +4522,7 @@ func (x *UpdateVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateVolume.ProtoReflect.Descriptor instead.
 func (*UpdateVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{38}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *UpdateVolume) GetVolume() string {
@@ -4431,7 +4580,7 @@ type BeginRekey struct {
 
 func (x *BeginRekey) Reset() {
 	*x = BeginRekey{}
-	mi := &file_proto_pb_meta_proto_msgTypes[39]
+	mi := &file_proto_pb_meta_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4443,7 +4592,7 @@ func (x *BeginRekey) String() string {
 func (*BeginRekey) ProtoMessage() {}
 
 func (x *BeginRekey) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[39]
+	mi := &file_proto_pb_meta_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4456,7 +4605,7 @@ func (x *BeginRekey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRekey.ProtoReflect.Descriptor instead.
 func (*BeginRekey) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{39}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *BeginRekey) GetVolumeId() uint64 {
@@ -4495,7 +4644,7 @@ type RecordKeys struct {
 
 func (x *RecordKeys) Reset() {
 	*x = RecordKeys{}
-	mi := &file_proto_pb_meta_proto_msgTypes[40]
+	mi := &file_proto_pb_meta_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4507,7 +4656,7 @@ func (x *RecordKeys) String() string {
 func (*RecordKeys) ProtoMessage() {}
 
 func (x *RecordKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[40]
+	mi := &file_proto_pb_meta_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4520,7 +4669,7 @@ func (x *RecordKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordKeys.ProtoReflect.Descriptor instead.
 func (*RecordKeys) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{40}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RecordKeys) GetVolumeId() uint64 {
@@ -4576,7 +4725,7 @@ type LayerKeys struct {
 
 func (x *LayerKeys) Reset() {
 	*x = LayerKeys{}
-	mi := &file_proto_pb_meta_proto_msgTypes[41]
+	mi := &file_proto_pb_meta_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4588,7 +4737,7 @@ func (x *LayerKeys) String() string {
 func (*LayerKeys) ProtoMessage() {}
 
 func (x *LayerKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[41]
+	mi := &file_proto_pb_meta_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4601,7 +4750,7 @@ func (x *LayerKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LayerKeys.ProtoReflect.Descriptor instead.
 func (*LayerKeys) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{41}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *LayerKeys) GetLayer() uint32 {
@@ -4628,7 +4777,7 @@ type RemoveTenant struct {
 
 func (x *RemoveTenant) Reset() {
 	*x = RemoveTenant{}
-	mi := &file_proto_pb_meta_proto_msgTypes[42]
+	mi := &file_proto_pb_meta_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4640,7 +4789,7 @@ func (x *RemoveTenant) String() string {
 func (*RemoveTenant) ProtoMessage() {}
 
 func (x *RemoveTenant) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[42]
+	mi := &file_proto_pb_meta_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4653,7 +4802,7 @@ func (x *RemoveTenant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveTenant.ProtoReflect.Descriptor instead.
 func (*RemoveTenant) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{42}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RemoveTenant) GetTenant() string {
@@ -4678,7 +4827,7 @@ type SetTenant struct {
 
 func (x *SetTenant) Reset() {
 	*x = SetTenant{}
-	mi := &file_proto_pb_meta_proto_msgTypes[43]
+	mi := &file_proto_pb_meta_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4690,7 +4839,7 @@ func (x *SetTenant) String() string {
 func (*SetTenant) ProtoMessage() {}
 
 func (x *SetTenant) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[43]
+	mi := &file_proto_pb_meta_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4703,7 +4852,7 @@ func (x *SetTenant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenant.ProtoReflect.Descriptor instead.
 func (*SetTenant) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{43}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SetTenant) GetTenant() string {
@@ -4760,7 +4909,7 @@ type TrustVolume struct {
 
 func (x *TrustVolume) Reset() {
 	*x = TrustVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[44]
+	mi := &file_proto_pb_meta_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4772,7 +4921,7 @@ func (x *TrustVolume) String() string {
 func (*TrustVolume) ProtoMessage() {}
 
 func (x *TrustVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[44]
+	mi := &file_proto_pb_meta_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4785,7 +4934,7 @@ func (x *TrustVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrustVolume.ProtoReflect.Descriptor instead.
 func (*TrustVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{44}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *TrustVolume) GetVolume() string {
@@ -4816,7 +4965,7 @@ type Header struct {
 
 func (x *Header) Reset() {
 	*x = Header{}
-	mi := &file_proto_pb_meta_proto_msgTypes[45]
+	mi := &file_proto_pb_meta_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4828,7 +4977,7 @@ func (x *Header) String() string {
 func (*Header) ProtoMessage() {}
 
 func (x *Header) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[45]
+	mi := &file_proto_pb_meta_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4841,7 +4990,7 @@ func (x *Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Header.ProtoReflect.Descriptor instead.
 func (*Header) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{45}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Header) GetChunkId() uint64 {
@@ -4882,7 +5031,7 @@ type InitCluster struct {
 
 func (x *InitCluster) Reset() {
 	*x = InitCluster{}
-	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	mi := &file_proto_pb_meta_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4894,7 +5043,7 @@ func (x *InitCluster) String() string {
 func (*InitCluster) ProtoMessage() {}
 
 func (x *InitCluster) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	mi := &file_proto_pb_meta_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4907,7 +5056,7 @@ func (x *InitCluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitCluster.ProtoReflect.Descriptor instead.
 func (*InitCluster) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{46}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *InitCluster) GetClusterId() string {
@@ -4926,7 +5075,7 @@ type OpenSession struct {
 
 func (x *OpenSession) Reset() {
 	*x = OpenSession{}
-	mi := &file_proto_pb_meta_proto_msgTypes[47]
+	mi := &file_proto_pb_meta_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4938,7 +5087,7 @@ func (x *OpenSession) String() string {
 func (*OpenSession) ProtoMessage() {}
 
 func (x *OpenSession) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[47]
+	mi := &file_proto_pb_meta_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4951,7 +5100,7 @@ func (x *OpenSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSession.ProtoReflect.Descriptor instead.
 func (*OpenSession) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{47}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{48}
 }
 
 // RegisterHost adds or updates a host. Whether it is drained stays as it is.
@@ -4965,7 +5114,7 @@ type RegisterHost struct {
 
 func (x *RegisterHost) Reset() {
 	*x = RegisterHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[48]
+	mi := &file_proto_pb_meta_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4977,7 +5126,7 @@ func (x *RegisterHost) String() string {
 func (*RegisterHost) ProtoMessage() {}
 
 func (x *RegisterHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[48]
+	mi := &file_proto_pb_meta_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4990,7 +5139,7 @@ func (x *RegisterHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterHost.ProtoReflect.Descriptor instead.
 func (*RegisterHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{48}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RegisterHost) GetHost() *Host {
@@ -5018,7 +5167,7 @@ type AdoptKey struct {
 
 func (x *AdoptKey) Reset() {
 	*x = AdoptKey{}
-	mi := &file_proto_pb_meta_proto_msgTypes[49]
+	mi := &file_proto_pb_meta_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5030,7 +5179,7 @@ func (x *AdoptKey) String() string {
 func (*AdoptKey) ProtoMessage() {}
 
 func (x *AdoptKey) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[49]
+	mi := &file_proto_pb_meta_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5043,7 +5192,7 @@ func (x *AdoptKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptKey.ProtoReflect.Descriptor instead.
 func (*AdoptKey) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{49}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *AdoptKey) GetName() string {
@@ -5075,7 +5224,7 @@ type RegisterStore struct {
 
 func (x *RegisterStore) Reset() {
 	*x = RegisterStore{}
-	mi := &file_proto_pb_meta_proto_msgTypes[50]
+	mi := &file_proto_pb_meta_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5087,7 +5236,7 @@ func (x *RegisterStore) String() string {
 func (*RegisterStore) ProtoMessage() {}
 
 func (x *RegisterStore) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[50]
+	mi := &file_proto_pb_meta_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5100,7 +5249,7 @@ func (x *RegisterStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterStore.ProtoReflect.Descriptor instead.
 func (*RegisterStore) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{50}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RegisterStore) GetStore() *Store {
@@ -5136,7 +5285,7 @@ type StoreRuns struct {
 
 func (x *StoreRuns) Reset() {
 	*x = StoreRuns{}
-	mi := &file_proto_pb_meta_proto_msgTypes[51]
+	mi := &file_proto_pb_meta_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5148,7 +5297,7 @@ func (x *StoreRuns) String() string {
 func (*StoreRuns) ProtoMessage() {}
 
 func (x *StoreRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[51]
+	mi := &file_proto_pb_meta_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5161,7 +5310,7 @@ func (x *StoreRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreRuns.ProtoReflect.Descriptor instead.
 func (*StoreRuns) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{51}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *StoreRuns) GetLast() uint64 {
@@ -5197,7 +5346,7 @@ type StoreMark struct {
 
 func (x *StoreMark) Reset() {
 	*x = StoreMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[52]
+	mi := &file_proto_pb_meta_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5209,7 +5358,7 @@ func (x *StoreMark) String() string {
 func (*StoreMark) ProtoMessage() {}
 
 func (x *StoreMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[52]
+	mi := &file_proto_pb_meta_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5222,7 +5371,7 @@ func (x *StoreMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreMark.ProtoReflect.Descriptor instead.
 func (*StoreMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{52}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *StoreMark) GetStore() []byte {
@@ -5256,7 +5405,7 @@ type MarkStores struct {
 
 func (x *MarkStores) Reset() {
 	*x = MarkStores{}
-	mi := &file_proto_pb_meta_proto_msgTypes[53]
+	mi := &file_proto_pb_meta_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5268,7 +5417,7 @@ func (x *MarkStores) String() string {
 func (*MarkStores) ProtoMessage() {}
 
 func (x *MarkStores) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[53]
+	mi := &file_proto_pb_meta_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5281,7 +5430,7 @@ func (x *MarkStores) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MarkStores.ProtoReflect.Descriptor instead.
 func (*MarkStores) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{53}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *MarkStores) GetMarks() []*StoreMark {
@@ -5309,7 +5458,7 @@ type CreateVolume struct {
 
 func (x *CreateVolume) Reset() {
 	*x = CreateVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[54]
+	mi := &file_proto_pb_meta_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5321,7 +5470,7 @@ func (x *CreateVolume) String() string {
 func (*CreateVolume) ProtoMessage() {}
 
 func (x *CreateVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[54]
+	mi := &file_proto_pb_meta_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5334,7 +5483,7 @@ func (x *CreateVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolume.ProtoReflect.Descriptor instead.
 func (*CreateVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{54}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *CreateVolume) GetName() string {
@@ -5418,7 +5567,7 @@ type CreateVolumes struct {
 
 func (x *CreateVolumes) Reset() {
 	*x = CreateVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[55]
+	mi := &file_proto_pb_meta_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5430,7 +5579,7 @@ func (x *CreateVolumes) String() string {
 func (*CreateVolumes) ProtoMessage() {}
 
 func (x *CreateVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[55]
+	mi := &file_proto_pb_meta_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5443,7 +5592,7 @@ func (x *CreateVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumes.ProtoReflect.Descriptor instead.
 func (*CreateVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{55}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *CreateVolumes) GetLike() *CreateVolume {
@@ -5470,7 +5619,7 @@ type RenameVolume struct {
 
 func (x *RenameVolume) Reset() {
 	*x = RenameVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[56]
+	mi := &file_proto_pb_meta_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5482,7 +5631,7 @@ func (x *RenameVolume) String() string {
 func (*RenameVolume) ProtoMessage() {}
 
 func (x *RenameVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[56]
+	mi := &file_proto_pb_meta_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5495,7 +5644,7 @@ func (x *RenameVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameVolume.ProtoReflect.Descriptor instead.
 func (*RenameVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{56}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RenameVolume) GetVolume() string {
@@ -5522,7 +5671,7 @@ type ResizeVolume struct {
 
 func (x *ResizeVolume) Reset() {
 	*x = ResizeVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[57]
+	mi := &file_proto_pb_meta_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5534,7 +5683,7 @@ func (x *ResizeVolume) String() string {
 func (*ResizeVolume) ProtoMessage() {}
 
 func (x *ResizeVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[57]
+	mi := &file_proto_pb_meta_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5547,7 +5696,7 @@ func (x *ResizeVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeVolume.ProtoReflect.Descriptor instead.
 func (*ResizeVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{57}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ResizeVolume) GetVolume() string {
@@ -5575,7 +5724,7 @@ type DeleteVolume struct {
 
 func (x *DeleteVolume) Reset() {
 	*x = DeleteVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[58]
+	mi := &file_proto_pb_meta_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5587,7 +5736,7 @@ func (x *DeleteVolume) String() string {
 func (*DeleteVolume) ProtoMessage() {}
 
 func (x *DeleteVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[58]
+	mi := &file_proto_pb_meta_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5600,7 +5749,7 @@ func (x *DeleteVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolume.ProtoReflect.Descriptor instead.
 func (*DeleteVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{58}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DeleteVolume) GetVolume() string {
@@ -5638,7 +5787,7 @@ type Attach struct {
 
 func (x *Attach) Reset() {
 	*x = Attach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[59]
+	mi := &file_proto_pb_meta_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5650,7 +5799,7 @@ func (x *Attach) String() string {
 func (*Attach) ProtoMessage() {}
 
 func (x *Attach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[59]
+	mi := &file_proto_pb_meta_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5663,7 +5812,7 @@ func (x *Attach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attach.ProtoReflect.Descriptor instead.
 func (*Attach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{59}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Attach) GetVolume() string {
@@ -5761,7 +5910,7 @@ type StoreCopy struct {
 
 func (x *StoreCopy) Reset() {
 	*x = StoreCopy{}
-	mi := &file_proto_pb_meta_proto_msgTypes[60]
+	mi := &file_proto_pb_meta_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5773,7 +5922,7 @@ func (x *StoreCopy) String() string {
 func (*StoreCopy) ProtoMessage() {}
 
 func (x *StoreCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[60]
+	mi := &file_proto_pb_meta_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5786,7 +5935,7 @@ func (x *StoreCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreCopy.ProtoReflect.Descriptor instead.
 func (*StoreCopy) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{60}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *StoreCopy) GetStore() []byte {
@@ -5822,7 +5971,7 @@ type RecoverVolume struct {
 
 func (x *RecoverVolume) Reset() {
 	*x = RecoverVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[61]
+	mi := &file_proto_pb_meta_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5834,7 +5983,7 @@ func (x *RecoverVolume) String() string {
 func (*RecoverVolume) ProtoMessage() {}
 
 func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[61]
+	mi := &file_proto_pb_meta_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5847,7 +5996,7 @@ func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolume.ProtoReflect.Descriptor instead.
 func (*RecoverVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{61}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RecoverVolume) GetVolumeId() uint64 {
@@ -5924,7 +6073,7 @@ type HandOver struct {
 
 func (x *HandOver) Reset() {
 	*x = HandOver{}
-	mi := &file_proto_pb_meta_proto_msgTypes[62]
+	mi := &file_proto_pb_meta_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5936,7 +6085,7 @@ func (x *HandOver) String() string {
 func (*HandOver) ProtoMessage() {}
 
 func (x *HandOver) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[62]
+	mi := &file_proto_pb_meta_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5949,7 +6098,7 @@ func (x *HandOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOver.ProtoReflect.Descriptor instead.
 func (*HandOver) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{62}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *HandOver) GetVolumeId() uint64 {
@@ -6016,7 +6165,7 @@ type ChunkMove struct {
 
 func (x *ChunkMove) Reset() {
 	*x = ChunkMove{}
-	mi := &file_proto_pb_meta_proto_msgTypes[63]
+	mi := &file_proto_pb_meta_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6028,7 +6177,7 @@ func (x *ChunkMove) String() string {
 func (*ChunkMove) ProtoMessage() {}
 
 func (x *ChunkMove) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[63]
+	mi := &file_proto_pb_meta_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6041,7 +6190,7 @@ func (x *ChunkMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkMove.ProtoReflect.Descriptor instead.
 func (*ChunkMove) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{63}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ChunkMove) GetIndex() uint32 {
@@ -6101,7 +6250,7 @@ type MoveChunks struct {
 
 func (x *MoveChunks) Reset() {
 	*x = MoveChunks{}
-	mi := &file_proto_pb_meta_proto_msgTypes[64]
+	mi := &file_proto_pb_meta_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6113,7 +6262,7 @@ func (x *MoveChunks) String() string {
 func (*MoveChunks) ProtoMessage() {}
 
 func (x *MoveChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[64]
+	mi := &file_proto_pb_meta_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6126,7 +6275,7 @@ func (x *MoveChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunks.ProtoReflect.Descriptor instead.
 func (*MoveChunks) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{64}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *MoveChunks) GetVolumeId() uint64 {
@@ -6169,7 +6318,7 @@ type SetReplicas struct {
 
 func (x *SetReplicas) Reset() {
 	*x = SetReplicas{}
-	mi := &file_proto_pb_meta_proto_msgTypes[65]
+	mi := &file_proto_pb_meta_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6181,7 +6330,7 @@ func (x *SetReplicas) String() string {
 func (*SetReplicas) ProtoMessage() {}
 
 func (x *SetReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[65]
+	mi := &file_proto_pb_meta_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6194,7 +6343,7 @@ func (x *SetReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetReplicas.ProtoReflect.Descriptor instead.
 func (*SetReplicas) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{65}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *SetReplicas) GetVolume() string {
@@ -6222,7 +6371,7 @@ type Detach struct {
 
 func (x *Detach) Reset() {
 	*x = Detach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[66]
+	mi := &file_proto_pb_meta_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6234,7 +6383,7 @@ func (x *Detach) String() string {
 func (*Detach) ProtoMessage() {}
 
 func (x *Detach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[66]
+	mi := &file_proto_pb_meta_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6247,7 +6396,7 @@ func (x *Detach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Detach.ProtoReflect.Descriptor instead.
 func (*Detach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{66}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Detach) GetVolumeId() uint64 {
@@ -6280,7 +6429,7 @@ type Allocate struct {
 
 func (x *Allocate) Reset() {
 	*x = Allocate{}
-	mi := &file_proto_pb_meta_proto_msgTypes[67]
+	mi := &file_proto_pb_meta_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6292,7 +6441,7 @@ func (x *Allocate) String() string {
 func (*Allocate) ProtoMessage() {}
 
 func (x *Allocate) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[67]
+	mi := &file_proto_pb_meta_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6305,7 +6454,7 @@ func (x *Allocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocate.ProtoReflect.Descriptor instead.
 func (*Allocate) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{67}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Allocate) GetVolumeId() uint64 {
@@ -6365,7 +6514,7 @@ type MemberChange struct {
 
 func (x *MemberChange) Reset() {
 	*x = MemberChange{}
-	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	mi := &file_proto_pb_meta_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6377,7 +6526,7 @@ func (x *MemberChange) String() string {
 func (*MemberChange) ProtoMessage() {}
 
 func (x *MemberChange) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	mi := &file_proto_pb_meta_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6390,7 +6539,7 @@ func (x *MemberChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberChange.ProtoReflect.Descriptor instead.
 func (*MemberChange) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{68}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *MemberChange) GetVolumeId() uint64 {
@@ -6453,7 +6602,7 @@ type ChangeMembers struct {
 
 func (x *ChangeMembers) Reset() {
 	*x = ChangeMembers{}
-	mi := &file_proto_pb_meta_proto_msgTypes[69]
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6465,7 +6614,7 @@ func (x *ChangeMembers) String() string {
 func (*ChangeMembers) ProtoMessage() {}
 
 func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[69]
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6478,7 +6627,7 @@ func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMembers.ProtoReflect.Descriptor instead.
 func (*ChangeMembers) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ChangeMembers) GetChanges() []*MemberChange {
@@ -6499,7 +6648,7 @@ type PutVM struct {
 
 func (x *PutVM) Reset() {
 	*x = PutVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6511,7 +6660,7 @@ func (x *PutVM) String() string {
 func (*PutVM) ProtoMessage() {}
 
 func (x *PutVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6524,7 +6673,7 @@ func (x *PutVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutVM.ProtoReflect.Descriptor instead.
 func (*PutVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *PutVM) GetVm() *VM {
@@ -6557,7 +6706,7 @@ type DeleteVM struct {
 
 func (x *DeleteVM) Reset() {
 	*x = DeleteVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6569,7 +6718,7 @@ func (x *DeleteVM) String() string {
 func (*DeleteVM) ProtoMessage() {}
 
 func (x *DeleteVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6582,7 +6731,7 @@ func (x *DeleteVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVM.ProtoReflect.Descriptor instead.
 func (*DeleteVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DeleteVM) GetName() string {
@@ -6613,7 +6762,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6625,7 +6774,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6638,7 +6787,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Result) GetStatus() uint32 {
@@ -6743,7 +6892,7 @@ type MemberResult struct {
 
 func (x *MemberResult) Reset() {
 	*x = MemberResult{}
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6755,7 +6904,7 @@ func (x *MemberResult) String() string {
 func (*MemberResult) ProtoMessage() {}
 
 func (x *MemberResult) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6768,7 +6917,7 @@ func (x *MemberResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberResult.ProtoReflect.Descriptor instead.
 func (*MemberResult) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *MemberResult) GetStatus() uint32 {
@@ -6824,13 +6973,14 @@ type QueryRequest struct {
 	ForTenant     string           `protobuf:"bytes,210,opt,name=for_tenant,json=forTenant,proto3" json:"for_tenant,omitempty"`       // a host asks for a tenant's people: the answer is theirs
 	WithRuns      bool             `protobuf:"varint,162,opt,name=with_runs,json=withRuns,proto3" json:"with_runs,omitempty"`         // volume: its chunk map too, as runs; an older service does not know them, so with_chunks is to be set as well
 	Grants        []*Grant         `protobuf:"bytes,231,rep,name=grants,proto3" json:"grants,omitempty"`                              // with_origins: what a host has been given before, to be signed anew
+	WithHealth    bool             `protobuf:"varint,760,opt,name=with_health,json=withHealth,proto3" json:"with_health,omitempty"`   // volume, volumes: the leader adds Volume.health; an older one does not
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6842,7 +6992,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6855,7 +7005,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *QueryRequest) GetQ() isQueryRequest_Q {
@@ -7088,6 +7238,13 @@ func (x *QueryRequest) GetGrants() []*Grant {
 	return nil
 }
 
+func (x *QueryRequest) GetWithHealth() bool {
+	if x != nil {
+		return x.WithHealth
+	}
+	return false
+}
+
 type isQueryRequest_Q interface {
 	isQueryRequest_Q()
 }
@@ -7206,7 +7363,7 @@ type GiveVolume struct {
 
 func (x *GiveVolume) Reset() {
 	*x = GiveVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7218,7 +7375,7 @@ func (x *GiveVolume) String() string {
 func (*GiveVolume) ProtoMessage() {}
 
 func (x *GiveVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7231,7 +7388,7 @@ func (x *GiveVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GiveVolume.ProtoReflect.Descriptor instead.
 func (*GiveVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *GiveVolume) GetVolume() string {
@@ -7258,7 +7415,7 @@ type GoneVolumes struct {
 
 func (x *GoneVolumes) Reset() {
 	*x = GoneVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7270,7 +7427,7 @@ func (x *GoneVolumes) String() string {
 func (*GoneVolumes) ProtoMessage() {}
 
 func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7283,7 +7440,7 @@ func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GoneVolumes.ProtoReflect.Descriptor instead.
 func (*GoneVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *GoneVolumes) GetVolumeIds() []uint64 {
@@ -7303,7 +7460,7 @@ type Events struct {
 
 func (x *Events) Reset() {
 	*x = Events{}
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7315,7 +7472,7 @@ func (x *Events) String() string {
 func (*Events) ProtoMessage() {}
 
 func (x *Events) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7328,7 +7485,7 @@ func (x *Events) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Events.ProtoReflect.Descriptor instead.
 func (*Events) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Events) GetAfter() uint64 {
@@ -7356,7 +7513,7 @@ type PlaceVM struct {
 
 func (x *PlaceVM) Reset() {
 	*x = PlaceVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7368,7 +7525,7 @@ func (x *PlaceVM) String() string {
 func (*PlaceVM) ProtoMessage() {}
 
 func (x *PlaceVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7381,7 +7538,7 @@ func (x *PlaceVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceVM.ProtoReflect.Descriptor instead.
 func (*PlaceVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *PlaceVM) GetVm() string {
@@ -7436,7 +7593,7 @@ type QueryReply struct {
 
 func (x *QueryReply) Reset() {
 	*x = QueryReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7448,7 +7605,7 @@ func (x *QueryReply) String() string {
 func (*QueryReply) ProtoMessage() {}
 
 func (x *QueryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7461,7 +7618,7 @@ func (x *QueryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryReply.ProtoReflect.Descriptor instead.
 func (*QueryReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *QueryReply) GetStatus() uint32 {
@@ -7685,7 +7842,7 @@ type ChunkRun struct {
 
 func (x *ChunkRun) Reset() {
 	*x = ChunkRun{}
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7697,7 +7854,7 @@ func (x *ChunkRun) String() string {
 func (*ChunkRun) ProtoMessage() {}
 
 func (x *ChunkRun) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7710,7 +7867,7 @@ func (x *ChunkRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkRun.ProtoReflect.Descriptor instead.
 func (*ChunkRun) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ChunkRun) GetFirst() *Chunk {
@@ -7742,7 +7899,7 @@ type ReplyPart struct {
 
 func (x *ReplyPart) Reset() {
 	*x = ReplyPart{}
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7754,7 +7911,7 @@ func (x *ReplyPart) String() string {
 func (*ReplyPart) ProtoMessage() {}
 
 func (x *ReplyPart) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7767,7 +7924,7 @@ func (x *ReplyPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyPart.ProtoReflect.Descriptor instead.
 func (*ReplyPart) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ReplyPart) GetStatus() uint32 {
@@ -7809,7 +7966,7 @@ type PoolMark struct {
 
 func (x *PoolMark) Reset() {
 	*x = PoolMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7821,7 +7978,7 @@ func (x *PoolMark) String() string {
 func (*PoolMark) ProtoMessage() {}
 
 func (x *PoolMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7834,7 +7991,7 @@ func (x *PoolMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolMark.ProtoReflect.Descriptor instead.
 func (*PoolMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *PoolMark) GetPercent() uint32 {
@@ -7864,7 +8021,7 @@ type OriginState struct {
 
 func (x *OriginState) Reset() {
 	*x = OriginState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7876,7 +8033,7 @@ func (x *OriginState) String() string {
 func (*OriginState) ProtoMessage() {}
 
 func (x *OriginState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7889,7 +8046,7 @@ func (x *OriginState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OriginState.ProtoReflect.Descriptor instead.
 func (*OriginState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *OriginState) GetVolume() *Volume {
@@ -7921,23 +8078,24 @@ func (x *OriginState) GetChunks() []*Chunk {
 }
 
 type StoreUsage struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Store         []byte                 `protobuf:"bytes,1,opt,name=store,proto3" json:"store,omitempty"`
-	CapacityBytes uint64                 `protobuf:"varint,2,opt,name=capacity_bytes,json=capacityBytes,proto3" json:"capacity_bytes,omitempty"` // advertised
-	UsedBytes     uint64                 `protobuf:"varint,3,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`             // segments not free
-	LiveBytes     uint64                 `protobuf:"varint,4,opt,name=live_bytes,json=liveBytes,proto3" json:"live_bytes,omitempty"`             // live blocks
-	State         string                 `protobuf:"bytes,5,opt,name=state,proto3" json:"state,omitempty"`                                       // ok, failed: why
-	Run           uint64                 `protobuf:"varint,120,opt,name=run,proto3" json:"run,omitempty"`                                        // the store's run, and the LSN that is durable in it; 0: not told
-	Lsn           uint64                 `protobuf:"varint,121,opt,name=lsn,proto3" json:"lsn,omitempty"`
-	RoomBytes     *uint64                `protobuf:"varint,140,opt,name=room_bytes,json=roomBytes,proto3,oneof" json:"room_bytes,omitempty"` // for blocks that are not there yet; what is there can be written over without any
-	RoomBelow     bool                   `protobuf:"varint,141,opt,name=room_below,json=roomBelow,proto3" json:"room_below,omitempty"`       // it is the file system under the store that has no more
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Store          []byte                 `protobuf:"bytes,1,opt,name=store,proto3" json:"store,omitempty"`
+	CapacityBytes  uint64                 `protobuf:"varint,2,opt,name=capacity_bytes,json=capacityBytes,proto3" json:"capacity_bytes,omitempty"` // advertised
+	UsedBytes      uint64                 `protobuf:"varint,3,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`             // segments not free
+	LiveBytes      uint64                 `protobuf:"varint,4,opt,name=live_bytes,json=liveBytes,proto3" json:"live_bytes,omitempty"`             // live blocks
+	State          string                 `protobuf:"bytes,5,opt,name=state,proto3" json:"state,omitempty"`                                       // ok, failed: why
+	Run            uint64                 `protobuf:"varint,120,opt,name=run,proto3" json:"run,omitempty"`                                        // the store's run, and the LSN that is durable in it; 0: not told
+	Lsn            uint64                 `protobuf:"varint,121,opt,name=lsn,proto3" json:"lsn,omitempty"`
+	RoomBytes      *uint64                `protobuf:"varint,140,opt,name=room_bytes,json=roomBytes,proto3,oneof" json:"room_bytes,omitempty"`                 // for blocks that are not there yet; what is there can be written over without any
+	RoomBelow      bool                   `protobuf:"varint,141,opt,name=room_below,json=roomBelow,proto3" json:"room_below,omitempty"`                       // it is the file system under the store that has no more
+	DamagedVolumes []uint64               `protobuf:"varint,760,rep,packed,name=damaged_volumes,json=damagedVolumes,proto3" json:"damaged_volumes,omitempty"` // in heartbeats: volumes with blocks that this store cannot read
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *StoreUsage) Reset() {
 	*x = StoreUsage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7949,7 +8107,7 @@ func (x *StoreUsage) String() string {
 func (*StoreUsage) ProtoMessage() {}
 
 func (x *StoreUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7962,7 +8120,7 @@ func (x *StoreUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreUsage.ProtoReflect.Descriptor instead.
 func (*StoreUsage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *StoreUsage) GetStore() []byte {
@@ -8028,6 +8186,13 @@ func (x *StoreUsage) GetRoomBelow() bool {
 	return false
 }
 
+func (x *StoreUsage) GetDamagedVolumes() []uint64 {
+	if x != nil {
+		return x.DamagedVolumes
+	}
+	return nil
+}
+
 type StoreState struct {
 	state              protoimpl.MessageState `protogen:"open.v1"`
 	Store              *Store                 `protobuf:"bytes,1,opt,name=store,proto3" json:"store,omitempty"`
@@ -8043,7 +8208,7 @@ type StoreState struct {
 
 func (x *StoreState) Reset() {
 	*x = StoreState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8055,7 +8220,7 @@ func (x *StoreState) String() string {
 func (*StoreState) ProtoMessage() {}
 
 func (x *StoreState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8068,7 +8233,7 @@ func (x *StoreState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreState.ProtoReflect.Descriptor instead.
 func (*StoreState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *StoreState) GetStore() *Store {
@@ -8135,7 +8300,7 @@ type HostState struct {
 
 func (x *HostState) Reset() {
 	*x = HostState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8147,7 +8312,7 @@ func (x *HostState) String() string {
 func (*HostState) ProtoMessage() {}
 
 func (x *HostState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8160,7 +8325,7 @@ func (x *HostState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostState.ProtoReflect.Descriptor instead.
 func (*HostState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *HostState) GetHost() *Host {
@@ -8223,7 +8388,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8235,7 +8400,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8248,7 +8413,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *Lease) GetVolumeId() uint64 {
@@ -8272,6 +8437,67 @@ func (x *Lease) GetUngranted() bool {
 	return false
 }
 
+// VolumeTrouble is what a host reports about a volume that the metadata has attached there.
+type VolumeTrouble struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	VolumeId      uint64                 `protobuf:"varint,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
+	NotServing    string                 `protobuf:"bytes,2,opt,name=not_serving,json=notServing,proto3" json:"not_serving,omitempty"` // why requests wait or fail; empty: they do not
+	Unreachable   [][]byte               `protobuf:"bytes,3,rep,name=unreachable,proto3" json:"unreachable,omitempty"`                 // in-sync stores that the gateway does not reach
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VolumeTrouble) Reset() {
+	*x = VolumeTrouble{}
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VolumeTrouble) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VolumeTrouble) ProtoMessage() {}
+
+func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VolumeTrouble.ProtoReflect.Descriptor instead.
+func (*VolumeTrouble) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
+}
+
+func (x *VolumeTrouble) GetVolumeId() uint64 {
+	if x != nil {
+		return x.VolumeId
+	}
+	return 0
+}
+
+func (x *VolumeTrouble) GetNotServing() string {
+	if x != nil {
+		return x.NotServing
+	}
+	return ""
+}
+
+func (x *VolumeTrouble) GetUnreachable() [][]byte {
+	if x != nil {
+		return x.Unreachable
+	}
+	return nil
+}
+
 type RenewRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Host          string                 `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
@@ -8284,13 +8510,14 @@ type RenewRequest struct {
 	Stopping      bool                   `protobuf:"varint,190,opt,name=stopping,proto3" json:"stopping,omitempty"`                // the host is about to stop, and asks only who else is
 	Trust         uint64                 `protobuf:"varint,200,opt,name=trust,proto3" json:"trust,omitempty"`                      // the number of its list of keys, plus one; 0: it keeps none
 	AuditEnd      string                 `protobuf:"bytes,290,opt,name=audit_end,json=auditEnd,proto3" json:"audit_end,omitempty"` // as AuditEnd.sha256, of the host's file
+	Troubles      []*VolumeTrouble       `protobuf:"bytes,760,rep,name=troubles,proto3" json:"troubles,omitempty"`                 // volumes of this host that it does not serve, or not with all replicas
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8302,7 +8529,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8315,7 +8542,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *RenewRequest) GetHost() string {
@@ -8388,6 +8615,13 @@ func (x *RenewRequest) GetAuditEnd() string {
 	return ""
 }
 
+func (x *RenewRequest) GetTroubles() []*VolumeTrouble {
+	if x != nil {
+		return x.Troubles
+	}
+	return nil
+}
+
 type RenewReply struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Status         uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
@@ -8414,7 +8648,7 @@ type RenewReply struct {
 
 func (x *RenewReply) Reset() {
 	*x = RenewReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8426,7 +8660,7 @@ func (x *RenewReply) String() string {
 func (*RenewReply) ProtoMessage() {}
 
 func (x *RenewReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8439,7 +8673,7 @@ func (x *RenewReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
 func (*RenewReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *RenewReply) GetStatus() uint32 {
@@ -8578,7 +8812,7 @@ type NodeRequest struct {
 
 func (x *NodeRequest) Reset() {
 	*x = NodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8590,7 +8824,7 @@ func (x *NodeRequest) String() string {
 func (*NodeRequest) ProtoMessage() {}
 
 func (x *NodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8603,7 +8837,7 @@ func (x *NodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeRequest.ProtoReflect.Descriptor instead.
 func (*NodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *NodeRequest) GetTermOnly() bool {
@@ -8659,7 +8893,7 @@ type NodeReply struct {
 
 func (x *NodeReply) Reset() {
 	*x = NodeReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8671,7 +8905,7 @@ func (x *NodeReply) String() string {
 func (*NodeReply) ProtoMessage() {}
 
 func (x *NodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8684,7 +8918,7 @@ func (x *NodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReply.ProtoReflect.Descriptor instead.
 func (*NodeReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *NodeReply) GetId() string {
@@ -8921,7 +9155,7 @@ type Work struct {
 
 func (x *Work) Reset() {
 	*x = Work{}
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8933,7 +9167,7 @@ func (x *Work) String() string {
 func (*Work) ProtoMessage() {}
 
 func (x *Work) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8946,7 +9180,7 @@ func (x *Work) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Work.ProtoReflect.Descriptor instead.
 func (*Work) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *Work) GetWhat() string {
@@ -9015,7 +9249,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9027,7 +9261,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9040,7 +9274,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -9071,7 +9305,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9083,7 +9317,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9096,7 +9330,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *Change) GetWhat() isChange_What {
@@ -9235,7 +9469,7 @@ type WatchReply struct {
 
 func (x *WatchReply) Reset() {
 	*x = WatchReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9247,7 +9481,7 @@ func (x *WatchReply) String() string {
 func (*WatchReply) ProtoMessage() {}
 
 func (x *WatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9260,7 +9494,7 @@ func (x *WatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchReply.ProtoReflect.Descriptor instead.
 func (*WatchReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *WatchReply) GetRevision() uint64 {
@@ -9302,7 +9536,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9314,7 +9548,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9327,7 +9561,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *AddNodeRequest) GetApiAddr() string {
@@ -9361,7 +9595,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9373,7 +9607,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9386,7 +9620,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -9415,7 +9649,7 @@ type NodesReply struct {
 
 func (x *NodesReply) Reset() {
 	*x = NodesReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9427,7 +9661,7 @@ func (x *NodesReply) String() string {
 func (*NodesReply) ProtoMessage() {}
 
 func (x *NodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9440,7 +9674,7 @@ func (x *NodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesReply.ProtoReflect.Descriptor instead.
 func (*NodesReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *NodesReply) GetStatus() uint32 {
@@ -9479,7 +9713,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9491,7 +9725,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9504,7 +9738,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
 }
 
 type BackupPiece struct {
@@ -9519,7 +9753,7 @@ type BackupPiece struct {
 
 func (x *BackupPiece) Reset() {
 	*x = BackupPiece{}
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9531,7 +9765,7 @@ func (x *BackupPiece) String() string {
 func (*BackupPiece) ProtoMessage() {}
 
 func (x *BackupPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9544,7 +9778,7 @@ func (x *BackupPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPiece.ProtoReflect.Descriptor instead.
 func (*BackupPiece) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *BackupPiece) GetStatus() uint32 {
@@ -9637,7 +9871,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aFilling\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\x1a\n" +
 	"\breplaces\x18\x02 \x01(\fR\breplaces\x12\x12\n" +
-	"\x04wish\x18P \x01(\bR\x04wish\"\xbf\f\n" +
+	"\x04wish\x18P \x01(\bR\x04wish\"\xf0\f\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +
@@ -9697,10 +9931,30 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"originKeys\x12\x19\n" +
 	"\aparting\x18\xa2\x02 \x01(\bR\aparting\x12\x17\n" +
 	"\x06client\x18\xac\x02 \x01(\tR\x06client\x12\x1b\n" +
-	"\bunleased\x18\xad\x02 \x01(\bR\bunleased\x1a7\n" +
+	"\bunleased\x18\xad\x02 \x01(\bR\bunleased\x12/\n" +
+	"\x06health\x18\xf8\x05 \x01(\v2\x16.cairn.v1.VolumeHealthR\x06health\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"`\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x99\x02\n" +
+	"\fVolumeHealth\x12\x14\n" +
+	"\x05state\x18\x01 \x01(\tR\x05state\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\x122\n" +
+	"\x05cause\x18\x03 \x01(\x0e2\x1c.cairn.v1.VolumeHealth.CauseR\x05cause\x12#\n" +
+	"\rreplicas_left\x18\x04 \x01(\rR\freplicasLeft\x12\x1a\n" +
+	"\bexpected\x18\x05 \x01(\bR\bexpected\"f\n" +
+	"\x05Cause\x12\b\n" +
+	"\x04NONE\x10\x00\x12\f\n" +
+	"\bREPLICAS\x10\x01\x12\f\n" +
+	"\bUNSERVED\x10\x02\x12\n" +
+	"\n" +
+	"\x06ORIGIN\x10\x03\x12\a\n" +
+	"\x03KEY\x10\x04\x12\n" +
+	"\n" +
+	"\x06CLOSED\x10\x05\x12\n" +
+	"\n" +
+	"\x06DAMAGE\x10\x06\x12\n" +
+	"\n" +
+	"\x06WANTED\x10\a\"`\n" +
 	"\tRecovered\x12\x17\n" +
 	"\aunix_ns\x18\x01 \x01(\x03R\x06unixNs\x12\x10\n" +
 	"\x03who\x18\x02 \x01(\tR\x03who\x12\x14\n" +
@@ -10177,7 +10431,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fMemberResult\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\x96\a\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\xb8\a\n" +
 	"\fQueryRequest\x12\x18\n" +
 	"\x06volume\x18\x01 \x01(\tH\x00R\x06volume\x12\x1a\n" +
 	"\avolumes\x18\x02 \x01(\bH\x00R\avolumes\x12\x16\n" +
@@ -10209,7 +10463,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
 	"for_tenant\x18\xd2\x01 \x01(\tR\tforTenant\x12\x1c\n" +
 	"\twith_runs\x18\xa2\x01 \x01(\bR\bwithRuns\x12(\n" +
-	"\x06grants\x18\xe7\x01 \x03(\v2\x0f.cairn.v1.GrantR\x06grantsB\x03\n" +
+	"\x06grants\x18\xe7\x01 \x03(\v2\x0f.cairn.v1.GrantR\x06grants\x12 \n" +
+	"\vwith_health\x18\xf8\x05 \x01(\bR\n" +
+	"withHealthB\x03\n" +
 	"\x01q\"8\n" +
 	"\n" +
 	"GiveVolume\x12\x16\n" +
@@ -10278,7 +10534,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05layer\x18\x02 \x01(\rR\x05layer\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x12'\n" +
-	"\x06chunks\x18\x04 \x03(\v2\x0f.cairn.v1.ChunkR\x06chunks\"\x95\x02\n" +
+	"\x06chunks\x18\x04 \x03(\v2\x0f.cairn.v1.ChunkR\x06chunks\"\xbf\x02\n" +
 	"\n" +
 	"StoreUsage\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12%\n" +
@@ -10293,7 +10549,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
 	"room_bytes\x18\x8c\x01 \x01(\x04H\x00R\troomBytes\x88\x01\x01\x12\x1e\n" +
 	"\n" +
-	"room_below\x18\x8d\x01 \x01(\bR\troomBelowB\r\n" +
+	"room_below\x18\x8d\x01 \x01(\bR\troomBelow\x12(\n" +
+	"\x0fdamaged_volumes\x18\xf8\x05 \x03(\x04R\x0edamagedVolumesB\r\n" +
 	"\v_room_bytes\"\x82\x02\n" +
 	"\n" +
 	"StoreState\x12%\n" +
@@ -10318,7 +10575,12 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05Lease\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x1d\n" +
-	"\tungranted\x18\xe6\x01 \x01(\bR\tungranted\"\xd4\x02\n" +
+	"\tungranted\x18\xe6\x01 \x01(\bR\tungranted\"o\n" +
+	"\rVolumeTrouble\x12\x1b\n" +
+	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x1f\n" +
+	"\vnot_serving\x18\x02 \x01(\tR\n" +
+	"notServing\x12 \n" +
+	"\vunreachable\x18\x03 \x03(\fR\vunreachable\"\x8a\x03\n" +
 	"\fRenewRequest\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x18\n" +
 	"\asession\x18\x02 \x01(\tR\asession\x12'\n" +
@@ -10329,7 +10591,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\bmachines\x18Q \x03(\tR\bmachines\x12\x1b\n" +
 	"\bstopping\x18\xbe\x01 \x01(\bR\bstopping\x12\x15\n" +
 	"\x05trust\x18\xc8\x01 \x01(\x04R\x05trust\x12\x1c\n" +
-	"\taudit_end\x18\xa2\x02 \x01(\tR\bauditEnd\"\xc5\x04\n" +
+	"\taudit_end\x18\xa2\x02 \x01(\tR\bauditEnd\x124\n" +
+	"\btroubles\x18\xf8\x05 \x03(\v2\x17.cairn.v1.VolumeTroubleR\btroubles\"\xc5\x04\n" +
 	"\n" +
 	"RenewReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
@@ -10472,340 +10735,346 @@ func file_proto_pb_meta_proto_rawDescGZIP() []byte {
 	return file_proto_pb_meta_proto_rawDescData
 }
 
-var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 108)
+var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 110)
 var file_proto_pb_meta_proto_goTypes = []any{
 	(ChunkState)(0),           // 0: cairn.v1.ChunkState
-	(ChunkMove_Step)(0),       // 1: cairn.v1.ChunkMove.Step
-	(*Store)(nil),             // 2: cairn.v1.Store
-	(*Host)(nil),              // 3: cairn.v1.Host
-	(*Member)(nil),            // 4: cairn.v1.Member
-	(*Chunk)(nil),             // 5: cairn.v1.Chunk
-	(*Filling)(nil),           // 6: cairn.v1.Filling
-	(*Volume)(nil),            // 7: cairn.v1.Volume
-	(*Recovered)(nil),         // 8: cairn.v1.Recovered
-	(*Qos)(nil),               // 9: cairn.v1.Qos
-	(*Tenant)(nil),            // 10: cairn.v1.Tenant
-	(*Pool)(nil),              // 11: cairn.v1.Pool
-	(*JoinToken)(nil),         // 12: cairn.v1.JoinToken
-	(*VM)(nil),                // 13: cairn.v1.VM
-	(*Event)(nil),             // 14: cairn.v1.Event
-	(*Noticed)(nil),           // 15: cairn.v1.Noticed
-	(*AuditEnds)(nil),         // 16: cairn.v1.AuditEnds
-	(*AuditEnd)(nil),          // 17: cairn.v1.AuditEnd
-	(*Command)(nil),           // 18: cairn.v1.Command
-	(*LoseWitnesses)(nil),     // 19: cairn.v1.LoseWitnesses
-	(*NameWitnesses)(nil),     // 20: cairn.v1.NameWitnesses
-	(*BeginEpoch)(nil),        // 21: cairn.v1.BeginEpoch
-	(*LoseHost)(nil),          // 22: cairn.v1.LoseHost
-	(*LendVolume)(nil),        // 23: cairn.v1.LendVolume
-	(*MaintainHost)(nil),      // 24: cairn.v1.MaintainHost
-	(*RetireStore)(nil),       // 25: cairn.v1.RetireStore
-	(*RemoveStore)(nil),       // 26: cairn.v1.RemoveStore
-	(*SetHost)(nil),           // 27: cairn.v1.SetHost
-	(*RemoveHost)(nil),        // 28: cairn.v1.RemoveHost
-	(*MakeToken)(nil),         // 29: cairn.v1.MakeToken
-	(*RevokeToken)(nil),       // 30: cairn.v1.RevokeToken
-	(*Note)(nil),              // 31: cairn.v1.Note
-	(*Housekeeping)(nil),      // 32: cairn.v1.Housekeeping
-	(*MoreCopies)(nil),        // 33: cairn.v1.MoreCopies
-	(*UndeleteVolume)(nil),    // 34: cairn.v1.UndeleteVolume
-	(*PurgeVolume)(nil),       // 35: cairn.v1.PurgeVolume
-	(*ShrinkVolume)(nil),      // 36: cairn.v1.ShrinkVolume
-	(*UndoShrink)(nil),        // 37: cairn.v1.UndoShrink
-	(*ChunkCopy)(nil),         // 38: cairn.v1.ChunkCopy
-	(*DroppedCopies)(nil),     // 39: cairn.v1.DroppedCopies
-	(*UpdateVolume)(nil),      // 40: cairn.v1.UpdateVolume
-	(*BeginRekey)(nil),        // 41: cairn.v1.BeginRekey
-	(*RecordKeys)(nil),        // 42: cairn.v1.RecordKeys
-	(*LayerKeys)(nil),         // 43: cairn.v1.LayerKeys
-	(*RemoveTenant)(nil),      // 44: cairn.v1.RemoveTenant
-	(*SetTenant)(nil),         // 45: cairn.v1.SetTenant
-	(*TrustVolume)(nil),       // 46: cairn.v1.TrustVolume
-	(*Header)(nil),            // 47: cairn.v1.Header
-	(*InitCluster)(nil),       // 48: cairn.v1.InitCluster
-	(*OpenSession)(nil),       // 49: cairn.v1.OpenSession
-	(*RegisterHost)(nil),      // 50: cairn.v1.RegisterHost
-	(*AdoptKey)(nil),          // 51: cairn.v1.AdoptKey
-	(*RegisterStore)(nil),     // 52: cairn.v1.RegisterStore
-	(*StoreRuns)(nil),         // 53: cairn.v1.StoreRuns
-	(*StoreMark)(nil),         // 54: cairn.v1.StoreMark
-	(*MarkStores)(nil),        // 55: cairn.v1.MarkStores
-	(*CreateVolume)(nil),      // 56: cairn.v1.CreateVolume
-	(*CreateVolumes)(nil),     // 57: cairn.v1.CreateVolumes
-	(*RenameVolume)(nil),      // 58: cairn.v1.RenameVolume
-	(*ResizeVolume)(nil),      // 59: cairn.v1.ResizeVolume
-	(*DeleteVolume)(nil),      // 60: cairn.v1.DeleteVolume
-	(*Attach)(nil),            // 61: cairn.v1.Attach
-	(*StoreCopy)(nil),         // 62: cairn.v1.StoreCopy
-	(*RecoverVolume)(nil),     // 63: cairn.v1.RecoverVolume
-	(*HandOver)(nil),          // 64: cairn.v1.HandOver
-	(*ChunkMove)(nil),         // 65: cairn.v1.ChunkMove
-	(*MoveChunks)(nil),        // 66: cairn.v1.MoveChunks
-	(*SetReplicas)(nil),       // 67: cairn.v1.SetReplicas
-	(*Detach)(nil),            // 68: cairn.v1.Detach
-	(*Allocate)(nil),          // 69: cairn.v1.Allocate
-	(*MemberChange)(nil),      // 70: cairn.v1.MemberChange
-	(*ChangeMembers)(nil),     // 71: cairn.v1.ChangeMembers
-	(*PutVM)(nil),             // 72: cairn.v1.PutVM
-	(*DeleteVM)(nil),          // 73: cairn.v1.DeleteVM
-	(*Result)(nil),            // 74: cairn.v1.Result
-	(*MemberResult)(nil),      // 75: cairn.v1.MemberResult
-	(*QueryRequest)(nil),      // 76: cairn.v1.QueryRequest
-	(*GiveVolume)(nil),        // 77: cairn.v1.GiveVolume
-	(*GoneVolumes)(nil),       // 78: cairn.v1.GoneVolumes
-	(*Events)(nil),            // 79: cairn.v1.Events
-	(*PlaceVM)(nil),           // 80: cairn.v1.PlaceVM
-	(*QueryReply)(nil),        // 81: cairn.v1.QueryReply
-	(*ChunkRun)(nil),          // 82: cairn.v1.ChunkRun
-	(*ReplyPart)(nil),         // 83: cairn.v1.ReplyPart
-	(*PoolMark)(nil),          // 84: cairn.v1.PoolMark
-	(*OriginState)(nil),       // 85: cairn.v1.OriginState
-	(*StoreUsage)(nil),        // 86: cairn.v1.StoreUsage
-	(*StoreState)(nil),        // 87: cairn.v1.StoreState
-	(*HostState)(nil),         // 88: cairn.v1.HostState
-	(*Lease)(nil),             // 89: cairn.v1.Lease
-	(*RenewRequest)(nil),      // 90: cairn.v1.RenewRequest
-	(*RenewReply)(nil),        // 91: cairn.v1.RenewReply
-	(*NodeRequest)(nil),       // 92: cairn.v1.NodeRequest
-	(*NodeReply)(nil),         // 93: cairn.v1.NodeReply
-	(*Work)(nil),              // 94: cairn.v1.Work
-	(*WatchRequest)(nil),      // 95: cairn.v1.WatchRequest
-	(*Change)(nil),            // 96: cairn.v1.Change
-	(*WatchReply)(nil),        // 97: cairn.v1.WatchReply
-	(*AddNodeRequest)(nil),    // 98: cairn.v1.AddNodeRequest
-	(*RemoveNodeRequest)(nil), // 99: cairn.v1.RemoveNodeRequest
-	(*NodesReply)(nil),        // 100: cairn.v1.NodesReply
-	(*BackupRequest)(nil),     // 101: cairn.v1.BackupRequest
-	(*BackupPiece)(nil),       // 102: cairn.v1.BackupPiece
-	nil,                       // 103: cairn.v1.Host.LabelsEntry
-	nil,                       // 104: cairn.v1.Host.WrapsEntry
-	nil,                       // 105: cairn.v1.Volume.TagsEntry
-	nil,                       // 106: cairn.v1.VM.RolesEntry
-	nil,                       // 107: cairn.v1.UpdateVolume.SetTagsEntry
-	nil,                       // 108: cairn.v1.CreateVolume.TagsEntry
-	nil,                       // 109: cairn.v1.QueryReply.KeyFingerprintsEntry
-	(*HostPromise)(nil),       // 110: cairn.v1.HostPromise
-	(*Layer)(nil),             // 111: cairn.v1.Layer
-	(*Origin)(nil),            // 112: cairn.v1.Origin
-	(*VMNeeds)(nil),           // 113: cairn.v1.VMNeeds
-	(*VMQueue)(nil),           // 114: cairn.v1.VMQueue
-	(*NIC)(nil),               // 115: cairn.v1.NIC
-	(*PrepareSnapshot)(nil),   // 116: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),     // 117: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),    // 118: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),       // 119: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),    // 120: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),     // 121: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),        // 122: cairn.v1.PruneLayer
-	(*BindVM)(nil),            // 123: cairn.v1.BindVM
-	(*SetPlacement)(nil),      // 124: cairn.v1.SetPlacement
-	(*ChangeTrust)(nil),       // 125: cairn.v1.ChangeTrust
-	(*PutNetwork)(nil),        // 126: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),     // 127: cairn.v1.DeleteNetwork
-	(*Join)(nil),              // 128: cairn.v1.Join
-	(*KeyChange)(nil),         // 129: cairn.v1.KeyChange
-	(*Trust)(nil),             // 130: cairn.v1.Trust
-	(*Grant)(nil),             // 131: cairn.v1.Grant
-	(*LayersOf)(nil),          // 132: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),     // 133: cairn.v1.PlaceQuestion
-	(*VolumeLayers)(nil),      // 134: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),       // 135: cairn.v1.PlaceAnswer
-	(*Network)(nil),           // 136: cairn.v1.Network
-	(*Witnesses)(nil),         // 137: cairn.v1.Witnesses
-	(*VolumeHeat)(nil),        // 138: cairn.v1.VolumeHeat
-	(*VolumeWishes)(nil),      // 139: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),       // 140: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),  // 141: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),         // 142: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),    // 143: cairn.v1.ChangeKeyReply
+	(VolumeHealth_Cause)(0),   // 1: cairn.v1.VolumeHealth.Cause
+	(ChunkMove_Step)(0),       // 2: cairn.v1.ChunkMove.Step
+	(*Store)(nil),             // 3: cairn.v1.Store
+	(*Host)(nil),              // 4: cairn.v1.Host
+	(*Member)(nil),            // 5: cairn.v1.Member
+	(*Chunk)(nil),             // 6: cairn.v1.Chunk
+	(*Filling)(nil),           // 7: cairn.v1.Filling
+	(*Volume)(nil),            // 8: cairn.v1.Volume
+	(*VolumeHealth)(nil),      // 9: cairn.v1.VolumeHealth
+	(*Recovered)(nil),         // 10: cairn.v1.Recovered
+	(*Qos)(nil),               // 11: cairn.v1.Qos
+	(*Tenant)(nil),            // 12: cairn.v1.Tenant
+	(*Pool)(nil),              // 13: cairn.v1.Pool
+	(*JoinToken)(nil),         // 14: cairn.v1.JoinToken
+	(*VM)(nil),                // 15: cairn.v1.VM
+	(*Event)(nil),             // 16: cairn.v1.Event
+	(*Noticed)(nil),           // 17: cairn.v1.Noticed
+	(*AuditEnds)(nil),         // 18: cairn.v1.AuditEnds
+	(*AuditEnd)(nil),          // 19: cairn.v1.AuditEnd
+	(*Command)(nil),           // 20: cairn.v1.Command
+	(*LoseWitnesses)(nil),     // 21: cairn.v1.LoseWitnesses
+	(*NameWitnesses)(nil),     // 22: cairn.v1.NameWitnesses
+	(*BeginEpoch)(nil),        // 23: cairn.v1.BeginEpoch
+	(*LoseHost)(nil),          // 24: cairn.v1.LoseHost
+	(*LendVolume)(nil),        // 25: cairn.v1.LendVolume
+	(*MaintainHost)(nil),      // 26: cairn.v1.MaintainHost
+	(*RetireStore)(nil),       // 27: cairn.v1.RetireStore
+	(*RemoveStore)(nil),       // 28: cairn.v1.RemoveStore
+	(*SetHost)(nil),           // 29: cairn.v1.SetHost
+	(*RemoveHost)(nil),        // 30: cairn.v1.RemoveHost
+	(*MakeToken)(nil),         // 31: cairn.v1.MakeToken
+	(*RevokeToken)(nil),       // 32: cairn.v1.RevokeToken
+	(*Note)(nil),              // 33: cairn.v1.Note
+	(*Housekeeping)(nil),      // 34: cairn.v1.Housekeeping
+	(*MoreCopies)(nil),        // 35: cairn.v1.MoreCopies
+	(*UndeleteVolume)(nil),    // 36: cairn.v1.UndeleteVolume
+	(*PurgeVolume)(nil),       // 37: cairn.v1.PurgeVolume
+	(*ShrinkVolume)(nil),      // 38: cairn.v1.ShrinkVolume
+	(*UndoShrink)(nil),        // 39: cairn.v1.UndoShrink
+	(*ChunkCopy)(nil),         // 40: cairn.v1.ChunkCopy
+	(*DroppedCopies)(nil),     // 41: cairn.v1.DroppedCopies
+	(*UpdateVolume)(nil),      // 42: cairn.v1.UpdateVolume
+	(*BeginRekey)(nil),        // 43: cairn.v1.BeginRekey
+	(*RecordKeys)(nil),        // 44: cairn.v1.RecordKeys
+	(*LayerKeys)(nil),         // 45: cairn.v1.LayerKeys
+	(*RemoveTenant)(nil),      // 46: cairn.v1.RemoveTenant
+	(*SetTenant)(nil),         // 47: cairn.v1.SetTenant
+	(*TrustVolume)(nil),       // 48: cairn.v1.TrustVolume
+	(*Header)(nil),            // 49: cairn.v1.Header
+	(*InitCluster)(nil),       // 50: cairn.v1.InitCluster
+	(*OpenSession)(nil),       // 51: cairn.v1.OpenSession
+	(*RegisterHost)(nil),      // 52: cairn.v1.RegisterHost
+	(*AdoptKey)(nil),          // 53: cairn.v1.AdoptKey
+	(*RegisterStore)(nil),     // 54: cairn.v1.RegisterStore
+	(*StoreRuns)(nil),         // 55: cairn.v1.StoreRuns
+	(*StoreMark)(nil),         // 56: cairn.v1.StoreMark
+	(*MarkStores)(nil),        // 57: cairn.v1.MarkStores
+	(*CreateVolume)(nil),      // 58: cairn.v1.CreateVolume
+	(*CreateVolumes)(nil),     // 59: cairn.v1.CreateVolumes
+	(*RenameVolume)(nil),      // 60: cairn.v1.RenameVolume
+	(*ResizeVolume)(nil),      // 61: cairn.v1.ResizeVolume
+	(*DeleteVolume)(nil),      // 62: cairn.v1.DeleteVolume
+	(*Attach)(nil),            // 63: cairn.v1.Attach
+	(*StoreCopy)(nil),         // 64: cairn.v1.StoreCopy
+	(*RecoverVolume)(nil),     // 65: cairn.v1.RecoverVolume
+	(*HandOver)(nil),          // 66: cairn.v1.HandOver
+	(*ChunkMove)(nil),         // 67: cairn.v1.ChunkMove
+	(*MoveChunks)(nil),        // 68: cairn.v1.MoveChunks
+	(*SetReplicas)(nil),       // 69: cairn.v1.SetReplicas
+	(*Detach)(nil),            // 70: cairn.v1.Detach
+	(*Allocate)(nil),          // 71: cairn.v1.Allocate
+	(*MemberChange)(nil),      // 72: cairn.v1.MemberChange
+	(*ChangeMembers)(nil),     // 73: cairn.v1.ChangeMembers
+	(*PutVM)(nil),             // 74: cairn.v1.PutVM
+	(*DeleteVM)(nil),          // 75: cairn.v1.DeleteVM
+	(*Result)(nil),            // 76: cairn.v1.Result
+	(*MemberResult)(nil),      // 77: cairn.v1.MemberResult
+	(*QueryRequest)(nil),      // 78: cairn.v1.QueryRequest
+	(*GiveVolume)(nil),        // 79: cairn.v1.GiveVolume
+	(*GoneVolumes)(nil),       // 80: cairn.v1.GoneVolumes
+	(*Events)(nil),            // 81: cairn.v1.Events
+	(*PlaceVM)(nil),           // 82: cairn.v1.PlaceVM
+	(*QueryReply)(nil),        // 83: cairn.v1.QueryReply
+	(*ChunkRun)(nil),          // 84: cairn.v1.ChunkRun
+	(*ReplyPart)(nil),         // 85: cairn.v1.ReplyPart
+	(*PoolMark)(nil),          // 86: cairn.v1.PoolMark
+	(*OriginState)(nil),       // 87: cairn.v1.OriginState
+	(*StoreUsage)(nil),        // 88: cairn.v1.StoreUsage
+	(*StoreState)(nil),        // 89: cairn.v1.StoreState
+	(*HostState)(nil),         // 90: cairn.v1.HostState
+	(*Lease)(nil),             // 91: cairn.v1.Lease
+	(*VolumeTrouble)(nil),     // 92: cairn.v1.VolumeTrouble
+	(*RenewRequest)(nil),      // 93: cairn.v1.RenewRequest
+	(*RenewReply)(nil),        // 94: cairn.v1.RenewReply
+	(*NodeRequest)(nil),       // 95: cairn.v1.NodeRequest
+	(*NodeReply)(nil),         // 96: cairn.v1.NodeReply
+	(*Work)(nil),              // 97: cairn.v1.Work
+	(*WatchRequest)(nil),      // 98: cairn.v1.WatchRequest
+	(*Change)(nil),            // 99: cairn.v1.Change
+	(*WatchReply)(nil),        // 100: cairn.v1.WatchReply
+	(*AddNodeRequest)(nil),    // 101: cairn.v1.AddNodeRequest
+	(*RemoveNodeRequest)(nil), // 102: cairn.v1.RemoveNodeRequest
+	(*NodesReply)(nil),        // 103: cairn.v1.NodesReply
+	(*BackupRequest)(nil),     // 104: cairn.v1.BackupRequest
+	(*BackupPiece)(nil),       // 105: cairn.v1.BackupPiece
+	nil,                       // 106: cairn.v1.Host.LabelsEntry
+	nil,                       // 107: cairn.v1.Host.WrapsEntry
+	nil,                       // 108: cairn.v1.Volume.TagsEntry
+	nil,                       // 109: cairn.v1.VM.RolesEntry
+	nil,                       // 110: cairn.v1.UpdateVolume.SetTagsEntry
+	nil,                       // 111: cairn.v1.CreateVolume.TagsEntry
+	nil,                       // 112: cairn.v1.QueryReply.KeyFingerprintsEntry
+	(*HostPromise)(nil),       // 113: cairn.v1.HostPromise
+	(*Layer)(nil),             // 114: cairn.v1.Layer
+	(*Origin)(nil),            // 115: cairn.v1.Origin
+	(*VMNeeds)(nil),           // 116: cairn.v1.VMNeeds
+	(*VMQueue)(nil),           // 117: cairn.v1.VMQueue
+	(*NIC)(nil),               // 118: cairn.v1.NIC
+	(*PrepareSnapshot)(nil),   // 119: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),     // 120: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),    // 121: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),       // 122: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),    // 123: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),     // 124: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),        // 125: cairn.v1.PruneLayer
+	(*BindVM)(nil),            // 126: cairn.v1.BindVM
+	(*SetPlacement)(nil),      // 127: cairn.v1.SetPlacement
+	(*ChangeTrust)(nil),       // 128: cairn.v1.ChangeTrust
+	(*PutNetwork)(nil),        // 129: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),     // 130: cairn.v1.DeleteNetwork
+	(*Join)(nil),              // 131: cairn.v1.Join
+	(*KeyChange)(nil),         // 132: cairn.v1.KeyChange
+	(*Trust)(nil),             // 133: cairn.v1.Trust
+	(*Grant)(nil),             // 134: cairn.v1.Grant
+	(*LayersOf)(nil),          // 135: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),     // 136: cairn.v1.PlaceQuestion
+	(*VolumeLayers)(nil),      // 137: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),       // 138: cairn.v1.PlaceAnswer
+	(*Network)(nil),           // 139: cairn.v1.Network
+	(*Witnesses)(nil),         // 140: cairn.v1.Witnesses
+	(*VolumeHeat)(nil),        // 141: cairn.v1.VolumeHeat
+	(*VolumeWishes)(nil),      // 142: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),       // 143: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),  // 144: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),         // 145: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),    // 146: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
-	103, // 0: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
-	110, // 1: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
-	104, // 2: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
+	106, // 0: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
+	113, // 1: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
+	107, // 2: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
 	0,   // 3: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
-	6,   // 4: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
-	4,   // 5: cairn.v1.Volume.members:type_name -> cairn.v1.Member
-	105, // 6: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
-	9,   // 7: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	111, // 8: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	112, // 9: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
-	8,   // 10: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
-	113, // 11: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	114, // 12: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	115, // 13: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	106, // 14: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
-	15,  // 15: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
-	16,  // 16: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
-	17,  // 17: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
-	17,  // 18: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	49,  // 19: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
-	50,  // 20: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
-	52,  // 21: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
-	56,  // 22: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
-	58,  // 23: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
-	59,  // 24: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
-	60,  // 25: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
-	61,  // 26: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
-	68,  // 27: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
-	69,  // 28: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
-	71,  // 29: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
-	72,  // 30: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
-	73,  // 31: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
-	48,  // 32: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
-	27,  // 33: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
-	28,  // 34: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
-	29,  // 35: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
-	30,  // 36: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
-	31,  // 37: cairn.v1.Command.note:type_name -> cairn.v1.Note
-	32,  // 38: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
-	34,  // 39: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
-	35,  // 40: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
-	36,  // 41: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
-	37,  // 42: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
-	40,  // 43: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
-	45,  // 44: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
-	46,  // 45: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
-	39,  // 46: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
-	66,  // 47: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
-	67,  // 48: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
-	64,  // 49: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	116, // 50: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	117, // 51: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	118, // 52: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	119, // 53: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	120, // 54: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	121, // 55: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	122, // 56: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	123, // 57: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	124, // 58: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
-	25,  // 59: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
-	26,  // 60: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
-	55,  // 61: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	57,  // 62: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
-	63,  // 63: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
-	23,  // 64: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
-	24,  // 65: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
-	44,  // 66: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	125, // 67: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	126, // 68: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	127, // 69: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
-	21,  // 70: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
-	22,  // 71: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
-	20,  // 72: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
-	19,  // 73: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
-	41,  // 74: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
-	42,  // 75: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
-	51,  // 76: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	15,  // 77: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	54,  // 78: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	33,  // 79: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	128, // 80: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	129, // 81: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	130, // 82: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	38,  // 83: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	107, // 84: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	9,   // 85: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	43,  // 86: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	47,  // 87: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	3,   // 88: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	2,   // 89: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	53,  // 90: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	54,  // 91: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	108, // 92: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	9,   // 93: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	56,  // 94: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	62,  // 95: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	5,   // 96: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	64,  // 97: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	123, // 98: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	1,   // 99: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	65,  // 100: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	5,   // 101: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	70,  // 102: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	13,  // 103: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	7,   // 104: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	5,   // 105: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	75,  // 106: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	13,  // 107: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	7,   // 108: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	131, // 109: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	78,  // 110: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	79,  // 111: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	80,  // 112: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	132, // 113: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	133, // 114: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	77,  // 115: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	131, // 116: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	7,   // 117: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	5,   // 118: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	88,  // 119: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	13,  // 120: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	14,  // 121: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	93,  // 122: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	10,  // 123: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	11,  // 124: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	12,  // 125: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	38,  // 126: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	134, // 127: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	85,  // 128: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	135, // 129: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	84,  // 130: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	82,  // 131: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	130, // 132: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	131, // 133: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	136, // 134: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	137, // 135: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	109, // 136: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	5,   // 137: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	7,   // 138: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	5,   // 139: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	2,   // 140: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	86,  // 141: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	3,   // 142: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	87,  // 143: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	89,  // 144: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	89,  // 145: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	86,  // 146: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	138, // 147: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	89,  // 148: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	7,   // 149: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	13,  // 150: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	139, // 151: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	130, // 152: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	131, // 153: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	93,  // 154: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	94,  // 155: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	96,  // 156: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	93,  // 157: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	18,  // 158: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	76,  // 159: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	76,  // 160: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	90,  // 161: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	92,  // 162: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	95,  // 163: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	98,  // 164: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	99,  // 165: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	140, // 166: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	141, // 167: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	101, // 168: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	74,  // 169: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	81,  // 170: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	83,  // 171: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	91,  // 172: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	93,  // 173: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	97,  // 174: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	100, // 175: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	100, // 176: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	142, // 177: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	143, // 178: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	102, // 179: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	169, // [169:180] is the sub-list for method output_type
-	158, // [158:169] is the sub-list for method input_type
-	158, // [158:158] is the sub-list for extension type_name
-	158, // [158:158] is the sub-list for extension extendee
-	0,   // [0:158] is the sub-list for field type_name
+	7,   // 4: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
+	5,   // 5: cairn.v1.Volume.members:type_name -> cairn.v1.Member
+	108, // 6: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
+	11,  // 7: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
+	114, // 8: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	115, // 9: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	10,  // 10: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
+	9,   // 11: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
+	1,   // 12: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
+	116, // 13: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	117, // 14: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	118, // 15: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	109, // 16: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	17,  // 17: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
+	18,  // 18: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
+	19,  // 19: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
+	19,  // 20: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
+	51,  // 21: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
+	52,  // 22: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
+	54,  // 23: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
+	58,  // 24: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
+	60,  // 25: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
+	61,  // 26: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
+	62,  // 27: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
+	63,  // 28: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
+	70,  // 29: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
+	71,  // 30: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
+	73,  // 31: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
+	74,  // 32: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
+	75,  // 33: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
+	50,  // 34: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
+	29,  // 35: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
+	30,  // 36: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
+	31,  // 37: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
+	32,  // 38: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
+	33,  // 39: cairn.v1.Command.note:type_name -> cairn.v1.Note
+	34,  // 40: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
+	36,  // 41: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
+	37,  // 42: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
+	38,  // 43: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
+	39,  // 44: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
+	42,  // 45: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
+	47,  // 46: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
+	48,  // 47: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
+	41,  // 48: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
+	68,  // 49: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
+	69,  // 50: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
+	66,  // 51: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
+	119, // 52: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	120, // 53: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	121, // 54: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	122, // 55: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	123, // 56: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	124, // 57: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	125, // 58: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	126, // 59: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	127, // 60: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	27,  // 61: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
+	28,  // 62: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
+	57,  // 63: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
+	59,  // 64: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
+	65,  // 65: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
+	25,  // 66: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
+	26,  // 67: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
+	46,  // 68: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
+	128, // 69: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	129, // 70: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	130, // 71: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	23,  // 72: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
+	24,  // 73: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
+	22,  // 74: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
+	21,  // 75: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
+	43,  // 76: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
+	44,  // 77: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
+	53,  // 78: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
+	17,  // 79: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	56,  // 80: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	35,  // 81: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	131, // 82: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	132, // 83: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	133, // 84: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	40,  // 85: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	110, // 86: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	11,  // 87: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	45,  // 88: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	49,  // 89: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	4,   // 90: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	3,   // 91: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	55,  // 92: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	56,  // 93: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	111, // 94: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	11,  // 95: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	58,  // 96: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	64,  // 97: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	6,   // 98: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	66,  // 99: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	126, // 100: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	2,   // 101: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	67,  // 102: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	6,   // 103: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	72,  // 104: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	15,  // 105: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	8,   // 106: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	6,   // 107: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	77,  // 108: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	15,  // 109: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	8,   // 110: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	134, // 111: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	80,  // 112: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	81,  // 113: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	82,  // 114: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	135, // 115: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	136, // 116: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	79,  // 117: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	134, // 118: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	8,   // 119: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	6,   // 120: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	90,  // 121: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	15,  // 122: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	16,  // 123: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	96,  // 124: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	12,  // 125: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	13,  // 126: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	14,  // 127: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	40,  // 128: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	137, // 129: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	87,  // 130: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	138, // 131: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	86,  // 132: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	84,  // 133: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	133, // 134: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	134, // 135: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	139, // 136: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	140, // 137: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	112, // 138: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	6,   // 139: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	8,   // 140: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	6,   // 141: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	3,   // 142: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	88,  // 143: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	4,   // 144: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	89,  // 145: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	91,  // 146: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	91,  // 147: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	88,  // 148: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	141, // 149: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	92,  // 150: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	91,  // 151: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	8,   // 152: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	15,  // 153: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	142, // 154: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	133, // 155: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	134, // 156: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	96,  // 157: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	97,  // 158: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	99,  // 159: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	96,  // 160: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	20,  // 161: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	78,  // 162: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	78,  // 163: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	93,  // 164: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	95,  // 165: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	98,  // 166: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	101, // 167: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	102, // 168: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	143, // 169: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	144, // 170: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	104, // 171: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	76,  // 172: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	83,  // 173: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	85,  // 174: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	94,  // 175: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	96,  // 176: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	100, // 177: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	103, // 178: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	103, // 179: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	145, // 180: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	146, // 181: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	105, // 182: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	172, // [172:183] is the sub-list for method output_type
+	161, // [161:172] is the sub-list for method input_type
+	161, // [161:161] is the sub-list for extension type_name
+	161, // [161:161] is the sub-list for extension extendee
+	0,   // [0:161] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -10818,13 +11087,13 @@ func file_proto_pb_meta_proto_init() {
 	file_proto_pb_trust_proto_init()
 	file_proto_pb_nic_proto_init()
 	file_proto_pb_guard_proto_init()
-	file_proto_pb_meta_proto_msgTypes[13].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[14].OneofWrappers = []any{
 		(*Noticed_SilentHost)(nil),
 		(*Noticed_BackHost)(nil),
 		(*Noticed_PoolPercent)(nil),
 		(*Noticed_AuditEnds)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[16].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[17].OneofWrappers = []any{
 		(*Command_OpenSession)(nil),
 		(*Command_RegisterHost)(nil),
 		(*Command_RegisterStore)(nil),
@@ -10884,10 +11153,10 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_RecordKeys)(nil),
 		(*Command_AdoptKey)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[30].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[38].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[43].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[74].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[31].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[39].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[44].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[75].OneofWrappers = []any{
 		(*QueryRequest_Volume)(nil),
 		(*QueryRequest_Volumes)(nil),
 		(*QueryRequest_Hosts)(nil),
@@ -10906,8 +11175,8 @@ func file_proto_pb_meta_proto_init() {
 		(*QueryRequest_Give)(nil),
 		(*QueryRequest_Networks)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[84].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[94].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[85].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[96].OneofWrappers = []any{
 		(*Change_Volume)(nil),
 		(*Change_Host)(nil),
 		(*Change_Store)(nil),
@@ -10921,8 +11190,8 @@ func file_proto_pb_meta_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_meta_proto_rawDesc), len(file_proto_pb_meta_proto_rawDesc)),
-			NumEnums:      2,
-			NumMessages:   108,
+			NumEnums:      3,
+			NumMessages:   110,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
