@@ -194,6 +194,7 @@ var rights = map[string]Role{
 	"HostControl/ResumeVM":        own,
 	"HostControl/LookNow":         Host | work,
 	"HostControl/ScrubStore":      work,
+	"HostControl/FormatStore":     Admin,
 	"HostControl/AddRoute":        Admin,
 	"HostControl/RemoveRoute":     Admin,
 

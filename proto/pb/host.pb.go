@@ -23,6 +23,135 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type FormatStoreRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`    // as in the host's configuration
+	Erase         bool                   `protobuf:"varint,2,opt,name=erase,proto3" json:"erase,omitempty"` // destroy what the disk holds
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FormatStoreRequest) Reset() {
+	*x = FormatStoreRequest{}
+	mi := &file_proto_pb_host_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FormatStoreRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FormatStoreRequest) ProtoMessage() {}
+
+func (x *FormatStoreRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_host_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FormatStoreRequest.ProtoReflect.Descriptor instead.
+func (*FormatStoreRequest) Descriptor() ([]byte, []int) {
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *FormatStoreRequest) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *FormatStoreRequest) GetErase() bool {
+	if x != nil {
+		return x.Erase
+	}
+	return false
+}
+
+// DiskProblem is a configured disk that its host does not use.
+type DiskProblem struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	Why           string                 `protobuf:"bytes,2,opt,name=why,proto3" json:"why,omitempty"`
+	Remedy        string                 `protobuf:"bytes,3,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	Store         []byte                 `protobuf:"bytes,4,opt,name=store,proto3" json:"store,omitempty"` // the store that the host last had at this path; empty: none
+	SinceUnixNs   int64                  `protobuf:"varint,5,opt,name=since_unix_ns,json=sinceUnixNs,proto3" json:"since_unix_ns,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DiskProblem) Reset() {
+	*x = DiskProblem{}
+	mi := &file_proto_pb_host_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DiskProblem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DiskProblem) ProtoMessage() {}
+
+func (x *DiskProblem) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_host_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DiskProblem.ProtoReflect.Descriptor instead.
+func (*DiskProblem) Descriptor() ([]byte, []int) {
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *DiskProblem) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *DiskProblem) GetWhy() string {
+	if x != nil {
+		return x.Why
+	}
+	return ""
+}
+
+func (x *DiskProblem) GetRemedy() string {
+	if x != nil {
+		return x.Remedy
+	}
+	return ""
+}
+
+func (x *DiskProblem) GetStore() []byte {
+	if x != nil {
+		return x.Store
+	}
+	return nil
+}
+
+func (x *DiskProblem) GetSinceUnixNs() int64 {
+	if x != nil {
+		return x.SinceUnixNs
+	}
+	return 0
+}
+
 type StoreRef struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Store         []byte                 `protobuf:"bytes,1,opt,name=store,proto3" json:"store,omitempty"`
@@ -32,7 +161,7 @@ type StoreRef struct {
 
 func (x *StoreRef) Reset() {
 	*x = StoreRef{}
-	mi := &file_proto_pb_host_proto_msgTypes[0]
+	mi := &file_proto_pb_host_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -44,7 +173,7 @@ func (x *StoreRef) String() string {
 func (*StoreRef) ProtoMessage() {}
 
 func (x *StoreRef) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[0]
+	mi := &file_proto_pb_host_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -57,7 +186,7 @@ func (x *StoreRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreRef.ProtoReflect.Descriptor instead.
 func (*StoreRef) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{0}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *StoreRef) GetStore() []byte {
@@ -77,7 +206,7 @@ type ScrubStoreRequest struct {
 
 func (x *ScrubStoreRequest) Reset() {
 	*x = ScrubStoreRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[1]
+	mi := &file_proto_pb_host_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -89,7 +218,7 @@ func (x *ScrubStoreRequest) String() string {
 func (*ScrubStoreRequest) ProtoMessage() {}
 
 func (x *ScrubStoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[1]
+	mi := &file_proto_pb_host_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -102,7 +231,7 @@ func (x *ScrubStoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubStoreRequest.ProtoReflect.Descriptor instead.
 func (*ScrubStoreRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{1}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ScrubStoreRequest) GetStore() []byte {
@@ -141,7 +270,7 @@ type StoreReply struct {
 
 func (x *StoreReply) Reset() {
 	*x = StoreReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[2]
+	mi := &file_proto_pb_host_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -153,7 +282,7 @@ func (x *StoreReply) String() string {
 func (*StoreReply) ProtoMessage() {}
 
 func (x *StoreReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[2]
+	mi := &file_proto_pb_host_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -166,7 +295,7 @@ func (x *StoreReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreReply.ProtoReflect.Descriptor instead.
 func (*StoreReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{2}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *StoreReply) GetStatus() uint32 {
@@ -288,7 +417,7 @@ type ScrubState struct {
 
 func (x *ScrubState) Reset() {
 	*x = ScrubState{}
-	mi := &file_proto_pb_host_proto_msgTypes[3]
+	mi := &file_proto_pb_host_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -300,7 +429,7 @@ func (x *ScrubState) String() string {
 func (*ScrubState) ProtoMessage() {}
 
 func (x *ScrubState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[3]
+	mi := &file_proto_pb_host_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -313,7 +442,7 @@ func (x *ScrubState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubState.ProtoReflect.Descriptor instead.
 func (*ScrubState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{3}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ScrubState) GetRunning() bool {
@@ -413,7 +542,7 @@ type BadBlock struct {
 
 func (x *BadBlock) Reset() {
 	*x = BadBlock{}
-	mi := &file_proto_pb_host_proto_msgTypes[4]
+	mi := &file_proto_pb_host_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -425,7 +554,7 @@ func (x *BadBlock) String() string {
 func (*BadBlock) ProtoMessage() {}
 
 func (x *BadBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[4]
+	mi := &file_proto_pb_host_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -438,7 +567,7 @@ func (x *BadBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BadBlock.ProtoReflect.Descriptor instead.
 func (*BadBlock) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{4}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *BadBlock) GetVolumeId() uint64 {
@@ -485,7 +614,7 @@ type VolumeRef struct {
 
 func (x *VolumeRef) Reset() {
 	*x = VolumeRef{}
-	mi := &file_proto_pb_host_proto_msgTypes[5]
+	mi := &file_proto_pb_host_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -497,7 +626,7 @@ func (x *VolumeRef) String() string {
 func (*VolumeRef) ProtoMessage() {}
 
 func (x *VolumeRef) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[5]
+	mi := &file_proto_pb_host_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -510,7 +639,7 @@ func (x *VolumeRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeRef.ProtoReflect.Descriptor instead.
 func (*VolumeRef) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{5}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *VolumeRef) GetVolume() string {
@@ -530,7 +659,7 @@ type DetachVolumeRequest struct {
 
 func (x *DetachVolumeRequest) Reset() {
 	*x = DetachVolumeRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[6]
+	mi := &file_proto_pb_host_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -542,7 +671,7 @@ func (x *DetachVolumeRequest) String() string {
 func (*DetachVolumeRequest) ProtoMessage() {}
 
 func (x *DetachVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[6]
+	mi := &file_proto_pb_host_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -555,7 +684,7 @@ func (x *DetachVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DetachVolumeRequest.ProtoReflect.Descriptor instead.
 func (*DetachVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{6}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DetachVolumeRequest) GetVolume() string {
@@ -583,7 +712,7 @@ type VMRef struct {
 
 func (x *VMRef) Reset() {
 	*x = VMRef{}
-	mi := &file_proto_pb_host_proto_msgTypes[7]
+	mi := &file_proto_pb_host_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -595,7 +724,7 @@ func (x *VMRef) String() string {
 func (*VMRef) ProtoMessage() {}
 
 func (x *VMRef) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[7]
+	mi := &file_proto_pb_host_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -608,7 +737,7 @@ func (x *VMRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMRef.ProtoReflect.Descriptor instead.
 func (*VMRef) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{7}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *VMRef) GetVm() string {
@@ -645,7 +774,7 @@ type ShrinkVolumeRequest struct {
 
 func (x *ShrinkVolumeRequest) Reset() {
 	*x = ShrinkVolumeRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[8]
+	mi := &file_proto_pb_host_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -657,7 +786,7 @@ func (x *ShrinkVolumeRequest) String() string {
 func (*ShrinkVolumeRequest) ProtoMessage() {}
 
 func (x *ShrinkVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[8]
+	mi := &file_proto_pb_host_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -670,7 +799,7 @@ func (x *ShrinkVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShrinkVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ShrinkVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{8}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ShrinkVolumeRequest) GetVolume() string {
@@ -718,7 +847,7 @@ type HostReply struct {
 
 func (x *HostReply) Reset() {
 	*x = HostReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[9]
+	mi := &file_proto_pb_host_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -730,7 +859,7 @@ func (x *HostReply) String() string {
 func (*HostReply) ProtoMessage() {}
 
 func (x *HostReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[9]
+	mi := &file_proto_pb_host_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -743,7 +872,7 @@ func (x *HostReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostReply.ProtoReflect.Descriptor instead.
 func (*HostReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{9}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *HostReply) GetStatus() uint32 {
@@ -770,7 +899,7 @@ type BorrowRequest struct {
 
 func (x *BorrowRequest) Reset() {
 	*x = BorrowRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[10]
+	mi := &file_proto_pb_host_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -782,7 +911,7 @@ func (x *BorrowRequest) String() string {
 func (*BorrowRequest) ProtoMessage() {}
 
 func (x *BorrowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[10]
+	mi := &file_proto_pb_host_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -795,7 +924,7 @@ func (x *BorrowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BorrowRequest.ProtoReflect.Descriptor instead.
 func (*BorrowRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{10}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *BorrowRequest) GetVolume() string {
@@ -823,7 +952,7 @@ type BorrowReply struct {
 
 func (x *BorrowReply) Reset() {
 	*x = BorrowReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[11]
+	mi := &file_proto_pb_host_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -835,7 +964,7 @@ func (x *BorrowReply) String() string {
 func (*BorrowReply) ProtoMessage() {}
 
 func (x *BorrowReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[11]
+	mi := &file_proto_pb_host_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -848,7 +977,7 @@ func (x *BorrowReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BorrowReply.ProtoReflect.Descriptor instead.
 func (*BorrowReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{11}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *BorrowReply) GetStatus() uint32 {
@@ -889,7 +1018,7 @@ type AttachVolumeRequest struct {
 
 func (x *AttachVolumeRequest) Reset() {
 	*x = AttachVolumeRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[12]
+	mi := &file_proto_pb_host_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -901,7 +1030,7 @@ func (x *AttachVolumeRequest) String() string {
 func (*AttachVolumeRequest) ProtoMessage() {}
 
 func (x *AttachVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[12]
+	mi := &file_proto_pb_host_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -914,7 +1043,7 @@ func (x *AttachVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachVolumeRequest.ProtoReflect.Descriptor instead.
 func (*AttachVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{12}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *AttachVolumeRequest) GetVolume() string {
@@ -973,7 +1102,7 @@ type AttachVolumeReply struct {
 
 func (x *AttachVolumeReply) Reset() {
 	*x = AttachVolumeReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[13]
+	mi := &file_proto_pb_host_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -985,7 +1114,7 @@ func (x *AttachVolumeReply) String() string {
 func (*AttachVolumeReply) ProtoMessage() {}
 
 func (x *AttachVolumeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[13]
+	mi := &file_proto_pb_host_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -998,7 +1127,7 @@ func (x *AttachVolumeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachVolumeReply.ProtoReflect.Descriptor instead.
 func (*AttachVolumeReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{13}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AttachVolumeReply) GetStatus() uint32 {
@@ -1053,7 +1182,7 @@ type VolumeDeviceRequest struct {
 
 func (x *VolumeDeviceRequest) Reset() {
 	*x = VolumeDeviceRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[14]
+	mi := &file_proto_pb_host_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1065,7 +1194,7 @@ func (x *VolumeDeviceRequest) String() string {
 func (*VolumeDeviceRequest) ProtoMessage() {}
 
 func (x *VolumeDeviceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[14]
+	mi := &file_proto_pb_host_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1078,7 +1207,7 @@ func (x *VolumeDeviceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeDeviceRequest.ProtoReflect.Descriptor instead.
 func (*VolumeDeviceRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{14}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *VolumeDeviceRequest) GetVolume() string {
@@ -1106,7 +1235,7 @@ type VolumeDeviceReply struct {
 
 func (x *VolumeDeviceReply) Reset() {
 	*x = VolumeDeviceReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[15]
+	mi := &file_proto_pb_host_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1118,7 +1247,7 @@ func (x *VolumeDeviceReply) String() string {
 func (*VolumeDeviceReply) ProtoMessage() {}
 
 func (x *VolumeDeviceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[15]
+	mi := &file_proto_pb_host_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1131,7 +1260,7 @@ func (x *VolumeDeviceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeDeviceReply.ProtoReflect.Descriptor instead.
 func (*VolumeDeviceReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{15}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *VolumeDeviceReply) GetStatus() uint32 {
@@ -1167,7 +1296,7 @@ type RecoverVolumeRequest struct {
 
 func (x *RecoverVolumeRequest) Reset() {
 	*x = RecoverVolumeRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[16]
+	mi := &file_proto_pb_host_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1179,7 +1308,7 @@ func (x *RecoverVolumeRequest) String() string {
 func (*RecoverVolumeRequest) ProtoMessage() {}
 
 func (x *RecoverVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[16]
+	mi := &file_proto_pb_host_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1192,7 +1321,7 @@ func (x *RecoverVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolumeRequest.ProtoReflect.Descriptor instead.
 func (*RecoverVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{16}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RecoverVolumeRequest) GetVolume() string {
@@ -1234,7 +1363,7 @@ type RecoverVolumeReply struct {
 
 func (x *RecoverVolumeReply) Reset() {
 	*x = RecoverVolumeReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[17]
+	mi := &file_proto_pb_host_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1246,7 +1375,7 @@ func (x *RecoverVolumeReply) String() string {
 func (*RecoverVolumeReply) ProtoMessage() {}
 
 func (x *RecoverVolumeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[17]
+	mi := &file_proto_pb_host_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1259,7 +1388,7 @@ func (x *RecoverVolumeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolumeReply.ProtoReflect.Descriptor instead.
 func (*RecoverVolumeReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{17}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RecoverVolumeReply) GetStatus() uint32 {
@@ -1302,7 +1431,7 @@ type RecoveryReport struct {
 
 func (x *RecoveryReport) Reset() {
 	*x = RecoveryReport{}
-	mi := &file_proto_pb_host_proto_msgTypes[18]
+	mi := &file_proto_pb_host_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1314,7 +1443,7 @@ func (x *RecoveryReport) String() string {
 func (*RecoveryReport) ProtoMessage() {}
 
 func (x *RecoveryReport) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[18]
+	mi := &file_proto_pb_host_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1327,7 +1456,7 @@ func (x *RecoveryReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoveryReport.ProtoReflect.Descriptor instead.
 func (*RecoveryReport) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{18}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RecoveryReport) GetToken() string {
@@ -1414,7 +1543,7 @@ type RecoveryCopy struct {
 
 func (x *RecoveryCopy) Reset() {
 	*x = RecoveryCopy{}
-	mi := &file_proto_pb_host_proto_msgTypes[19]
+	mi := &file_proto_pb_host_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1426,7 +1555,7 @@ func (x *RecoveryCopy) String() string {
 func (*RecoveryCopy) ProtoMessage() {}
 
 func (x *RecoveryCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[19]
+	mi := &file_proto_pb_host_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1439,7 +1568,7 @@ func (x *RecoveryCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoveryCopy.ProtoReflect.Descriptor instead.
 func (*RecoveryCopy) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{19}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RecoveryCopy) GetStore() []byte {
@@ -1506,7 +1635,7 @@ type VMReply struct {
 
 func (x *VMReply) Reset() {
 	*x = VMReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[20]
+	mi := &file_proto_pb_host_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1518,7 +1647,7 @@ func (x *VMReply) String() string {
 func (*VMReply) ProtoMessage() {}
 
 func (x *VMReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[20]
+	mi := &file_proto_pb_host_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1531,7 +1660,7 @@ func (x *VMReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMReply.ProtoReflect.Descriptor instead.
 func (*VMReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{20}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *VMReply) GetStatus() uint32 {
@@ -1644,7 +1773,7 @@ type InspectVMReply struct {
 
 func (x *InspectVMReply) Reset() {
 	*x = InspectVMReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[21]
+	mi := &file_proto_pb_host_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1656,7 +1785,7 @@ func (x *InspectVMReply) String() string {
 func (*InspectVMReply) ProtoMessage() {}
 
 func (x *InspectVMReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[21]
+	mi := &file_proto_pb_host_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1669,7 +1798,7 @@ func (x *InspectVMReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectVMReply.ProtoReflect.Descriptor instead.
 func (*InspectVMReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{21}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *InspectVMReply) GetStatus() uint32 {
@@ -1711,7 +1840,7 @@ type ChangeVMReply struct {
 
 func (x *ChangeVMReply) Reset() {
 	*x = ChangeVMReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[22]
+	mi := &file_proto_pb_host_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1723,7 +1852,7 @@ func (x *ChangeVMReply) String() string {
 func (*ChangeVMReply) ProtoMessage() {}
 
 func (x *ChangeVMReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[22]
+	mi := &file_proto_pb_host_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1736,7 +1865,7 @@ func (x *ChangeVMReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeVMReply.ProtoReflect.Descriptor instead.
 func (*ChangeVMReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{22}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ChangeVMReply) GetStatus() uint32 {
@@ -1770,7 +1899,7 @@ type UnplugVMRequest struct {
 
 func (x *UnplugVMRequest) Reset() {
 	*x = UnplugVMRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[23]
+	mi := &file_proto_pb_host_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1782,7 +1911,7 @@ func (x *UnplugVMRequest) String() string {
 func (*UnplugVMRequest) ProtoMessage() {}
 
 func (x *UnplugVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[23]
+	mi := &file_proto_pb_host_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1795,7 +1924,7 @@ func (x *UnplugVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnplugVMRequest.ProtoReflect.Descriptor instead.
 func (*UnplugVMRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{23}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *UnplugVMRequest) GetVm() string {
@@ -1824,7 +1953,7 @@ type VMLogRequest struct {
 
 func (x *VMLogRequest) Reset() {
 	*x = VMLogRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[24]
+	mi := &file_proto_pb_host_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1836,7 +1965,7 @@ func (x *VMLogRequest) String() string {
 func (*VMLogRequest) ProtoMessage() {}
 
 func (x *VMLogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[24]
+	mi := &file_proto_pb_host_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1849,7 +1978,7 @@ func (x *VMLogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMLogRequest.ProtoReflect.Descriptor instead.
 func (*VMLogRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{24}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *VMLogRequest) GetVm() string {
@@ -1892,7 +2021,7 @@ type VMLogReply struct {
 
 func (x *VMLogReply) Reset() {
 	*x = VMLogReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[25]
+	mi := &file_proto_pb_host_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1904,7 +2033,7 @@ func (x *VMLogReply) String() string {
 func (*VMLogReply) ProtoMessage() {}
 
 func (x *VMLogReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[25]
+	mi := &file_proto_pb_host_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1917,7 +2046,7 @@ func (x *VMLogReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMLogReply.ProtoReflect.Descriptor instead.
 func (*VMLogReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{25}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *VMLogReply) GetStatus() uint32 {
@@ -1959,7 +2088,7 @@ type ReachVMRequest struct {
 
 func (x *ReachVMRequest) Reset() {
 	*x = ReachVMRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[26]
+	mi := &file_proto_pb_host_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1971,7 +2100,7 @@ func (x *ReachVMRequest) String() string {
 func (*ReachVMRequest) ProtoMessage() {}
 
 func (x *ReachVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[26]
+	mi := &file_proto_pb_host_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1984,7 +2113,7 @@ func (x *ReachVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReachVMRequest.ProtoReflect.Descriptor instead.
 func (*ReachVMRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{26}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ReachVMRequest) GetVm() string {
@@ -2019,7 +2148,7 @@ type ReachVMReply struct {
 
 func (x *ReachVMReply) Reset() {
 	*x = ReachVMReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[27]
+	mi := &file_proto_pb_host_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2031,7 +2160,7 @@ func (x *ReachVMReply) String() string {
 func (*ReachVMReply) ProtoMessage() {}
 
 func (x *ReachVMReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[27]
+	mi := &file_proto_pb_host_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2044,7 +2173,7 @@ func (x *ReachVMReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReachVMReply.ProtoReflect.Descriptor instead.
 func (*ReachVMReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{27}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ReachVMReply) GetStatus() uint32 {
@@ -2084,7 +2213,7 @@ type VMMigration struct {
 
 func (x *VMMigration) Reset() {
 	*x = VMMigration{}
-	mi := &file_proto_pb_host_proto_msgTypes[28]
+	mi := &file_proto_pb_host_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2096,7 +2225,7 @@ func (x *VMMigration) String() string {
 func (*VMMigration) ProtoMessage() {}
 
 func (x *VMMigration) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[28]
+	mi := &file_proto_pb_host_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2109,7 +2238,7 @@ func (x *VMMigration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMMigration.ProtoReflect.Descriptor instead.
 func (*VMMigration) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{28}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *VMMigration) GetState() string {
@@ -2167,7 +2296,7 @@ type ReceiveVMRequest struct {
 
 func (x *ReceiveVMRequest) Reset() {
 	*x = ReceiveVMRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[29]
+	mi := &file_proto_pb_host_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2179,7 +2308,7 @@ func (x *ReceiveVMRequest) String() string {
 func (*ReceiveVMRequest) ProtoMessage() {}
 
 func (x *ReceiveVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[29]
+	mi := &file_proto_pb_host_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2192,7 +2321,7 @@ func (x *ReceiveVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceiveVMRequest.ProtoReflect.Descriptor instead.
 func (*ReceiveVMRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{29}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ReceiveVMRequest) GetVm() *VM {
@@ -2243,7 +2372,7 @@ type ReceiveVMReply struct {
 
 func (x *ReceiveVMReply) Reset() {
 	*x = ReceiveVMReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[30]
+	mi := &file_proto_pb_host_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2255,7 +2384,7 @@ func (x *ReceiveVMReply) String() string {
 func (*ReceiveVMReply) ProtoMessage() {}
 
 func (x *ReceiveVMReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[30]
+	mi := &file_proto_pb_host_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2268,7 +2397,7 @@ func (x *ReceiveVMReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceiveVMReply.ProtoReflect.Descriptor instead.
 func (*ReceiveVMReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{30}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ReceiveVMReply) GetStatus() uint32 {
@@ -2317,7 +2446,7 @@ type LandVMRequest struct {
 
 func (x *LandVMRequest) Reset() {
 	*x = LandVMRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[31]
+	mi := &file_proto_pb_host_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2329,7 +2458,7 @@ func (x *LandVMRequest) String() string {
 func (*LandVMRequest) ProtoMessage() {}
 
 func (x *LandVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[31]
+	mi := &file_proto_pb_host_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2342,7 +2471,7 @@ func (x *LandVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LandVMRequest.ProtoReflect.Descriptor instead.
 func (*LandVMRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{31}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *LandVMRequest) GetVm() *VM {
@@ -2379,7 +2508,7 @@ type ReadVolumeRequest struct {
 
 func (x *ReadVolumeRequest) Reset() {
 	*x = ReadVolumeRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[32]
+	mi := &file_proto_pb_host_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2391,7 +2520,7 @@ func (x *ReadVolumeRequest) String() string {
 func (*ReadVolumeRequest) ProtoMessage() {}
 
 func (x *ReadVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[32]
+	mi := &file_proto_pb_host_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2404,7 +2533,7 @@ func (x *ReadVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ReadVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{32}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ReadVolumeRequest) GetVolume() string {
@@ -2453,7 +2582,7 @@ type ReadVolumeReply struct {
 
 func (x *ReadVolumeReply) Reset() {
 	*x = ReadVolumeReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[33]
+	mi := &file_proto_pb_host_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2465,7 +2594,7 @@ func (x *ReadVolumeReply) String() string {
 func (*ReadVolumeReply) ProtoMessage() {}
 
 func (x *ReadVolumeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[33]
+	mi := &file_proto_pb_host_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2478,7 +2607,7 @@ func (x *ReadVolumeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadVolumeReply.ProtoReflect.Descriptor instead.
 func (*ReadVolumeReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{33}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ReadVolumeReply) GetStatus() uint32 {
@@ -2516,7 +2645,7 @@ type HandOverVolumeRequest struct {
 
 func (x *HandOverVolumeRequest) Reset() {
 	*x = HandOverVolumeRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[34]
+	mi := &file_proto_pb_host_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2528,7 +2657,7 @@ func (x *HandOverVolumeRequest) String() string {
 func (*HandOverVolumeRequest) ProtoMessage() {}
 
 func (x *HandOverVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[34]
+	mi := &file_proto_pb_host_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2541,7 +2670,7 @@ func (x *HandOverVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOverVolumeRequest.ProtoReflect.Descriptor instead.
 func (*HandOverVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{34}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *HandOverVolumeRequest) GetVolume() string {
@@ -2594,7 +2723,7 @@ type HostStatusRequest struct {
 
 func (x *HostStatusRequest) Reset() {
 	*x = HostStatusRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[35]
+	mi := &file_proto_pb_host_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2606,7 +2735,7 @@ func (x *HostStatusRequest) String() string {
 func (*HostStatusRequest) ProtoMessage() {}
 
 func (x *HostStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[35]
+	mi := &file_proto_pb_host_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2619,7 +2748,7 @@ func (x *HostStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostStatusRequest.ProtoReflect.Descriptor instead.
 func (*HostStatusRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{35}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{37}
 }
 
 type ReplicaStatus struct {
@@ -2637,7 +2766,7 @@ type ReplicaStatus struct {
 
 func (x *ReplicaStatus) Reset() {
 	*x = ReplicaStatus{}
-	mi := &file_proto_pb_host_proto_msgTypes[36]
+	mi := &file_proto_pb_host_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2649,7 +2778,7 @@ func (x *ReplicaStatus) String() string {
 func (*ReplicaStatus) ProtoMessage() {}
 
 func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[36]
+	mi := &file_proto_pb_host_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2662,7 +2791,7 @@ func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStatus.ProtoReflect.Descriptor instead.
 func (*ReplicaStatus) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{36}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ReplicaStatus) GetStore() []byte {
@@ -2749,7 +2878,7 @@ type AttachmentStatus struct {
 
 func (x *AttachmentStatus) Reset() {
 	*x = AttachmentStatus{}
-	mi := &file_proto_pb_host_proto_msgTypes[37]
+	mi := &file_proto_pb_host_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2761,7 +2890,7 @@ func (x *AttachmentStatus) String() string {
 func (*AttachmentStatus) ProtoMessage() {}
 
 func (x *AttachmentStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[37]
+	mi := &file_proto_pb_host_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2774,7 +2903,7 @@ func (x *AttachmentStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachmentStatus.ProtoReflect.Descriptor instead.
 func (*AttachmentStatus) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{37}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *AttachmentStatus) GetVolumeId() uint64 {
@@ -2969,7 +3098,7 @@ type VolumeUsage struct {
 
 func (x *VolumeUsage) Reset() {
 	*x = VolumeUsage{}
-	mi := &file_proto_pb_host_proto_msgTypes[38]
+	mi := &file_proto_pb_host_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2981,7 +3110,7 @@ func (x *VolumeUsage) String() string {
 func (*VolumeUsage) ProtoMessage() {}
 
 func (x *VolumeUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[38]
+	mi := &file_proto_pb_host_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2994,7 +3123,7 @@ func (x *VolumeUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeUsage.ProtoReflect.Descriptor instead.
 func (*VolumeUsage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{38}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *VolumeUsage) GetVolumeId() uint64 {
@@ -3018,8 +3147,9 @@ type HostStatusReply struct {
 	Host          string                 `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"`
 	Attachments   []*AttachmentStatus    `protobuf:"bytes,4,rep,name=attachments,proto3" json:"attachments,omitempty"`
 	Stores        []*StoreUsage          `protobuf:"bytes,5,rep,name=stores,proto3" json:"stores,omitempty"`
-	Volumes       []*VolumeUsage         `protobuf:"bytes,6,rep,name=volumes,proto3" json:"volumes,omitempty"`                                     // live bytes of each volume on this host's stores
-	Session       string                 `protobuf:"bytes,7,opt,name=session,proto3" json:"session,omitempty"`                                     // of its gateway
+	Volumes       []*VolumeUsage         `protobuf:"bytes,6,rep,name=volumes,proto3" json:"volumes,omitempty"` // live bytes of each volume on this host's stores
+	Session       string                 `protobuf:"bytes,7,opt,name=session,proto3" json:"session,omitempty"` // of its gateway
+	DiskProblems  []*DiskProblem         `protobuf:"bytes,730,rep,name=disk_problems,json=diskProblems,proto3" json:"disk_problems,omitempty"`
 	UnixNs        int64                  `protobuf:"varint,110,opt,name=unix_ns,json=unixNs,proto3" json:"unix_ns,omitempty"`                      // its clock
 	Program       string                 `protobuf:"bytes,111,opt,name=program,proto3" json:"program,omitempty"`                                   // the commit it was built from
 	Trust         uint64                 `protobuf:"varint,201,opt,name=trust,proto3" json:"trust,omitempty"`                                      // the number of its list of keys
@@ -3039,7 +3169,7 @@ type HostStatusReply struct {
 
 func (x *HostStatusReply) Reset() {
 	*x = HostStatusReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[39]
+	mi := &file_proto_pb_host_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3051,7 +3181,7 @@ func (x *HostStatusReply) String() string {
 func (*HostStatusReply) ProtoMessage() {}
 
 func (x *HostStatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[39]
+	mi := &file_proto_pb_host_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3064,7 +3194,7 @@ func (x *HostStatusReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostStatusReply.ProtoReflect.Descriptor instead.
 func (*HostStatusReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{39}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *HostStatusReply) GetStatus() uint32 {
@@ -3114,6 +3244,13 @@ func (x *HostStatusReply) GetSession() string {
 		return x.Session
 	}
 	return ""
+}
+
+func (x *HostStatusReply) GetDiskProblems() []*DiskProblem {
+	if x != nil {
+		return x.DiskProblems
+	}
+	return nil
 }
 
 func (x *HostStatusReply) GetUnixNs() int64 {
@@ -3218,7 +3355,7 @@ type FindHeaderReply struct {
 
 func (x *FindHeaderReply) Reset() {
 	*x = FindHeaderReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[40]
+	mi := &file_proto_pb_host_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3230,7 +3367,7 @@ func (x *FindHeaderReply) String() string {
 func (*FindHeaderReply) ProtoMessage() {}
 
 func (x *FindHeaderReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[40]
+	mi := &file_proto_pb_host_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3243,7 +3380,7 @@ func (x *FindHeaderReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindHeaderReply.ProtoReflect.Descriptor instead.
 func (*FindHeaderReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{40}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *FindHeaderReply) GetStatus() uint32 {
@@ -3280,7 +3417,7 @@ type Retry struct {
 
 func (x *Retry) Reset() {
 	*x = Retry{}
-	mi := &file_proto_pb_host_proto_msgTypes[41]
+	mi := &file_proto_pb_host_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3292,7 +3429,7 @@ func (x *Retry) String() string {
 func (*Retry) ProtoMessage() {}
 
 func (x *Retry) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[41]
+	mi := &file_proto_pb_host_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3305,7 +3442,7 @@ func (x *Retry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retry.ProtoReflect.Descriptor instead.
 func (*Retry) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{41}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Retry) GetKind() string {
@@ -3348,7 +3485,7 @@ type KeyTrouble struct {
 
 func (x *KeyTrouble) Reset() {
 	*x = KeyTrouble{}
-	mi := &file_proto_pb_host_proto_msgTypes[42]
+	mi := &file_proto_pb_host_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3360,7 +3497,7 @@ func (x *KeyTrouble) String() string {
 func (*KeyTrouble) ProtoMessage() {}
 
 func (x *KeyTrouble) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[42]
+	mi := &file_proto_pb_host_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3373,7 +3510,7 @@ func (x *KeyTrouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyTrouble.ProtoReflect.Descriptor instead.
 func (*KeyTrouble) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{42}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *KeyTrouble) GetName() string {
@@ -3408,7 +3545,7 @@ type BadCount struct {
 
 func (x *BadCount) Reset() {
 	*x = BadCount{}
-	mi := &file_proto_pb_host_proto_msgTypes[43]
+	mi := &file_proto_pb_host_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3420,7 +3557,7 @@ func (x *BadCount) String() string {
 func (*BadCount) ProtoMessage() {}
 
 func (x *BadCount) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[43]
+	mi := &file_proto_pb_host_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3433,7 +3570,7 @@ func (x *BadCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BadCount.ProtoReflect.Descriptor instead.
 func (*BadCount) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{43}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *BadCount) GetStore() []byte {
@@ -3467,7 +3604,7 @@ type CutRequest struct {
 
 func (x *CutRequest) Reset() {
 	*x = CutRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[44]
+	mi := &file_proto_pb_host_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3479,7 +3616,7 @@ func (x *CutRequest) String() string {
 func (*CutRequest) ProtoMessage() {}
 
 func (x *CutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[44]
+	mi := &file_proto_pb_host_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3492,7 +3629,7 @@ func (x *CutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutRequest.ProtoReflect.Descriptor instead.
 func (*CutRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{44}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *CutRequest) GetVolume() string {
@@ -3525,7 +3662,7 @@ type CutReply struct {
 
 func (x *CutReply) Reset() {
 	*x = CutReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[45]
+	mi := &file_proto_pb_host_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3537,7 +3674,7 @@ func (x *CutReply) String() string {
 func (*CutReply) ProtoMessage() {}
 
 func (x *CutReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[45]
+	mi := &file_proto_pb_host_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3550,7 +3687,7 @@ func (x *CutReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutReply.ProtoReflect.Descriptor instead.
 func (*CutReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{45}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *CutReply) GetStatus() uint32 {
@@ -3620,7 +3757,7 @@ type DiffRequest struct {
 
 func (x *DiffRequest) Reset() {
 	*x = DiffRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[46]
+	mi := &file_proto_pb_host_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3632,7 +3769,7 @@ func (x *DiffRequest) String() string {
 func (*DiffRequest) ProtoMessage() {}
 
 func (x *DiffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[46]
+	mi := &file_proto_pb_host_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3645,7 +3782,7 @@ func (x *DiffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRequest.ProtoReflect.Descriptor instead.
 func (*DiffRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{46}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DiffRequest) GetVolume() string {
@@ -3681,7 +3818,7 @@ type DiffReply struct {
 
 func (x *DiffReply) Reset() {
 	*x = DiffReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[47]
+	mi := &file_proto_pb_host_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3693,7 +3830,7 @@ func (x *DiffReply) String() string {
 func (*DiffReply) ProtoMessage() {}
 
 func (x *DiffReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[47]
+	mi := &file_proto_pb_host_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3706,7 +3843,7 @@ func (x *DiffReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffReply.ProtoReflect.Descriptor instead.
 func (*DiffReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{47}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DiffReply) GetStatus() uint32 {
@@ -3741,7 +3878,7 @@ type Range struct {
 
 func (x *Range) Reset() {
 	*x = Range{}
-	mi := &file_proto_pb_host_proto_msgTypes[48]
+	mi := &file_proto_pb_host_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3753,7 +3890,7 @@ func (x *Range) String() string {
 func (*Range) ProtoMessage() {}
 
 func (x *Range) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[48]
+	mi := &file_proto_pb_host_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3766,7 +3903,7 @@ func (x *Range) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Range.ProtoReflect.Descriptor instead.
 func (*Range) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{48}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Range) GetOffset() uint64 {
@@ -3801,7 +3938,7 @@ type LatencyBucket struct {
 
 func (x *LatencyBucket) Reset() {
 	*x = LatencyBucket{}
-	mi := &file_proto_pb_host_proto_msgTypes[49]
+	mi := &file_proto_pb_host_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3813,7 +3950,7 @@ func (x *LatencyBucket) String() string {
 func (*LatencyBucket) ProtoMessage() {}
 
 func (x *LatencyBucket) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[49]
+	mi := &file_proto_pb_host_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3826,7 +3963,7 @@ func (x *LatencyBucket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LatencyBucket.ProtoReflect.Descriptor instead.
 func (*LatencyBucket) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{49}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *LatencyBucket) GetMaxUs() uint64 {
@@ -3861,7 +3998,7 @@ type OpStats struct {
 
 func (x *OpStats) Reset() {
 	*x = OpStats{}
-	mi := &file_proto_pb_host_proto_msgTypes[50]
+	mi := &file_proto_pb_host_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3873,7 +4010,7 @@ func (x *OpStats) String() string {
 func (*OpStats) ProtoMessage() {}
 
 func (x *OpStats) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[50]
+	mi := &file_proto_pb_host_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3886,7 +4023,7 @@ func (x *OpStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpStats.ProtoReflect.Descriptor instead.
 func (*OpStats) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{50}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *OpStats) GetOp() string {
@@ -3973,7 +4110,7 @@ type VolumeStatsReply struct {
 
 func (x *VolumeStatsReply) Reset() {
 	*x = VolumeStatsReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[51]
+	mi := &file_proto_pb_host_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3985,7 +4122,7 @@ func (x *VolumeStatsReply) String() string {
 func (*VolumeStatsReply) ProtoMessage() {}
 
 func (x *VolumeStatsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[51]
+	mi := &file_proto_pb_host_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3998,7 +4135,7 @@ func (x *VolumeStatsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeStatsReply.ProtoReflect.Descriptor instead.
 func (*VolumeStatsReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{51}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *VolumeStatsReply) GetStatus() uint32 {
@@ -4057,7 +4194,7 @@ type SlowLeg struct {
 
 func (x *SlowLeg) Reset() {
 	*x = SlowLeg{}
-	mi := &file_proto_pb_host_proto_msgTypes[52]
+	mi := &file_proto_pb_host_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4069,7 +4206,7 @@ func (x *SlowLeg) String() string {
 func (*SlowLeg) ProtoMessage() {}
 
 func (x *SlowLeg) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[52]
+	mi := &file_proto_pb_host_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4082,7 +4219,7 @@ func (x *SlowLeg) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowLeg.ProtoReflect.Descriptor instead.
 func (*SlowLeg) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{52}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SlowLeg) GetHost() string {
@@ -4140,7 +4277,7 @@ type SlowRequest struct {
 
 func (x *SlowRequest) Reset() {
 	*x = SlowRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[53]
+	mi := &file_proto_pb_host_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4152,7 +4289,7 @@ func (x *SlowRequest) String() string {
 func (*SlowRequest) ProtoMessage() {}
 
 func (x *SlowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[53]
+	mi := &file_proto_pb_host_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4165,7 +4302,7 @@ func (x *SlowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowRequest.ProtoReflect.Descriptor instead.
 func (*SlowRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{53}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *SlowRequest) GetOp() string {
@@ -4256,7 +4393,7 @@ type SlowRequestsReply struct {
 
 func (x *SlowRequestsReply) Reset() {
 	*x = SlowRequestsReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[54]
+	mi := &file_proto_pb_host_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4268,7 +4405,7 @@ func (x *SlowRequestsReply) String() string {
 func (*SlowRequestsReply) ProtoMessage() {}
 
 func (x *SlowRequestsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[54]
+	mi := &file_proto_pb_host_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4281,7 +4418,7 @@ func (x *SlowRequestsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowRequestsReply.ProtoReflect.Descriptor instead.
 func (*SlowRequestsReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{54}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *SlowRequestsReply) GetStatus() uint32 {
@@ -4314,7 +4451,7 @@ type NetRequest struct {
 
 func (x *NetRequest) Reset() {
 	*x = NetRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[55]
+	mi := &file_proto_pb_host_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4326,7 +4463,7 @@ func (x *NetRequest) String() string {
 func (*NetRequest) ProtoMessage() {}
 
 func (x *NetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[55]
+	mi := &file_proto_pb_host_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4339,7 +4476,7 @@ func (x *NetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetRequest.ProtoReflect.Descriptor instead.
 func (*NetRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{55}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *NetRequest) GetAfter() uint64 {
@@ -4360,7 +4497,7 @@ type NetReply struct {
 
 func (x *NetReply) Reset() {
 	*x = NetReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[56]
+	mi := &file_proto_pb_host_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4372,7 +4509,7 @@ func (x *NetReply) String() string {
 func (*NetReply) ProtoMessage() {}
 
 func (x *NetReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[56]
+	mi := &file_proto_pb_host_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4385,7 +4522,7 @@ func (x *NetReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetReply.ProtoReflect.Descriptor instead.
 func (*NetReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{56}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *NetReply) GetStatus() uint32 {
@@ -4418,7 +4555,7 @@ type RouteRequest struct {
 
 func (x *RouteRequest) Reset() {
 	*x = RouteRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[57]
+	mi := &file_proto_pb_host_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4430,7 +4567,7 @@ func (x *RouteRequest) String() string {
 func (*RouteRequest) ProtoMessage() {}
 
 func (x *RouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[57]
+	mi := &file_proto_pb_host_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4443,7 +4580,7 @@ func (x *RouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRequest.ProtoReflect.Descriptor instead.
 func (*RouteRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{57}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RouteRequest) GetRoute() string {
@@ -4463,7 +4600,7 @@ type RekeyRequest struct {
 
 func (x *RekeyRequest) Reset() {
 	*x = RekeyRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[58]
+	mi := &file_proto_pb_host_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4475,7 +4612,7 @@ func (x *RekeyRequest) String() string {
 func (*RekeyRequest) ProtoMessage() {}
 
 func (x *RekeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[58]
+	mi := &file_proto_pb_host_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4488,7 +4625,7 @@ func (x *RekeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RekeyRequest.ProtoReflect.Descriptor instead.
 func (*RekeyRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{58}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RekeyRequest) GetVolume() string {
@@ -4517,7 +4654,7 @@ type ExecVMRequest struct {
 
 func (x *ExecVMRequest) Reset() {
 	*x = ExecVMRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[59]
+	mi := &file_proto_pb_host_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4529,7 +4666,7 @@ func (x *ExecVMRequest) String() string {
 func (*ExecVMRequest) ProtoMessage() {}
 
 func (x *ExecVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[59]
+	mi := &file_proto_pb_host_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4542,7 +4679,7 @@ func (x *ExecVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecVMRequest.ProtoReflect.Descriptor instead.
 func (*ExecVMRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{59}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ExecVMRequest) GetVm() string {
@@ -4588,7 +4725,7 @@ type ExecVMReply struct {
 
 func (x *ExecVMReply) Reset() {
 	*x = ExecVMReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[60]
+	mi := &file_proto_pb_host_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4600,7 +4737,7 @@ func (x *ExecVMReply) String() string {
 func (*ExecVMReply) ProtoMessage() {}
 
 func (x *ExecVMReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[60]
+	mi := &file_proto_pb_host_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4613,7 +4750,7 @@ func (x *ExecVMReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecVMReply.ProtoReflect.Descriptor instead.
 func (*ExecVMReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{60}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ExecVMReply) GetStatus() uint32 {
@@ -4669,7 +4806,16 @@ var File_proto_pb_host_proto protoreflect.FileDescriptor
 
 const file_proto_pb_host_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/host.proto\x12\bcairn.v1\x1a\x13proto/pb/meta.proto\x1a\x12proto/pb/nic.proto\" \n" +
+	"\x13proto/pb/host.proto\x12\bcairn.v1\x1a\x13proto/pb/meta.proto\x1a\x12proto/pb/nic.proto\">\n" +
+	"\x12FormatStoreRequest\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
+	"\x05erase\x18\x02 \x01(\bR\x05erase\"\x85\x01\n" +
+	"\vDiskProblem\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x10\n" +
+	"\x03why\x18\x02 \x01(\tR\x03why\x12\x16\n" +
+	"\x06remedy\x18\x03 \x01(\tR\x06remedy\x12\x14\n" +
+	"\x05store\x18\x04 \x01(\fR\x05store\x12\"\n" +
+	"\rsince_unix_ns\x18\x05 \x01(\x03R\vsinceUnixNs\" \n" +
 	"\bStoreRef\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\"S\n" +
 	"\x11ScrubStoreRequest\x12\x14\n" +
@@ -4935,7 +5081,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\vVolumeUsage\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x1d\n" +
 	"\n" +
-	"live_bytes\x18\x02 \x01(\x04R\tliveBytes\"\x94\x05\n" +
+	"live_bytes\x18\x02 \x01(\x04R\tliveBytes\"\xd1\x05\n" +
 	"\x0fHostStatusReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
@@ -4943,7 +5089,8 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\vattachments\x18\x04 \x03(\v2\x1a.cairn.v1.AttachmentStatusR\vattachments\x12,\n" +
 	"\x06stores\x18\x05 \x03(\v2\x14.cairn.v1.StoreUsageR\x06stores\x12/\n" +
 	"\avolumes\x18\x06 \x03(\v2\x15.cairn.v1.VolumeUsageR\avolumes\x12\x18\n" +
-	"\asession\x18\a \x01(\tR\asession\x12\x17\n" +
+	"\asession\x18\a \x01(\tR\asession\x12;\n" +
+	"\rdisk_problems\x18\xda\x05 \x03(\v2\x15.cairn.v1.DiskProblemR\fdiskProblems\x12\x17\n" +
 	"\aunix_ns\x18n \x01(\x03R\x06unixNs\x12\x18\n" +
 	"\aprogram\x18o \x01(\tR\aprogram\x12\x15\n" +
 	"\x05trust\x18\xc9\x01 \x01(\x04R\x05trust\x12\x15\n" +
@@ -5073,7 +5220,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x06signal\x18\x04 \x01(\x05R\x06signal\x12\x10\n" +
 	"\x03out\x18\x05 \x01(\fR\x03out\x12\x10\n" +
 	"\x03err\x18\x06 \x01(\fR\x03err\x12\x1a\n" +
-	"\bwithheld\x18\a \x01(\bR\bwithheld2\xf7\x15\n" +
+	"\bwithheld\x18\a \x01(\bR\bwithheld2\xba\x16\n" +
 	"\vHostControl\x12J\n" +
 	"\fAttachVolume\x12\x1d.cairn.v1.AttachVolumeRequest\x1a\x1b.cairn.v1.AttachVolumeReply\x12B\n" +
 	"\fDetachVolume\x12\x1d.cairn.v1.DetachVolumeRequest\x1a\x13.cairn.v1.HostReply\x12J\n" +
@@ -5128,7 +5275,8 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\fSlowRequests\x12\x13.cairn.v1.VolumeRef\x1a\x1b.cairn.v1.SlowRequestsReply\x125\n" +
 	"\tShowStore\x12\x12.cairn.v1.StoreRef\x1a\x14.cairn.v1.StoreReply\x12>\n" +
 	"\n" +
-	"ScrubStore\x12\x1b.cairn.v1.ScrubStoreRequest\x1a\x13.cairn.v1.HostReplyB&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
+	"ScrubStore\x12\x1b.cairn.v1.ScrubStoreRequest\x1a\x13.cairn.v1.HostReply\x12A\n" +
+	"\vFormatStore\x12\x1c.cairn.v1.FormatStoreRequest\x1a\x14.cairn.v1.StoreReplyB&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
 
 var (
 	file_proto_pb_host_proto_rawDescOnce sync.Once
@@ -5142,203 +5290,208 @@ func file_proto_pb_host_proto_rawDescGZIP() []byte {
 	return file_proto_pb_host_proto_rawDescData
 }
 
-var file_proto_pb_host_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
+var file_proto_pb_host_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
 var file_proto_pb_host_proto_goTypes = []any{
-	(*StoreRef)(nil),              // 0: cairn.v1.StoreRef
-	(*ScrubStoreRequest)(nil),     // 1: cairn.v1.ScrubStoreRequest
-	(*StoreReply)(nil),            // 2: cairn.v1.StoreReply
-	(*ScrubState)(nil),            // 3: cairn.v1.ScrubState
-	(*BadBlock)(nil),              // 4: cairn.v1.BadBlock
-	(*VolumeRef)(nil),             // 5: cairn.v1.VolumeRef
-	(*DetachVolumeRequest)(nil),   // 6: cairn.v1.DetachVolumeRequest
-	(*VMRef)(nil),                 // 7: cairn.v1.VMRef
-	(*ShrinkVolumeRequest)(nil),   // 8: cairn.v1.ShrinkVolumeRequest
-	(*HostReply)(nil),             // 9: cairn.v1.HostReply
-	(*BorrowRequest)(nil),         // 10: cairn.v1.BorrowRequest
-	(*BorrowReply)(nil),           // 11: cairn.v1.BorrowReply
-	(*AttachVolumeRequest)(nil),   // 12: cairn.v1.AttachVolumeRequest
-	(*AttachVolumeReply)(nil),     // 13: cairn.v1.AttachVolumeReply
-	(*VolumeDeviceRequest)(nil),   // 14: cairn.v1.VolumeDeviceRequest
-	(*VolumeDeviceReply)(nil),     // 15: cairn.v1.VolumeDeviceReply
-	(*RecoverVolumeRequest)(nil),  // 16: cairn.v1.RecoverVolumeRequest
-	(*RecoverVolumeReply)(nil),    // 17: cairn.v1.RecoverVolumeReply
-	(*RecoveryReport)(nil),        // 18: cairn.v1.RecoveryReport
-	(*RecoveryCopy)(nil),          // 19: cairn.v1.RecoveryCopy
-	(*VMReply)(nil),               // 20: cairn.v1.VMReply
-	(*InspectVMReply)(nil),        // 21: cairn.v1.InspectVMReply
-	(*ChangeVMReply)(nil),         // 22: cairn.v1.ChangeVMReply
-	(*UnplugVMRequest)(nil),       // 23: cairn.v1.UnplugVMRequest
-	(*VMLogRequest)(nil),          // 24: cairn.v1.VMLogRequest
-	(*VMLogReply)(nil),            // 25: cairn.v1.VMLogReply
-	(*ReachVMRequest)(nil),        // 26: cairn.v1.ReachVMRequest
-	(*ReachVMReply)(nil),          // 27: cairn.v1.ReachVMReply
-	(*VMMigration)(nil),           // 28: cairn.v1.VMMigration
-	(*ReceiveVMRequest)(nil),      // 29: cairn.v1.ReceiveVMRequest
-	(*ReceiveVMReply)(nil),        // 30: cairn.v1.ReceiveVMReply
-	(*LandVMRequest)(nil),         // 31: cairn.v1.LandVMRequest
-	(*ReadVolumeRequest)(nil),     // 32: cairn.v1.ReadVolumeRequest
-	(*ReadVolumeReply)(nil),       // 33: cairn.v1.ReadVolumeReply
-	(*HandOverVolumeRequest)(nil), // 34: cairn.v1.HandOverVolumeRequest
-	(*HostStatusRequest)(nil),     // 35: cairn.v1.HostStatusRequest
-	(*ReplicaStatus)(nil),         // 36: cairn.v1.ReplicaStatus
-	(*AttachmentStatus)(nil),      // 37: cairn.v1.AttachmentStatus
-	(*VolumeUsage)(nil),           // 38: cairn.v1.VolumeUsage
-	(*HostStatusReply)(nil),       // 39: cairn.v1.HostStatusReply
-	(*FindHeaderReply)(nil),       // 40: cairn.v1.FindHeaderReply
-	(*Retry)(nil),                 // 41: cairn.v1.Retry
-	(*KeyTrouble)(nil),            // 42: cairn.v1.KeyTrouble
-	(*BadCount)(nil),              // 43: cairn.v1.BadCount
-	(*CutRequest)(nil),            // 44: cairn.v1.CutRequest
-	(*CutReply)(nil),              // 45: cairn.v1.CutReply
-	(*DiffRequest)(nil),           // 46: cairn.v1.DiffRequest
-	(*DiffReply)(nil),             // 47: cairn.v1.DiffReply
-	(*Range)(nil),                 // 48: cairn.v1.Range
-	(*LatencyBucket)(nil),         // 49: cairn.v1.LatencyBucket
-	(*OpStats)(nil),               // 50: cairn.v1.OpStats
-	(*VolumeStatsReply)(nil),      // 51: cairn.v1.VolumeStatsReply
-	(*SlowLeg)(nil),               // 52: cairn.v1.SlowLeg
-	(*SlowRequest)(nil),           // 53: cairn.v1.SlowRequest
-	(*SlowRequestsReply)(nil),     // 54: cairn.v1.SlowRequestsReply
-	(*NetRequest)(nil),            // 55: cairn.v1.NetRequest
-	(*NetReply)(nil),              // 56: cairn.v1.NetReply
-	(*RouteRequest)(nil),          // 57: cairn.v1.RouteRequest
-	(*RekeyRequest)(nil),          // 58: cairn.v1.RekeyRequest
-	(*ExecVMRequest)(nil),         // 59: cairn.v1.ExecVMRequest
-	(*ExecVMReply)(nil),           // 60: cairn.v1.ExecVMReply
-	nil,                           // 61: cairn.v1.InspectVMReply.SaysEntry
-	(*StoreUsage)(nil),            // 62: cairn.v1.StoreUsage
-	(*NICState)(nil),              // 63: cairn.v1.NICState
-	(*VM)(nil),                    // 64: cairn.v1.VM
-	(*Header)(nil),                // 65: cairn.v1.Header
-	(*NICRequest)(nil),            // 66: cairn.v1.NICRequest
+	(*FormatStoreRequest)(nil),    // 0: cairn.v1.FormatStoreRequest
+	(*DiskProblem)(nil),           // 1: cairn.v1.DiskProblem
+	(*StoreRef)(nil),              // 2: cairn.v1.StoreRef
+	(*ScrubStoreRequest)(nil),     // 3: cairn.v1.ScrubStoreRequest
+	(*StoreReply)(nil),            // 4: cairn.v1.StoreReply
+	(*ScrubState)(nil),            // 5: cairn.v1.ScrubState
+	(*BadBlock)(nil),              // 6: cairn.v1.BadBlock
+	(*VolumeRef)(nil),             // 7: cairn.v1.VolumeRef
+	(*DetachVolumeRequest)(nil),   // 8: cairn.v1.DetachVolumeRequest
+	(*VMRef)(nil),                 // 9: cairn.v1.VMRef
+	(*ShrinkVolumeRequest)(nil),   // 10: cairn.v1.ShrinkVolumeRequest
+	(*HostReply)(nil),             // 11: cairn.v1.HostReply
+	(*BorrowRequest)(nil),         // 12: cairn.v1.BorrowRequest
+	(*BorrowReply)(nil),           // 13: cairn.v1.BorrowReply
+	(*AttachVolumeRequest)(nil),   // 14: cairn.v1.AttachVolumeRequest
+	(*AttachVolumeReply)(nil),     // 15: cairn.v1.AttachVolumeReply
+	(*VolumeDeviceRequest)(nil),   // 16: cairn.v1.VolumeDeviceRequest
+	(*VolumeDeviceReply)(nil),     // 17: cairn.v1.VolumeDeviceReply
+	(*RecoverVolumeRequest)(nil),  // 18: cairn.v1.RecoverVolumeRequest
+	(*RecoverVolumeReply)(nil),    // 19: cairn.v1.RecoverVolumeReply
+	(*RecoveryReport)(nil),        // 20: cairn.v1.RecoveryReport
+	(*RecoveryCopy)(nil),          // 21: cairn.v1.RecoveryCopy
+	(*VMReply)(nil),               // 22: cairn.v1.VMReply
+	(*InspectVMReply)(nil),        // 23: cairn.v1.InspectVMReply
+	(*ChangeVMReply)(nil),         // 24: cairn.v1.ChangeVMReply
+	(*UnplugVMRequest)(nil),       // 25: cairn.v1.UnplugVMRequest
+	(*VMLogRequest)(nil),          // 26: cairn.v1.VMLogRequest
+	(*VMLogReply)(nil),            // 27: cairn.v1.VMLogReply
+	(*ReachVMRequest)(nil),        // 28: cairn.v1.ReachVMRequest
+	(*ReachVMReply)(nil),          // 29: cairn.v1.ReachVMReply
+	(*VMMigration)(nil),           // 30: cairn.v1.VMMigration
+	(*ReceiveVMRequest)(nil),      // 31: cairn.v1.ReceiveVMRequest
+	(*ReceiveVMReply)(nil),        // 32: cairn.v1.ReceiveVMReply
+	(*LandVMRequest)(nil),         // 33: cairn.v1.LandVMRequest
+	(*ReadVolumeRequest)(nil),     // 34: cairn.v1.ReadVolumeRequest
+	(*ReadVolumeReply)(nil),       // 35: cairn.v1.ReadVolumeReply
+	(*HandOverVolumeRequest)(nil), // 36: cairn.v1.HandOverVolumeRequest
+	(*HostStatusRequest)(nil),     // 37: cairn.v1.HostStatusRequest
+	(*ReplicaStatus)(nil),         // 38: cairn.v1.ReplicaStatus
+	(*AttachmentStatus)(nil),      // 39: cairn.v1.AttachmentStatus
+	(*VolumeUsage)(nil),           // 40: cairn.v1.VolumeUsage
+	(*HostStatusReply)(nil),       // 41: cairn.v1.HostStatusReply
+	(*FindHeaderReply)(nil),       // 42: cairn.v1.FindHeaderReply
+	(*Retry)(nil),                 // 43: cairn.v1.Retry
+	(*KeyTrouble)(nil),            // 44: cairn.v1.KeyTrouble
+	(*BadCount)(nil),              // 45: cairn.v1.BadCount
+	(*CutRequest)(nil),            // 46: cairn.v1.CutRequest
+	(*CutReply)(nil),              // 47: cairn.v1.CutReply
+	(*DiffRequest)(nil),           // 48: cairn.v1.DiffRequest
+	(*DiffReply)(nil),             // 49: cairn.v1.DiffReply
+	(*Range)(nil),                 // 50: cairn.v1.Range
+	(*LatencyBucket)(nil),         // 51: cairn.v1.LatencyBucket
+	(*OpStats)(nil),               // 52: cairn.v1.OpStats
+	(*VolumeStatsReply)(nil),      // 53: cairn.v1.VolumeStatsReply
+	(*SlowLeg)(nil),               // 54: cairn.v1.SlowLeg
+	(*SlowRequest)(nil),           // 55: cairn.v1.SlowRequest
+	(*SlowRequestsReply)(nil),     // 56: cairn.v1.SlowRequestsReply
+	(*NetRequest)(nil),            // 57: cairn.v1.NetRequest
+	(*NetReply)(nil),              // 58: cairn.v1.NetReply
+	(*RouteRequest)(nil),          // 59: cairn.v1.RouteRequest
+	(*RekeyRequest)(nil),          // 60: cairn.v1.RekeyRequest
+	(*ExecVMRequest)(nil),         // 61: cairn.v1.ExecVMRequest
+	(*ExecVMReply)(nil),           // 62: cairn.v1.ExecVMReply
+	nil,                           // 63: cairn.v1.InspectVMReply.SaysEntry
+	(*StoreUsage)(nil),            // 64: cairn.v1.StoreUsage
+	(*NICState)(nil),              // 65: cairn.v1.NICState
+	(*VM)(nil),                    // 66: cairn.v1.VM
+	(*Header)(nil),                // 67: cairn.v1.Header
+	(*NICRequest)(nil),            // 68: cairn.v1.NICRequest
 }
 var file_proto_pb_host_proto_depIdxs = []int32{
-	62, // 0: cairn.v1.StoreReply.usage:type_name -> cairn.v1.StoreUsage
-	3,  // 1: cairn.v1.StoreReply.scrub:type_name -> cairn.v1.ScrubState
-	4,  // 2: cairn.v1.StoreReply.bad:type_name -> cairn.v1.BadBlock
-	38, // 3: cairn.v1.StoreReply.volumes:type_name -> cairn.v1.VolumeUsage
-	18, // 4: cairn.v1.RecoverVolumeReply.report:type_name -> cairn.v1.RecoveryReport
-	19, // 5: cairn.v1.RecoveryReport.copies:type_name -> cairn.v1.RecoveryCopy
-	48, // 6: cairn.v1.RecoveryReport.lost:type_name -> cairn.v1.Range
-	48, // 7: cairn.v1.RecoveryReport.unlike:type_name -> cairn.v1.Range
-	28, // 8: cairn.v1.VMReply.migration:type_name -> cairn.v1.VMMigration
-	63, // 9: cairn.v1.VMReply.nics:type_name -> cairn.v1.NICState
-	61, // 10: cairn.v1.InspectVMReply.says:type_name -> cairn.v1.InspectVMReply.SaysEntry
-	64, // 11: cairn.v1.ReceiveVMRequest.vm:type_name -> cairn.v1.VM
-	64, // 12: cairn.v1.LandVMRequest.vm:type_name -> cairn.v1.VM
-	28, // 13: cairn.v1.LandVMRequest.so_far:type_name -> cairn.v1.VMMigration
-	36, // 14: cairn.v1.AttachmentStatus.replicas:type_name -> cairn.v1.ReplicaStatus
-	37, // 15: cairn.v1.HostStatusReply.attachments:type_name -> cairn.v1.AttachmentStatus
-	62, // 16: cairn.v1.HostStatusReply.stores:type_name -> cairn.v1.StoreUsage
-	38, // 17: cairn.v1.HostStatusReply.volumes:type_name -> cairn.v1.VolumeUsage
-	43, // 18: cairn.v1.HostStatusReply.bad:type_name -> cairn.v1.BadCount
-	42, // 19: cairn.v1.HostStatusReply.keys:type_name -> cairn.v1.KeyTrouble
-	41, // 20: cairn.v1.HostStatusReply.retries:type_name -> cairn.v1.Retry
-	65, // 21: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
-	48, // 22: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
-	49, // 23: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
-	50, // 24: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
-	52, // 25: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
-	53, // 26: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
-	12, // 27: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
-	6,  // 28: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
-	14, // 29: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
-	10, // 30: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
-	5,  // 31: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
-	5,  // 32: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
-	8,  // 33: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
-	7,  // 34: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
-	7,  // 35: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
-	7,  // 36: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
-	7,  // 37: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
-	7,  // 38: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
-	7,  // 39: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
-	66, // 40: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
-	66, // 41: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
-	7,  // 42: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
-	7,  // 43: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
-	23, // 44: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
-	24, // 45: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
-	26, // 46: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
-	59, // 47: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
-	29, // 48: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
-	7,  // 49: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
-	31, // 50: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
-	7,  // 51: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
-	7,  // 52: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
-	32, // 53: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
-	34, // 54: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
-	35, // 55: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
-	55, // 56: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
-	55, // 57: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
-	57, // 58: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
-	57, // 59: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
-	44, // 60: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
-	44, // 61: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
-	44, // 62: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
-	16, // 63: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
-	5,  // 64: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
-	58, // 65: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
-	58, // 66: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
-	5,  // 67: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
-	5,  // 68: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
-	46, // 69: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
-	5,  // 70: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
-	5,  // 71: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
-	0,  // 72: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
-	1,  // 73: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
-	13, // 74: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
-	9,  // 75: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
-	15, // 76: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
-	11, // 77: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
-	9,  // 78: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
-	9,  // 79: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
-	9,  // 80: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
-	9,  // 81: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
-	9,  // 82: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
-	9,  // 83: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
-	9,  // 84: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
-	9,  // 85: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
-	20, // 86: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
-	9,  // 87: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
-	9,  // 88: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
-	21, // 89: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
-	22, // 90: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
-	9,  // 91: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
-	25, // 92: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
-	27, // 93: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
-	60, // 94: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
-	30, // 95: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
-	9,  // 96: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
-	9,  // 97: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
-	9,  // 98: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
-	9,  // 99: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
-	33, // 100: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
-	9,  // 101: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
-	39, // 102: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
-	56, // 103: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
-	56, // 104: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
-	9,  // 105: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
-	9,  // 106: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
-	45, // 107: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
-	45, // 108: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
-	45, // 109: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
-	17, // 110: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
-	9,  // 111: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
-	9,  // 112: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
-	9,  // 113: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
-	40, // 114: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
-	9,  // 115: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
-	47, // 116: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
-	51, // 117: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
-	54, // 118: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
-	2,  // 119: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
-	9,  // 120: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
-	74, // [74:121] is the sub-list for method output_type
-	27, // [27:74] is the sub-list for method input_type
-	27, // [27:27] is the sub-list for extension type_name
-	27, // [27:27] is the sub-list for extension extendee
-	0,  // [0:27] is the sub-list for field type_name
+	64, // 0: cairn.v1.StoreReply.usage:type_name -> cairn.v1.StoreUsage
+	5,  // 1: cairn.v1.StoreReply.scrub:type_name -> cairn.v1.ScrubState
+	6,  // 2: cairn.v1.StoreReply.bad:type_name -> cairn.v1.BadBlock
+	40, // 3: cairn.v1.StoreReply.volumes:type_name -> cairn.v1.VolumeUsage
+	20, // 4: cairn.v1.RecoverVolumeReply.report:type_name -> cairn.v1.RecoveryReport
+	21, // 5: cairn.v1.RecoveryReport.copies:type_name -> cairn.v1.RecoveryCopy
+	50, // 6: cairn.v1.RecoveryReport.lost:type_name -> cairn.v1.Range
+	50, // 7: cairn.v1.RecoveryReport.unlike:type_name -> cairn.v1.Range
+	30, // 8: cairn.v1.VMReply.migration:type_name -> cairn.v1.VMMigration
+	65, // 9: cairn.v1.VMReply.nics:type_name -> cairn.v1.NICState
+	63, // 10: cairn.v1.InspectVMReply.says:type_name -> cairn.v1.InspectVMReply.SaysEntry
+	66, // 11: cairn.v1.ReceiveVMRequest.vm:type_name -> cairn.v1.VM
+	66, // 12: cairn.v1.LandVMRequest.vm:type_name -> cairn.v1.VM
+	30, // 13: cairn.v1.LandVMRequest.so_far:type_name -> cairn.v1.VMMigration
+	38, // 14: cairn.v1.AttachmentStatus.replicas:type_name -> cairn.v1.ReplicaStatus
+	39, // 15: cairn.v1.HostStatusReply.attachments:type_name -> cairn.v1.AttachmentStatus
+	64, // 16: cairn.v1.HostStatusReply.stores:type_name -> cairn.v1.StoreUsage
+	40, // 17: cairn.v1.HostStatusReply.volumes:type_name -> cairn.v1.VolumeUsage
+	1,  // 18: cairn.v1.HostStatusReply.disk_problems:type_name -> cairn.v1.DiskProblem
+	45, // 19: cairn.v1.HostStatusReply.bad:type_name -> cairn.v1.BadCount
+	44, // 20: cairn.v1.HostStatusReply.keys:type_name -> cairn.v1.KeyTrouble
+	43, // 21: cairn.v1.HostStatusReply.retries:type_name -> cairn.v1.Retry
+	67, // 22: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
+	50, // 23: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
+	51, // 24: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
+	52, // 25: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
+	54, // 26: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
+	55, // 27: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
+	14, // 28: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
+	8,  // 29: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
+	16, // 30: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
+	12, // 31: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
+	7,  // 32: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
+	7,  // 33: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
+	10, // 34: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
+	9,  // 35: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
+	9,  // 36: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
+	9,  // 37: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
+	9,  // 38: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
+	9,  // 39: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
+	9,  // 40: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
+	68, // 41: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
+	68, // 42: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
+	9,  // 43: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
+	9,  // 44: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
+	25, // 45: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
+	26, // 46: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
+	28, // 47: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
+	61, // 48: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
+	31, // 49: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
+	9,  // 50: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
+	33, // 51: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
+	9,  // 52: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
+	9,  // 53: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
+	34, // 54: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
+	36, // 55: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
+	37, // 56: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
+	57, // 57: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
+	57, // 58: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
+	59, // 59: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
+	59, // 60: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
+	46, // 61: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
+	46, // 62: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
+	46, // 63: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
+	18, // 64: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
+	7,  // 65: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
+	60, // 66: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
+	60, // 67: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
+	7,  // 68: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
+	7,  // 69: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
+	48, // 70: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
+	7,  // 71: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
+	7,  // 72: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
+	2,  // 73: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
+	3,  // 74: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
+	0,  // 75: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
+	15, // 76: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
+	11, // 77: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
+	17, // 78: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
+	13, // 79: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
+	11, // 80: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
+	11, // 81: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
+	11, // 82: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
+	11, // 83: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
+	11, // 84: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
+	11, // 85: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
+	11, // 86: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
+	11, // 87: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
+	22, // 88: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
+	11, // 89: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
+	11, // 90: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
+	23, // 91: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
+	24, // 92: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
+	11, // 93: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
+	27, // 94: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
+	29, // 95: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
+	62, // 96: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
+	32, // 97: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
+	11, // 98: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
+	11, // 99: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
+	11, // 100: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
+	11, // 101: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
+	35, // 102: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
+	11, // 103: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
+	41, // 104: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
+	58, // 105: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
+	58, // 106: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
+	11, // 107: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
+	11, // 108: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
+	47, // 109: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
+	47, // 110: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
+	47, // 111: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
+	19, // 112: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
+	11, // 113: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
+	11, // 114: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
+	11, // 115: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
+	42, // 116: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
+	11, // 117: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
+	49, // 118: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
+	53, // 119: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
+	56, // 120: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
+	4,  // 121: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
+	11, // 122: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
+	4,  // 123: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
+	76, // [76:124] is the sub-list for method output_type
+	28, // [28:76] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_host_proto_init() }
@@ -5354,7 +5507,7 @@ func file_proto_pb_host_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_host_proto_rawDesc), len(file_proto_pb_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   62,
+			NumMessages:   64,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

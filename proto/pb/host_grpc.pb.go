@@ -68,6 +68,7 @@ const (
 	HostControl_SlowRequests_FullMethodName    = "/cairn.v1.HostControl/SlowRequests"
 	HostControl_ShowStore_FullMethodName       = "/cairn.v1.HostControl/ShowStore"
 	HostControl_ScrubStore_FullMethodName      = "/cairn.v1.HostControl/ScrubStore"
+	HostControl_FormatStore_FullMethodName     = "/cairn.v1.HostControl/FormatStore"
 )
 
 // HostControlClient is the client API for HostControl service.
@@ -165,6 +166,8 @@ type HostControlClient interface {
 	ShowStore(ctx context.Context, in *StoreRef, opts ...grpc.CallOption) (*StoreReply, error)
 	// ScrubStore begins to verify everything a store holds, or changes the pace.
 	ScrubStore(ctx context.Context, in *ScrubStoreRequest, opts ...grpc.CallOption) (*HostReply, error)
+	// FormatStore creates an empty store on a configured disk that is not in use.
+	FormatStore(ctx context.Context, in *FormatStoreRequest, opts ...grpc.CallOption) (*StoreReply, error)
 }
 
 type hostControlClient struct {
@@ -669,6 +672,16 @@ func (c *hostControlClient) ScrubStore(ctx context.Context, in *ScrubStoreReques
 	return out, nil
 }
 
+func (c *hostControlClient) FormatStore(ctx context.Context, in *FormatStoreRequest, opts ...grpc.CallOption) (*StoreReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StoreReply)
+	err := c.cc.Invoke(ctx, HostControl_FormatStore_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // HostControlServer is the server API for HostControl service.
 // All implementations must embed UnimplementedHostControlServer
 // for forward compatibility.
@@ -764,6 +777,8 @@ type HostControlServer interface {
 	ShowStore(context.Context, *StoreRef) (*StoreReply, error)
 	// ScrubStore begins to verify everything a store holds, or changes the pace.
 	ScrubStore(context.Context, *ScrubStoreRequest) (*HostReply, error)
+	// FormatStore creates an empty store on a configured disk that is not in use.
+	FormatStore(context.Context, *FormatStoreRequest) (*StoreReply, error)
 	mustEmbedUnimplementedHostControlServer()
 }
 
@@ -914,6 +929,9 @@ func (UnimplementedHostControlServer) ShowStore(context.Context, *StoreRef) (*St
 }
 func (UnimplementedHostControlServer) ScrubStore(context.Context, *ScrubStoreRequest) (*HostReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method ScrubStore not implemented")
+}
+func (UnimplementedHostControlServer) FormatStore(context.Context, *FormatStoreRequest) (*StoreReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method FormatStore not implemented")
 }
 func (UnimplementedHostControlServer) mustEmbedUnimplementedHostControlServer() {}
 func (UnimplementedHostControlServer) testEmbeddedByValue()                     {}
@@ -1746,6 +1764,24 @@ func _HostControl_ScrubStore_Handler(srv interface{}, ctx context.Context, dec f
 	return interceptor(ctx, in, info, handler)
 }
 
+func _HostControl_FormatStore_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FormatStoreRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HostControlServer).FormatStore(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HostControl_FormatStore_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HostControlServer).FormatStore(ctx, req.(*FormatStoreRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // HostControl_ServiceDesc is the grpc.ServiceDesc for HostControl service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1924,6 +1960,10 @@ var HostControl_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ScrubStore",
 			Handler:    _HostControl_ScrubStore_Handler,
+		},
+		{
+			MethodName: "FormatStore",
+			Handler:    _HostControl_FormatStore_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

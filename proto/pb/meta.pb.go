@@ -3974,6 +3974,7 @@ type Housekeeping struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Audit         bool                   `protobuf:"varint,1,opt,name=audit,proto3" json:"audit,omitempty"`
 	Format        uint32                 `protobuf:"varint,2,opt,name=format,proto3" json:"format,omitempty"`                               // the state version that is in use from here on; every member knows it
+	ClusterUuid   string                 `protobuf:"bytes,730,opt,name=cluster_uuid,json=clusterUuid,proto3" json:"cluster_uuid,omitempty"` // with format: a random id, which the cluster takes if it has none; from state version 7 on
 	Marks         []*StoreMark           `protobuf:"bytes,120,rep,name=marks,proto3" json:"marks,omitempty"`                                // nothing else is done then
 	OffsetNs      *int64                 `protobuf:"zigzag64,130,opt,name=offset_ns,json=offsetNs,proto3,oneof" json:"offset_ns,omitempty"` // the time of day less cluster time, as most metadata nodes say
 	Restored      uint64                 `protobuf:"varint,132,opt,name=restored,proto3" json:"restored,omitempty"`                         // random; the first entry after a restore from a backup: new ids begin at a distance that goes by it
@@ -4029,6 +4030,13 @@ func (x *Housekeeping) GetFormat() uint32 {
 		return x.Format
 	}
 	return 0
+}
+
+func (x *Housekeeping) GetClusterUuid() string {
+	if x != nil {
+		return x.ClusterUuid
+	}
+	return ""
 }
 
 func (x *Housekeeping) GetMarks() []*StoreMark {
@@ -7567,6 +7575,7 @@ type QueryReply struct {
 	Gone            []uint64               `protobuf:"varint,8,rep,packed,name=gone,proto3" json:"gone,omitempty"`
 	Events          []*Event               `protobuf:"bytes,9,rep,name=events,proto3" json:"events,omitempty"`
 	ClusterId       string                 `protobuf:"bytes,10,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	ClusterUuid     string                 `protobuf:"bytes,730,opt,name=cluster_uuid,json=clusterUuid,proto3" json:"cluster_uuid,omitempty"` // random, unlike cluster_id, which is the cluster's name; empty before state version 7
 	Nodes           []*NodeReply           `protobuf:"bytes,11,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	PlaceHost       string                 `protobuf:"bytes,12,opt,name=place_host,json=placeHost,proto3" json:"place_host,omitempty"`
 	PlaceReason     string                 `protobuf:"bytes,13,opt,name=place_reason,json=placeReason,proto3" json:"place_reason,omitempty"`
@@ -7687,6 +7696,13 @@ func (x *QueryReply) GetEvents() []*Event {
 func (x *QueryReply) GetClusterId() string {
 	if x != nil {
 		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *QueryReply) GetClusterUuid() string {
+	if x != nil {
+		return x.ClusterUuid
 	}
 	return ""
 }
@@ -10177,10 +10193,11 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04Note\x12\x12\n" +
 	"\x04what\x18\x01 \x01(\tR\x04what\x12\x18\n" +
 	"\aoutcome\x18\x02 \x01(\tR\aoutcome\x12+\n" +
-	"\anoticed\x18\x03 \x01(\v2\x11.cairn.v1.NoticedR\anoticed\"\xa6\x03\n" +
+	"\anoticed\x18\x03 \x01(\v2\x11.cairn.v1.NoticedR\anoticed\"\xca\x03\n" +
 	"\fHousekeeping\x12\x14\n" +
 	"\x05audit\x18\x01 \x01(\bR\x05audit\x12\x16\n" +
-	"\x06format\x18\x02 \x01(\rR\x06format\x12)\n" +
+	"\x06format\x18\x02 \x01(\rR\x06format\x12\"\n" +
+	"\fcluster_uuid\x18\xda\x05 \x01(\tR\vclusterUuid\x12)\n" +
 	"\x05marks\x18x \x03(\v2\x13.cairn.v1.StoreMarkR\x05marks\x12!\n" +
 	"\toffset_ns\x18\x82\x01 \x01(\x12H\x00R\boffsetNs\x88\x01\x01\x12\x1b\n" +
 	"\brestored\x18\x84\x01 \x01(\x04R\brestored\x126\n" +
@@ -10479,7 +10496,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\"<\n" +
 	"\aPlaceVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12!\n" +
-	"\fexcept_hosts\x18\x02 \x03(\tR\vexceptHosts\"\xeb\t\n" +
+	"\fexcept_hosts\x18\x02 \x03(\tR\vexceptHosts\"\x8f\n" +
+	"\n" +
 	"\n" +
 	"QueryReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
@@ -10493,7 +10511,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x06events\x18\t \x03(\v2\x0f.cairn.v1.EventR\x06events\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\n" +
-	" \x01(\tR\tclusterId\x12)\n" +
+	" \x01(\tR\tclusterId\x12\"\n" +
+	"\fcluster_uuid\x18\xda\x05 \x01(\tR\vclusterUuid\x12)\n" +
 	"\x05nodes\x18\v \x03(\v2\x13.cairn.v1.NodeReplyR\x05nodes\x12\x1d\n" +
 	"\n" +
 	"place_host\x18\f \x01(\tR\tplaceHost\x12!\n" +
