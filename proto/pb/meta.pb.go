@@ -738,7 +738,7 @@ type Volume struct {
 	ChunkCount      uint64                 `protobuf:"varint,14,opt,name=chunk_count,json=chunkCount,proto3" json:"chunk_count,omitempty"`
 	Maintenance     bool                   `protobuf:"varint,16,opt,name=maintenance,proto3" json:"maintenance,omitempty"` // its holder only repairs it: anybody may attach it
 	Borrowed        bool                   `protobuf:"varint,190,opt,name=borrowed,proto3" json:"borrowed,omitempty"`      // its holder has it for a command's work only: anybody may attach it
-	Moved           bool                   `protobuf:"varint,15,opt,name=moved,proto3" json:"moved,omitempty"`             // an epoch since the last detach was held on another host than this one
+	Moved           bool                   `protobuf:"varint,15,opt,name=moved,proto3" json:"moved,omitempty"`             // an epoch since the last regular detach may still have a lease: it was taken over, or detached by force
 	Tenant          string                 `protobuf:"bytes,40,opt,name=tenant,proto3" json:"tenant,omitempty"`
 	Tags            map[string]string      `protobuf:"bytes,41,rep,name=tags,proto3" json:"tags,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Thick           bool                   `protobuf:"varint,42,opt,name=thick,proto3" json:"thick,omitempty"`
@@ -2251,6 +2251,7 @@ type Command struct {
 	//	*Command_CreateVolumes
 	//	*Command_RecoverVolume
 	//	*Command_LendVolume
+	//	*Command_ForceDetach
 	//	*Command_MaintainHost
 	//	*Command_RemoveTenant
 	//	*Command_ChangeTrust
@@ -2761,6 +2762,15 @@ func (x *Command) GetLendVolume() *LendVolume {
 	return nil
 }
 
+func (x *Command) GetForceDetach() *ForceDetach {
+	if x != nil {
+		if x, ok := x.Op.(*Command_ForceDetach); ok {
+			return x.ForceDetach
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetMaintainHost() *MaintainHost {
 	if x != nil {
 		if x, ok := x.Op.(*Command_MaintainHost); ok {
@@ -3057,6 +3067,10 @@ type Command_LendVolume struct {
 	LendVolume *LendVolume `protobuf:"bytes,190,opt,name=lend_volume,json=lendVolume,proto3,oneof"`
 }
 
+type Command_ForceDetach struct {
+	ForceDetach *ForceDetach `protobuf:"bytes,700,opt,name=force_detach,json=forceDetach,proto3,oneof"`
+}
+
 type Command_MaintainHost struct {
 	MaintainHost *MaintainHost `protobuf:"bytes,191,opt,name=maintain_host,json=maintainHost,proto3,oneof"`
 }
@@ -3196,6 +3210,8 @@ func (*Command_CreateVolumes) isCommand_Op() {}
 func (*Command_RecoverVolume) isCommand_Op() {}
 
 func (*Command_LendVolume) isCommand_Op() {}
+
+func (*Command_ForceDetach) isCommand_Op() {}
 
 func (*Command_MaintainHost) isCommand_Op() {}
 
@@ -6421,6 +6437,60 @@ func (x *Detach) GetEpoch() uint32 {
 	return 0
 }
 
+// ForceDetach ends an epoch without its holder's consent. Compare-and-set on the epoch. The
+// next attach waits for the holder's lease, as a takeover does. From state version 7 on.
+type ForceDetach struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	VolumeId      uint64                 `protobuf:"varint,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
+	Epoch         uint32                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ForceDetach) Reset() {
+	*x = ForceDetach{}
+	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ForceDetach) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ForceDetach) ProtoMessage() {}
+
+func (x *ForceDetach) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ForceDetach.ProtoReflect.Descriptor instead.
+func (*ForceDetach) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{68}
+}
+
+func (x *ForceDetach) GetVolumeId() uint64 {
+	if x != nil {
+		return x.VolumeId
+	}
+	return 0
+}
+
+func (x *ForceDetach) GetEpoch() uint32 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
 // Allocate gives chunks to indices that have none; the leader fills in
 // `chunks`. Indices that have one already are answered with it.
 type Allocate struct {
@@ -6437,7 +6507,7 @@ type Allocate struct {
 
 func (x *Allocate) Reset() {
 	*x = Allocate{}
-	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	mi := &file_proto_pb_meta_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6449,7 +6519,7 @@ func (x *Allocate) String() string {
 func (*Allocate) ProtoMessage() {}
 
 func (x *Allocate) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	mi := &file_proto_pb_meta_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6462,7 +6532,7 @@ func (x *Allocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocate.ProtoReflect.Descriptor instead.
 func (*Allocate) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{68}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Allocate) GetVolumeId() uint64 {
@@ -6522,7 +6592,7 @@ type MemberChange struct {
 
 func (x *MemberChange) Reset() {
 	*x = MemberChange{}
-	mi := &file_proto_pb_meta_proto_msgTypes[69]
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6534,7 +6604,7 @@ func (x *MemberChange) String() string {
 func (*MemberChange) ProtoMessage() {}
 
 func (x *MemberChange) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[69]
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6547,7 +6617,7 @@ func (x *MemberChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberChange.ProtoReflect.Descriptor instead.
 func (*MemberChange) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *MemberChange) GetVolumeId() uint64 {
@@ -6610,7 +6680,7 @@ type ChangeMembers struct {
 
 func (x *ChangeMembers) Reset() {
 	*x = ChangeMembers{}
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6622,7 +6692,7 @@ func (x *ChangeMembers) String() string {
 func (*ChangeMembers) ProtoMessage() {}
 
 func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6635,7 +6705,7 @@ func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMembers.ProtoReflect.Descriptor instead.
 func (*ChangeMembers) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ChangeMembers) GetChanges() []*MemberChange {
@@ -6656,7 +6726,7 @@ type PutVM struct {
 
 func (x *PutVM) Reset() {
 	*x = PutVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6668,7 +6738,7 @@ func (x *PutVM) String() string {
 func (*PutVM) ProtoMessage() {}
 
 func (x *PutVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6681,7 +6751,7 @@ func (x *PutVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutVM.ProtoReflect.Descriptor instead.
 func (*PutVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *PutVM) GetVm() *VM {
@@ -6714,7 +6784,7 @@ type DeleteVM struct {
 
 func (x *DeleteVM) Reset() {
 	*x = DeleteVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6726,7 +6796,7 @@ func (x *DeleteVM) String() string {
 func (*DeleteVM) ProtoMessage() {}
 
 func (x *DeleteVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6739,7 +6809,7 @@ func (x *DeleteVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVM.ProtoReflect.Descriptor instead.
 func (*DeleteVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DeleteVM) GetName() string {
@@ -6770,7 +6840,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6782,7 +6852,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6795,7 +6865,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Result) GetStatus() uint32 {
@@ -6900,7 +6970,7 @@ type MemberResult struct {
 
 func (x *MemberResult) Reset() {
 	*x = MemberResult{}
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6912,7 +6982,7 @@ func (x *MemberResult) String() string {
 func (*MemberResult) ProtoMessage() {}
 
 func (x *MemberResult) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6925,7 +6995,7 @@ func (x *MemberResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberResult.ProtoReflect.Descriptor instead.
 func (*MemberResult) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *MemberResult) GetStatus() uint32 {
@@ -6988,7 +7058,7 @@ type QueryRequest struct {
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7000,7 +7070,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7013,7 +7083,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *QueryRequest) GetQ() isQueryRequest_Q {
@@ -7371,7 +7441,7 @@ type GiveVolume struct {
 
 func (x *GiveVolume) Reset() {
 	*x = GiveVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7383,7 +7453,7 @@ func (x *GiveVolume) String() string {
 func (*GiveVolume) ProtoMessage() {}
 
 func (x *GiveVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7396,7 +7466,7 @@ func (x *GiveVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GiveVolume.ProtoReflect.Descriptor instead.
 func (*GiveVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *GiveVolume) GetVolume() string {
@@ -7423,7 +7493,7 @@ type GoneVolumes struct {
 
 func (x *GoneVolumes) Reset() {
 	*x = GoneVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7435,7 +7505,7 @@ func (x *GoneVolumes) String() string {
 func (*GoneVolumes) ProtoMessage() {}
 
 func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7448,7 +7518,7 @@ func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GoneVolumes.ProtoReflect.Descriptor instead.
 func (*GoneVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *GoneVolumes) GetVolumeIds() []uint64 {
@@ -7468,7 +7538,7 @@ type Events struct {
 
 func (x *Events) Reset() {
 	*x = Events{}
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7480,7 +7550,7 @@ func (x *Events) String() string {
 func (*Events) ProtoMessage() {}
 
 func (x *Events) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7493,7 +7563,7 @@ func (x *Events) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Events.ProtoReflect.Descriptor instead.
 func (*Events) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Events) GetAfter() uint64 {
@@ -7521,7 +7591,7 @@ type PlaceVM struct {
 
 func (x *PlaceVM) Reset() {
 	*x = PlaceVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7533,7 +7603,7 @@ func (x *PlaceVM) String() string {
 func (*PlaceVM) ProtoMessage() {}
 
 func (x *PlaceVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7546,7 +7616,7 @@ func (x *PlaceVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceVM.ProtoReflect.Descriptor instead.
 func (*PlaceVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *PlaceVM) GetVm() string {
@@ -7602,7 +7672,7 @@ type QueryReply struct {
 
 func (x *QueryReply) Reset() {
 	*x = QueryReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7614,7 +7684,7 @@ func (x *QueryReply) String() string {
 func (*QueryReply) ProtoMessage() {}
 
 func (x *QueryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7627,7 +7697,7 @@ func (x *QueryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryReply.ProtoReflect.Descriptor instead.
 func (*QueryReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *QueryReply) GetStatus() uint32 {
@@ -7858,7 +7928,7 @@ type ChunkRun struct {
 
 func (x *ChunkRun) Reset() {
 	*x = ChunkRun{}
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7870,7 +7940,7 @@ func (x *ChunkRun) String() string {
 func (*ChunkRun) ProtoMessage() {}
 
 func (x *ChunkRun) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7883,7 +7953,7 @@ func (x *ChunkRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkRun.ProtoReflect.Descriptor instead.
 func (*ChunkRun) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ChunkRun) GetFirst() *Chunk {
@@ -7915,7 +7985,7 @@ type ReplyPart struct {
 
 func (x *ReplyPart) Reset() {
 	*x = ReplyPart{}
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7927,7 +7997,7 @@ func (x *ReplyPart) String() string {
 func (*ReplyPart) ProtoMessage() {}
 
 func (x *ReplyPart) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7940,7 +8010,7 @@ func (x *ReplyPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyPart.ProtoReflect.Descriptor instead.
 func (*ReplyPart) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ReplyPart) GetStatus() uint32 {
@@ -7982,7 +8052,7 @@ type PoolMark struct {
 
 func (x *PoolMark) Reset() {
 	*x = PoolMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7994,7 +8064,7 @@ func (x *PoolMark) String() string {
 func (*PoolMark) ProtoMessage() {}
 
 func (x *PoolMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8007,7 +8077,7 @@ func (x *PoolMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolMark.ProtoReflect.Descriptor instead.
 func (*PoolMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *PoolMark) GetPercent() uint32 {
@@ -8037,7 +8107,7 @@ type OriginState struct {
 
 func (x *OriginState) Reset() {
 	*x = OriginState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8049,7 +8119,7 @@ func (x *OriginState) String() string {
 func (*OriginState) ProtoMessage() {}
 
 func (x *OriginState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8062,7 +8132,7 @@ func (x *OriginState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OriginState.ProtoReflect.Descriptor instead.
 func (*OriginState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *OriginState) GetVolume() *Volume {
@@ -8111,7 +8181,7 @@ type StoreUsage struct {
 
 func (x *StoreUsage) Reset() {
 	*x = StoreUsage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8123,7 +8193,7 @@ func (x *StoreUsage) String() string {
 func (*StoreUsage) ProtoMessage() {}
 
 func (x *StoreUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8136,7 +8206,7 @@ func (x *StoreUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreUsage.ProtoReflect.Descriptor instead.
 func (*StoreUsage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *StoreUsage) GetStore() []byte {
@@ -8224,7 +8294,7 @@ type StoreState struct {
 
 func (x *StoreState) Reset() {
 	*x = StoreState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8236,7 +8306,7 @@ func (x *StoreState) String() string {
 func (*StoreState) ProtoMessage() {}
 
 func (x *StoreState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8249,7 +8319,7 @@ func (x *StoreState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreState.ProtoReflect.Descriptor instead.
 func (*StoreState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *StoreState) GetStore() *Store {
@@ -8316,7 +8386,7 @@ type HostState struct {
 
 func (x *HostState) Reset() {
 	*x = HostState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8328,7 +8398,7 @@ func (x *HostState) String() string {
 func (*HostState) ProtoMessage() {}
 
 func (x *HostState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8341,7 +8411,7 @@ func (x *HostState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostState.ProtoReflect.Descriptor instead.
 func (*HostState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *HostState) GetHost() *Host {
@@ -8404,7 +8474,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8416,7 +8486,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8429,7 +8499,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *Lease) GetVolumeId() uint64 {
@@ -8465,7 +8535,7 @@ type VolumeTrouble struct {
 
 func (x *VolumeTrouble) Reset() {
 	*x = VolumeTrouble{}
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8477,7 +8547,7 @@ func (x *VolumeTrouble) String() string {
 func (*VolumeTrouble) ProtoMessage() {}
 
 func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8490,7 +8560,7 @@ func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeTrouble.ProtoReflect.Descriptor instead.
 func (*VolumeTrouble) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *VolumeTrouble) GetVolumeId() uint64 {
@@ -8533,7 +8603,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8545,7 +8615,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8558,7 +8628,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *RenewRequest) GetHost() string {
@@ -8664,7 +8734,7 @@ type RenewReply struct {
 
 func (x *RenewReply) Reset() {
 	*x = RenewReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8676,7 +8746,7 @@ func (x *RenewReply) String() string {
 func (*RenewReply) ProtoMessage() {}
 
 func (x *RenewReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8689,7 +8759,7 @@ func (x *RenewReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
 func (*RenewReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *RenewReply) GetStatus() uint32 {
@@ -8828,7 +8898,7 @@ type NodeRequest struct {
 
 func (x *NodeRequest) Reset() {
 	*x = NodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8840,7 +8910,7 @@ func (x *NodeRequest) String() string {
 func (*NodeRequest) ProtoMessage() {}
 
 func (x *NodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8853,7 +8923,7 @@ func (x *NodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeRequest.ProtoReflect.Descriptor instead.
 func (*NodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *NodeRequest) GetTermOnly() bool {
@@ -8909,7 +8979,7 @@ type NodeReply struct {
 
 func (x *NodeReply) Reset() {
 	*x = NodeReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8921,7 +8991,7 @@ func (x *NodeReply) String() string {
 func (*NodeReply) ProtoMessage() {}
 
 func (x *NodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8934,7 +9004,7 @@ func (x *NodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReply.ProtoReflect.Descriptor instead.
 func (*NodeReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *NodeReply) GetId() string {
@@ -9171,7 +9241,7 @@ type Work struct {
 
 func (x *Work) Reset() {
 	*x = Work{}
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9183,7 +9253,7 @@ func (x *Work) String() string {
 func (*Work) ProtoMessage() {}
 
 func (x *Work) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9196,7 +9266,7 @@ func (x *Work) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Work.ProtoReflect.Descriptor instead.
 func (*Work) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *Work) GetWhat() string {
@@ -9265,7 +9335,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9277,7 +9347,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9290,7 +9360,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -9321,7 +9391,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9333,7 +9403,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9346,7 +9416,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *Change) GetWhat() isChange_What {
@@ -9485,7 +9555,7 @@ type WatchReply struct {
 
 func (x *WatchReply) Reset() {
 	*x = WatchReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9497,7 +9567,7 @@ func (x *WatchReply) String() string {
 func (*WatchReply) ProtoMessage() {}
 
 func (x *WatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9510,7 +9580,7 @@ func (x *WatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchReply.ProtoReflect.Descriptor instead.
 func (*WatchReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *WatchReply) GetRevision() uint64 {
@@ -9552,7 +9622,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9564,7 +9634,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9577,7 +9647,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *AddNodeRequest) GetApiAddr() string {
@@ -9611,7 +9681,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9623,7 +9693,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9636,7 +9706,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -9665,7 +9735,7 @@ type NodesReply struct {
 
 func (x *NodesReply) Reset() {
 	*x = NodesReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9677,7 +9747,7 @@ func (x *NodesReply) String() string {
 func (*NodesReply) ProtoMessage() {}
 
 func (x *NodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9690,7 +9760,7 @@ func (x *NodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesReply.ProtoReflect.Descriptor instead.
 func (*NodesReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *NodesReply) GetStatus() uint32 {
@@ -9729,7 +9799,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9741,7 +9811,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9754,7 +9824,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
 }
 
 type BackupPiece struct {
@@ -9769,7 +9839,7 @@ type BackupPiece struct {
 
 func (x *BackupPiece) Reset() {
 	*x = BackupPiece{}
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9781,7 +9851,7 @@ func (x *BackupPiece) String() string {
 func (*BackupPiece) ProtoMessage() {}
 
 func (x *BackupPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9794,7 +9864,7 @@ func (x *BackupPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPiece.ProtoReflect.Descriptor instead.
 func (*BackupPiece) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *BackupPiece) GetStatus() uint32 {
@@ -10064,7 +10134,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\x90\x1c\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xcd\x1c\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -10127,7 +10197,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x0ecreate_volumes\x18\\ \x01(\v2\x17.cairn.v1.CreateVolumesH\x00R\rcreateVolumes\x12A\n" +
 	"\x0erecover_volume\x18\x96\x01 \x01(\v2\x17.cairn.v1.RecoverVolumeH\x00R\rrecoverVolume\x128\n" +
 	"\vlend_volume\x18\xbe\x01 \x01(\v2\x14.cairn.v1.LendVolumeH\x00R\n" +
-	"lendVolume\x12>\n" +
+	"lendVolume\x12;\n" +
+	"\fforce_detach\x18\xbc\x05 \x01(\v2\x15.cairn.v1.ForceDetachH\x00R\vforceDetach\x12>\n" +
 	"\rmaintain_host\x18\xbf\x01 \x01(\v2\x16.cairn.v1.MaintainHostH\x00R\fmaintainHost\x12>\n" +
 	"\rremove_tenant\x18\xb4\x01 \x01(\v2\x16.cairn.v1.RemoveTenantH\x00R\fremoveTenant\x12;\n" +
 	"\fchange_trust\x18\xc8\x01 \x01(\v2\x15.cairn.v1.ChangeTrustH\x00R\vchangeTrust\x128\n" +
@@ -10404,6 +10475,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1a\n" +
 	"\breplicas\x18\x02 \x01(\rR\breplicas\";\n" +
 	"\x06Detach\x12\x1b\n" +
+	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\rR\x05epoch\"@\n" +
+	"\vForceDetach\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\"\xbd\x01\n" +
 	"\bAllocate\x12\x1b\n" +
@@ -10755,7 +10829,7 @@ func file_proto_pb_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 110)
+var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 111)
 var file_proto_pb_meta_proto_goTypes = []any{
 	(ChunkState)(0),           // 0: cairn.v1.ChunkState
 	(VolumeHealth_Cause)(0),   // 1: cairn.v1.VolumeHealth.Cause
@@ -10828,101 +10902,102 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*MoveChunks)(nil),        // 68: cairn.v1.MoveChunks
 	(*SetReplicas)(nil),       // 69: cairn.v1.SetReplicas
 	(*Detach)(nil),            // 70: cairn.v1.Detach
-	(*Allocate)(nil),          // 71: cairn.v1.Allocate
-	(*MemberChange)(nil),      // 72: cairn.v1.MemberChange
-	(*ChangeMembers)(nil),     // 73: cairn.v1.ChangeMembers
-	(*PutVM)(nil),             // 74: cairn.v1.PutVM
-	(*DeleteVM)(nil),          // 75: cairn.v1.DeleteVM
-	(*Result)(nil),            // 76: cairn.v1.Result
-	(*MemberResult)(nil),      // 77: cairn.v1.MemberResult
-	(*QueryRequest)(nil),      // 78: cairn.v1.QueryRequest
-	(*GiveVolume)(nil),        // 79: cairn.v1.GiveVolume
-	(*GoneVolumes)(nil),       // 80: cairn.v1.GoneVolumes
-	(*Events)(nil),            // 81: cairn.v1.Events
-	(*PlaceVM)(nil),           // 82: cairn.v1.PlaceVM
-	(*QueryReply)(nil),        // 83: cairn.v1.QueryReply
-	(*ChunkRun)(nil),          // 84: cairn.v1.ChunkRun
-	(*ReplyPart)(nil),         // 85: cairn.v1.ReplyPart
-	(*PoolMark)(nil),          // 86: cairn.v1.PoolMark
-	(*OriginState)(nil),       // 87: cairn.v1.OriginState
-	(*StoreUsage)(nil),        // 88: cairn.v1.StoreUsage
-	(*StoreState)(nil),        // 89: cairn.v1.StoreState
-	(*HostState)(nil),         // 90: cairn.v1.HostState
-	(*Lease)(nil),             // 91: cairn.v1.Lease
-	(*VolumeTrouble)(nil),     // 92: cairn.v1.VolumeTrouble
-	(*RenewRequest)(nil),      // 93: cairn.v1.RenewRequest
-	(*RenewReply)(nil),        // 94: cairn.v1.RenewReply
-	(*NodeRequest)(nil),       // 95: cairn.v1.NodeRequest
-	(*NodeReply)(nil),         // 96: cairn.v1.NodeReply
-	(*Work)(nil),              // 97: cairn.v1.Work
-	(*WatchRequest)(nil),      // 98: cairn.v1.WatchRequest
-	(*Change)(nil),            // 99: cairn.v1.Change
-	(*WatchReply)(nil),        // 100: cairn.v1.WatchReply
-	(*AddNodeRequest)(nil),    // 101: cairn.v1.AddNodeRequest
-	(*RemoveNodeRequest)(nil), // 102: cairn.v1.RemoveNodeRequest
-	(*NodesReply)(nil),        // 103: cairn.v1.NodesReply
-	(*BackupRequest)(nil),     // 104: cairn.v1.BackupRequest
-	(*BackupPiece)(nil),       // 105: cairn.v1.BackupPiece
-	nil,                       // 106: cairn.v1.Host.LabelsEntry
-	nil,                       // 107: cairn.v1.Host.WrapsEntry
-	nil,                       // 108: cairn.v1.Volume.TagsEntry
-	nil,                       // 109: cairn.v1.VM.RolesEntry
-	nil,                       // 110: cairn.v1.UpdateVolume.SetTagsEntry
-	nil,                       // 111: cairn.v1.CreateVolume.TagsEntry
-	nil,                       // 112: cairn.v1.QueryReply.KeyFingerprintsEntry
-	(*HostPromise)(nil),       // 113: cairn.v1.HostPromise
-	(*Layer)(nil),             // 114: cairn.v1.Layer
-	(*Origin)(nil),            // 115: cairn.v1.Origin
-	(*VMNeeds)(nil),           // 116: cairn.v1.VMNeeds
-	(*VMQueue)(nil),           // 117: cairn.v1.VMQueue
-	(*NIC)(nil),               // 118: cairn.v1.NIC
-	(*PrepareSnapshot)(nil),   // 119: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),     // 120: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),    // 121: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),       // 122: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),    // 123: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),     // 124: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),        // 125: cairn.v1.PruneLayer
-	(*BindVM)(nil),            // 126: cairn.v1.BindVM
-	(*SetPlacement)(nil),      // 127: cairn.v1.SetPlacement
-	(*ChangeTrust)(nil),       // 128: cairn.v1.ChangeTrust
-	(*PutNetwork)(nil),        // 129: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),     // 130: cairn.v1.DeleteNetwork
-	(*Join)(nil),              // 131: cairn.v1.Join
-	(*KeyChange)(nil),         // 132: cairn.v1.KeyChange
-	(*Trust)(nil),             // 133: cairn.v1.Trust
-	(*Grant)(nil),             // 134: cairn.v1.Grant
-	(*LayersOf)(nil),          // 135: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),     // 136: cairn.v1.PlaceQuestion
-	(*VolumeLayers)(nil),      // 137: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),       // 138: cairn.v1.PlaceAnswer
-	(*Network)(nil),           // 139: cairn.v1.Network
-	(*Witnesses)(nil),         // 140: cairn.v1.Witnesses
-	(*VolumeHeat)(nil),        // 141: cairn.v1.VolumeHeat
-	(*VolumeWishes)(nil),      // 142: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),       // 143: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),  // 144: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),         // 145: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),    // 146: cairn.v1.ChangeKeyReply
+	(*ForceDetach)(nil),       // 71: cairn.v1.ForceDetach
+	(*Allocate)(nil),          // 72: cairn.v1.Allocate
+	(*MemberChange)(nil),      // 73: cairn.v1.MemberChange
+	(*ChangeMembers)(nil),     // 74: cairn.v1.ChangeMembers
+	(*PutVM)(nil),             // 75: cairn.v1.PutVM
+	(*DeleteVM)(nil),          // 76: cairn.v1.DeleteVM
+	(*Result)(nil),            // 77: cairn.v1.Result
+	(*MemberResult)(nil),      // 78: cairn.v1.MemberResult
+	(*QueryRequest)(nil),      // 79: cairn.v1.QueryRequest
+	(*GiveVolume)(nil),        // 80: cairn.v1.GiveVolume
+	(*GoneVolumes)(nil),       // 81: cairn.v1.GoneVolumes
+	(*Events)(nil),            // 82: cairn.v1.Events
+	(*PlaceVM)(nil),           // 83: cairn.v1.PlaceVM
+	(*QueryReply)(nil),        // 84: cairn.v1.QueryReply
+	(*ChunkRun)(nil),          // 85: cairn.v1.ChunkRun
+	(*ReplyPart)(nil),         // 86: cairn.v1.ReplyPart
+	(*PoolMark)(nil),          // 87: cairn.v1.PoolMark
+	(*OriginState)(nil),       // 88: cairn.v1.OriginState
+	(*StoreUsage)(nil),        // 89: cairn.v1.StoreUsage
+	(*StoreState)(nil),        // 90: cairn.v1.StoreState
+	(*HostState)(nil),         // 91: cairn.v1.HostState
+	(*Lease)(nil),             // 92: cairn.v1.Lease
+	(*VolumeTrouble)(nil),     // 93: cairn.v1.VolumeTrouble
+	(*RenewRequest)(nil),      // 94: cairn.v1.RenewRequest
+	(*RenewReply)(nil),        // 95: cairn.v1.RenewReply
+	(*NodeRequest)(nil),       // 96: cairn.v1.NodeRequest
+	(*NodeReply)(nil),         // 97: cairn.v1.NodeReply
+	(*Work)(nil),              // 98: cairn.v1.Work
+	(*WatchRequest)(nil),      // 99: cairn.v1.WatchRequest
+	(*Change)(nil),            // 100: cairn.v1.Change
+	(*WatchReply)(nil),        // 101: cairn.v1.WatchReply
+	(*AddNodeRequest)(nil),    // 102: cairn.v1.AddNodeRequest
+	(*RemoveNodeRequest)(nil), // 103: cairn.v1.RemoveNodeRequest
+	(*NodesReply)(nil),        // 104: cairn.v1.NodesReply
+	(*BackupRequest)(nil),     // 105: cairn.v1.BackupRequest
+	(*BackupPiece)(nil),       // 106: cairn.v1.BackupPiece
+	nil,                       // 107: cairn.v1.Host.LabelsEntry
+	nil,                       // 108: cairn.v1.Host.WrapsEntry
+	nil,                       // 109: cairn.v1.Volume.TagsEntry
+	nil,                       // 110: cairn.v1.VM.RolesEntry
+	nil,                       // 111: cairn.v1.UpdateVolume.SetTagsEntry
+	nil,                       // 112: cairn.v1.CreateVolume.TagsEntry
+	nil,                       // 113: cairn.v1.QueryReply.KeyFingerprintsEntry
+	(*HostPromise)(nil),       // 114: cairn.v1.HostPromise
+	(*Layer)(nil),             // 115: cairn.v1.Layer
+	(*Origin)(nil),            // 116: cairn.v1.Origin
+	(*VMNeeds)(nil),           // 117: cairn.v1.VMNeeds
+	(*VMQueue)(nil),           // 118: cairn.v1.VMQueue
+	(*NIC)(nil),               // 119: cairn.v1.NIC
+	(*PrepareSnapshot)(nil),   // 120: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),     // 121: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),    // 122: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),       // 123: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),    // 124: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),     // 125: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),        // 126: cairn.v1.PruneLayer
+	(*BindVM)(nil),            // 127: cairn.v1.BindVM
+	(*SetPlacement)(nil),      // 128: cairn.v1.SetPlacement
+	(*ChangeTrust)(nil),       // 129: cairn.v1.ChangeTrust
+	(*PutNetwork)(nil),        // 130: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),     // 131: cairn.v1.DeleteNetwork
+	(*Join)(nil),              // 132: cairn.v1.Join
+	(*KeyChange)(nil),         // 133: cairn.v1.KeyChange
+	(*Trust)(nil),             // 134: cairn.v1.Trust
+	(*Grant)(nil),             // 135: cairn.v1.Grant
+	(*LayersOf)(nil),          // 136: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),     // 137: cairn.v1.PlaceQuestion
+	(*VolumeLayers)(nil),      // 138: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),       // 139: cairn.v1.PlaceAnswer
+	(*Network)(nil),           // 140: cairn.v1.Network
+	(*Witnesses)(nil),         // 141: cairn.v1.Witnesses
+	(*VolumeHeat)(nil),        // 142: cairn.v1.VolumeHeat
+	(*VolumeWishes)(nil),      // 143: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),       // 144: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),  // 145: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),         // 146: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),    // 147: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
-	106, // 0: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
-	113, // 1: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
-	107, // 2: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
+	107, // 0: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
+	114, // 1: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
+	108, // 2: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
 	0,   // 3: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
 	7,   // 4: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
 	5,   // 5: cairn.v1.Volume.members:type_name -> cairn.v1.Member
-	108, // 6: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
+	109, // 6: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
 	11,  // 7: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	114, // 8: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	115, // 9: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	115, // 8: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	116, // 9: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
 	10,  // 10: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
 	9,   // 11: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
 	1,   // 12: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
-	116, // 13: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	117, // 14: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	118, // 15: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	109, // 16: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	117, // 13: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	118, // 14: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	119, // 15: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	110, // 16: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
 	17,  // 17: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
 	18,  // 18: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
 	19,  // 19: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
@@ -10936,10 +11011,10 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	62,  // 27: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
 	63,  // 28: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
 	70,  // 29: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
-	71,  // 30: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
-	73,  // 31: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
-	74,  // 32: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
-	75,  // 33: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
+	72,  // 30: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
+	74,  // 31: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
+	75,  // 32: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
+	76,  // 33: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
 	50,  // 34: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
 	29,  // 35: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
 	30,  // 36: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
@@ -10958,142 +11033,143 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	68,  // 49: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
 	69,  // 50: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
 	66,  // 51: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	119, // 52: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	120, // 53: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	121, // 54: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	122, // 55: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	123, // 56: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	124, // 57: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	125, // 58: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	126, // 59: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	127, // 60: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	120, // 52: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	121, // 53: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	122, // 54: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	123, // 55: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	124, // 56: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	125, // 57: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	126, // 58: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	127, // 59: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	128, // 60: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
 	27,  // 61: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
 	28,  // 62: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
 	57,  // 63: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
 	59,  // 64: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
 	65,  // 65: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
 	25,  // 66: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
-	26,  // 67: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
-	46,  // 68: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	128, // 69: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	129, // 70: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	130, // 71: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
-	23,  // 72: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
-	24,  // 73: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
-	22,  // 74: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
-	21,  // 75: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
-	43,  // 76: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
-	44,  // 77: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
-	53,  // 78: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	17,  // 79: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	56,  // 80: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	35,  // 81: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	131, // 82: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	132, // 83: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	133, // 84: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	40,  // 85: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	110, // 86: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	11,  // 87: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	45,  // 88: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	49,  // 89: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	4,   // 90: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	3,   // 91: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	55,  // 92: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	56,  // 93: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	111, // 94: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	11,  // 95: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	58,  // 96: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	64,  // 97: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	6,   // 98: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	66,  // 99: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	126, // 100: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	2,   // 101: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	67,  // 102: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	6,   // 103: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	72,  // 104: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	15,  // 105: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	8,   // 106: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	6,   // 107: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	77,  // 108: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	15,  // 109: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	8,   // 110: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	134, // 111: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	80,  // 112: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	81,  // 113: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	82,  // 114: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	135, // 115: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	136, // 116: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	79,  // 117: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	134, // 118: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	8,   // 119: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	6,   // 120: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	90,  // 121: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	15,  // 122: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	16,  // 123: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	96,  // 124: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	12,  // 125: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	13,  // 126: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	14,  // 127: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	40,  // 128: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	137, // 129: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	87,  // 130: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	138, // 131: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	86,  // 132: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	84,  // 133: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	133, // 134: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	134, // 135: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	139, // 136: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	140, // 137: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	112, // 138: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	6,   // 139: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	8,   // 140: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	6,   // 141: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	3,   // 142: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	88,  // 143: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	4,   // 144: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	89,  // 145: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	91,  // 146: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	91,  // 147: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	88,  // 148: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	141, // 149: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	92,  // 150: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	91,  // 151: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	8,   // 152: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	15,  // 153: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	142, // 154: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	133, // 155: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	134, // 156: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	96,  // 157: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	97,  // 158: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	99,  // 159: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	96,  // 160: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	20,  // 161: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	78,  // 162: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	78,  // 163: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	93,  // 164: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	95,  // 165: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	98,  // 166: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	101, // 167: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	102, // 168: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	143, // 169: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	144, // 170: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	104, // 171: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	76,  // 172: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	83,  // 173: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	85,  // 174: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	94,  // 175: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	96,  // 176: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	100, // 177: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	103, // 178: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	103, // 179: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	145, // 180: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	146, // 181: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	105, // 182: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	172, // [172:183] is the sub-list for method output_type
-	161, // [161:172] is the sub-list for method input_type
-	161, // [161:161] is the sub-list for extension type_name
-	161, // [161:161] is the sub-list for extension extendee
-	0,   // [0:161] is the sub-list for field type_name
+	71,  // 67: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
+	26,  // 68: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
+	46,  // 69: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
+	129, // 70: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	130, // 71: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	131, // 72: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	23,  // 73: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
+	24,  // 74: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
+	22,  // 75: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
+	21,  // 76: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
+	43,  // 77: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
+	44,  // 78: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
+	53,  // 79: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
+	17,  // 80: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	56,  // 81: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	35,  // 82: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	132, // 83: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	133, // 84: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	134, // 85: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	40,  // 86: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	111, // 87: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	11,  // 88: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	45,  // 89: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	49,  // 90: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	4,   // 91: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	3,   // 92: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	55,  // 93: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	56,  // 94: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	112, // 95: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	11,  // 96: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	58,  // 97: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	64,  // 98: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	6,   // 99: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	66,  // 100: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	127, // 101: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	2,   // 102: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	67,  // 103: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	6,   // 104: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	73,  // 105: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	15,  // 106: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	8,   // 107: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	6,   // 108: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	78,  // 109: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	15,  // 110: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	8,   // 111: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	135, // 112: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	81,  // 113: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	82,  // 114: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	83,  // 115: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	136, // 116: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	137, // 117: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	80,  // 118: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	135, // 119: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	8,   // 120: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	6,   // 121: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	91,  // 122: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	15,  // 123: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	16,  // 124: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	97,  // 125: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	12,  // 126: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	13,  // 127: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	14,  // 128: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	40,  // 129: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	138, // 130: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	88,  // 131: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	139, // 132: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	87,  // 133: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	85,  // 134: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	134, // 135: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	135, // 136: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	140, // 137: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	141, // 138: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	113, // 139: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	6,   // 140: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	8,   // 141: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	6,   // 142: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	3,   // 143: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	89,  // 144: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	4,   // 145: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	90,  // 146: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	92,  // 147: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	92,  // 148: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	89,  // 149: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	142, // 150: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	93,  // 151: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	92,  // 152: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	8,   // 153: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	15,  // 154: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	143, // 155: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	134, // 156: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	135, // 157: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	97,  // 158: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	98,  // 159: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	100, // 160: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	97,  // 161: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	20,  // 162: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	79,  // 163: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	79,  // 164: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	94,  // 165: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	96,  // 166: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	99,  // 167: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	102, // 168: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	103, // 169: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	144, // 170: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	145, // 171: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	105, // 172: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	77,  // 173: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	84,  // 174: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	86,  // 175: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	95,  // 176: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	97,  // 177: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	101, // 178: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	104, // 179: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	104, // 180: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	146, // 181: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	147, // 182: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	106, // 183: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	173, // [173:184] is the sub-list for method output_type
+	162, // [162:173] is the sub-list for method input_type
+	162, // [162:162] is the sub-list for extension type_name
+	162, // [162:162] is the sub-list for extension extendee
+	0,   // [0:162] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -11159,6 +11235,7 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_CreateVolumes)(nil),
 		(*Command_RecoverVolume)(nil),
 		(*Command_LendVolume)(nil),
+		(*Command_ForceDetach)(nil),
 		(*Command_MaintainHost)(nil),
 		(*Command_RemoveTenant)(nil),
 		(*Command_ChangeTrust)(nil),
@@ -11175,7 +11252,7 @@ func file_proto_pb_meta_proto_init() {
 	file_proto_pb_meta_proto_msgTypes[31].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[39].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[44].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[75].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[76].OneofWrappers = []any{
 		(*QueryRequest_Volume)(nil),
 		(*QueryRequest_Volumes)(nil),
 		(*QueryRequest_Hosts)(nil),
@@ -11194,8 +11271,8 @@ func file_proto_pb_meta_proto_init() {
 		(*QueryRequest_Give)(nil),
 		(*QueryRequest_Networks)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[85].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[96].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[86].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[97].OneofWrappers = []any{
 		(*Change_Volume)(nil),
 		(*Change_Host)(nil),
 		(*Change_Store)(nil),
@@ -11210,7 +11287,7 @@ func file_proto_pb_meta_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_meta_proto_rawDesc), len(file_proto_pb_meta_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   110,
+			NumMessages:   111,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
