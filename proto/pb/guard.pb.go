@@ -82,6 +82,7 @@ type GrantorGroup struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Number        uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
 	Members       []*GrantorRef          `protobuf:"bytes,2,rep,name=members,proto3" json:"members,omitempty"`
+	Revision      uint64                 `protobuf:"varint,750,opt,name=revision,proto3" json:"revision,omitempty"` // within one number: rises when a member's address changes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -128,6 +129,13 @@ func (x *GrantorGroup) GetMembers() []*GrantorRef {
 		return x.Members
 	}
 	return nil
+}
+
+func (x *GrantorGroup) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
 }
 
 // Witnesses are the hosts whose guards are grantors, by name. As long as there are earlier
@@ -688,10 +696,11 @@ const file_proto_pb_guard_proto_rawDesc = "" +
 	"\n" +
 	"GrantorRef\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
-	"\x04addr\x18\x02 \x01(\tR\x04addr\"V\n" +
+	"\x04addr\x18\x02 \x01(\tR\x04addr\"s\n" +
 	"\fGrantorGroup\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12.\n" +
-	"\amembers\x18\x02 \x03(\v2\x14.cairn.v1.GrantorRefR\amembers\"e\n" +
+	"\amembers\x18\x02 \x03(\v2\x14.cairn.v1.GrantorRefR\amembers\x12\x1b\n" +
+	"\brevision\x18\xee\x05 \x01(\x04R\brevision\"e\n" +
 	"\tWitnesses\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x14\n" +
 	"\x05hosts\x18\x02 \x03(\tR\x05hosts\x12\x16\n" +

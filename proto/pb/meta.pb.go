@@ -8591,12 +8591,13 @@ type RenewRequest struct {
 	Leases        []*Lease               `protobuf:"bytes,3,rep,name=leases,proto3" json:"leases,omitempty"`
 	Release       []*Lease               `protobuf:"bytes,4,rep,name=release,proto3" json:"release,omitempty"`
 	Usage         []*StoreUsage          `protobuf:"bytes,5,rep,name=usage,proto3" json:"usage,omitempty"`
-	Heat          []*VolumeHeat          `protobuf:"bytes,80,rep,name=heat,proto3" json:"heat,omitempty"`                          // of the leased volumes
-	Machines      []string               `protobuf:"bytes,81,rep,name=machines,proto3" json:"machines,omitempty"`                  // VMs that run on this host
-	Stopping      bool                   `protobuf:"varint,190,opt,name=stopping,proto3" json:"stopping,omitempty"`                // the host is about to stop, and asks only who else is
-	Trust         uint64                 `protobuf:"varint,200,opt,name=trust,proto3" json:"trust,omitempty"`                      // the number of its list of keys, plus one; 0: it keeps none
-	AuditEnd      string                 `protobuf:"bytes,290,opt,name=audit_end,json=auditEnd,proto3" json:"audit_end,omitempty"` // as AuditEnd.sha256, of the host's file
-	Troubles      []*VolumeTrouble       `protobuf:"bytes,760,rep,name=troubles,proto3" json:"troubles,omitempty"`                 // volumes of this host that it does not serve, or not with all replicas
+	Heat          []*VolumeHeat          `protobuf:"bytes,80,rep,name=heat,proto3" json:"heat,omitempty"`                                // of the leased volumes
+	Machines      []string               `protobuf:"bytes,81,rep,name=machines,proto3" json:"machines,omitempty"`                        // VMs that run on this host
+	Stopping      bool                   `protobuf:"varint,190,opt,name=stopping,proto3" json:"stopping,omitempty"`                      // the host is about to stop, and asks only who else is
+	Trust         uint64                 `protobuf:"varint,200,opt,name=trust,proto3" json:"trust,omitempty"`                            // the number of its list of keys, plus one; 0: it keeps none
+	AuditEnd      string                 `protobuf:"bytes,290,opt,name=audit_end,json=auditEnd,proto3" json:"audit_end,omitempty"`       // as AuditEnd.sha256, of the host's file
+	Troubles      []*VolumeTrouble       `protobuf:"bytes,760,rep,name=troubles,proto3" json:"troubles,omitempty"`                       // volumes of this host that it does not serve, or not with all replicas
+	LostStores    [][]byte               `protobuf:"bytes,750,rep,name=lost_stores,json=lostStores,proto3" json:"lost_stores,omitempty"` // stores that its gateway cannot reach
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8708,6 +8709,13 @@ func (x *RenewRequest) GetTroubles() []*VolumeTrouble {
 	return nil
 }
 
+func (x *RenewRequest) GetLostStores() [][]byte {
+	if x != nil {
+		return x.LostStores
+	}
+	return nil
+}
+
 type RenewReply struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Status         uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
@@ -8728,6 +8736,7 @@ type RenewReply struct {
 	Grants         []*Grant               `protobuf:"bytes,230,rep,name=grants,proto3" json:"grants,omitempty"`                                         // for ungranted leases
 	Rekey          []string               `protobuf:"bytes,710,rep,name=rekey,proto3" json:"rekey,omitempty"`                                           // detached volumes whose rekey this host is asked to finish (Volume.rekeying)
 	Part           []string               `protobuf:"bytes,290,rep,name=part,proto3" json:"part,omitempty"`                                             // detached clones that this host is asked to copy (Volume.parting)
+	Located        []*Member              `protobuf:"bytes,750,rep,name=located,proto3" json:"located,omitempty"`                                       // store, host and data_addr of the lost stores
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -8888,10 +8897,18 @@ func (x *RenewReply) GetPart() []string {
 	return nil
 }
 
+func (x *RenewReply) GetLocated() []*Member {
+	if x != nil {
+		return x.Located
+	}
+	return nil
+}
+
 type NodeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	TermOnly      bool                   `protobuf:"varint,1,opt,name=term_only,json=termOnly,proto3" json:"term_only,omitempty"` // only id and voting_term are wanted
 	Audit         bool                   `protobuf:"varint,280,opt,name=audit,proto3" json:"audit,omitempty"`                     // only audit_end and audit_lost are, by another metadata node
+	From          *NodeReply             `protobuf:"bytes,750,opt,name=from,proto3" json:"from,omitempty"`                        // a metadata node announces itself: id and addresses only
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8940,6 +8957,13 @@ func (x *NodeRequest) GetAudit() bool {
 	return false
 }
 
+func (x *NodeRequest) GetFrom() *NodeReply {
+	if x != nil {
+		return x.From
+	}
+	return nil
+}
+
 type NodeReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -8973,6 +8997,9 @@ type NodeReply struct {
 	AuditEnd      string                 `protobuf:"bytes,280,opt,name=audit_end,json=auditEnd,proto3" json:"audit_end,omitempty"`             // as AuditEnd.sha256; "": it keeps none
 	AuditLost     string                 `protobuf:"bytes,281,opt,name=audit_lost,json=auditLost,proto3" json:"audit_lost,omitempty"`          // what AuditEnds had of it, if that line is there no more
 	Work          []*Work                `protobuf:"bytes,310,rep,name=work,proto3" json:"work,omitempty"`                                     // of a node that serves the console
+	Lineage       *Lineage               `protobuf:"bytes,750,opt,name=lineage,proto3" json:"lineage,omitempty"`                               // unset: its cluster was never restored from a backup
+	WriteMs       uint32                 `protobuf:"varint,751,opt,name=write_ms,json=writeMs,proto3" json:"write_ms,omitempty"`               // latency of its recent log writes
+	Dir           string                 `protobuf:"bytes,752,opt,name=dir,proto3" json:"dir,omitempty"`                                       // its directory
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9222,6 +9249,27 @@ func (x *NodeReply) GetWork() []*Work {
 		return x.Work
 	}
 	return nil
+}
+
+func (x *NodeReply) GetLineage() *Lineage {
+	if x != nil {
+		return x.Lineage
+	}
+	return nil
+}
+
+func (x *NodeReply) GetWriteMs() uint32 {
+	if x != nil {
+		return x.WriteMs
+	}
+	return 0
+}
+
+func (x *NodeReply) GetDir() string {
+	if x != nil {
+		return x.Dir
+	}
+	return ""
 }
 
 // Work is a rebuild, a move or a backup that runs, or has ended lately.
@@ -9611,6 +9659,75 @@ func (x *WatchReply) GetDetail() string {
 	return ""
 }
 
+// Lineage tells the metadata nodes of one restore from those of any other.
+type Lineage struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Restore       string                 `protobuf:"bytes,1,opt,name=restore,proto3" json:"restore,omitempty"`           // digest of the backup and the members
+	Directory     uint64                 `protobuf:"varint,2,opt,name=directory,proto3" json:"directory,omitempty"`      // random id of this node's restored directory
+	Founders      []uint64               `protobuf:"varint,3,rep,packed,name=founders,proto3" json:"founders,omitempty"` // the majority of directories that started the cluster; empty: not started yet
+	StartedUnixNs int64                  `protobuf:"varint,4,opt,name=started_unix_ns,json=startedUnixNs,proto3" json:"started_unix_ns,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Lineage) Reset() {
+	*x = Lineage{}
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Lineage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Lineage) ProtoMessage() {}
+
+func (x *Lineage) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Lineage.ProtoReflect.Descriptor instead.
+func (*Lineage) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
+}
+
+func (x *Lineage) GetRestore() string {
+	if x != nil {
+		return x.Restore
+	}
+	return ""
+}
+
+func (x *Lineage) GetDirectory() uint64 {
+	if x != nil {
+		return x.Directory
+	}
+	return 0
+}
+
+func (x *Lineage) GetFounders() []uint64 {
+	if x != nil {
+		return x.Founders
+	}
+	return nil
+}
+
+func (x *Lineage) GetStartedUnixNs() int64 {
+	if x != nil {
+		return x.StartedUnixNs
+	}
+	return 0
+}
+
 type AddNodeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ApiAddr       string                 `protobuf:"bytes,1,opt,name=api_addr,json=apiAddr,proto3" json:"api_addr,omitempty"`
@@ -9622,7 +9739,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9634,7 +9751,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9647,7 +9764,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *AddNodeRequest) GetApiAddr() string {
@@ -9681,7 +9798,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9693,7 +9810,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9706,7 +9823,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -9735,7 +9852,7 @@ type NodesReply struct {
 
 func (x *NodesReply) Reset() {
 	*x = NodesReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9747,7 +9864,7 @@ func (x *NodesReply) String() string {
 func (*NodesReply) ProtoMessage() {}
 
 func (x *NodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9760,7 +9877,7 @@ func (x *NodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesReply.ProtoReflect.Descriptor instead.
 func (*NodesReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *NodesReply) GetStatus() uint32 {
@@ -9799,7 +9916,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9811,7 +9928,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9824,7 +9941,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
 }
 
 type BackupPiece struct {
@@ -9839,7 +9956,7 @@ type BackupPiece struct {
 
 func (x *BackupPiece) Reset() {
 	*x = BackupPiece{}
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9851,7 +9968,7 @@ func (x *BackupPiece) String() string {
 func (*BackupPiece) ProtoMessage() {}
 
 func (x *BackupPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9864,7 +9981,7 @@ func (x *BackupPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPiece.ProtoReflect.Descriptor instead.
 func (*BackupPiece) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *BackupPiece) GetStatus() uint32 {
@@ -10673,7 +10790,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x1f\n" +
 	"\vnot_serving\x18\x02 \x01(\tR\n" +
 	"notServing\x12 \n" +
-	"\vunreachable\x18\x03 \x03(\fR\vunreachable\"\x8a\x03\n" +
+	"\vunreachable\x18\x03 \x03(\fR\vunreachable\"\xac\x03\n" +
 	"\fRenewRequest\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x18\n" +
 	"\asession\x18\x02 \x01(\tR\asession\x12'\n" +
@@ -10685,7 +10802,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\bstopping\x18\xbe\x01 \x01(\bR\bstopping\x12\x15\n" +
 	"\x05trust\x18\xc8\x01 \x01(\x04R\x05trust\x12\x1c\n" +
 	"\taudit_end\x18\xa2\x02 \x01(\tR\bauditEnd\x124\n" +
-	"\btroubles\x18\xf8\x05 \x03(\v2\x17.cairn.v1.VolumeTroubleR\btroubles\"\xc5\x04\n" +
+	"\btroubles\x18\xf8\x05 \x03(\v2\x17.cairn.v1.VolumeTroubleR\btroubles\x12 \n" +
+	"\vlost_stores\x18\xee\x05 \x03(\fR\n" +
+	"lostStores\"\xf2\x04\n" +
 	"\n" +
 	"RenewReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
@@ -10706,10 +10825,12 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05trust\x18\xc8\x01 \x01(\v2\x0f.cairn.v1.TrustR\x05trust\x12(\n" +
 	"\x06grants\x18\xe6\x01 \x03(\v2\x0f.cairn.v1.GrantR\x06grants\x12\x15\n" +
 	"\x05rekey\x18\xc6\x05 \x03(\tR\x05rekey\x12\x13\n" +
-	"\x04part\x18\xa2\x02 \x03(\tR\x04part\"A\n" +
+	"\x04part\x18\xa2\x02 \x03(\tR\x04part\x12+\n" +
+	"\alocated\x18\xee\x05 \x03(\v2\x10.cairn.v1.MemberR\alocated\"k\n" +
 	"\vNodeRequest\x12\x1b\n" +
 	"\tterm_only\x18\x01 \x01(\bR\btermOnly\x12\x15\n" +
-	"\x05audit\x18\x98\x02 \x01(\bR\x05audit\"\xe3\x06\n" +
+	"\x05audit\x18\x98\x02 \x01(\bR\x05audit\x12(\n" +
+	"\x04from\x18\xee\x05 \x01(\v2\x13.cairn.v1.NodeReplyR\x04from\"\xc0\a\n" +
 	"\tNodeReply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x16\n" +
@@ -10749,7 +10870,10 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\taudit_end\x18\x98\x02 \x01(\tR\bauditEnd\x12\x1e\n" +
 	"\n" +
 	"audit_lost\x18\x99\x02 \x01(\tR\tauditLost\x12#\n" +
-	"\x04work\x18\xb6\x02 \x03(\v2\x0e.cairn.v1.WorkR\x04work\"\xe8\x01\n" +
+	"\x04work\x18\xb6\x02 \x03(\v2\x0e.cairn.v1.WorkR\x04work\x12,\n" +
+	"\alineage\x18\xee\x05 \x01(\v2\x11.cairn.v1.LineageR\alineage\x12\x1a\n" +
+	"\bwrite_ms\x18\xef\x05 \x01(\rR\awriteMs\x12\x11\n" +
+	"\x03dir\x18\xf0\x05 \x01(\tR\x03dir\"\xe8\x01\n" +
 	"\x04Work\x12\x12\n" +
 	"\x04what\x18\x01 \x01(\tR\x04what\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x18\n" +
@@ -10777,7 +10901,12 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06resync\x18\x02 \x01(\bR\x06resync\x12*\n" +
 	"\achanges\x18\x03 \x03(\v2\x10.cairn.v1.ChangeR\achanges\x12\x16\n" +
-	"\x06detail\x18\x04 \x01(\tR\x06detail\"X\n" +
+	"\x06detail\x18\x04 \x01(\tR\x06detail\"\x85\x01\n" +
+	"\aLineage\x12\x18\n" +
+	"\arestore\x18\x01 \x01(\tR\arestore\x12\x1c\n" +
+	"\tdirectory\x18\x02 \x01(\x04R\tdirectory\x12\x1a\n" +
+	"\bfounders\x18\x03 \x03(\x04R\bfounders\x12&\n" +
+	"\x0fstarted_unix_ns\x18\x04 \x01(\x03R\rstartedUnixNs\"X\n" +
 	"\x0eAddNodeRequest\x12\x19\n" +
 	"\bapi_addr\x18\x01 \x01(\tR\aapiAddr\x12\x10\n" +
 	"\x03who\x18\x02 \x01(\tR\x03who\x12\x19\n" +
@@ -10829,7 +10958,7 @@ func file_proto_pb_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 111)
+var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 112)
 var file_proto_pb_meta_proto_goTypes = []any{
 	(ChunkState)(0),           // 0: cairn.v1.ChunkState
 	(VolumeHealth_Cause)(0),   // 1: cairn.v1.VolumeHealth.Cause
@@ -10933,71 +11062,72 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*WatchRequest)(nil),      // 99: cairn.v1.WatchRequest
 	(*Change)(nil),            // 100: cairn.v1.Change
 	(*WatchReply)(nil),        // 101: cairn.v1.WatchReply
-	(*AddNodeRequest)(nil),    // 102: cairn.v1.AddNodeRequest
-	(*RemoveNodeRequest)(nil), // 103: cairn.v1.RemoveNodeRequest
-	(*NodesReply)(nil),        // 104: cairn.v1.NodesReply
-	(*BackupRequest)(nil),     // 105: cairn.v1.BackupRequest
-	(*BackupPiece)(nil),       // 106: cairn.v1.BackupPiece
-	nil,                       // 107: cairn.v1.Host.LabelsEntry
-	nil,                       // 108: cairn.v1.Host.WrapsEntry
-	nil,                       // 109: cairn.v1.Volume.TagsEntry
-	nil,                       // 110: cairn.v1.VM.RolesEntry
-	nil,                       // 111: cairn.v1.UpdateVolume.SetTagsEntry
-	nil,                       // 112: cairn.v1.CreateVolume.TagsEntry
-	nil,                       // 113: cairn.v1.QueryReply.KeyFingerprintsEntry
-	(*HostPromise)(nil),       // 114: cairn.v1.HostPromise
-	(*Layer)(nil),             // 115: cairn.v1.Layer
-	(*Origin)(nil),            // 116: cairn.v1.Origin
-	(*VMNeeds)(nil),           // 117: cairn.v1.VMNeeds
-	(*VMQueue)(nil),           // 118: cairn.v1.VMQueue
-	(*NIC)(nil),               // 119: cairn.v1.NIC
-	(*PrepareSnapshot)(nil),   // 120: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),     // 121: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),    // 122: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),       // 123: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),    // 124: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),     // 125: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),        // 126: cairn.v1.PruneLayer
-	(*BindVM)(nil),            // 127: cairn.v1.BindVM
-	(*SetPlacement)(nil),      // 128: cairn.v1.SetPlacement
-	(*ChangeTrust)(nil),       // 129: cairn.v1.ChangeTrust
-	(*PutNetwork)(nil),        // 130: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),     // 131: cairn.v1.DeleteNetwork
-	(*Join)(nil),              // 132: cairn.v1.Join
-	(*KeyChange)(nil),         // 133: cairn.v1.KeyChange
-	(*Trust)(nil),             // 134: cairn.v1.Trust
-	(*Grant)(nil),             // 135: cairn.v1.Grant
-	(*LayersOf)(nil),          // 136: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),     // 137: cairn.v1.PlaceQuestion
-	(*VolumeLayers)(nil),      // 138: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),       // 139: cairn.v1.PlaceAnswer
-	(*Network)(nil),           // 140: cairn.v1.Network
-	(*Witnesses)(nil),         // 141: cairn.v1.Witnesses
-	(*VolumeHeat)(nil),        // 142: cairn.v1.VolumeHeat
-	(*VolumeWishes)(nil),      // 143: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),       // 144: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),  // 145: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),         // 146: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),    // 147: cairn.v1.ChangeKeyReply
+	(*Lineage)(nil),           // 102: cairn.v1.Lineage
+	(*AddNodeRequest)(nil),    // 103: cairn.v1.AddNodeRequest
+	(*RemoveNodeRequest)(nil), // 104: cairn.v1.RemoveNodeRequest
+	(*NodesReply)(nil),        // 105: cairn.v1.NodesReply
+	(*BackupRequest)(nil),     // 106: cairn.v1.BackupRequest
+	(*BackupPiece)(nil),       // 107: cairn.v1.BackupPiece
+	nil,                       // 108: cairn.v1.Host.LabelsEntry
+	nil,                       // 109: cairn.v1.Host.WrapsEntry
+	nil,                       // 110: cairn.v1.Volume.TagsEntry
+	nil,                       // 111: cairn.v1.VM.RolesEntry
+	nil,                       // 112: cairn.v1.UpdateVolume.SetTagsEntry
+	nil,                       // 113: cairn.v1.CreateVolume.TagsEntry
+	nil,                       // 114: cairn.v1.QueryReply.KeyFingerprintsEntry
+	(*HostPromise)(nil),       // 115: cairn.v1.HostPromise
+	(*Layer)(nil),             // 116: cairn.v1.Layer
+	(*Origin)(nil),            // 117: cairn.v1.Origin
+	(*VMNeeds)(nil),           // 118: cairn.v1.VMNeeds
+	(*VMQueue)(nil),           // 119: cairn.v1.VMQueue
+	(*NIC)(nil),               // 120: cairn.v1.NIC
+	(*PrepareSnapshot)(nil),   // 121: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),     // 122: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),    // 123: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),       // 124: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),    // 125: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),     // 126: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),        // 127: cairn.v1.PruneLayer
+	(*BindVM)(nil),            // 128: cairn.v1.BindVM
+	(*SetPlacement)(nil),      // 129: cairn.v1.SetPlacement
+	(*ChangeTrust)(nil),       // 130: cairn.v1.ChangeTrust
+	(*PutNetwork)(nil),        // 131: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),     // 132: cairn.v1.DeleteNetwork
+	(*Join)(nil),              // 133: cairn.v1.Join
+	(*KeyChange)(nil),         // 134: cairn.v1.KeyChange
+	(*Trust)(nil),             // 135: cairn.v1.Trust
+	(*Grant)(nil),             // 136: cairn.v1.Grant
+	(*LayersOf)(nil),          // 137: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),     // 138: cairn.v1.PlaceQuestion
+	(*VolumeLayers)(nil),      // 139: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),       // 140: cairn.v1.PlaceAnswer
+	(*Network)(nil),           // 141: cairn.v1.Network
+	(*Witnesses)(nil),         // 142: cairn.v1.Witnesses
+	(*VolumeHeat)(nil),        // 143: cairn.v1.VolumeHeat
+	(*VolumeWishes)(nil),      // 144: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),       // 145: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),  // 146: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),         // 147: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),    // 148: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
-	107, // 0: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
-	114, // 1: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
-	108, // 2: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
+	108, // 0: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
+	115, // 1: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
+	109, // 2: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
 	0,   // 3: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
 	7,   // 4: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
 	5,   // 5: cairn.v1.Volume.members:type_name -> cairn.v1.Member
-	109, // 6: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
+	110, // 6: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
 	11,  // 7: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	115, // 8: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	116, // 9: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	116, // 8: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	117, // 9: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
 	10,  // 10: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
 	9,   // 11: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
 	1,   // 12: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
-	117, // 13: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	118, // 14: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	119, // 15: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	110, // 16: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	118, // 13: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	119, // 14: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	120, // 15: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	111, // 16: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
 	17,  // 17: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
 	18,  // 18: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
 	19,  // 19: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
@@ -11033,15 +11163,15 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	68,  // 49: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
 	69,  // 50: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
 	66,  // 51: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	120, // 52: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	121, // 53: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	122, // 54: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	123, // 55: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	124, // 56: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	125, // 57: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	126, // 58: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	127, // 59: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	128, // 60: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	121, // 52: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	122, // 53: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	123, // 54: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	124, // 55: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	125, // 56: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	126, // 57: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	127, // 58: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	128, // 59: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	129, // 60: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
 	27,  // 61: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
 	28,  // 62: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
 	57,  // 63: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
@@ -11051,9 +11181,9 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	71,  // 67: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
 	26,  // 68: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
 	46,  // 69: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	129, // 70: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	130, // 71: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	131, // 72: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	130, // 70: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	131, // 71: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	132, // 72: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
 	23,  // 73: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
 	24,  // 74: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
 	22,  // 75: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
@@ -11064,11 +11194,11 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	17,  // 80: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
 	56,  // 81: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
 	35,  // 82: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	132, // 83: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	133, // 84: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	134, // 85: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	133, // 83: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	134, // 84: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	135, // 85: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
 	40,  // 86: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	111, // 87: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	112, // 87: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
 	11,  // 88: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
 	45,  // 89: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
 	49,  // 90: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
@@ -11076,13 +11206,13 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	3,   // 92: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
 	55,  // 93: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
 	56,  // 94: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	112, // 95: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	113, // 95: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
 	11,  // 96: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
 	58,  // 97: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
 	64,  // 98: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
 	6,   // 99: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
 	66,  // 100: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	127, // 101: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	128, // 101: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
 	2,   // 102: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
 	67,  // 103: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
 	6,   // 104: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
@@ -11093,14 +11223,14 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	78,  // 109: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
 	15,  // 110: cairn.v1.Result.vm:type_name -> cairn.v1.VM
 	8,   // 111: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	135, // 112: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	136, // 112: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
 	81,  // 113: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
 	82,  // 114: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
 	83,  // 115: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	136, // 116: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	137, // 117: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	137, // 116: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	138, // 117: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
 	80,  // 118: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	135, // 119: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	136, // 119: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
 	8,   // 120: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
 	6,   // 121: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
 	91,  // 122: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
@@ -11111,16 +11241,16 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	13,  // 127: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
 	14,  // 128: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
 	40,  // 129: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	138, // 130: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	139, // 130: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
 	88,  // 131: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	139, // 132: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	140, // 132: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
 	87,  // 133: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
 	85,  // 134: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	134, // 135: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	135, // 136: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	140, // 137: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	141, // 138: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	113, // 139: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	135, // 135: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	136, // 136: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	141, // 137: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	142, // 138: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	114, // 139: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
 	6,   // 140: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
 	8,   // 141: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
 	6,   // 142: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
@@ -11131,45 +11261,48 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	92,  // 147: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
 	92,  // 148: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
 	89,  // 149: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	142, // 150: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	143, // 150: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
 	93,  // 151: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
 	92,  // 152: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
 	8,   // 153: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
 	15,  // 154: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	143, // 155: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	134, // 156: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	135, // 157: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	97,  // 158: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	98,  // 159: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	100, // 160: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	97,  // 161: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	20,  // 162: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	79,  // 163: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	79,  // 164: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	94,  // 165: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	96,  // 166: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	99,  // 167: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	102, // 168: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	103, // 169: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	144, // 170: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	145, // 171: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	105, // 172: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	77,  // 173: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	84,  // 174: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	86,  // 175: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	95,  // 176: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	97,  // 177: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	101, // 178: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	104, // 179: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	104, // 180: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	146, // 181: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	147, // 182: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	106, // 183: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	173, // [173:184] is the sub-list for method output_type
-	162, // [162:173] is the sub-list for method input_type
-	162, // [162:162] is the sub-list for extension type_name
-	162, // [162:162] is the sub-list for extension extendee
-	0,   // [0:162] is the sub-list for field type_name
+	144, // 155: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	135, // 156: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	136, // 157: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	5,   // 158: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	97,  // 159: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	97,  // 160: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	98,  // 161: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	102, // 162: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	100, // 163: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	97,  // 164: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	20,  // 165: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	79,  // 166: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	79,  // 167: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	94,  // 168: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	96,  // 169: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	99,  // 170: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	103, // 171: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	104, // 172: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	145, // 173: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	146, // 174: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	106, // 175: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	77,  // 176: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	84,  // 177: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	86,  // 178: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	95,  // 179: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	97,  // 180: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	101, // 181: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	105, // 182: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	105, // 183: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	147, // 184: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	148, // 185: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	107, // 186: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	176, // [176:187] is the sub-list for method output_type
+	165, // [165:176] is the sub-list for method input_type
+	165, // [165:165] is the sub-list for extension type_name
+	165, // [165:165] is the sub-list for extension extendee
+	0,   // [0:165] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -11287,7 +11420,7 @@ func file_proto_pb_meta_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_meta_proto_rawDesc), len(file_proto_pb_meta_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   111,
+			NumMessages:   112,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
