@@ -3344,6 +3344,332 @@ func (x *HostStatusReply) GetRetries() []*Retry {
 	return nil
 }
 
+type SurveyRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	VolumeId      uint64                 `protobuf:"varint,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
+	Store         []byte                 `protobuf:"bytes,2,opt,name=store,proto3" json:"store,omitempty"`
+	AfterChunk    uint64                 `protobuf:"varint,3,opt,name=after_chunk,json=afterChunk,proto3" json:"after_chunk,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SurveyRequest) Reset() {
+	*x = SurveyRequest{}
+	mi := &file_proto_pb_host_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SurveyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SurveyRequest) ProtoMessage() {}
+
+func (x *SurveyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_host_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SurveyRequest.ProtoReflect.Descriptor instead.
+func (*SurveyRequest) Descriptor() ([]byte, []int) {
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *SurveyRequest) GetVolumeId() uint64 {
+	if x != nil {
+		return x.VolumeId
+	}
+	return 0
+}
+
+func (x *SurveyRequest) GetStore() []byte {
+	if x != nil {
+		return x.Store
+	}
+	return nil
+}
+
+func (x *SurveyRequest) GetAfterChunk() uint64 {
+	if x != nil {
+		return x.AfterChunk
+	}
+	return 0
+}
+
+type SurveyReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
+	Detail        string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
+	Survey        *StoreSurvey           `protobuf:"bytes,3,opt,name=survey,proto3" json:"survey,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SurveyReply) Reset() {
+	*x = SurveyReply{}
+	mi := &file_proto_pb_host_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SurveyReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SurveyReply) ProtoMessage() {}
+
+func (x *SurveyReply) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_host_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SurveyReply.ProtoReflect.Descriptor instead.
+func (*SurveyReply) Descriptor() ([]byte, []int) {
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{43}
+}
+
+func (x *SurveyReply) GetStatus() uint32 {
+	if x != nil {
+		return x.Status
+	}
+	return 0
+}
+
+func (x *SurveyReply) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
+func (x *SurveyReply) GetSurvey() *StoreSurvey {
+	if x != nil {
+		return x.Survey
+	}
+	return nil
+}
+
+// StoreSurvey is what a store has of a volume.
+type StoreSurvey struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Durable       uint64                 `protobuf:"varint,1,opt,name=durable,proto3" json:"durable,omitempty"` // the highest durable version that it has logged
+	Layers        *VolumeLayers          `protobuf:"bytes,2,opt,name=layers,proto3" json:"layers,omitempty"`    // as it was told last; none: it never was
+	Chunks        []*ChunkSurvey         `protobuf:"bytes,3,rep,name=chunks,proto3" json:"chunks,omitempty"`    // by rising id
+	More          bool                   `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`       // ask again after the last chunk
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoreSurvey) Reset() {
+	*x = StoreSurvey{}
+	mi := &file_proto_pb_host_proto_msgTypes[44]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoreSurvey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoreSurvey) ProtoMessage() {}
+
+func (x *StoreSurvey) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_host_proto_msgTypes[44]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoreSurvey.ProtoReflect.Descriptor instead.
+func (*StoreSurvey) Descriptor() ([]byte, []int) {
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{44}
+}
+
+func (x *StoreSurvey) GetDurable() uint64 {
+	if x != nil {
+		return x.Durable
+	}
+	return 0
+}
+
+func (x *StoreSurvey) GetLayers() *VolumeLayers {
+	if x != nil {
+		return x.Layers
+	}
+	return nil
+}
+
+func (x *StoreSurvey) GetChunks() []*ChunkSurvey {
+	if x != nil {
+		return x.Chunks
+	}
+	return nil
+}
+
+func (x *StoreSurvey) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
+type ChunkSurvey struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Index         *uint32                `protobuf:"varint,2,opt,name=index,proto3,oneof" json:"index,omitempty"` // its place in the volume, if its writer has told the store
+	Layers        []*LayerSurvey         `protobuf:"bytes,3,rep,name=layers,proto3" json:"layers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChunkSurvey) Reset() {
+	*x = ChunkSurvey{}
+	mi := &file_proto_pb_host_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChunkSurvey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChunkSurvey) ProtoMessage() {}
+
+func (x *ChunkSurvey) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_host_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChunkSurvey.ProtoReflect.Descriptor instead.
+func (*ChunkSurvey) Descriptor() ([]byte, []int) {
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *ChunkSurvey) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *ChunkSurvey) GetIndex() uint32 {
+	if x != nil && x.Index != nil {
+		return *x.Index
+	}
+	return 0
+}
+
+func (x *ChunkSurvey) GetLayers() []*LayerSurvey {
+	if x != nil {
+		return x.Layers
+	}
+	return nil
+}
+
+// LayerSurvey sums up the entries of one layer of a chunk.
+type LayerSurvey struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint32                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Entries       uint32                 `protobuf:"varint,2,opt,name=entries,proto3" json:"entries,omitempty"`
+	Digest        uint64                 `protobuf:"varint,3,opt,name=digest,proto3" json:"digest,omitempty"`
+	Oldest        uint64                 `protobuf:"varint,4,opt,name=oldest,proto3" json:"oldest,omitempty"` // version
+	Newest        uint64                 `protobuf:"varint,5,opt,name=newest,proto3" json:"newest,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LayerSurvey) Reset() {
+	*x = LayerSurvey{}
+	mi := &file_proto_pb_host_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LayerSurvey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LayerSurvey) ProtoMessage() {}
+
+func (x *LayerSurvey) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_host_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LayerSurvey.ProtoReflect.Descriptor instead.
+func (*LayerSurvey) Descriptor() ([]byte, []int) {
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *LayerSurvey) GetId() uint32 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *LayerSurvey) GetEntries() uint32 {
+	if x != nil {
+		return x.Entries
+	}
+	return 0
+}
+
+func (x *LayerSurvey) GetDigest() uint64 {
+	if x != nil {
+		return x.Digest
+	}
+	return 0
+}
+
+func (x *LayerSurvey) GetOldest() uint64 {
+	if x != nil {
+		return x.Oldest
+	}
+	return 0
+}
+
+func (x *LayerSurvey) GetNewest() uint64 {
+	if x != nil {
+		return x.Newest
+	}
+	return 0
+}
+
 type FindHeaderReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
@@ -3355,7 +3681,7 @@ type FindHeaderReply struct {
 
 func (x *FindHeaderReply) Reset() {
 	*x = FindHeaderReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[42]
+	mi := &file_proto_pb_host_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3367,7 +3693,7 @@ func (x *FindHeaderReply) String() string {
 func (*FindHeaderReply) ProtoMessage() {}
 
 func (x *FindHeaderReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[42]
+	mi := &file_proto_pb_host_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3380,7 +3706,7 @@ func (x *FindHeaderReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindHeaderReply.ProtoReflect.Descriptor instead.
 func (*FindHeaderReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{42}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *FindHeaderReply) GetStatus() uint32 {
@@ -3417,7 +3743,7 @@ type Retry struct {
 
 func (x *Retry) Reset() {
 	*x = Retry{}
-	mi := &file_proto_pb_host_proto_msgTypes[43]
+	mi := &file_proto_pb_host_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3429,7 +3755,7 @@ func (x *Retry) String() string {
 func (*Retry) ProtoMessage() {}
 
 func (x *Retry) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[43]
+	mi := &file_proto_pb_host_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3442,7 +3768,7 @@ func (x *Retry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retry.ProtoReflect.Descriptor instead.
 func (*Retry) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{43}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Retry) GetKind() string {
@@ -3485,7 +3811,7 @@ type KeyTrouble struct {
 
 func (x *KeyTrouble) Reset() {
 	*x = KeyTrouble{}
-	mi := &file_proto_pb_host_proto_msgTypes[44]
+	mi := &file_proto_pb_host_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3497,7 +3823,7 @@ func (x *KeyTrouble) String() string {
 func (*KeyTrouble) ProtoMessage() {}
 
 func (x *KeyTrouble) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[44]
+	mi := &file_proto_pb_host_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3510,7 +3836,7 @@ func (x *KeyTrouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyTrouble.ProtoReflect.Descriptor instead.
 func (*KeyTrouble) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{44}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *KeyTrouble) GetName() string {
@@ -3545,7 +3871,7 @@ type BadCount struct {
 
 func (x *BadCount) Reset() {
 	*x = BadCount{}
-	mi := &file_proto_pb_host_proto_msgTypes[45]
+	mi := &file_proto_pb_host_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3557,7 +3883,7 @@ func (x *BadCount) String() string {
 func (*BadCount) ProtoMessage() {}
 
 func (x *BadCount) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[45]
+	mi := &file_proto_pb_host_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3570,7 +3896,7 @@ func (x *BadCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BadCount.ProtoReflect.Descriptor instead.
 func (*BadCount) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{45}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *BadCount) GetStore() []byte {
@@ -3604,7 +3930,7 @@ type CutRequest struct {
 
 func (x *CutRequest) Reset() {
 	*x = CutRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[46]
+	mi := &file_proto_pb_host_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3616,7 +3942,7 @@ func (x *CutRequest) String() string {
 func (*CutRequest) ProtoMessage() {}
 
 func (x *CutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[46]
+	mi := &file_proto_pb_host_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3629,7 +3955,7 @@ func (x *CutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutRequest.ProtoReflect.Descriptor instead.
 func (*CutRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{46}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *CutRequest) GetVolume() string {
@@ -3656,13 +3982,14 @@ type CutReply struct {
 	Held          bool                   `protobuf:"varint,6,opt,name=held,proto3" json:"held,omitempty"`                          // ReleaseCut: until now
 	HeldUs        uint64                 `protobuf:"varint,7,opt,name=held_us,json=heldUs,proto3" json:"held_us,omitempty"`        // ReleaseCut: for so long
 	FrozenVm      string                 `protobuf:"bytes,240,opt,name=frozen_vm,json=frozenVm,proto3" json:"frozen_vm,omitempty"` // the last step: whose file systems have stood still for it
+	Marks         []*ReplicaMark         `protobuf:"bytes,720,rep,name=marks,proto3" json:"marks,omitempty"`                       // HoldCut
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CutReply) Reset() {
 	*x = CutReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[47]
+	mi := &file_proto_pb_host_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3674,7 +4001,7 @@ func (x *CutReply) String() string {
 func (*CutReply) ProtoMessage() {}
 
 func (x *CutReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[47]
+	mi := &file_proto_pb_host_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3687,7 +4014,7 @@ func (x *CutReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutReply.ProtoReflect.Descriptor instead.
 func (*CutReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{47}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *CutReply) GetStatus() uint32 {
@@ -3746,6 +4073,13 @@ func (x *CutReply) GetFrozenVm() string {
 	return ""
 }
 
+func (x *CutReply) GetMarks() []*ReplicaMark {
+	if x != nil {
+		return x.Marks
+	}
+	return nil
+}
+
 type DiffRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
@@ -3757,7 +4091,7 @@ type DiffRequest struct {
 
 func (x *DiffRequest) Reset() {
 	*x = DiffRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[48]
+	mi := &file_proto_pb_host_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3769,7 +4103,7 @@ func (x *DiffRequest) String() string {
 func (*DiffRequest) ProtoMessage() {}
 
 func (x *DiffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[48]
+	mi := &file_proto_pb_host_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3782,7 +4116,7 @@ func (x *DiffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRequest.ProtoReflect.Descriptor instead.
 func (*DiffRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{48}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DiffRequest) GetVolume() string {
@@ -3818,7 +4152,7 @@ type DiffReply struct {
 
 func (x *DiffReply) Reset() {
 	*x = DiffReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[49]
+	mi := &file_proto_pb_host_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3830,7 +4164,7 @@ func (x *DiffReply) String() string {
 func (*DiffReply) ProtoMessage() {}
 
 func (x *DiffReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[49]
+	mi := &file_proto_pb_host_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3843,7 +4177,7 @@ func (x *DiffReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffReply.ProtoReflect.Descriptor instead.
 func (*DiffReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{49}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DiffReply) GetStatus() uint32 {
@@ -3878,7 +4212,7 @@ type Range struct {
 
 func (x *Range) Reset() {
 	*x = Range{}
-	mi := &file_proto_pb_host_proto_msgTypes[50]
+	mi := &file_proto_pb_host_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3890,7 +4224,7 @@ func (x *Range) String() string {
 func (*Range) ProtoMessage() {}
 
 func (x *Range) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[50]
+	mi := &file_proto_pb_host_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3903,7 +4237,7 @@ func (x *Range) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Range.ProtoReflect.Descriptor instead.
 func (*Range) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{50}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Range) GetOffset() uint64 {
@@ -3938,7 +4272,7 @@ type LatencyBucket struct {
 
 func (x *LatencyBucket) Reset() {
 	*x = LatencyBucket{}
-	mi := &file_proto_pb_host_proto_msgTypes[51]
+	mi := &file_proto_pb_host_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3950,7 +4284,7 @@ func (x *LatencyBucket) String() string {
 func (*LatencyBucket) ProtoMessage() {}
 
 func (x *LatencyBucket) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[51]
+	mi := &file_proto_pb_host_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3963,7 +4297,7 @@ func (x *LatencyBucket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LatencyBucket.ProtoReflect.Descriptor instead.
 func (*LatencyBucket) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{51}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *LatencyBucket) GetMaxUs() uint64 {
@@ -3998,7 +4332,7 @@ type OpStats struct {
 
 func (x *OpStats) Reset() {
 	*x = OpStats{}
-	mi := &file_proto_pb_host_proto_msgTypes[52]
+	mi := &file_proto_pb_host_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4010,7 +4344,7 @@ func (x *OpStats) String() string {
 func (*OpStats) ProtoMessage() {}
 
 func (x *OpStats) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[52]
+	mi := &file_proto_pb_host_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4023,7 +4357,7 @@ func (x *OpStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpStats.ProtoReflect.Descriptor instead.
 func (*OpStats) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{52}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *OpStats) GetOp() string {
@@ -4110,7 +4444,7 @@ type VolumeStatsReply struct {
 
 func (x *VolumeStatsReply) Reset() {
 	*x = VolumeStatsReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[53]
+	mi := &file_proto_pb_host_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4122,7 +4456,7 @@ func (x *VolumeStatsReply) String() string {
 func (*VolumeStatsReply) ProtoMessage() {}
 
 func (x *VolumeStatsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[53]
+	mi := &file_proto_pb_host_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4135,7 +4469,7 @@ func (x *VolumeStatsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeStatsReply.ProtoReflect.Descriptor instead.
 func (*VolumeStatsReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{53}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *VolumeStatsReply) GetStatus() uint32 {
@@ -4194,7 +4528,7 @@ type SlowLeg struct {
 
 func (x *SlowLeg) Reset() {
 	*x = SlowLeg{}
-	mi := &file_proto_pb_host_proto_msgTypes[54]
+	mi := &file_proto_pb_host_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4206,7 +4540,7 @@ func (x *SlowLeg) String() string {
 func (*SlowLeg) ProtoMessage() {}
 
 func (x *SlowLeg) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[54]
+	mi := &file_proto_pb_host_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4219,7 +4553,7 @@ func (x *SlowLeg) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowLeg.ProtoReflect.Descriptor instead.
 func (*SlowLeg) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{54}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *SlowLeg) GetHost() string {
@@ -4277,7 +4611,7 @@ type SlowRequest struct {
 
 func (x *SlowRequest) Reset() {
 	*x = SlowRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[55]
+	mi := &file_proto_pb_host_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4289,7 +4623,7 @@ func (x *SlowRequest) String() string {
 func (*SlowRequest) ProtoMessage() {}
 
 func (x *SlowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[55]
+	mi := &file_proto_pb_host_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4302,7 +4636,7 @@ func (x *SlowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowRequest.ProtoReflect.Descriptor instead.
 func (*SlowRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{55}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *SlowRequest) GetOp() string {
@@ -4393,7 +4727,7 @@ type SlowRequestsReply struct {
 
 func (x *SlowRequestsReply) Reset() {
 	*x = SlowRequestsReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[56]
+	mi := &file_proto_pb_host_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4405,7 +4739,7 @@ func (x *SlowRequestsReply) String() string {
 func (*SlowRequestsReply) ProtoMessage() {}
 
 func (x *SlowRequestsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[56]
+	mi := &file_proto_pb_host_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4418,7 +4752,7 @@ func (x *SlowRequestsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowRequestsReply.ProtoReflect.Descriptor instead.
 func (*SlowRequestsReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{56}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *SlowRequestsReply) GetStatus() uint32 {
@@ -4451,7 +4785,7 @@ type NetRequest struct {
 
 func (x *NetRequest) Reset() {
 	*x = NetRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[57]
+	mi := &file_proto_pb_host_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4463,7 +4797,7 @@ func (x *NetRequest) String() string {
 func (*NetRequest) ProtoMessage() {}
 
 func (x *NetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[57]
+	mi := &file_proto_pb_host_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4476,7 +4810,7 @@ func (x *NetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetRequest.ProtoReflect.Descriptor instead.
 func (*NetRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{57}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *NetRequest) GetAfter() uint64 {
@@ -4497,7 +4831,7 @@ type NetReply struct {
 
 func (x *NetReply) Reset() {
 	*x = NetReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[58]
+	mi := &file_proto_pb_host_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4509,7 +4843,7 @@ func (x *NetReply) String() string {
 func (*NetReply) ProtoMessage() {}
 
 func (x *NetReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[58]
+	mi := &file_proto_pb_host_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4522,7 +4856,7 @@ func (x *NetReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetReply.ProtoReflect.Descriptor instead.
 func (*NetReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{58}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *NetReply) GetStatus() uint32 {
@@ -4555,7 +4889,7 @@ type RouteRequest struct {
 
 func (x *RouteRequest) Reset() {
 	*x = RouteRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[59]
+	mi := &file_proto_pb_host_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4567,7 +4901,7 @@ func (x *RouteRequest) String() string {
 func (*RouteRequest) ProtoMessage() {}
 
 func (x *RouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[59]
+	mi := &file_proto_pb_host_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4580,7 +4914,7 @@ func (x *RouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRequest.ProtoReflect.Descriptor instead.
 func (*RouteRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{59}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RouteRequest) GetRoute() string {
@@ -4600,7 +4934,7 @@ type RekeyRequest struct {
 
 func (x *RekeyRequest) Reset() {
 	*x = RekeyRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[60]
+	mi := &file_proto_pb_host_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4612,7 +4946,7 @@ func (x *RekeyRequest) String() string {
 func (*RekeyRequest) ProtoMessage() {}
 
 func (x *RekeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[60]
+	mi := &file_proto_pb_host_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4625,7 +4959,7 @@ func (x *RekeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RekeyRequest.ProtoReflect.Descriptor instead.
 func (*RekeyRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{60}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RekeyRequest) GetVolume() string {
@@ -4654,7 +4988,7 @@ type ExecVMRequest struct {
 
 func (x *ExecVMRequest) Reset() {
 	*x = ExecVMRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[61]
+	mi := &file_proto_pb_host_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4666,7 +5000,7 @@ func (x *ExecVMRequest) String() string {
 func (*ExecVMRequest) ProtoMessage() {}
 
 func (x *ExecVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[61]
+	mi := &file_proto_pb_host_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4679,7 +5013,7 @@ func (x *ExecVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecVMRequest.ProtoReflect.Descriptor instead.
 func (*ExecVMRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{61}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ExecVMRequest) GetVm() string {
@@ -4725,7 +5059,7 @@ type ExecVMReply struct {
 
 func (x *ExecVMReply) Reset() {
 	*x = ExecVMReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[62]
+	mi := &file_proto_pb_host_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4737,7 +5071,7 @@ func (x *ExecVMReply) String() string {
 func (*ExecVMReply) ProtoMessage() {}
 
 func (x *ExecVMReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[62]
+	mi := &file_proto_pb_host_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4750,7 +5084,7 @@ func (x *ExecVMReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecVMReply.ProtoReflect.Descriptor instead.
 func (*ExecVMReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{62}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ExecVMReply) GetStatus() uint32 {
@@ -4806,7 +5140,7 @@ var File_proto_pb_host_proto protoreflect.FileDescriptor
 
 const file_proto_pb_host_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/host.proto\x12\bcairn.v1\x1a\x13proto/pb/meta.proto\x1a\x12proto/pb/nic.proto\">\n" +
+	"\x13proto/pb/host.proto\x12\bcairn.v1\x1a\x13proto/pb/meta.proto\x1a\x17proto/pb/snapshot.proto\x1a\x12proto/pb/nic.proto\">\n" +
 	"\x12FormatStoreRequest\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
 	"\x05erase\x18\x02 \x01(\bR\x05erase\"\x85\x01\n" +
@@ -5104,7 +5438,32 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x04keys\x18\xa2\x02 \x03(\v2\x14.cairn.v1.KeyTroubleR\x04keys\x12 \n" +
 	"\vvms_trouble\x18\xd4\x01 \x01(\tR\n" +
 	"vmsTrouble\x12*\n" +
-	"\aretries\x18\xe4\x05 \x03(\v2\x0f.cairn.v1.RetryR\aretries\"k\n" +
+	"\aretries\x18\xe4\x05 \x03(\v2\x0f.cairn.v1.RetryR\aretries\"c\n" +
+	"\rSurveyRequest\x12\x1b\n" +
+	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
+	"\x05store\x18\x02 \x01(\fR\x05store\x12\x1f\n" +
+	"\vafter_chunk\x18\x03 \x01(\x04R\n" +
+	"afterChunk\"l\n" +
+	"\vSurveyReply\x12\x16\n" +
+	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
+	"\x06detail\x18\x02 \x01(\tR\x06detail\x12-\n" +
+	"\x06survey\x18\x03 \x01(\v2\x15.cairn.v1.StoreSurveyR\x06survey\"\x9a\x01\n" +
+	"\vStoreSurvey\x12\x18\n" +
+	"\adurable\x18\x01 \x01(\x04R\adurable\x12.\n" +
+	"\x06layers\x18\x02 \x01(\v2\x16.cairn.v1.VolumeLayersR\x06layers\x12-\n" +
+	"\x06chunks\x18\x03 \x03(\v2\x15.cairn.v1.ChunkSurveyR\x06chunks\x12\x12\n" +
+	"\x04more\x18\x04 \x01(\bR\x04more\"q\n" +
+	"\vChunkSurvey\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x19\n" +
+	"\x05index\x18\x02 \x01(\rH\x00R\x05index\x88\x01\x01\x12-\n" +
+	"\x06layers\x18\x03 \x03(\v2\x15.cairn.v1.LayerSurveyR\x06layersB\b\n" +
+	"\x06_index\"\x7f\n" +
+	"\vLayerSurvey\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\rR\x02id\x12\x18\n" +
+	"\aentries\x18\x02 \x01(\rR\aentries\x12\x16\n" +
+	"\x06digest\x18\x03 \x01(\x04R\x06digest\x12\x16\n" +
+	"\x06oldest\x18\x04 \x01(\x04R\x06oldest\x12\x16\n" +
+	"\x06newest\x18\x05 \x01(\x04R\x06newest\"k\n" +
 	"\x0fFindHeaderReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12(\n" +
@@ -5126,7 +5485,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\n" +
 	"CutRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x17\n" +
-	"\ahold_ms\x18\x02 \x01(\rR\x06holdMs\"\xd7\x01\n" +
+	"\ahold_ms\x18\x02 \x01(\rR\x06holdMs\"\x85\x02\n" +
 	"\bCutReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1b\n" +
@@ -5136,7 +5495,8 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"size_bytes\x18\x05 \x01(\x04R\tsizeBytes\x12\x12\n" +
 	"\x04held\x18\x06 \x01(\bR\x04held\x12\x17\n" +
 	"\aheld_us\x18\a \x01(\x04R\x06heldUs\x12\x1c\n" +
-	"\tfrozen_vm\x18\xf0\x01 \x01(\tR\bfrozenVm\"I\n" +
+	"\tfrozen_vm\x18\xf0\x01 \x01(\tR\bfrozenVm\x12,\n" +
+	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkR\x05marks\"I\n" +
 	"\vDiffRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\tR\x04from\x12\x0e\n" +
@@ -5220,7 +5580,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x06signal\x18\x04 \x01(\x05R\x06signal\x12\x10\n" +
 	"\x03out\x18\x05 \x01(\fR\x03out\x12\x10\n" +
 	"\x03err\x18\x06 \x01(\fR\x03err\x12\x1a\n" +
-	"\bwithheld\x18\a \x01(\bR\bwithheld2\xba\x16\n" +
+	"\bwithheld\x18\a \x01(\bR\bwithheld2\xfa\x16\n" +
 	"\vHostControl\x12J\n" +
 	"\fAttachVolume\x12\x1d.cairn.v1.AttachVolumeRequest\x1a\x1b.cairn.v1.AttachVolumeReply\x12B\n" +
 	"\fDetachVolume\x12\x1d.cairn.v1.DetachVolumeRequest\x1a\x13.cairn.v1.HostReply\x12J\n" +
@@ -5267,7 +5627,8 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\vRekeyVolume\x12\x16.cairn.v1.RekeyRequest\x1a\x13.cairn.v1.HostReply\x12>\n" +
 	"\x0fRotateVolumeKey\x12\x16.cairn.v1.RekeyRequest\x1a\x13.cairn.v1.HostReply\x12<\n" +
 	"\n" +
-	"FindHeader\x12\x13.cairn.v1.VolumeRef\x1a\x19.cairn.v1.FindHeaderReply\x129\n" +
+	"FindHeader\x12\x13.cairn.v1.VolumeRef\x1a\x19.cairn.v1.FindHeaderReply\x12>\n" +
+	"\fSurveyVolume\x12\x17.cairn.v1.SurveyRequest\x1a\x15.cairn.v1.SurveyReply\x129\n" +
 	"\rReclaimVolume\x12\x13.cairn.v1.VolumeRef\x1a\x13.cairn.v1.HostReply\x12:\n" +
 	"\n" +
 	"DiffVolume\x12\x15.cairn.v1.DiffRequest\x1a\x13.cairn.v1.DiffReply0\x01\x12>\n" +
@@ -5290,7 +5651,7 @@ func file_proto_pb_host_proto_rawDescGZIP() []byte {
 	return file_proto_pb_host_proto_rawDescData
 }
 
-var file_proto_pb_host_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
+var file_proto_pb_host_proto_msgTypes = make([]protoimpl.MessageInfo, 69)
 var file_proto_pb_host_proto_goTypes = []any{
 	(*FormatStoreRequest)(nil),    // 0: cairn.v1.FormatStoreRequest
 	(*DiskProblem)(nil),           // 1: cairn.v1.DiskProblem
@@ -5334,164 +5695,178 @@ var file_proto_pb_host_proto_goTypes = []any{
 	(*AttachmentStatus)(nil),      // 39: cairn.v1.AttachmentStatus
 	(*VolumeUsage)(nil),           // 40: cairn.v1.VolumeUsage
 	(*HostStatusReply)(nil),       // 41: cairn.v1.HostStatusReply
-	(*FindHeaderReply)(nil),       // 42: cairn.v1.FindHeaderReply
-	(*Retry)(nil),                 // 43: cairn.v1.Retry
-	(*KeyTrouble)(nil),            // 44: cairn.v1.KeyTrouble
-	(*BadCount)(nil),              // 45: cairn.v1.BadCount
-	(*CutRequest)(nil),            // 46: cairn.v1.CutRequest
-	(*CutReply)(nil),              // 47: cairn.v1.CutReply
-	(*DiffRequest)(nil),           // 48: cairn.v1.DiffRequest
-	(*DiffReply)(nil),             // 49: cairn.v1.DiffReply
-	(*Range)(nil),                 // 50: cairn.v1.Range
-	(*LatencyBucket)(nil),         // 51: cairn.v1.LatencyBucket
-	(*OpStats)(nil),               // 52: cairn.v1.OpStats
-	(*VolumeStatsReply)(nil),      // 53: cairn.v1.VolumeStatsReply
-	(*SlowLeg)(nil),               // 54: cairn.v1.SlowLeg
-	(*SlowRequest)(nil),           // 55: cairn.v1.SlowRequest
-	(*SlowRequestsReply)(nil),     // 56: cairn.v1.SlowRequestsReply
-	(*NetRequest)(nil),            // 57: cairn.v1.NetRequest
-	(*NetReply)(nil),              // 58: cairn.v1.NetReply
-	(*RouteRequest)(nil),          // 59: cairn.v1.RouteRequest
-	(*RekeyRequest)(nil),          // 60: cairn.v1.RekeyRequest
-	(*ExecVMRequest)(nil),         // 61: cairn.v1.ExecVMRequest
-	(*ExecVMReply)(nil),           // 62: cairn.v1.ExecVMReply
-	nil,                           // 63: cairn.v1.InspectVMReply.SaysEntry
-	(*StoreUsage)(nil),            // 64: cairn.v1.StoreUsage
-	(*NICState)(nil),              // 65: cairn.v1.NICState
-	(*VM)(nil),                    // 66: cairn.v1.VM
-	(*Header)(nil),                // 67: cairn.v1.Header
-	(*NICRequest)(nil),            // 68: cairn.v1.NICRequest
+	(*SurveyRequest)(nil),         // 42: cairn.v1.SurveyRequest
+	(*SurveyReply)(nil),           // 43: cairn.v1.SurveyReply
+	(*StoreSurvey)(nil),           // 44: cairn.v1.StoreSurvey
+	(*ChunkSurvey)(nil),           // 45: cairn.v1.ChunkSurvey
+	(*LayerSurvey)(nil),           // 46: cairn.v1.LayerSurvey
+	(*FindHeaderReply)(nil),       // 47: cairn.v1.FindHeaderReply
+	(*Retry)(nil),                 // 48: cairn.v1.Retry
+	(*KeyTrouble)(nil),            // 49: cairn.v1.KeyTrouble
+	(*BadCount)(nil),              // 50: cairn.v1.BadCount
+	(*CutRequest)(nil),            // 51: cairn.v1.CutRequest
+	(*CutReply)(nil),              // 52: cairn.v1.CutReply
+	(*DiffRequest)(nil),           // 53: cairn.v1.DiffRequest
+	(*DiffReply)(nil),             // 54: cairn.v1.DiffReply
+	(*Range)(nil),                 // 55: cairn.v1.Range
+	(*LatencyBucket)(nil),         // 56: cairn.v1.LatencyBucket
+	(*OpStats)(nil),               // 57: cairn.v1.OpStats
+	(*VolumeStatsReply)(nil),      // 58: cairn.v1.VolumeStatsReply
+	(*SlowLeg)(nil),               // 59: cairn.v1.SlowLeg
+	(*SlowRequest)(nil),           // 60: cairn.v1.SlowRequest
+	(*SlowRequestsReply)(nil),     // 61: cairn.v1.SlowRequestsReply
+	(*NetRequest)(nil),            // 62: cairn.v1.NetRequest
+	(*NetReply)(nil),              // 63: cairn.v1.NetReply
+	(*RouteRequest)(nil),          // 64: cairn.v1.RouteRequest
+	(*RekeyRequest)(nil),          // 65: cairn.v1.RekeyRequest
+	(*ExecVMRequest)(nil),         // 66: cairn.v1.ExecVMRequest
+	(*ExecVMReply)(nil),           // 67: cairn.v1.ExecVMReply
+	nil,                           // 68: cairn.v1.InspectVMReply.SaysEntry
+	(*StoreUsage)(nil),            // 69: cairn.v1.StoreUsage
+	(*NICState)(nil),              // 70: cairn.v1.NICState
+	(*VM)(nil),                    // 71: cairn.v1.VM
+	(*VolumeLayers)(nil),          // 72: cairn.v1.VolumeLayers
+	(*Header)(nil),                // 73: cairn.v1.Header
+	(*ReplicaMark)(nil),           // 74: cairn.v1.ReplicaMark
+	(*NICRequest)(nil),            // 75: cairn.v1.NICRequest
 }
 var file_proto_pb_host_proto_depIdxs = []int32{
-	64, // 0: cairn.v1.StoreReply.usage:type_name -> cairn.v1.StoreUsage
+	69, // 0: cairn.v1.StoreReply.usage:type_name -> cairn.v1.StoreUsage
 	5,  // 1: cairn.v1.StoreReply.scrub:type_name -> cairn.v1.ScrubState
 	6,  // 2: cairn.v1.StoreReply.bad:type_name -> cairn.v1.BadBlock
 	40, // 3: cairn.v1.StoreReply.volumes:type_name -> cairn.v1.VolumeUsage
 	20, // 4: cairn.v1.RecoverVolumeReply.report:type_name -> cairn.v1.RecoveryReport
 	21, // 5: cairn.v1.RecoveryReport.copies:type_name -> cairn.v1.RecoveryCopy
-	50, // 6: cairn.v1.RecoveryReport.lost:type_name -> cairn.v1.Range
-	50, // 7: cairn.v1.RecoveryReport.unlike:type_name -> cairn.v1.Range
+	55, // 6: cairn.v1.RecoveryReport.lost:type_name -> cairn.v1.Range
+	55, // 7: cairn.v1.RecoveryReport.unlike:type_name -> cairn.v1.Range
 	30, // 8: cairn.v1.VMReply.migration:type_name -> cairn.v1.VMMigration
-	65, // 9: cairn.v1.VMReply.nics:type_name -> cairn.v1.NICState
-	63, // 10: cairn.v1.InspectVMReply.says:type_name -> cairn.v1.InspectVMReply.SaysEntry
-	66, // 11: cairn.v1.ReceiveVMRequest.vm:type_name -> cairn.v1.VM
-	66, // 12: cairn.v1.LandVMRequest.vm:type_name -> cairn.v1.VM
+	70, // 9: cairn.v1.VMReply.nics:type_name -> cairn.v1.NICState
+	68, // 10: cairn.v1.InspectVMReply.says:type_name -> cairn.v1.InspectVMReply.SaysEntry
+	71, // 11: cairn.v1.ReceiveVMRequest.vm:type_name -> cairn.v1.VM
+	71, // 12: cairn.v1.LandVMRequest.vm:type_name -> cairn.v1.VM
 	30, // 13: cairn.v1.LandVMRequest.so_far:type_name -> cairn.v1.VMMigration
 	38, // 14: cairn.v1.AttachmentStatus.replicas:type_name -> cairn.v1.ReplicaStatus
 	39, // 15: cairn.v1.HostStatusReply.attachments:type_name -> cairn.v1.AttachmentStatus
-	64, // 16: cairn.v1.HostStatusReply.stores:type_name -> cairn.v1.StoreUsage
+	69, // 16: cairn.v1.HostStatusReply.stores:type_name -> cairn.v1.StoreUsage
 	40, // 17: cairn.v1.HostStatusReply.volumes:type_name -> cairn.v1.VolumeUsage
 	1,  // 18: cairn.v1.HostStatusReply.disk_problems:type_name -> cairn.v1.DiskProblem
-	45, // 19: cairn.v1.HostStatusReply.bad:type_name -> cairn.v1.BadCount
-	44, // 20: cairn.v1.HostStatusReply.keys:type_name -> cairn.v1.KeyTrouble
-	43, // 21: cairn.v1.HostStatusReply.retries:type_name -> cairn.v1.Retry
-	67, // 22: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
-	50, // 23: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
-	51, // 24: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
-	52, // 25: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
-	54, // 26: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
-	55, // 27: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
-	14, // 28: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
-	8,  // 29: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
-	16, // 30: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
-	12, // 31: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
-	7,  // 32: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
-	7,  // 33: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
-	10, // 34: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
-	9,  // 35: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
-	9,  // 36: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
-	9,  // 37: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
-	9,  // 38: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
-	9,  // 39: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
-	9,  // 40: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
-	68, // 41: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
-	68, // 42: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
-	9,  // 43: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
-	9,  // 44: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
-	25, // 45: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
-	26, // 46: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
-	28, // 47: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
-	61, // 48: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
-	31, // 49: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
-	9,  // 50: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
-	33, // 51: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
-	9,  // 52: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
-	9,  // 53: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
-	34, // 54: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
-	36, // 55: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
-	37, // 56: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
-	57, // 57: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
-	57, // 58: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
-	59, // 59: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
-	59, // 60: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
-	46, // 61: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
-	46, // 62: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
-	46, // 63: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
-	18, // 64: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
-	7,  // 65: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
-	60, // 66: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
-	60, // 67: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
-	7,  // 68: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
-	7,  // 69: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
-	48, // 70: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
-	7,  // 71: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
-	7,  // 72: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
-	2,  // 73: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
-	3,  // 74: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
-	0,  // 75: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
-	15, // 76: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
-	11, // 77: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
-	17, // 78: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
-	13, // 79: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
-	11, // 80: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
-	11, // 81: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
-	11, // 82: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
-	11, // 83: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
-	11, // 84: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
-	11, // 85: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
-	11, // 86: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
-	11, // 87: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
-	22, // 88: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
-	11, // 89: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
-	11, // 90: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
-	23, // 91: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
-	24, // 92: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
-	11, // 93: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
-	27, // 94: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
-	29, // 95: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
-	62, // 96: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
-	32, // 97: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
-	11, // 98: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
-	11, // 99: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
-	11, // 100: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
-	11, // 101: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
-	35, // 102: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
-	11, // 103: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
-	41, // 104: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
-	58, // 105: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
-	58, // 106: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
-	11, // 107: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
-	11, // 108: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
-	47, // 109: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
-	47, // 110: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
-	47, // 111: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
-	19, // 112: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
-	11, // 113: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
-	11, // 114: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
-	11, // 115: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
-	42, // 116: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
-	11, // 117: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
-	49, // 118: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
-	53, // 119: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
-	56, // 120: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
-	4,  // 121: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
-	11, // 122: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
-	4,  // 123: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
-	76, // [76:124] is the sub-list for method output_type
-	28, // [28:76] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	50, // 19: cairn.v1.HostStatusReply.bad:type_name -> cairn.v1.BadCount
+	49, // 20: cairn.v1.HostStatusReply.keys:type_name -> cairn.v1.KeyTrouble
+	48, // 21: cairn.v1.HostStatusReply.retries:type_name -> cairn.v1.Retry
+	44, // 22: cairn.v1.SurveyReply.survey:type_name -> cairn.v1.StoreSurvey
+	72, // 23: cairn.v1.StoreSurvey.layers:type_name -> cairn.v1.VolumeLayers
+	45, // 24: cairn.v1.StoreSurvey.chunks:type_name -> cairn.v1.ChunkSurvey
+	46, // 25: cairn.v1.ChunkSurvey.layers:type_name -> cairn.v1.LayerSurvey
+	73, // 26: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
+	74, // 27: cairn.v1.CutReply.marks:type_name -> cairn.v1.ReplicaMark
+	55, // 28: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
+	56, // 29: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
+	57, // 30: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
+	59, // 31: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
+	60, // 32: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
+	14, // 33: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
+	8,  // 34: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
+	16, // 35: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
+	12, // 36: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
+	7,  // 37: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
+	7,  // 38: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
+	10, // 39: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
+	9,  // 40: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
+	9,  // 41: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
+	9,  // 42: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
+	9,  // 43: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
+	9,  // 44: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
+	9,  // 45: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
+	75, // 46: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
+	75, // 47: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
+	9,  // 48: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
+	9,  // 49: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
+	25, // 50: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
+	26, // 51: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
+	28, // 52: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
+	66, // 53: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
+	31, // 54: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
+	9,  // 55: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
+	33, // 56: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
+	9,  // 57: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
+	9,  // 58: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
+	34, // 59: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
+	36, // 60: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
+	37, // 61: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
+	62, // 62: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
+	62, // 63: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
+	64, // 64: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
+	64, // 65: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
+	51, // 66: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
+	51, // 67: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
+	51, // 68: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
+	18, // 69: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
+	7,  // 70: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
+	65, // 71: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
+	65, // 72: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
+	7,  // 73: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
+	42, // 74: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
+	7,  // 75: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
+	53, // 76: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
+	7,  // 77: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
+	7,  // 78: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
+	2,  // 79: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
+	3,  // 80: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
+	0,  // 81: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
+	15, // 82: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
+	11, // 83: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
+	17, // 84: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
+	13, // 85: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
+	11, // 86: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
+	11, // 87: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
+	11, // 88: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
+	11, // 89: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
+	11, // 90: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
+	11, // 91: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
+	11, // 92: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
+	11, // 93: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
+	22, // 94: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
+	11, // 95: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
+	11, // 96: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
+	23, // 97: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
+	24, // 98: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
+	11, // 99: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
+	27, // 100: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
+	29, // 101: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
+	67, // 102: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
+	32, // 103: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
+	11, // 104: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
+	11, // 105: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
+	11, // 106: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
+	11, // 107: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
+	35, // 108: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
+	11, // 109: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
+	41, // 110: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
+	63, // 111: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
+	63, // 112: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
+	11, // 113: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
+	11, // 114: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
+	52, // 115: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
+	52, // 116: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
+	52, // 117: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
+	19, // 118: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
+	11, // 119: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
+	11, // 120: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
+	11, // 121: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
+	47, // 122: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
+	43, // 123: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
+	11, // 124: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
+	54, // 125: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
+	58, // 126: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
+	61, // 127: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
+	4,  // 128: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
+	11, // 129: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
+	4,  // 130: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
+	82, // [82:131] is the sub-list for method output_type
+	33, // [33:82] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_host_proto_init() }
@@ -5500,14 +5875,16 @@ func file_proto_pb_host_proto_init() {
 		return
 	}
 	file_proto_pb_meta_proto_init()
+	file_proto_pb_snapshot_proto_init()
 	file_proto_pb_nic_proto_init()
+	file_proto_pb_host_proto_msgTypes[45].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_host_proto_rawDesc), len(file_proto_pb_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   64,
+			NumMessages:   69,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

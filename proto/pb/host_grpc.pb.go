@@ -62,6 +62,7 @@ const (
 	HostControl_RekeyVolume_FullMethodName     = "/cairn.v1.HostControl/RekeyVolume"
 	HostControl_RotateVolumeKey_FullMethodName = "/cairn.v1.HostControl/RotateVolumeKey"
 	HostControl_FindHeader_FullMethodName      = "/cairn.v1.HostControl/FindHeader"
+	HostControl_SurveyVolume_FullMethodName    = "/cairn.v1.HostControl/SurveyVolume"
 	HostControl_ReclaimVolume_FullMethodName   = "/cairn.v1.HostControl/ReclaimVolume"
 	HostControl_DiffVolume_FullMethodName      = "/cairn.v1.HostControl/DiffVolume"
 	HostControl_VolumeStats_FullMethodName     = "/cairn.v1.HostControl/VolumeStats"
@@ -154,6 +155,8 @@ type HostControlClient interface {
 	// FindHeader looks through this host's stores for the keys of a volume whose metadata is
 	// from a backup.
 	FindHeader(ctx context.Context, in *VolumeRef, opts ...grpc.CallOption) (*FindHeaderReply, error)
+	// SurveyVolume reports what one store of this host has of such a volume, a page at a time.
+	SurveyVolume(ctx context.Context, in *SurveyRequest, opts ...grpc.CallOption) (*SurveyReply, error)
 	// ReclaimVolume waits until the layers of deleted snapshots are merged.
 	ReclaimVolume(ctx context.Context, in *VolumeRef, opts ...grpc.CallOption) (*HostReply, error)
 	// DiffVolume lists what differs between two snapshots, or one and none.
@@ -603,6 +606,16 @@ func (c *hostControlClient) FindHeader(ctx context.Context, in *VolumeRef, opts 
 	return out, nil
 }
 
+func (c *hostControlClient) SurveyVolume(ctx context.Context, in *SurveyRequest, opts ...grpc.CallOption) (*SurveyReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SurveyReply)
+	err := c.cc.Invoke(ctx, HostControl_SurveyVolume_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *hostControlClient) ReclaimVolume(ctx context.Context, in *VolumeRef, opts ...grpc.CallOption) (*HostReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(HostReply)
@@ -765,6 +778,8 @@ type HostControlServer interface {
 	// FindHeader looks through this host's stores for the keys of a volume whose metadata is
 	// from a backup.
 	FindHeader(context.Context, *VolumeRef) (*FindHeaderReply, error)
+	// SurveyVolume reports what one store of this host has of such a volume, a page at a time.
+	SurveyVolume(context.Context, *SurveyRequest) (*SurveyReply, error)
 	// ReclaimVolume waits until the layers of deleted snapshots are merged.
 	ReclaimVolume(context.Context, *VolumeRef) (*HostReply, error)
 	// DiffVolume lists what differs between two snapshots, or one and none.
@@ -911,6 +926,9 @@ func (UnimplementedHostControlServer) RotateVolumeKey(context.Context, *RekeyReq
 }
 func (UnimplementedHostControlServer) FindHeader(context.Context, *VolumeRef) (*FindHeaderReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method FindHeader not implemented")
+}
+func (UnimplementedHostControlServer) SurveyVolume(context.Context, *SurveyRequest) (*SurveyReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method SurveyVolume not implemented")
 }
 func (UnimplementedHostControlServer) ReclaimVolume(context.Context, *VolumeRef) (*HostReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReclaimVolume not implemented")
@@ -1663,6 +1681,24 @@ func _HostControl_FindHeader_Handler(srv interface{}, ctx context.Context, dec f
 	return interceptor(ctx, in, info, handler)
 }
 
+func _HostControl_SurveyVolume_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SurveyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HostControlServer).SurveyVolume(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HostControl_SurveyVolume_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HostControlServer).SurveyVolume(ctx, req.(*SurveyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _HostControl_ReclaimVolume_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(VolumeRef)
 	if err := dec(in); err != nil {
@@ -1940,6 +1976,10 @@ var HostControl_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "FindHeader",
 			Handler:    _HostControl_FindHeader_Handler,
+		},
+		{
+			MethodName: "SurveyVolume",
+			Handler:    _HostControl_SurveyVolume_Handler,
 		},
 		{
 			MethodName: "ReclaimVolume",

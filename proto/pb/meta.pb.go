@@ -187,7 +187,7 @@ func (x ChunkMove_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChunkMove_Step.Descriptor instead.
 func (ChunkMove_Step) EnumDescriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{64, 0}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{65, 0}
 }
 
 type Store struct {
@@ -470,6 +470,7 @@ type Member struct {
 	Kept          bool                   `protobuf:"varint,190,opt,name=kept,proto3" json:"kept,omitempty"`                                 // its host is in maintenance: what it misses is not made elsewhere
 	Leaving       bool                   `protobuf:"varint,20,opt,name=leaving,proto3" json:"leaving,omitempty"`                            // its store is retired, or its host drained: its chunks are to go elsewhere
 	Older         bool                   `protobuf:"varint,122,opt,name=older,proto3" json:"older,omitempty"`                               // out of sync, and its store may have been put back as it was earlier
+	Mark          *ReplicaMark           `protobuf:"bytes,720,opt,name=mark,proto3" json:"mark,omitempty"`                                  // a store whose log ends before it is out of sync
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -579,6 +580,13 @@ func (x *Member) GetOlder() bool {
 		return x.Older
 	}
 	return false
+}
+
+func (x *Member) GetMark() *ReplicaMark {
+	if x != nil {
+		return x.Mark
+	}
+	return nil
 }
 
 type Chunk struct {
@@ -4927,6 +4935,7 @@ type TrustVolume struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	Header        *Header                `protobuf:"bytes,2,opt,name=header,proto3" json:"header,omitempty"`
+	Found         *FoundVolume           `protobuf:"bytes,720,opt,name=found,proto3" json:"found,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4975,6 +4984,115 @@ func (x *TrustVolume) GetHeader() *Header {
 	return nil
 }
 
+func (x *TrustVolume) GetFound() *FoundVolume {
+	if x != nil {
+		return x.Found
+	}
+	return nil
+}
+
+// FoundVolume is a restored volume as its stores have it (chunk/survey); from state
+// version 7 on.
+type FoundVolume struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Revision      uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`                    // compare-and-set
+	Layers        []*Layer               `protobuf:"bytes,2,rep,name=layers,proto3" json:"layers,omitempty"`                         // all, by rising id; the last is the top. Empty: unchanged
+	LastLayer     uint32                 `protobuf:"varint,3,opt,name=last_layer,json=lastLayer,proto3" json:"last_layer,omitempty"` // the highest id that a store has seen
+	Chunks        []*Chunk               `protobuf:"bytes,4,rep,name=chunks,proto3" json:"chunks,omitempty"`                         // those that are new or have moved; without stores: removed
+	InSync        [][]byte               `protobuf:"bytes,5,rep,name=in_sync,json=inSync,proto3" json:"in_sync,omitempty"`           // the members that are in sync
+	Flattened     bool                   `protobuf:"varint,6,opt,name=flattened,proto3" json:"flattened,omitempty"`                  // the clone no longer reads from its origin
+	SizeBytes     uint64                 `protobuf:"varint,7,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	WrappedBy     string                 `protobuf:"bytes,8,opt,name=wrapped_by,json=wrappedBy,proto3" json:"wrapped_by,omitempty"` // as its header says; "": unchanged
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FoundVolume) Reset() {
+	*x = FoundVolume{}
+	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FoundVolume) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FoundVolume) ProtoMessage() {}
+
+func (x *FoundVolume) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FoundVolume.ProtoReflect.Descriptor instead.
+func (*FoundVolume) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *FoundVolume) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *FoundVolume) GetLayers() []*Layer {
+	if x != nil {
+		return x.Layers
+	}
+	return nil
+}
+
+func (x *FoundVolume) GetLastLayer() uint32 {
+	if x != nil {
+		return x.LastLayer
+	}
+	return 0
+}
+
+func (x *FoundVolume) GetChunks() []*Chunk {
+	if x != nil {
+		return x.Chunks
+	}
+	return nil
+}
+
+func (x *FoundVolume) GetInSync() [][]byte {
+	if x != nil {
+		return x.InSync
+	}
+	return nil
+}
+
+func (x *FoundVolume) GetFlattened() bool {
+	if x != nil {
+		return x.Flattened
+	}
+	return false
+}
+
+func (x *FoundVolume) GetSizeBytes() uint64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *FoundVolume) GetWrappedBy() string {
+	if x != nil {
+		return x.WrappedBy
+	}
+	return ""
+}
+
 // Header is where the keys of an encrypted volume lie, which was plain when the backup was
 // made: its stores have been asked.
 type Header struct {
@@ -4989,7 +5107,7 @@ type Header struct {
 
 func (x *Header) Reset() {
 	*x = Header{}
-	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	mi := &file_proto_pb_meta_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5001,7 +5119,7 @@ func (x *Header) String() string {
 func (*Header) ProtoMessage() {}
 
 func (x *Header) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	mi := &file_proto_pb_meta_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5014,7 +5132,7 @@ func (x *Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Header.ProtoReflect.Descriptor instead.
 func (*Header) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{46}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Header) GetChunkId() uint64 {
@@ -5055,7 +5173,7 @@ type InitCluster struct {
 
 func (x *InitCluster) Reset() {
 	*x = InitCluster{}
-	mi := &file_proto_pb_meta_proto_msgTypes[47]
+	mi := &file_proto_pb_meta_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5067,7 +5185,7 @@ func (x *InitCluster) String() string {
 func (*InitCluster) ProtoMessage() {}
 
 func (x *InitCluster) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[47]
+	mi := &file_proto_pb_meta_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5080,7 +5198,7 @@ func (x *InitCluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitCluster.ProtoReflect.Descriptor instead.
 func (*InitCluster) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{47}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *InitCluster) GetClusterId() string {
@@ -5099,7 +5217,7 @@ type OpenSession struct {
 
 func (x *OpenSession) Reset() {
 	*x = OpenSession{}
-	mi := &file_proto_pb_meta_proto_msgTypes[48]
+	mi := &file_proto_pb_meta_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5111,7 +5229,7 @@ func (x *OpenSession) String() string {
 func (*OpenSession) ProtoMessage() {}
 
 func (x *OpenSession) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[48]
+	mi := &file_proto_pb_meta_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5124,7 +5242,7 @@ func (x *OpenSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSession.ProtoReflect.Descriptor instead.
 func (*OpenSession) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{48}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{49}
 }
 
 // RegisterHost adds or updates a host. Whether it is drained stays as it is.
@@ -5138,7 +5256,7 @@ type RegisterHost struct {
 
 func (x *RegisterHost) Reset() {
 	*x = RegisterHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[49]
+	mi := &file_proto_pb_meta_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5150,7 +5268,7 @@ func (x *RegisterHost) String() string {
 func (*RegisterHost) ProtoMessage() {}
 
 func (x *RegisterHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[49]
+	mi := &file_proto_pb_meta_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5163,7 +5281,7 @@ func (x *RegisterHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterHost.ProtoReflect.Descriptor instead.
 func (*RegisterHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{49}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RegisterHost) GetHost() *Host {
@@ -5191,7 +5309,7 @@ type AdoptKey struct {
 
 func (x *AdoptKey) Reset() {
 	*x = AdoptKey{}
-	mi := &file_proto_pb_meta_proto_msgTypes[50]
+	mi := &file_proto_pb_meta_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5203,7 +5321,7 @@ func (x *AdoptKey) String() string {
 func (*AdoptKey) ProtoMessage() {}
 
 func (x *AdoptKey) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[50]
+	mi := &file_proto_pb_meta_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5216,7 +5334,7 @@ func (x *AdoptKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptKey.ProtoReflect.Descriptor instead.
 func (*AdoptKey) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{50}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *AdoptKey) GetName() string {
@@ -5248,7 +5366,7 @@ type RegisterStore struct {
 
 func (x *RegisterStore) Reset() {
 	*x = RegisterStore{}
-	mi := &file_proto_pb_meta_proto_msgTypes[51]
+	mi := &file_proto_pb_meta_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5260,7 +5378,7 @@ func (x *RegisterStore) String() string {
 func (*RegisterStore) ProtoMessage() {}
 
 func (x *RegisterStore) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[51]
+	mi := &file_proto_pb_meta_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5273,7 +5391,7 @@ func (x *RegisterStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterStore.ProtoReflect.Descriptor instead.
 func (*RegisterStore) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{51}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RegisterStore) GetStore() *Store {
@@ -5309,7 +5427,7 @@ type StoreRuns struct {
 
 func (x *StoreRuns) Reset() {
 	*x = StoreRuns{}
-	mi := &file_proto_pb_meta_proto_msgTypes[52]
+	mi := &file_proto_pb_meta_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5321,7 +5439,7 @@ func (x *StoreRuns) String() string {
 func (*StoreRuns) ProtoMessage() {}
 
 func (x *StoreRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[52]
+	mi := &file_proto_pb_meta_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5334,7 +5452,7 @@ func (x *StoreRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreRuns.ProtoReflect.Descriptor instead.
 func (*StoreRuns) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{52}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *StoreRuns) GetLast() uint64 {
@@ -5370,7 +5488,7 @@ type StoreMark struct {
 
 func (x *StoreMark) Reset() {
 	*x = StoreMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[53]
+	mi := &file_proto_pb_meta_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5382,7 +5500,7 @@ func (x *StoreMark) String() string {
 func (*StoreMark) ProtoMessage() {}
 
 func (x *StoreMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[53]
+	mi := &file_proto_pb_meta_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5395,7 +5513,7 @@ func (x *StoreMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreMark.ProtoReflect.Descriptor instead.
 func (*StoreMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{53}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *StoreMark) GetStore() []byte {
@@ -5429,7 +5547,7 @@ type MarkStores struct {
 
 func (x *MarkStores) Reset() {
 	*x = MarkStores{}
-	mi := &file_proto_pb_meta_proto_msgTypes[54]
+	mi := &file_proto_pb_meta_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5441,7 +5559,7 @@ func (x *MarkStores) String() string {
 func (*MarkStores) ProtoMessage() {}
 
 func (x *MarkStores) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[54]
+	mi := &file_proto_pb_meta_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5454,7 +5572,7 @@ func (x *MarkStores) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MarkStores.ProtoReflect.Descriptor instead.
 func (*MarkStores) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{54}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *MarkStores) GetMarks() []*StoreMark {
@@ -5482,7 +5600,7 @@ type CreateVolume struct {
 
 func (x *CreateVolume) Reset() {
 	*x = CreateVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[55]
+	mi := &file_proto_pb_meta_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5494,7 +5612,7 @@ func (x *CreateVolume) String() string {
 func (*CreateVolume) ProtoMessage() {}
 
 func (x *CreateVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[55]
+	mi := &file_proto_pb_meta_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5507,7 +5625,7 @@ func (x *CreateVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolume.ProtoReflect.Descriptor instead.
 func (*CreateVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{55}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *CreateVolume) GetName() string {
@@ -5591,7 +5709,7 @@ type CreateVolumes struct {
 
 func (x *CreateVolumes) Reset() {
 	*x = CreateVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[56]
+	mi := &file_proto_pb_meta_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5603,7 +5721,7 @@ func (x *CreateVolumes) String() string {
 func (*CreateVolumes) ProtoMessage() {}
 
 func (x *CreateVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[56]
+	mi := &file_proto_pb_meta_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5616,7 +5734,7 @@ func (x *CreateVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumes.ProtoReflect.Descriptor instead.
 func (*CreateVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{56}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *CreateVolumes) GetLike() *CreateVolume {
@@ -5643,7 +5761,7 @@ type RenameVolume struct {
 
 func (x *RenameVolume) Reset() {
 	*x = RenameVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[57]
+	mi := &file_proto_pb_meta_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5655,7 +5773,7 @@ func (x *RenameVolume) String() string {
 func (*RenameVolume) ProtoMessage() {}
 
 func (x *RenameVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[57]
+	mi := &file_proto_pb_meta_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5668,7 +5786,7 @@ func (x *RenameVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameVolume.ProtoReflect.Descriptor instead.
 func (*RenameVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{57}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RenameVolume) GetVolume() string {
@@ -5695,7 +5813,7 @@ type ResizeVolume struct {
 
 func (x *ResizeVolume) Reset() {
 	*x = ResizeVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[58]
+	mi := &file_proto_pb_meta_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5707,7 +5825,7 @@ func (x *ResizeVolume) String() string {
 func (*ResizeVolume) ProtoMessage() {}
 
 func (x *ResizeVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[58]
+	mi := &file_proto_pb_meta_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5720,7 +5838,7 @@ func (x *ResizeVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeVolume.ProtoReflect.Descriptor instead.
 func (*ResizeVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{58}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ResizeVolume) GetVolume() string {
@@ -5748,7 +5866,7 @@ type DeleteVolume struct {
 
 func (x *DeleteVolume) Reset() {
 	*x = DeleteVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[59]
+	mi := &file_proto_pb_meta_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5760,7 +5878,7 @@ func (x *DeleteVolume) String() string {
 func (*DeleteVolume) ProtoMessage() {}
 
 func (x *DeleteVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[59]
+	mi := &file_proto_pb_meta_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5773,7 +5891,7 @@ func (x *DeleteVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolume.ProtoReflect.Descriptor instead.
 func (*DeleteVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{59}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DeleteVolume) GetVolume() string {
@@ -5811,7 +5929,7 @@ type Attach struct {
 
 func (x *Attach) Reset() {
 	*x = Attach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[60]
+	mi := &file_proto_pb_meta_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5823,7 +5941,7 @@ func (x *Attach) String() string {
 func (*Attach) ProtoMessage() {}
 
 func (x *Attach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[60]
+	mi := &file_proto_pb_meta_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5836,7 +5954,7 @@ func (x *Attach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attach.ProtoReflect.Descriptor instead.
 func (*Attach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{60}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Attach) GetVolume() string {
@@ -5934,7 +6052,7 @@ type StoreCopy struct {
 
 func (x *StoreCopy) Reset() {
 	*x = StoreCopy{}
-	mi := &file_proto_pb_meta_proto_msgTypes[61]
+	mi := &file_proto_pb_meta_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5946,7 +6064,7 @@ func (x *StoreCopy) String() string {
 func (*StoreCopy) ProtoMessage() {}
 
 func (x *StoreCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[61]
+	mi := &file_proto_pb_meta_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5959,7 +6077,7 @@ func (x *StoreCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreCopy.ProtoReflect.Descriptor instead.
 func (*StoreCopy) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{61}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *StoreCopy) GetStore() []byte {
@@ -5989,13 +6107,14 @@ type RecoverVolume struct {
 	Who           string                 `protobuf:"bytes,6,opt,name=who,proto3" json:"who,omitempty"`     // accepted it
 	Loss          string                 `protobuf:"bytes,7,opt,name=loss,proto3" json:"loss,omitempty"`
 	Homes         []*Chunk               `protobuf:"bytes,8,rep,name=homes,proto3" json:"homes,omitempty"` // of chunks that had no copy left: where there is one now
+	Marks         []*ReplicaMark         `protobuf:"bytes,720,rep,name=marks,proto3" json:"marks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RecoverVolume) Reset() {
 	*x = RecoverVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[62]
+	mi := &file_proto_pb_meta_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6007,7 +6126,7 @@ func (x *RecoverVolume) String() string {
 func (*RecoverVolume) ProtoMessage() {}
 
 func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[62]
+	mi := &file_proto_pb_meta_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6020,7 +6139,7 @@ func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolume.ProtoReflect.Descriptor instead.
 func (*RecoverVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{62}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RecoverVolume) GetVolumeId() uint64 {
@@ -6079,6 +6198,13 @@ func (x *RecoverVolume) GetHomes() []*Chunk {
 	return nil
 }
 
+func (x *RecoverVolume) GetMarks() []*ReplicaMark {
+	if x != nil {
+		return x.Marks
+	}
+	return nil
+}
+
 // HandOver ends the holder's epoch and gives the volume a new one, held by
 // (host, session): one entry, at the old holder's wish. It has drained, flushed,
 // and serves nothing more from before it asks until it hears that this failed.
@@ -6097,7 +6223,7 @@ type HandOver struct {
 
 func (x *HandOver) Reset() {
 	*x = HandOver{}
-	mi := &file_proto_pb_meta_proto_msgTypes[63]
+	mi := &file_proto_pb_meta_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6109,7 +6235,7 @@ func (x *HandOver) String() string {
 func (*HandOver) ProtoMessage() {}
 
 func (x *HandOver) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[63]
+	mi := &file_proto_pb_meta_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6122,7 +6248,7 @@ func (x *HandOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOver.ProtoReflect.Descriptor instead.
 func (*HandOver) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{63}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *HandOver) GetVolumeId() uint64 {
@@ -6189,7 +6315,7 @@ type ChunkMove struct {
 
 func (x *ChunkMove) Reset() {
 	*x = ChunkMove{}
-	mi := &file_proto_pb_meta_proto_msgTypes[64]
+	mi := &file_proto_pb_meta_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6201,7 +6327,7 @@ func (x *ChunkMove) String() string {
 func (*ChunkMove) ProtoMessage() {}
 
 func (x *ChunkMove) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[64]
+	mi := &file_proto_pb_meta_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6214,7 +6340,7 @@ func (x *ChunkMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkMove.ProtoReflect.Descriptor instead.
 func (*ChunkMove) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{64}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ChunkMove) GetIndex() uint32 {
@@ -6268,13 +6394,14 @@ type MoveChunks struct {
 	Epoch         uint32                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	Revision      uint64                 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	Moves         []*ChunkMove           `protobuf:"bytes,4,rep,name=moves,proto3" json:"moves,omitempty"`
+	Marks         []*ReplicaMark         `protobuf:"bytes,720,rep,name=marks,proto3" json:"marks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MoveChunks) Reset() {
 	*x = MoveChunks{}
-	mi := &file_proto_pb_meta_proto_msgTypes[65]
+	mi := &file_proto_pb_meta_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6286,7 +6413,7 @@ func (x *MoveChunks) String() string {
 func (*MoveChunks) ProtoMessage() {}
 
 func (x *MoveChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[65]
+	mi := &file_proto_pb_meta_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6299,7 +6426,7 @@ func (x *MoveChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunks.ProtoReflect.Descriptor instead.
 func (*MoveChunks) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{65}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *MoveChunks) GetVolumeId() uint64 {
@@ -6330,6 +6457,13 @@ func (x *MoveChunks) GetMoves() []*ChunkMove {
 	return nil
 }
 
+func (x *MoveChunks) GetMarks() []*ReplicaMark {
+	if x != nil {
+		return x.Marks
+	}
+	return nil
+}
+
 // SetReplicas changes how many copies of each chunk a volume has; the writer
 // makes them, or gives them up.
 type SetReplicas struct {
@@ -6342,7 +6476,7 @@ type SetReplicas struct {
 
 func (x *SetReplicas) Reset() {
 	*x = SetReplicas{}
-	mi := &file_proto_pb_meta_proto_msgTypes[66]
+	mi := &file_proto_pb_meta_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6354,7 +6488,7 @@ func (x *SetReplicas) String() string {
 func (*SetReplicas) ProtoMessage() {}
 
 func (x *SetReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[66]
+	mi := &file_proto_pb_meta_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6367,7 +6501,7 @@ func (x *SetReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetReplicas.ProtoReflect.Descriptor instead.
 func (*SetReplicas) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{66}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *SetReplicas) GetVolume() string {
@@ -6389,13 +6523,14 @@ type Detach struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	VolumeId      uint64                 `protobuf:"varint,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
 	Epoch         uint32                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Marks         []*ReplicaMark         `protobuf:"bytes,720,rep,name=marks,proto3" json:"marks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Detach) Reset() {
 	*x = Detach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[67]
+	mi := &file_proto_pb_meta_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6407,7 +6542,7 @@ func (x *Detach) String() string {
 func (*Detach) ProtoMessage() {}
 
 func (x *Detach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[67]
+	mi := &file_proto_pb_meta_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6420,7 +6555,7 @@ func (x *Detach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Detach.ProtoReflect.Descriptor instead.
 func (*Detach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{67}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Detach) GetVolumeId() uint64 {
@@ -6437,6 +6572,13 @@ func (x *Detach) GetEpoch() uint32 {
 	return 0
 }
 
+func (x *Detach) GetMarks() []*ReplicaMark {
+	if x != nil {
+		return x.Marks
+	}
+	return nil
+}
+
 // ForceDetach ends an epoch without its holder's consent. Compare-and-set on the epoch. The
 // next attach waits for the holder's lease, as a takeover does. From state version 7 on.
 type ForceDetach struct {
@@ -6449,7 +6591,7 @@ type ForceDetach struct {
 
 func (x *ForceDetach) Reset() {
 	*x = ForceDetach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	mi := &file_proto_pb_meta_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6461,7 +6603,7 @@ func (x *ForceDetach) String() string {
 func (*ForceDetach) ProtoMessage() {}
 
 func (x *ForceDetach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	mi := &file_proto_pb_meta_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6474,7 +6616,7 @@ func (x *ForceDetach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceDetach.ProtoReflect.Descriptor instead.
 func (*ForceDetach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{68}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ForceDetach) GetVolumeId() uint64 {
@@ -6507,7 +6649,7 @@ type Allocate struct {
 
 func (x *Allocate) Reset() {
 	*x = Allocate{}
-	mi := &file_proto_pb_meta_proto_msgTypes[69]
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6519,7 +6661,7 @@ func (x *Allocate) String() string {
 func (*Allocate) ProtoMessage() {}
 
 func (x *Allocate) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[69]
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6532,7 +6674,7 @@ func (x *Allocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocate.ProtoReflect.Descriptor instead.
 func (*Allocate) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Allocate) GetVolumeId() uint64 {
@@ -6586,13 +6728,14 @@ type MemberChange struct {
 	Floor          uint64                 `protobuf:"varint,5,opt,name=floor,proto3" json:"floor,omitempty"`       // recorded for the excluded
 	Add            []byte                 `protobuf:"bytes,6,opt,name=add,proto3" json:"add,omitempty"`            // one store becomes in-sync
 	AddIncarnation uint64                 `protobuf:"varint,7,opt,name=add_incarnation,json=addIncarnation,proto3" json:"add_incarnation,omitempty"`
+	Marks          []*ReplicaMark         `protobuf:"bytes,720,rep,name=marks,proto3" json:"marks,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
 
 func (x *MemberChange) Reset() {
 	*x = MemberChange{}
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6604,7 +6747,7 @@ func (x *MemberChange) String() string {
 func (*MemberChange) ProtoMessage() {}
 
 func (x *MemberChange) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6617,7 +6760,7 @@ func (x *MemberChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberChange.ProtoReflect.Descriptor instead.
 func (*MemberChange) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *MemberChange) GetVolumeId() uint64 {
@@ -6669,6 +6812,13 @@ func (x *MemberChange) GetAddIncarnation() uint64 {
 	return 0
 }
 
+func (x *MemberChange) GetMarks() []*ReplicaMark {
+	if x != nil {
+		return x.Marks
+	}
+	return nil
+}
+
 // ChangeMembers excludes or adds, for many volumes at once; each change stands
 // or falls by itself.
 type ChangeMembers struct {
@@ -6680,7 +6830,7 @@ type ChangeMembers struct {
 
 func (x *ChangeMembers) Reset() {
 	*x = ChangeMembers{}
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6692,7 +6842,7 @@ func (x *ChangeMembers) String() string {
 func (*ChangeMembers) ProtoMessage() {}
 
 func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6705,7 +6855,7 @@ func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMembers.ProtoReflect.Descriptor instead.
 func (*ChangeMembers) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ChangeMembers) GetChanges() []*MemberChange {
@@ -6726,7 +6876,7 @@ type PutVM struct {
 
 func (x *PutVM) Reset() {
 	*x = PutVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6738,7 +6888,7 @@ func (x *PutVM) String() string {
 func (*PutVM) ProtoMessage() {}
 
 func (x *PutVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6751,7 +6901,7 @@ func (x *PutVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutVM.ProtoReflect.Descriptor instead.
 func (*PutVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *PutVM) GetVm() *VM {
@@ -6784,7 +6934,7 @@ type DeleteVM struct {
 
 func (x *DeleteVM) Reset() {
 	*x = DeleteVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6796,7 +6946,7 @@ func (x *DeleteVM) String() string {
 func (*DeleteVM) ProtoMessage() {}
 
 func (x *DeleteVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6809,7 +6959,7 @@ func (x *DeleteVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVM.ProtoReflect.Descriptor instead.
 func (*DeleteVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *DeleteVM) GetName() string {
@@ -6840,7 +6990,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6852,7 +7002,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6865,7 +7015,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Result) GetStatus() uint32 {
@@ -6970,7 +7120,7 @@ type MemberResult struct {
 
 func (x *MemberResult) Reset() {
 	*x = MemberResult{}
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6982,7 +7132,7 @@ func (x *MemberResult) String() string {
 func (*MemberResult) ProtoMessage() {}
 
 func (x *MemberResult) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6995,7 +7145,7 @@ func (x *MemberResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberResult.ProtoReflect.Descriptor instead.
 func (*MemberResult) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *MemberResult) GetStatus() uint32 {
@@ -7058,7 +7208,7 @@ type QueryRequest struct {
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7070,7 +7220,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7083,7 +7233,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *QueryRequest) GetQ() isQueryRequest_Q {
@@ -7441,7 +7591,7 @@ type GiveVolume struct {
 
 func (x *GiveVolume) Reset() {
 	*x = GiveVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7453,7 +7603,7 @@ func (x *GiveVolume) String() string {
 func (*GiveVolume) ProtoMessage() {}
 
 func (x *GiveVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7466,7 +7616,7 @@ func (x *GiveVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GiveVolume.ProtoReflect.Descriptor instead.
 func (*GiveVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *GiveVolume) GetVolume() string {
@@ -7493,7 +7643,7 @@ type GoneVolumes struct {
 
 func (x *GoneVolumes) Reset() {
 	*x = GoneVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7505,7 +7655,7 @@ func (x *GoneVolumes) String() string {
 func (*GoneVolumes) ProtoMessage() {}
 
 func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7518,7 +7668,7 @@ func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GoneVolumes.ProtoReflect.Descriptor instead.
 func (*GoneVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *GoneVolumes) GetVolumeIds() []uint64 {
@@ -7538,7 +7688,7 @@ type Events struct {
 
 func (x *Events) Reset() {
 	*x = Events{}
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7550,7 +7700,7 @@ func (x *Events) String() string {
 func (*Events) ProtoMessage() {}
 
 func (x *Events) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7563,7 +7713,7 @@ func (x *Events) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Events.ProtoReflect.Descriptor instead.
 func (*Events) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Events) GetAfter() uint64 {
@@ -7591,7 +7741,7 @@ type PlaceVM struct {
 
 func (x *PlaceVM) Reset() {
 	*x = PlaceVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7603,7 +7753,7 @@ func (x *PlaceVM) String() string {
 func (*PlaceVM) ProtoMessage() {}
 
 func (x *PlaceVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7616,7 +7766,7 @@ func (x *PlaceVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceVM.ProtoReflect.Descriptor instead.
 func (*PlaceVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *PlaceVM) GetVm() string {
@@ -7672,7 +7822,7 @@ type QueryReply struct {
 
 func (x *QueryReply) Reset() {
 	*x = QueryReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7684,7 +7834,7 @@ func (x *QueryReply) String() string {
 func (*QueryReply) ProtoMessage() {}
 
 func (x *QueryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7697,7 +7847,7 @@ func (x *QueryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryReply.ProtoReflect.Descriptor instead.
 func (*QueryReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *QueryReply) GetStatus() uint32 {
@@ -7928,7 +8078,7 @@ type ChunkRun struct {
 
 func (x *ChunkRun) Reset() {
 	*x = ChunkRun{}
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7940,7 +8090,7 @@ func (x *ChunkRun) String() string {
 func (*ChunkRun) ProtoMessage() {}
 
 func (x *ChunkRun) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7953,7 +8103,7 @@ func (x *ChunkRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkRun.ProtoReflect.Descriptor instead.
 func (*ChunkRun) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ChunkRun) GetFirst() *Chunk {
@@ -7985,7 +8135,7 @@ type ReplyPart struct {
 
 func (x *ReplyPart) Reset() {
 	*x = ReplyPart{}
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7997,7 +8147,7 @@ func (x *ReplyPart) String() string {
 func (*ReplyPart) ProtoMessage() {}
 
 func (x *ReplyPart) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8010,7 +8160,7 @@ func (x *ReplyPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyPart.ProtoReflect.Descriptor instead.
 func (*ReplyPart) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ReplyPart) GetStatus() uint32 {
@@ -8052,7 +8202,7 @@ type PoolMark struct {
 
 func (x *PoolMark) Reset() {
 	*x = PoolMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8064,7 +8214,7 @@ func (x *PoolMark) String() string {
 func (*PoolMark) ProtoMessage() {}
 
 func (x *PoolMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8077,7 +8227,7 @@ func (x *PoolMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolMark.ProtoReflect.Descriptor instead.
 func (*PoolMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *PoolMark) GetPercent() uint32 {
@@ -8107,7 +8257,7 @@ type OriginState struct {
 
 func (x *OriginState) Reset() {
 	*x = OriginState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8119,7 +8269,7 @@ func (x *OriginState) String() string {
 func (*OriginState) ProtoMessage() {}
 
 func (x *OriginState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8132,7 +8282,7 @@ func (x *OriginState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OriginState.ProtoReflect.Descriptor instead.
 func (*OriginState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *OriginState) GetVolume() *Volume {
@@ -8181,7 +8331,7 @@ type StoreUsage struct {
 
 func (x *StoreUsage) Reset() {
 	*x = StoreUsage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8193,7 +8343,7 @@ func (x *StoreUsage) String() string {
 func (*StoreUsage) ProtoMessage() {}
 
 func (x *StoreUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8206,7 +8356,7 @@ func (x *StoreUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreUsage.ProtoReflect.Descriptor instead.
 func (*StoreUsage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *StoreUsage) GetStore() []byte {
@@ -8294,7 +8444,7 @@ type StoreState struct {
 
 func (x *StoreState) Reset() {
 	*x = StoreState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8306,7 +8456,7 @@ func (x *StoreState) String() string {
 func (*StoreState) ProtoMessage() {}
 
 func (x *StoreState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8319,7 +8469,7 @@ func (x *StoreState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreState.ProtoReflect.Descriptor instead.
 func (*StoreState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *StoreState) GetStore() *Store {
@@ -8386,7 +8536,7 @@ type HostState struct {
 
 func (x *HostState) Reset() {
 	*x = HostState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8398,7 +8548,7 @@ func (x *HostState) String() string {
 func (*HostState) ProtoMessage() {}
 
 func (x *HostState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8411,7 +8561,7 @@ func (x *HostState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostState.ProtoReflect.Descriptor instead.
 func (*HostState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *HostState) GetHost() *Host {
@@ -8474,7 +8624,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8486,7 +8636,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8499,7 +8649,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *Lease) GetVolumeId() uint64 {
@@ -8535,7 +8685,7 @@ type VolumeTrouble struct {
 
 func (x *VolumeTrouble) Reset() {
 	*x = VolumeTrouble{}
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8547,7 +8697,7 @@ func (x *VolumeTrouble) String() string {
 func (*VolumeTrouble) ProtoMessage() {}
 
 func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8560,7 +8710,7 @@ func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeTrouble.ProtoReflect.Descriptor instead.
 func (*VolumeTrouble) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *VolumeTrouble) GetVolumeId() uint64 {
@@ -8604,7 +8754,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8616,7 +8766,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8629,7 +8779,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *RenewRequest) GetHost() string {
@@ -8743,7 +8893,7 @@ type RenewReply struct {
 
 func (x *RenewReply) Reset() {
 	*x = RenewReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8755,7 +8905,7 @@ func (x *RenewReply) String() string {
 func (*RenewReply) ProtoMessage() {}
 
 func (x *RenewReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8768,7 +8918,7 @@ func (x *RenewReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
 func (*RenewReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *RenewReply) GetStatus() uint32 {
@@ -8915,7 +9065,7 @@ type NodeRequest struct {
 
 func (x *NodeRequest) Reset() {
 	*x = NodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8927,7 +9077,7 @@ func (x *NodeRequest) String() string {
 func (*NodeRequest) ProtoMessage() {}
 
 func (x *NodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8940,7 +9090,7 @@ func (x *NodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeRequest.ProtoReflect.Descriptor instead.
 func (*NodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *NodeRequest) GetTermOnly() bool {
@@ -9006,7 +9156,7 @@ type NodeReply struct {
 
 func (x *NodeReply) Reset() {
 	*x = NodeReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9018,7 +9168,7 @@ func (x *NodeReply) String() string {
 func (*NodeReply) ProtoMessage() {}
 
 func (x *NodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9031,7 +9181,7 @@ func (x *NodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReply.ProtoReflect.Descriptor instead.
 func (*NodeReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *NodeReply) GetId() string {
@@ -9289,7 +9439,7 @@ type Work struct {
 
 func (x *Work) Reset() {
 	*x = Work{}
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9301,7 +9451,7 @@ func (x *Work) String() string {
 func (*Work) ProtoMessage() {}
 
 func (x *Work) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9314,7 +9464,7 @@ func (x *Work) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Work.ProtoReflect.Descriptor instead.
 func (*Work) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *Work) GetWhat() string {
@@ -9383,7 +9533,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9395,7 +9545,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9408,7 +9558,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -9439,7 +9589,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9451,7 +9601,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9464,7 +9614,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *Change) GetWhat() isChange_What {
@@ -9603,7 +9753,7 @@ type WatchReply struct {
 
 func (x *WatchReply) Reset() {
 	*x = WatchReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9615,7 +9765,7 @@ func (x *WatchReply) String() string {
 func (*WatchReply) ProtoMessage() {}
 
 func (x *WatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9628,7 +9778,7 @@ func (x *WatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchReply.ProtoReflect.Descriptor instead.
 func (*WatchReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *WatchReply) GetRevision() uint64 {
@@ -9672,7 +9822,7 @@ type Lineage struct {
 
 func (x *Lineage) Reset() {
 	*x = Lineage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9684,7 +9834,7 @@ func (x *Lineage) String() string {
 func (*Lineage) ProtoMessage() {}
 
 func (x *Lineage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9697,7 +9847,7 @@ func (x *Lineage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lineage.ProtoReflect.Descriptor instead.
 func (*Lineage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *Lineage) GetRestore() string {
@@ -9739,7 +9889,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9751,7 +9901,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9764,7 +9914,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *AddNodeRequest) GetApiAddr() string {
@@ -9798,7 +9948,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9810,7 +9960,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9823,7 +9973,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -9852,7 +10002,7 @@ type NodesReply struct {
 
 func (x *NodesReply) Reset() {
 	*x = NodesReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9864,7 +10014,7 @@ func (x *NodesReply) String() string {
 func (*NodesReply) ProtoMessage() {}
 
 func (x *NodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9877,7 +10027,7 @@ func (x *NodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesReply.ProtoReflect.Descriptor instead.
 func (*NodesReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *NodesReply) GetStatus() uint32 {
@@ -9916,7 +10066,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9928,7 +10078,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9941,7 +10091,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
 }
 
 type BackupPiece struct {
@@ -9956,7 +10106,7 @@ type BackupPiece struct {
 
 func (x *BackupPiece) Reset() {
 	*x = BackupPiece{}
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9968,7 +10118,7 @@ func (x *BackupPiece) String() string {
 func (*BackupPiece) ProtoMessage() {}
 
 func (x *BackupPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9981,7 +10131,7 @@ func (x *BackupPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPiece.ProtoReflect.Descriptor instead.
 func (*BackupPiece) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *BackupPiece) GetStatus() uint32 {
@@ -10051,7 +10201,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
 	"WrapsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa8\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd4\x02\n" +
 	"\x06Member\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -10064,7 +10214,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"outClockNs\x12\x13\n" +
 	"\x04kept\x18\xbe\x01 \x01(\bR\x04kept\x12\x18\n" +
 	"\aleaving\x18\x14 \x01(\bR\aleaving\x12\x14\n" +
-	"\x05older\x18z \x01(\bR\x05older\"\x9e\x01\n" +
+	"\x05older\x18z \x01(\bR\x05older\x12*\n" +
+	"\x04mark\x18\xd0\x05 \x01(\v2\x15.cairn.v1.ReplicaMarkR\x04mark\"\x9e\x01\n" +
 	"\x05Chunk\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x12*\n" +
@@ -10469,10 +10620,23 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\v_wrapped_byB\f\n" +
 	"\n" +
 	"_cpu_quotaB\x15\n" +
-	"\x13_memory_quota_bytes\"O\n" +
+	"\x13_memory_quota_bytes\"}\n" +
 	"\vTrustVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12(\n" +
-	"\x06header\x18\x02 \x01(\v2\x10.cairn.v1.HeaderR\x06header\"t\n" +
+	"\x06header\x18\x02 \x01(\v2\x10.cairn.v1.HeaderR\x06header\x12,\n" +
+	"\x05found\x18\xd0\x05 \x01(\v2\x15.cairn.v1.FoundVolumeR\x05found\"\x8f\x02\n" +
+	"\vFoundVolume\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\x12'\n" +
+	"\x06layers\x18\x02 \x03(\v2\x0f.cairn.v1.LayerR\x06layers\x12\x1d\n" +
+	"\n" +
+	"last_layer\x18\x03 \x01(\rR\tlastLayer\x12'\n" +
+	"\x06chunks\x18\x04 \x03(\v2\x0f.cairn.v1.ChunkR\x06chunks\x12\x17\n" +
+	"\ain_sync\x18\x05 \x03(\fR\x06inSync\x12\x1c\n" +
+	"\tflattened\x18\x06 \x01(\bR\tflattened\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\a \x01(\x04R\tsizeBytes\x12\x1d\n" +
+	"\n" +
+	"wrapped_by\x18\b \x01(\tR\twrappedBy\"t\n" +
 	"\x06Header\x12\x19\n" +
 	"\bchunk_id\x18\x01 \x01(\x04R\achunkId\x12\x16\n" +
 	"\x06stores\x18\x02 \x03(\fR\x06stores\x12\x1d\n" +
@@ -10552,7 +10716,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"afterEpoch\"C\n" +
 	"\tStoreCopy\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12 \n" +
-	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\"\xee\x01\n" +
+	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\"\x9c\x02\n" +
 	"\rRecoverVolume\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x1a\n" +
@@ -10561,7 +10725,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05token\x18\x05 \x01(\tR\x05token\x12\x10\n" +
 	"\x03who\x18\x06 \x01(\tR\x03who\x12\x12\n" +
 	"\x04loss\x18\a \x01(\tR\x04loss\x12%\n" +
-	"\x05homes\x18\b \x03(\v2\x0f.cairn.v1.ChunkR\x05homes\"\xd7\x01\n" +
+	"\x05homes\x18\b \x03(\v2\x0f.cairn.v1.ChunkR\x05homes\x12,\n" +
+	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkR\x05marks\"\xd7\x01\n" +
 	"\bHandOver\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x12\n" +
@@ -10581,19 +10746,21 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04PLAN\x10\x00\x12\b\n" +
 	"\x04DONE\x10\x01\x12\n" +
 	"\n" +
-	"\x06CANCEL\x10\x02\"\x86\x01\n" +
+	"\x06CANCEL\x10\x02\"\xb4\x01\n" +
 	"\n" +
 	"MoveChunks\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12)\n" +
-	"\x05moves\x18\x04 \x03(\v2\x13.cairn.v1.ChunkMoveR\x05moves\"A\n" +
+	"\x05moves\x18\x04 \x03(\v2\x13.cairn.v1.ChunkMoveR\x05moves\x12,\n" +
+	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkR\x05marks\"A\n" +
 	"\vSetReplicas\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1a\n" +
-	"\breplicas\x18\x02 \x01(\rR\breplicas\";\n" +
+	"\breplicas\x18\x02 \x01(\rR\breplicas\"i\n" +
 	"\x06Detach\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
-	"\x05epoch\x18\x02 \x01(\rR\x05epoch\"@\n" +
+	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12,\n" +
+	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkR\x05marks\"@\n" +
 	"\vForceDetach\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\"\xbd\x01\n" +
@@ -10604,7 +10771,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aindices\x18\x04 \x03(\rR\aindices\x12\x1f\n" +
 	"\vprefer_host\x18\x05 \x01(\tR\n" +
 	"preferHost\x12'\n" +
-	"\x06chunks\x18\x06 \x03(\v2\x0f.cairn.v1.ChunkR\x06chunks\"\xc8\x01\n" +
+	"\x06chunks\x18\x06 \x03(\v2\x0f.cairn.v1.ChunkR\x06chunks\"\xf6\x01\n" +
 	"\fMemberChange\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x1a\n" +
@@ -10612,7 +10779,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aexclude\x18\x04 \x03(\fR\aexclude\x12\x14\n" +
 	"\x05floor\x18\x05 \x01(\x04R\x05floor\x12\x10\n" +
 	"\x03add\x18\x06 \x01(\fR\x03add\x12'\n" +
-	"\x0fadd_incarnation\x18\a \x01(\x04R\x0eaddIncarnation\"A\n" +
+	"\x0fadd_incarnation\x18\a \x01(\x04R\x0eaddIncarnation\x12,\n" +
+	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkR\x05marks\"A\n" +
 	"\rChangeMembers\x120\n" +
 	"\achanges\x18\x01 \x03(\v2\x16.cairn.v1.MemberChangeR\achanges\"Z\n" +
 	"\x05PutVM\x12\x1c\n" +
@@ -10958,7 +11126,7 @@ func file_proto_pb_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 112)
+var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 113)
 var file_proto_pb_meta_proto_goTypes = []any{
 	(ChunkState)(0),           // 0: cairn.v1.ChunkState
 	(VolumeHealth_Cause)(0),   // 1: cairn.v1.VolumeHealth.Cause
@@ -11009,300 +11177,310 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*RemoveTenant)(nil),      // 46: cairn.v1.RemoveTenant
 	(*SetTenant)(nil),         // 47: cairn.v1.SetTenant
 	(*TrustVolume)(nil),       // 48: cairn.v1.TrustVolume
-	(*Header)(nil),            // 49: cairn.v1.Header
-	(*InitCluster)(nil),       // 50: cairn.v1.InitCluster
-	(*OpenSession)(nil),       // 51: cairn.v1.OpenSession
-	(*RegisterHost)(nil),      // 52: cairn.v1.RegisterHost
-	(*AdoptKey)(nil),          // 53: cairn.v1.AdoptKey
-	(*RegisterStore)(nil),     // 54: cairn.v1.RegisterStore
-	(*StoreRuns)(nil),         // 55: cairn.v1.StoreRuns
-	(*StoreMark)(nil),         // 56: cairn.v1.StoreMark
-	(*MarkStores)(nil),        // 57: cairn.v1.MarkStores
-	(*CreateVolume)(nil),      // 58: cairn.v1.CreateVolume
-	(*CreateVolumes)(nil),     // 59: cairn.v1.CreateVolumes
-	(*RenameVolume)(nil),      // 60: cairn.v1.RenameVolume
-	(*ResizeVolume)(nil),      // 61: cairn.v1.ResizeVolume
-	(*DeleteVolume)(nil),      // 62: cairn.v1.DeleteVolume
-	(*Attach)(nil),            // 63: cairn.v1.Attach
-	(*StoreCopy)(nil),         // 64: cairn.v1.StoreCopy
-	(*RecoverVolume)(nil),     // 65: cairn.v1.RecoverVolume
-	(*HandOver)(nil),          // 66: cairn.v1.HandOver
-	(*ChunkMove)(nil),         // 67: cairn.v1.ChunkMove
-	(*MoveChunks)(nil),        // 68: cairn.v1.MoveChunks
-	(*SetReplicas)(nil),       // 69: cairn.v1.SetReplicas
-	(*Detach)(nil),            // 70: cairn.v1.Detach
-	(*ForceDetach)(nil),       // 71: cairn.v1.ForceDetach
-	(*Allocate)(nil),          // 72: cairn.v1.Allocate
-	(*MemberChange)(nil),      // 73: cairn.v1.MemberChange
-	(*ChangeMembers)(nil),     // 74: cairn.v1.ChangeMembers
-	(*PutVM)(nil),             // 75: cairn.v1.PutVM
-	(*DeleteVM)(nil),          // 76: cairn.v1.DeleteVM
-	(*Result)(nil),            // 77: cairn.v1.Result
-	(*MemberResult)(nil),      // 78: cairn.v1.MemberResult
-	(*QueryRequest)(nil),      // 79: cairn.v1.QueryRequest
-	(*GiveVolume)(nil),        // 80: cairn.v1.GiveVolume
-	(*GoneVolumes)(nil),       // 81: cairn.v1.GoneVolumes
-	(*Events)(nil),            // 82: cairn.v1.Events
-	(*PlaceVM)(nil),           // 83: cairn.v1.PlaceVM
-	(*QueryReply)(nil),        // 84: cairn.v1.QueryReply
-	(*ChunkRun)(nil),          // 85: cairn.v1.ChunkRun
-	(*ReplyPart)(nil),         // 86: cairn.v1.ReplyPart
-	(*PoolMark)(nil),          // 87: cairn.v1.PoolMark
-	(*OriginState)(nil),       // 88: cairn.v1.OriginState
-	(*StoreUsage)(nil),        // 89: cairn.v1.StoreUsage
-	(*StoreState)(nil),        // 90: cairn.v1.StoreState
-	(*HostState)(nil),         // 91: cairn.v1.HostState
-	(*Lease)(nil),             // 92: cairn.v1.Lease
-	(*VolumeTrouble)(nil),     // 93: cairn.v1.VolumeTrouble
-	(*RenewRequest)(nil),      // 94: cairn.v1.RenewRequest
-	(*RenewReply)(nil),        // 95: cairn.v1.RenewReply
-	(*NodeRequest)(nil),       // 96: cairn.v1.NodeRequest
-	(*NodeReply)(nil),         // 97: cairn.v1.NodeReply
-	(*Work)(nil),              // 98: cairn.v1.Work
-	(*WatchRequest)(nil),      // 99: cairn.v1.WatchRequest
-	(*Change)(nil),            // 100: cairn.v1.Change
-	(*WatchReply)(nil),        // 101: cairn.v1.WatchReply
-	(*Lineage)(nil),           // 102: cairn.v1.Lineage
-	(*AddNodeRequest)(nil),    // 103: cairn.v1.AddNodeRequest
-	(*RemoveNodeRequest)(nil), // 104: cairn.v1.RemoveNodeRequest
-	(*NodesReply)(nil),        // 105: cairn.v1.NodesReply
-	(*BackupRequest)(nil),     // 106: cairn.v1.BackupRequest
-	(*BackupPiece)(nil),       // 107: cairn.v1.BackupPiece
-	nil,                       // 108: cairn.v1.Host.LabelsEntry
-	nil,                       // 109: cairn.v1.Host.WrapsEntry
-	nil,                       // 110: cairn.v1.Volume.TagsEntry
-	nil,                       // 111: cairn.v1.VM.RolesEntry
-	nil,                       // 112: cairn.v1.UpdateVolume.SetTagsEntry
-	nil,                       // 113: cairn.v1.CreateVolume.TagsEntry
-	nil,                       // 114: cairn.v1.QueryReply.KeyFingerprintsEntry
-	(*HostPromise)(nil),       // 115: cairn.v1.HostPromise
-	(*Layer)(nil),             // 116: cairn.v1.Layer
-	(*Origin)(nil),            // 117: cairn.v1.Origin
-	(*VMNeeds)(nil),           // 118: cairn.v1.VMNeeds
-	(*VMQueue)(nil),           // 119: cairn.v1.VMQueue
-	(*NIC)(nil),               // 120: cairn.v1.NIC
-	(*PrepareSnapshot)(nil),   // 121: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),     // 122: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),    // 123: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),       // 124: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),    // 125: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),     // 126: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),        // 127: cairn.v1.PruneLayer
-	(*BindVM)(nil),            // 128: cairn.v1.BindVM
-	(*SetPlacement)(nil),      // 129: cairn.v1.SetPlacement
-	(*ChangeTrust)(nil),       // 130: cairn.v1.ChangeTrust
-	(*PutNetwork)(nil),        // 131: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),     // 132: cairn.v1.DeleteNetwork
-	(*Join)(nil),              // 133: cairn.v1.Join
-	(*KeyChange)(nil),         // 134: cairn.v1.KeyChange
-	(*Trust)(nil),             // 135: cairn.v1.Trust
-	(*Grant)(nil),             // 136: cairn.v1.Grant
-	(*LayersOf)(nil),          // 137: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),     // 138: cairn.v1.PlaceQuestion
-	(*VolumeLayers)(nil),      // 139: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),       // 140: cairn.v1.PlaceAnswer
-	(*Network)(nil),           // 141: cairn.v1.Network
-	(*Witnesses)(nil),         // 142: cairn.v1.Witnesses
-	(*VolumeHeat)(nil),        // 143: cairn.v1.VolumeHeat
-	(*VolumeWishes)(nil),      // 144: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),       // 145: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),  // 146: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),         // 147: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),    // 148: cairn.v1.ChangeKeyReply
+	(*FoundVolume)(nil),       // 49: cairn.v1.FoundVolume
+	(*Header)(nil),            // 50: cairn.v1.Header
+	(*InitCluster)(nil),       // 51: cairn.v1.InitCluster
+	(*OpenSession)(nil),       // 52: cairn.v1.OpenSession
+	(*RegisterHost)(nil),      // 53: cairn.v1.RegisterHost
+	(*AdoptKey)(nil),          // 54: cairn.v1.AdoptKey
+	(*RegisterStore)(nil),     // 55: cairn.v1.RegisterStore
+	(*StoreRuns)(nil),         // 56: cairn.v1.StoreRuns
+	(*StoreMark)(nil),         // 57: cairn.v1.StoreMark
+	(*MarkStores)(nil),        // 58: cairn.v1.MarkStores
+	(*CreateVolume)(nil),      // 59: cairn.v1.CreateVolume
+	(*CreateVolumes)(nil),     // 60: cairn.v1.CreateVolumes
+	(*RenameVolume)(nil),      // 61: cairn.v1.RenameVolume
+	(*ResizeVolume)(nil),      // 62: cairn.v1.ResizeVolume
+	(*DeleteVolume)(nil),      // 63: cairn.v1.DeleteVolume
+	(*Attach)(nil),            // 64: cairn.v1.Attach
+	(*StoreCopy)(nil),         // 65: cairn.v1.StoreCopy
+	(*RecoverVolume)(nil),     // 66: cairn.v1.RecoverVolume
+	(*HandOver)(nil),          // 67: cairn.v1.HandOver
+	(*ChunkMove)(nil),         // 68: cairn.v1.ChunkMove
+	(*MoveChunks)(nil),        // 69: cairn.v1.MoveChunks
+	(*SetReplicas)(nil),       // 70: cairn.v1.SetReplicas
+	(*Detach)(nil),            // 71: cairn.v1.Detach
+	(*ForceDetach)(nil),       // 72: cairn.v1.ForceDetach
+	(*Allocate)(nil),          // 73: cairn.v1.Allocate
+	(*MemberChange)(nil),      // 74: cairn.v1.MemberChange
+	(*ChangeMembers)(nil),     // 75: cairn.v1.ChangeMembers
+	(*PutVM)(nil),             // 76: cairn.v1.PutVM
+	(*DeleteVM)(nil),          // 77: cairn.v1.DeleteVM
+	(*Result)(nil),            // 78: cairn.v1.Result
+	(*MemberResult)(nil),      // 79: cairn.v1.MemberResult
+	(*QueryRequest)(nil),      // 80: cairn.v1.QueryRequest
+	(*GiveVolume)(nil),        // 81: cairn.v1.GiveVolume
+	(*GoneVolumes)(nil),       // 82: cairn.v1.GoneVolumes
+	(*Events)(nil),            // 83: cairn.v1.Events
+	(*PlaceVM)(nil),           // 84: cairn.v1.PlaceVM
+	(*QueryReply)(nil),        // 85: cairn.v1.QueryReply
+	(*ChunkRun)(nil),          // 86: cairn.v1.ChunkRun
+	(*ReplyPart)(nil),         // 87: cairn.v1.ReplyPart
+	(*PoolMark)(nil),          // 88: cairn.v1.PoolMark
+	(*OriginState)(nil),       // 89: cairn.v1.OriginState
+	(*StoreUsage)(nil),        // 90: cairn.v1.StoreUsage
+	(*StoreState)(nil),        // 91: cairn.v1.StoreState
+	(*HostState)(nil),         // 92: cairn.v1.HostState
+	(*Lease)(nil),             // 93: cairn.v1.Lease
+	(*VolumeTrouble)(nil),     // 94: cairn.v1.VolumeTrouble
+	(*RenewRequest)(nil),      // 95: cairn.v1.RenewRequest
+	(*RenewReply)(nil),        // 96: cairn.v1.RenewReply
+	(*NodeRequest)(nil),       // 97: cairn.v1.NodeRequest
+	(*NodeReply)(nil),         // 98: cairn.v1.NodeReply
+	(*Work)(nil),              // 99: cairn.v1.Work
+	(*WatchRequest)(nil),      // 100: cairn.v1.WatchRequest
+	(*Change)(nil),            // 101: cairn.v1.Change
+	(*WatchReply)(nil),        // 102: cairn.v1.WatchReply
+	(*Lineage)(nil),           // 103: cairn.v1.Lineage
+	(*AddNodeRequest)(nil),    // 104: cairn.v1.AddNodeRequest
+	(*RemoveNodeRequest)(nil), // 105: cairn.v1.RemoveNodeRequest
+	(*NodesReply)(nil),        // 106: cairn.v1.NodesReply
+	(*BackupRequest)(nil),     // 107: cairn.v1.BackupRequest
+	(*BackupPiece)(nil),       // 108: cairn.v1.BackupPiece
+	nil,                       // 109: cairn.v1.Host.LabelsEntry
+	nil,                       // 110: cairn.v1.Host.WrapsEntry
+	nil,                       // 111: cairn.v1.Volume.TagsEntry
+	nil,                       // 112: cairn.v1.VM.RolesEntry
+	nil,                       // 113: cairn.v1.UpdateVolume.SetTagsEntry
+	nil,                       // 114: cairn.v1.CreateVolume.TagsEntry
+	nil,                       // 115: cairn.v1.QueryReply.KeyFingerprintsEntry
+	(*HostPromise)(nil),       // 116: cairn.v1.HostPromise
+	(*ReplicaMark)(nil),       // 117: cairn.v1.ReplicaMark
+	(*Layer)(nil),             // 118: cairn.v1.Layer
+	(*Origin)(nil),            // 119: cairn.v1.Origin
+	(*VMNeeds)(nil),           // 120: cairn.v1.VMNeeds
+	(*VMQueue)(nil),           // 121: cairn.v1.VMQueue
+	(*NIC)(nil),               // 122: cairn.v1.NIC
+	(*PrepareSnapshot)(nil),   // 123: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),     // 124: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),    // 125: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),       // 126: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),    // 127: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),     // 128: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),        // 129: cairn.v1.PruneLayer
+	(*BindVM)(nil),            // 130: cairn.v1.BindVM
+	(*SetPlacement)(nil),      // 131: cairn.v1.SetPlacement
+	(*ChangeTrust)(nil),       // 132: cairn.v1.ChangeTrust
+	(*PutNetwork)(nil),        // 133: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),     // 134: cairn.v1.DeleteNetwork
+	(*Join)(nil),              // 135: cairn.v1.Join
+	(*KeyChange)(nil),         // 136: cairn.v1.KeyChange
+	(*Trust)(nil),             // 137: cairn.v1.Trust
+	(*Grant)(nil),             // 138: cairn.v1.Grant
+	(*LayersOf)(nil),          // 139: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),     // 140: cairn.v1.PlaceQuestion
+	(*VolumeLayers)(nil),      // 141: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),       // 142: cairn.v1.PlaceAnswer
+	(*Network)(nil),           // 143: cairn.v1.Network
+	(*Witnesses)(nil),         // 144: cairn.v1.Witnesses
+	(*VolumeHeat)(nil),        // 145: cairn.v1.VolumeHeat
+	(*VolumeWishes)(nil),      // 146: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),       // 147: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),  // 148: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),         // 149: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),    // 150: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
-	108, // 0: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
-	115, // 1: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
-	109, // 2: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
-	0,   // 3: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
-	7,   // 4: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
-	5,   // 5: cairn.v1.Volume.members:type_name -> cairn.v1.Member
-	110, // 6: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
-	11,  // 7: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	116, // 8: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	117, // 9: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
-	10,  // 10: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
-	9,   // 11: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
-	1,   // 12: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
-	118, // 13: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	119, // 14: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	120, // 15: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	111, // 16: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
-	17,  // 17: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
-	18,  // 18: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
-	19,  // 19: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
-	19,  // 20: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	51,  // 21: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
-	52,  // 22: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
-	54,  // 23: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
-	58,  // 24: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
-	60,  // 25: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
-	61,  // 26: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
-	62,  // 27: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
-	63,  // 28: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
-	70,  // 29: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
-	72,  // 30: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
-	74,  // 31: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
-	75,  // 32: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
-	76,  // 33: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
-	50,  // 34: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
-	29,  // 35: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
-	30,  // 36: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
-	31,  // 37: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
-	32,  // 38: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
-	33,  // 39: cairn.v1.Command.note:type_name -> cairn.v1.Note
-	34,  // 40: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
-	36,  // 41: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
-	37,  // 42: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
-	38,  // 43: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
-	39,  // 44: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
-	42,  // 45: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
-	47,  // 46: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
-	48,  // 47: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
-	41,  // 48: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
-	68,  // 49: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
-	69,  // 50: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
-	66,  // 51: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	121, // 52: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	122, // 53: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	123, // 54: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	124, // 55: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	125, // 56: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	126, // 57: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	127, // 58: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	128, // 59: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	129, // 60: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
-	27,  // 61: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
-	28,  // 62: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
-	57,  // 63: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	59,  // 64: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
-	65,  // 65: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
-	25,  // 66: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
-	71,  // 67: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
-	26,  // 68: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
-	46,  // 69: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	130, // 70: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	131, // 71: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	132, // 72: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
-	23,  // 73: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
-	24,  // 74: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
-	22,  // 75: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
-	21,  // 76: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
-	43,  // 77: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
-	44,  // 78: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
-	53,  // 79: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	17,  // 80: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	56,  // 81: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	35,  // 82: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	133, // 83: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	134, // 84: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	135, // 85: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	40,  // 86: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	112, // 87: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	11,  // 88: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	45,  // 89: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	49,  // 90: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	4,   // 91: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	3,   // 92: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	55,  // 93: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	56,  // 94: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	113, // 95: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	11,  // 96: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	58,  // 97: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	64,  // 98: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	6,   // 99: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	66,  // 100: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	128, // 101: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	2,   // 102: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	67,  // 103: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	6,   // 104: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	73,  // 105: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	15,  // 106: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	8,   // 107: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	6,   // 108: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	78,  // 109: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	15,  // 110: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	8,   // 111: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	136, // 112: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	81,  // 113: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	82,  // 114: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	83,  // 115: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	137, // 116: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	138, // 117: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	80,  // 118: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	136, // 119: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	8,   // 120: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	6,   // 121: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	91,  // 122: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	15,  // 123: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	16,  // 124: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	97,  // 125: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	12,  // 126: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	13,  // 127: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	14,  // 128: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	40,  // 129: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	139, // 130: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	88,  // 131: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	140, // 132: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	87,  // 133: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	85,  // 134: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	135, // 135: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	136, // 136: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	141, // 137: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	142, // 138: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	114, // 139: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	6,   // 140: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	8,   // 141: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	6,   // 142: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	3,   // 143: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	89,  // 144: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	4,   // 145: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	90,  // 146: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	92,  // 147: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	92,  // 148: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	89,  // 149: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	143, // 150: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	93,  // 151: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	92,  // 152: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	8,   // 153: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	15,  // 154: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	144, // 155: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	135, // 156: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	136, // 157: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	5,   // 158: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	97,  // 159: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	97,  // 160: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	98,  // 161: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	102, // 162: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	100, // 163: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	97,  // 164: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	20,  // 165: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	79,  // 166: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	79,  // 167: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	94,  // 168: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	96,  // 169: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	99,  // 170: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	103, // 171: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	104, // 172: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	145, // 173: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	146, // 174: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	106, // 175: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	77,  // 176: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	84,  // 177: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	86,  // 178: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	95,  // 179: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	97,  // 180: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	101, // 181: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	105, // 182: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	105, // 183: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	147, // 184: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	148, // 185: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	107, // 186: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	176, // [176:187] is the sub-list for method output_type
-	165, // [165:176] is the sub-list for method input_type
-	165, // [165:165] is the sub-list for extension type_name
-	165, // [165:165] is the sub-list for extension extendee
-	0,   // [0:165] is the sub-list for field type_name
+	109, // 0: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
+	116, // 1: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
+	110, // 2: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
+	117, // 3: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
+	0,   // 4: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
+	7,   // 5: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
+	5,   // 6: cairn.v1.Volume.members:type_name -> cairn.v1.Member
+	111, // 7: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
+	11,  // 8: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
+	118, // 9: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	119, // 10: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	10,  // 11: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
+	9,   // 12: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
+	1,   // 13: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
+	120, // 14: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	121, // 15: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	122, // 16: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	112, // 17: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	17,  // 18: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
+	18,  // 19: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
+	19,  // 20: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
+	19,  // 21: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
+	52,  // 22: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
+	53,  // 23: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
+	55,  // 24: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
+	59,  // 25: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
+	61,  // 26: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
+	62,  // 27: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
+	63,  // 28: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
+	64,  // 29: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
+	71,  // 30: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
+	73,  // 31: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
+	75,  // 32: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
+	76,  // 33: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
+	77,  // 34: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
+	51,  // 35: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
+	29,  // 36: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
+	30,  // 37: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
+	31,  // 38: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
+	32,  // 39: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
+	33,  // 40: cairn.v1.Command.note:type_name -> cairn.v1.Note
+	34,  // 41: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
+	36,  // 42: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
+	37,  // 43: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
+	38,  // 44: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
+	39,  // 45: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
+	42,  // 46: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
+	47,  // 47: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
+	48,  // 48: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
+	41,  // 49: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
+	69,  // 50: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
+	70,  // 51: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
+	67,  // 52: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
+	123, // 53: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	124, // 54: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	125, // 55: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	126, // 56: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	127, // 57: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	128, // 58: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	129, // 59: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	130, // 60: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	131, // 61: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	27,  // 62: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
+	28,  // 63: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
+	58,  // 64: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
+	60,  // 65: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
+	66,  // 66: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
+	25,  // 67: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
+	72,  // 68: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
+	26,  // 69: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
+	46,  // 70: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
+	132, // 71: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	133, // 72: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	134, // 73: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	23,  // 74: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
+	24,  // 75: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
+	22,  // 76: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
+	21,  // 77: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
+	43,  // 78: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
+	44,  // 79: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
+	54,  // 80: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
+	17,  // 81: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	57,  // 82: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	35,  // 83: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	135, // 84: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	136, // 85: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	137, // 86: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	40,  // 87: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	113, // 88: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	11,  // 89: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	45,  // 90: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	50,  // 91: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	49,  // 92: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	118, // 93: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	6,   // 94: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	4,   // 95: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	3,   // 96: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	56,  // 97: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	57,  // 98: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	114, // 99: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	11,  // 100: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	59,  // 101: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	65,  // 102: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	6,   // 103: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	117, // 104: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	67,  // 105: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	130, // 106: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	2,   // 107: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	68,  // 108: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	117, // 109: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	117, // 110: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	6,   // 111: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	117, // 112: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	74,  // 113: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	15,  // 114: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	8,   // 115: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	6,   // 116: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	79,  // 117: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	15,  // 118: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	8,   // 119: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	138, // 120: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	82,  // 121: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	83,  // 122: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	84,  // 123: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	139, // 124: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	140, // 125: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	81,  // 126: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	138, // 127: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	8,   // 128: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	6,   // 129: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	92,  // 130: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	15,  // 131: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	16,  // 132: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	98,  // 133: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	12,  // 134: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	13,  // 135: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	14,  // 136: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	40,  // 137: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	141, // 138: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	89,  // 139: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	142, // 140: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	88,  // 141: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	86,  // 142: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	137, // 143: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	138, // 144: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	143, // 145: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	144, // 146: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	115, // 147: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	6,   // 148: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	8,   // 149: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	6,   // 150: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	3,   // 151: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	90,  // 152: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	4,   // 153: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	91,  // 154: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	93,  // 155: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	93,  // 156: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	90,  // 157: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	145, // 158: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	94,  // 159: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	93,  // 160: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	8,   // 161: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	15,  // 162: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	146, // 163: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	137, // 164: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	138, // 165: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	5,   // 166: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	98,  // 167: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	98,  // 168: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	99,  // 169: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	103, // 170: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	101, // 171: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	98,  // 172: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	20,  // 173: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	80,  // 174: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	80,  // 175: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	95,  // 176: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	97,  // 177: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	100, // 178: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	104, // 179: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	105, // 180: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	147, // 181: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	148, // 182: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	107, // 183: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	78,  // 184: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	85,  // 185: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	87,  // 186: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	96,  // 187: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	98,  // 188: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	102, // 189: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	106, // 190: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	106, // 191: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	149, // 192: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	150, // 193: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	108, // 194: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	184, // [184:195] is the sub-list for method output_type
+	173, // [173:184] is the sub-list for method input_type
+	173, // [173:173] is the sub-list for extension type_name
+	173, // [173:173] is the sub-list for extension extendee
+	0,   // [0:173] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -11385,7 +11563,7 @@ func file_proto_pb_meta_proto_init() {
 	file_proto_pb_meta_proto_msgTypes[31].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[39].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[44].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[76].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[77].OneofWrappers = []any{
 		(*QueryRequest_Volume)(nil),
 		(*QueryRequest_Volumes)(nil),
 		(*QueryRequest_Hosts)(nil),
@@ -11404,8 +11582,8 @@ func file_proto_pb_meta_proto_init() {
 		(*QueryRequest_Give)(nil),
 		(*QueryRequest_Networks)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[86].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[97].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[87].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[98].OneofWrappers = []any{
 		(*Change_Volume)(nil),
 		(*Change_Host)(nil),
 		(*Change_Store)(nil),
@@ -11420,7 +11598,7 @@ func file_proto_pb_meta_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_meta_proto_rawDesc), len(file_proto_pb_meta_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   112,
+			NumMessages:   113,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -311,18 +311,82 @@ func (x *PrepareSnapshot) GetCurrent() uint32 {
 	return 0
 }
 
+// ReplicaMark is a position in a store's log up to which the store has told a volume's
+// writer that everything is durable. Commands that rely on the contents of replicas carry
+// such marks from state version 7 on (meta/state/replicamark.go).
+type ReplicaMark struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Store         []byte                 `protobuf:"bytes,1,opt,name=store,proto3" json:"store,omitempty"`
+	Run           uint64                 `protobuf:"varint,2,opt,name=run,proto3" json:"run,omitempty"`
+	Lsn           uint64                 `protobuf:"varint,3,opt,name=lsn,proto3" json:"lsn,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReplicaMark) Reset() {
+	*x = ReplicaMark{}
+	mi := &file_proto_pb_snapshot_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReplicaMark) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReplicaMark) ProtoMessage() {}
+
+func (x *ReplicaMark) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_snapshot_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReplicaMark.ProtoReflect.Descriptor instead.
+func (*ReplicaMark) Descriptor() ([]byte, []int) {
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *ReplicaMark) GetStore() []byte {
+	if x != nil {
+		return x.Store
+	}
+	return nil
+}
+
+func (x *ReplicaMark) GetRun() uint64 {
+	if x != nil {
+		return x.Run
+	}
+	return 0
+}
+
+func (x *ReplicaMark) GetLsn() uint64 {
+	if x != nil {
+		return x.Lsn
+	}
+	return 0
+}
+
 type Cut struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	VolumeId      uint64                 `protobuf:"varint,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
 	Layer         uint32                 `protobuf:"varint,2,opt,name=layer,proto3" json:"layer,omitempty"`                          // complete and durable
 	SizeBytes     uint64                 `protobuf:"varint,3,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"` // of the volume then
+	Marks         []*ReplicaMark         `protobuf:"bytes,720,rep,name=marks,proto3" json:"marks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Cut) Reset() {
 	*x = Cut{}
-	mi := &file_proto_pb_snapshot_proto_msgTypes[3]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -334,7 +398,7 @@ func (x *Cut) String() string {
 func (*Cut) ProtoMessage() {}
 
 func (x *Cut) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_snapshot_proto_msgTypes[3]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -347,7 +411,7 @@ func (x *Cut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cut.ProtoReflect.Descriptor instead.
 func (*Cut) Descriptor() ([]byte, []int) {
-	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{3}
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Cut) GetVolumeId() uint64 {
@@ -371,6 +435,13 @@ func (x *Cut) GetSizeBytes() uint64 {
 	return 0
 }
 
+func (x *Cut) GetMarks() []*ReplicaMark {
+	if x != nil {
+		return x.Marks
+	}
+	return nil
+}
+
 // NameSnapshots makes a snapshot of every cut, or of none.
 type NameSnapshots struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -383,7 +454,7 @@ type NameSnapshots struct {
 
 func (x *NameSnapshots) Reset() {
 	*x = NameSnapshots{}
-	mi := &file_proto_pb_snapshot_proto_msgTypes[4]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -395,7 +466,7 @@ func (x *NameSnapshots) String() string {
 func (*NameSnapshots) ProtoMessage() {}
 
 func (x *NameSnapshots) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_snapshot_proto_msgTypes[4]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -408,7 +479,7 @@ func (x *NameSnapshots) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameSnapshots.ProtoReflect.Descriptor instead.
 func (*NameSnapshots) Descriptor() ([]byte, []int) {
-	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{4}
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *NameSnapshots) GetName() string {
@@ -442,7 +513,7 @@ type DeleteSnapshot struct {
 
 func (x *DeleteSnapshot) Reset() {
 	*x = DeleteSnapshot{}
-	mi := &file_proto_pb_snapshot_proto_msgTypes[5]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -454,7 +525,7 @@ func (x *DeleteSnapshot) String() string {
 func (*DeleteSnapshot) ProtoMessage() {}
 
 func (x *DeleteSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_snapshot_proto_msgTypes[5]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -467,7 +538,7 @@ func (x *DeleteSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshot.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshot) Descriptor() ([]byte, []int) {
-	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{5}
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *DeleteSnapshot) GetVolume() string {
@@ -498,7 +569,7 @@ type CloneVolume struct {
 
 func (x *CloneVolume) Reset() {
 	*x = CloneVolume{}
-	mi := &file_proto_pb_snapshot_proto_msgTypes[6]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -510,7 +581,7 @@ func (x *CloneVolume) String() string {
 func (*CloneVolume) ProtoMessage() {}
 
 func (x *CloneVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_snapshot_proto_msgTypes[6]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -523,7 +594,7 @@ func (x *CloneVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneVolume.ProtoReflect.Descriptor instead.
 func (*CloneVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{6}
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *CloneVolume) GetVolume() string {
@@ -573,7 +644,7 @@ type RollbackVolume struct {
 
 func (x *RollbackVolume) Reset() {
 	*x = RollbackVolume{}
-	mi := &file_proto_pb_snapshot_proto_msgTypes[7]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -585,7 +656,7 @@ func (x *RollbackVolume) String() string {
 func (*RollbackVolume) ProtoMessage() {}
 
 func (x *RollbackVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_snapshot_proto_msgTypes[7]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -598,7 +669,7 @@ func (x *RollbackVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackVolume.ProtoReflect.Descriptor instead.
 func (*RollbackVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{7}
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RollbackVolume) GetVolume() string {
@@ -626,7 +697,7 @@ type FlattenVolume struct {
 
 func (x *FlattenVolume) Reset() {
 	*x = FlattenVolume{}
-	mi := &file_proto_pb_snapshot_proto_msgTypes[8]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -638,7 +709,7 @@ func (x *FlattenVolume) String() string {
 func (*FlattenVolume) ProtoMessage() {}
 
 func (x *FlattenVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_snapshot_proto_msgTypes[8]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -651,7 +722,7 @@ func (x *FlattenVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlattenVolume.ProtoReflect.Descriptor instead.
 func (*FlattenVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{8}
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *FlattenVolume) GetVolumeId() uint64 {
@@ -676,13 +747,14 @@ type PruneLayer struct {
 	Epoch         uint32                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	Revision      uint64                 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	Layer         uint32                 `protobuf:"varint,4,opt,name=layer,proto3" json:"layer,omitempty"`
+	Marks         []*ReplicaMark         `protobuf:"bytes,720,rep,name=marks,proto3" json:"marks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PruneLayer) Reset() {
 	*x = PruneLayer{}
-	mi := &file_proto_pb_snapshot_proto_msgTypes[9]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -694,7 +766,7 @@ func (x *PruneLayer) String() string {
 func (*PruneLayer) ProtoMessage() {}
 
 func (x *PruneLayer) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_snapshot_proto_msgTypes[9]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -707,7 +779,7 @@ func (x *PruneLayer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PruneLayer.ProtoReflect.Descriptor instead.
 func (*PruneLayer) Descriptor() ([]byte, []int) {
-	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{9}
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PruneLayer) GetVolumeId() uint64 {
@@ -738,6 +810,13 @@ func (x *PruneLayer) GetLayer() uint32 {
 	return 0
 }
 
+func (x *PruneLayer) GetMarks() []*ReplicaMark {
+	if x != nil {
+		return x.Marks
+	}
+	return nil
+}
+
 // VolumeLayers is what a store has to know of a volume's layers: what is not
 // listed, up to `last`, is gone for good.
 type VolumeLayers struct {
@@ -751,7 +830,7 @@ type VolumeLayers struct {
 
 func (x *VolumeLayers) Reset() {
 	*x = VolumeLayers{}
-	mi := &file_proto_pb_snapshot_proto_msgTypes[10]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -763,7 +842,7 @@ func (x *VolumeLayers) String() string {
 func (*VolumeLayers) ProtoMessage() {}
 
 func (x *VolumeLayers) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_snapshot_proto_msgTypes[10]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -776,7 +855,7 @@ func (x *VolumeLayers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeLayers.ProtoReflect.Descriptor instead.
 func (*VolumeLayers) Descriptor() ([]byte, []int) {
-	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{10}
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *VolumeLayers) GetVolumeId() uint64 {
@@ -801,17 +880,18 @@ func (x *VolumeLayers) GetLayers() []*LayerRef {
 }
 
 type LayerRef struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint32                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Merging       bool                   `protobuf:"varint,2,opt,name=merging,proto3" json:"merging,omitempty"` // into `into`
-	Into          uint32                 `protobuf:"varint,3,opt,name=into,proto3" json:"into,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Id             uint32                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Merging        bool                   `protobuf:"varint,2,opt,name=merging,proto3" json:"merging,omitempty"` // into `into`
+	Into           uint32                 `protobuf:"varint,3,opt,name=into,proto3" json:"into,omitempty"`
+	ParentDistance uint32                 `protobuf:"varint,720,opt,name=parent_distance,json=parentDistance,proto3" json:"parent_distance,omitempty"` // id less the id of its parent; of the root: id + 1; 0: not told
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *LayerRef) Reset() {
 	*x = LayerRef{}
-	mi := &file_proto_pb_snapshot_proto_msgTypes[11]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -823,7 +903,7 @@ func (x *LayerRef) String() string {
 func (*LayerRef) ProtoMessage() {}
 
 func (x *LayerRef) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_snapshot_proto_msgTypes[11]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -836,7 +916,7 @@ func (x *LayerRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LayerRef.ProtoReflect.Descriptor instead.
 func (*LayerRef) Descriptor() ([]byte, []int) {
-	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{11}
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *LayerRef) GetId() uint32 {
@@ -860,6 +940,13 @@ func (x *LayerRef) GetInto() uint32 {
 	return 0
 }
 
+func (x *LayerRef) GetParentDistance() uint32 {
+	if x != nil {
+		return x.ParentDistance
+	}
+	return 0
+}
+
 type LayersOf struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	VolumeIds     []uint64               `protobuf:"varint,1,rep,packed,name=volume_ids,json=volumeIds,proto3" json:"volume_ids,omitempty"`
@@ -869,7 +956,7 @@ type LayersOf struct {
 
 func (x *LayersOf) Reset() {
 	*x = LayersOf{}
-	mi := &file_proto_pb_snapshot_proto_msgTypes[12]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -881,7 +968,7 @@ func (x *LayersOf) String() string {
 func (*LayersOf) ProtoMessage() {}
 
 func (x *LayersOf) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_snapshot_proto_msgTypes[12]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -894,7 +981,7 @@ func (x *LayersOf) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LayersOf.ProtoReflect.Descriptor instead.
 func (*LayersOf) Descriptor() ([]byte, []int) {
-	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{12}
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *LayersOf) GetVolumeIds() []uint64 {
@@ -929,12 +1016,17 @@ const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\x0fPrepareSnapshot\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x18\n" +
-	"\acurrent\x18\x03 \x01(\rR\acurrent\"W\n" +
+	"\acurrent\x18\x03 \x01(\rR\acurrent\"G\n" +
+	"\vReplicaMark\x12\x14\n" +
+	"\x05store\x18\x01 \x01(\fR\x05store\x12\x10\n" +
+	"\x03run\x18\x02 \x01(\x04R\x03run\x12\x10\n" +
+	"\x03lsn\x18\x03 \x01(\x04R\x03lsn\"\x85\x01\n" +
 	"\x03Cut\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05layer\x18\x02 \x01(\rR\x05layer\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\"_\n" +
+	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x12,\n" +
+	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkR\x05marks\"_\n" +
 	"\rNameSnapshots\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
 	"\x04cuts\x18\x02 \x03(\v2\r.cairn.v1.CutR\x04cuts\x12\x17\n" +
@@ -955,21 +1047,23 @@ const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\"B\n" +
 	"\rFlattenVolume\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
-	"\x05epoch\x18\x02 \x01(\rR\x05epoch\"q\n" +
+	"\x05epoch\x18\x02 \x01(\rR\x05epoch\"\x9f\x01\n" +
 	"\n" +
 	"PruneLayer\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x14\n" +
-	"\x05layer\x18\x04 \x01(\rR\x05layer\"k\n" +
+	"\x05layer\x18\x04 \x01(\rR\x05layer\x12,\n" +
+	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkR\x05marks\"k\n" +
 	"\fVolumeLayers\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\rR\x04last\x12*\n" +
-	"\x06layers\x18\x03 \x03(\v2\x12.cairn.v1.LayerRefR\x06layers\"H\n" +
+	"\x06layers\x18\x03 \x03(\v2\x12.cairn.v1.LayerRefR\x06layers\"r\n" +
 	"\bLayerRef\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x18\n" +
 	"\amerging\x18\x02 \x01(\bR\amerging\x12\x12\n" +
-	"\x04into\x18\x03 \x01(\rR\x04into\")\n" +
+	"\x04into\x18\x03 \x01(\rR\x04into\x12(\n" +
+	"\x0fparent_distance\x18\xd0\x05 \x01(\rR\x0eparentDistance\")\n" +
 	"\bLayersOf\x12\x1d\n" +
 	"\n" +
 	"volume_ids\x18\x01 \x03(\x04R\tvolumeIds*r\n" +
@@ -993,32 +1087,35 @@ func file_proto_pb_snapshot_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_snapshot_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_proto_pb_snapshot_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_proto_pb_snapshot_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_proto_pb_snapshot_proto_goTypes = []any{
 	(LayerState)(0),         // 0: cairn.v1.LayerState
 	(*Layer)(nil),           // 1: cairn.v1.Layer
 	(*Origin)(nil),          // 2: cairn.v1.Origin
 	(*PrepareSnapshot)(nil), // 3: cairn.v1.PrepareSnapshot
-	(*Cut)(nil),             // 4: cairn.v1.Cut
-	(*NameSnapshots)(nil),   // 5: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),  // 6: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),     // 7: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),  // 8: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),   // 9: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),      // 10: cairn.v1.PruneLayer
-	(*VolumeLayers)(nil),    // 11: cairn.v1.VolumeLayers
-	(*LayerRef)(nil),        // 12: cairn.v1.LayerRef
-	(*LayersOf)(nil),        // 13: cairn.v1.LayersOf
+	(*ReplicaMark)(nil),     // 4: cairn.v1.ReplicaMark
+	(*Cut)(nil),             // 5: cairn.v1.Cut
+	(*NameSnapshots)(nil),   // 6: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),  // 7: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),     // 8: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),  // 9: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),   // 10: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),      // 11: cairn.v1.PruneLayer
+	(*VolumeLayers)(nil),    // 12: cairn.v1.VolumeLayers
+	(*LayerRef)(nil),        // 13: cairn.v1.LayerRef
+	(*LayersOf)(nil),        // 14: cairn.v1.LayersOf
 }
 var file_proto_pb_snapshot_proto_depIdxs = []int32{
 	0,  // 0: cairn.v1.Layer.state:type_name -> cairn.v1.LayerState
-	4,  // 1: cairn.v1.NameSnapshots.cuts:type_name -> cairn.v1.Cut
-	12, // 2: cairn.v1.VolumeLayers.layers:type_name -> cairn.v1.LayerRef
-	3,  // [3:3] is the sub-list for method output_type
-	3,  // [3:3] is the sub-list for method input_type
-	3,  // [3:3] is the sub-list for extension type_name
-	3,  // [3:3] is the sub-list for extension extendee
-	0,  // [0:3] is the sub-list for field type_name
+	4,  // 1: cairn.v1.Cut.marks:type_name -> cairn.v1.ReplicaMark
+	5,  // 2: cairn.v1.NameSnapshots.cuts:type_name -> cairn.v1.Cut
+	4,  // 3: cairn.v1.PruneLayer.marks:type_name -> cairn.v1.ReplicaMark
+	13, // 4: cairn.v1.VolumeLayers.layers:type_name -> cairn.v1.LayerRef
+	5,  // [5:5] is the sub-list for method output_type
+	5,  // [5:5] is the sub-list for method input_type
+	5,  // [5:5] is the sub-list for extension type_name
+	5,  // [5:5] is the sub-list for extension extendee
+	0,  // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_snapshot_proto_init() }
@@ -1026,14 +1123,14 @@ func file_proto_pb_snapshot_proto_init() {
 	if File_proto_pb_snapshot_proto != nil {
 		return
 	}
-	file_proto_pb_snapshot_proto_msgTypes[6].OneofWrappers = []any{}
+	file_proto_pb_snapshot_proto_msgTypes[7].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_snapshot_proto_rawDesc), len(file_proto_pb_snapshot_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   13,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
