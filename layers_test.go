@@ -119,6 +119,7 @@ var layers = map[string]int{
 	"proto/ids":        0,
 	"proto/linux":      0,
 	"proto/wire":       0,
+	"proto/retry":      0,
 	"proto/sizes":      0,
 	"proto/status":     0,
 	"proto/text":       0,

@@ -54,6 +54,9 @@ func (x exports) Open(name string) (volume.Target, error) {
 		defer cancel()
 		return asExport(x.g.Show(ctx, name))
 	}
+	if err := x.g.whyPending(name); err != nil {
+		return nil, status.Errorf(status.Unavailable, "host %s has not attached volume %s again yet, and keeps trying: %v", x.g.cfg.Host, name, err)
+	}
 	o, err := x.g.open(name)
 	if err != nil {
 		return nil, err

@@ -34,6 +34,7 @@ import (
 	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/retry"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -67,6 +68,7 @@ type Config struct {
 	Renew     time.Duration                    // between renewals; 0: 2 s
 	Views     string                           // file that keeps attached snapshots for the next process; "": none
 	Alone     bool                             // proof that this host's earlier gateway process is dead
+	Retries   *retry.Set                       // lists the attaches that are being retried; nil: one of its own
 	Log       *slog.Logger                     // nil: slog.Default
 }
 
@@ -84,6 +86,7 @@ type Gateway struct {
 	budget  *copyBudget
 	sealed  sealedEpochs
 	views   keptViews
+	pending pendingVolumes
 	watch   client.Watch  // of all links
 	kick    chan struct{} // renew now
 	asleep  atomic.Bool   // the tick loop waits for the tick of those that rest
@@ -122,6 +125,7 @@ func withoutHeartbeat(cfg Config) *Gateway {
 	cfg.Renew = cmp.Or(cfg.Renew, 2*time.Second)
 	cfg.Log = cmp.Or(cfg.Log, slog.Default())
 	cfg.Vault = cmp.Or(cfg.Vault, vault.New(nil))
+	cfg.Retries = cmp.Or(cfg.Retries, retry.NewSet(cfg.Log))
 	if cfg.Users == nil {
 		cfg.Users = func(string) int { return 0 }
 	}
@@ -139,36 +143,6 @@ func withoutHeartbeat(cfg Config) *Gateway {
 	g.loadViews()
 	g.wg.Go(g.tickLoop)
 	return g
-}
-
-// Recover attaches again what this host held when its last gateway process
-// ended. Until it has returned, opens wait.
-func (g *Gateway) Recover(ctx context.Context) error {
-	defer close(g.recovered)
-	rep, err := g.cfg.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volumes{Volumes: true}, HolderHost: g.cfg.Host})
-	if err != nil {
-		return fmt.Errorf("cannot ask which volumes this host held: %w", err)
-	}
-	var wg sync.WaitGroup
-	g.showAgain(ctx, &wg)
-	for _, v := range rep.Volumes {
-		if v.HolderHost != g.cfg.Host || v.HolderSession == "" || v.Maintenance {
-			continue
-		}
-		wg.Go(func() {
-			var err error
-			if v.Borrowed && g.cfg.Alone {
-				err = g.giveBack(ctx, v)
-			} else {
-				_, err = g.Attach(ctx, v.Name, false)
-			}
-			if err != nil {
-				g.log.Error("volume not attached again", "volume", v.Name, "err", err)
-			}
-		})
-	}
-	wg.Wait()
-	return nil
 }
 
 // Attach makes this gateway the writer of a volume and returns it; the volume
@@ -274,6 +248,9 @@ func (g *Gateway) write(ctx context.Context, at *pb.Attach, r *volume.Recovery) 
 // what is in the way; it is served on then. With force it is let go whatever
 // waits. Not attached here: status.NotFound.
 func (g *Gateway) Detach(ctx context.Context, name string, force bool) error {
+	if g.whyPending(name) != nil {
+		return g.detachPending(ctx, name)
+	}
 	v, err := g.Volume(name)
 	if err != nil {
 		return err

@@ -71,6 +71,7 @@ func (g *Gateway) renew() (lease time.Duration, err error) {
 			req.Leases = append(req.Leases, &pb.Lease{VolumeId: uint64(v.id), Epoch: uint32(v.epoch), Ungranted: lacks})
 		}
 	}
+	req.Troubles = append(req.Troubles, g.pendingTroubles()...)
 	ctx, cancel := context.WithTimeout(g.ctx, renewTimeout)
 	defer cancel()
 	sent := linux.SinceBoot()

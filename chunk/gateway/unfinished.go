@@ -35,9 +35,7 @@ func (g *Gateway) finishAttach(name string) {
 		if v := rep.Volumes[0]; v.HolderSession != g.session || v.Borrowed || v.Maintenance {
 			continue
 		}
-		if _, err := g.Attach(g.ctx, name, false); err != nil && g.ctx.Err() == nil {
-			g.log.Error("an interrupted attach is not finished", "volume", name, "err", err)
-		}
+		g.reattach(g.ctx, rep.Volumes[0])
 		return
 	}
 }

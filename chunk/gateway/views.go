@@ -10,6 +10,7 @@ import (
 
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/retry"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -62,20 +63,38 @@ func (g *Gateway) loadViews() {
 	}
 }
 
-// showAgain shows them.
+// has reports whether a snapshot is to be attached here.
+func (k *keptViews) has(name string) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	_, known := k.all[name]
+	return known
+}
+
+// showAgain attaches them again. wg waits for the first attempts; retries run in the background.
 func (g *Gateway) showAgain(ctx context.Context, wg *sync.WaitGroup) {
 	g.views.mu.Lock()
 	all := maps.Clone(g.views.all)
 	g.views.mu.Unlock()
 	for name := range all {
 		wg.Go(func() {
-			_, err := g.Show(ctx, name)
-			if k := status.Of(err); k == status.NotFound || k == status.Permission {
-				g.keepView(name, nil)
-			}
-			if err != nil {
-				g.log.Warn("snapshot not attached again", "snapshot", name, "err", err)
+			if repeat := g.cfg.Retries.Try(ctx, retry.Work{Kind: retrySnapshot, Name: name}, func() error { return g.showKept(ctx, name) }); repeat != nil {
+				go repeat()
 			}
 		})
 	}
+}
+
+// showKept attaches a snapshot again, unless it has been detached or removed.
+func (g *Gateway) showKept(ctx context.Context, name string) error {
+	if !g.views.has(name) || g.ctx.Err() != nil {
+		return nil
+	}
+	_, err := g.Show(ctx, name)
+	if k := status.Of(err); k == status.NotFound || k == status.Permission {
+		g.keepView(name, nil)
+		g.log.Warn("snapshot not attached again", "snapshot", name, "err", err)
+		return nil
+	}
+	return err
 }

@@ -22,7 +22,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -48,10 +47,11 @@ const (
 // Credential, and the two commands.
 type Key struct {
 	Name       string   `toml:"name"`
-	File       string   `toml:"file,omitempty"`       // made by `cairn host key`
+	File       string   `toml:"file,omitempty"`       // made by `cairn config key`
 	Credential string   `toml:"credential,omitempty"` // of systemd (LoadCredentialEncrypted=), with a key file's content
 	Wrap       []string `toml:"wrap,omitempty"`       // command and arguments
 	Unwrap     []string `toml:"unwrap,omitempty"`
+	OldFiles   []string `toml:"old_files,omitempty"` // former keys of this name: they unwrap, and never wrap
 }
 
 // Check says what is wrong with a key's definition.
@@ -77,6 +77,9 @@ func (k *Key) Check() error {
 
 // Vault has the keys of one host. It is safe for concurrent use.
 type Vault struct {
+	// MayWrap, if set before the first use, is asked before a key wraps anything.
+	MayWrap func(ctx context.Context, name, fingerprint string) error
+
 	keys  []Key
 	wait  time.Duration            // serviceWait
 	turns map[string]chan struct{} // of each service, by its key's name; a place in it is a question under way
@@ -85,31 +88,45 @@ type Vault struct {
 // New returns a vault with keys that were checked.
 func New(keys []Key) *Vault {
 	v := &Vault{keys: keys, wait: serviceWait, turns: map[string]chan struct{}{}}
+	v.MayWrap = func(context.Context, string, string) error { return nil }
 	for _, k := range keys {
 		v.turns[k.Name] = make(chan struct{}, serviceMost)
 	}
 	return v
 }
 
-// Usable lists the keys that can be used, by name. The value tells a key from another one
-// of its name, and nothing of the key. Why one cannot be used is logged.
-func (v *Vault) Usable(log *slog.Logger) map[string]string {
-	out := map[string]string{}
-	for i := range v.keys {
-		k := &v.keys[i]
-		if len(k.Unwrap) > 0 { // whether the service answers is seen when it is asked
-			out[k.Name] = "service"
-			continue
-		}
-		key, err := k.read()
-		if err != nil {
-			log.Error("key for encrypted volumes cannot be used", "key", k.Name, "err", err)
-			continue
-		}
-		sum := sha256.Sum256(append([]byte("cairn key mark 1 "), key...))
-		out[k.Name] = hex.EncodeToString(sum[:4])
+// serviceFingerprint stands for the key of any key service, which never shows its key.
+const serviceFingerprint = "service"
+
+// fingerprint tells a key from another one of its name, and reveals nothing about the key.
+func fingerprint(key []byte) string {
+	sum := sha256.Sum256(append([]byte("cairn key mark 1 "), key...))
+	return hex.EncodeToString(sum[:4])
+}
+
+// Fingerprint reads the key and returns its fingerprint. A key service is not asked.
+func (k *Key) Fingerprint() (string, error) {
+	if len(k.Unwrap) > 0 {
+		return serviceFingerprint, nil
 	}
-	return out
+	key, err := k.read()
+	if err != nil {
+		return "", err
+	}
+	return fingerprint(key), nil
+}
+
+// Fingerprints returns, by name, the fingerprints of the usable keys and the errors of the others.
+func (v *Vault) Fingerprints() (usable map[string]string, failed map[string]error) {
+	usable, failed = map[string]string{}, map[string]error{}
+	for _, k := range v.keys {
+		if f, err := k.Fingerprint(); err != nil {
+			failed[k.Name] = err
+		} else {
+			usable[k.Name] = f
+		}
+	}
+	return usable, failed
 }
 
 func (v *Vault) key(name string) (*Key, error) {
@@ -128,13 +145,23 @@ func (v *Vault) Wrap(ctx context.Context, name string, secret []byte) ([]byte, e
 		return nil, err
 	}
 	if len(k.Wrap) > 0 {
+		if err := v.MayWrap(ctx, name, serviceFingerprint); err != nil {
+			return nil, err
+		}
 		out, err := v.ask(ctx, k, k.Wrap, secret, MaxWrapped)
 		if err == nil {
 			keep(name, out, secret)
 		}
 		return out, err
 	}
-	a, err := k.aead()
+	key, err := k.read()
+	if err != nil {
+		return nil, err
+	}
+	if err := v.MayWrap(ctx, name, fingerprint(key)); err != nil {
+		return nil, err
+	}
+	a, err := newAEAD(key)
 	if err != nil {
 		return nil, err
 	}
@@ -152,6 +179,16 @@ func (v *Vault) Unwrap(ctx context.Context, name string, wrapped []byte) ([]byte
 	if err != nil {
 		return nil, err
 	}
+	var oldErr error
+	for _, file := range k.OldFiles { // first, because a key service may take long to refuse
+		secret, err := (&Key{Name: name, File: file}).unwrap(wrapped)
+		if err == nil {
+			return secret, nil
+		}
+		if !errors.Is(err, errOtherKey) {
+			oldErr = err
+		}
+	}
 	if len(k.Unwrap) > 0 {
 		if secret := kept(name, wrapped); len(secret) == KeyBytes {
 			return secret, nil
@@ -162,7 +199,22 @@ func (v *Vault) Unwrap(ctx context.Context, name string, wrapped []byte) ([]byte
 		}
 		return secret, err
 	}
-	a, err := k.aead()
+	secret, err := k.unwrap(wrapped)
+	if errors.Is(err, errOtherKey) {
+		return nil, cmp.Or(oldErr, error(status.Errorf(status.Permission, "key %s of this host is not the one that wrapped the volume's: use another host, or add that key's file to old_files of the [[key]]; never overwrite a key file", name)))
+	}
+	return secret, err
+}
+
+var errOtherKey = errors.New("wrapped by another key")
+
+// unwrap opens a volume's key with the key of a file.
+func (k *Key) unwrap(wrapped []byte) ([]byte, error) {
+	key, err := k.read()
+	if err != nil {
+		return nil, err
+	}
+	a, err := newAEAD(key)
 	if err != nil {
 		return nil, err
 	}
@@ -171,7 +223,7 @@ func (v *Vault) Unwrap(ctx context.Context, name string, wrapped []byte) ([]byte
 			return secret, nil
 		}
 	}
-	return nil, status.Errorf(status.Permission, "key %s of this host is not the one that wrapped the volume's: copy the right key file here", name)
+	return nil, errOtherKey
 }
 
 // open has a key service open a key.
@@ -241,12 +293,8 @@ func NewFile(path string) error {
 	return errors.Join(err, f.Sync(), f.Close(), linux.SyncName(path))
 }
 
-// aead is what a key of a file encrypts with.
-func (k *Key) aead() (cipher.AEAD, error) {
-	key, err := k.read()
-	if err != nil {
-		return nil, err
-	}
+// newAEAD returns the cipher of a file's key.
+func newAEAD(key []byte) (cipher.AEAD, error) {
 	block, err := aes.NewCipher(key)
 	if err != nil {
 		return nil, err

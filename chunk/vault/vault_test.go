@@ -3,7 +3,6 @@ package vault
 import (
 	"bytes"
 	"context"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -76,12 +75,36 @@ func TestKeysThatCannotBeUsed(t *testing.T) {
 	if _, err := v.Unwrap(over, "refuses", wrapped); status.Of(err) != status.Timeout {
 		t.Errorf("a service that is not waited for: %v", err)
 	}
-	if usable := v.Usable(slog.New(slog.DiscardHandler)); len(usable) != 4 || usable["one"] == "" || usable["one"] == usable["two"] || usable["short"] != "service" {
+	if usable, failed := v.Fingerprints(); len(failed) != 4 || len(usable) != 4 || usable["one"] == "" || usable["one"] == usable["two"] || usable["short"] != "service" {
 		t.Errorf("these can be used: %v", usable)
 	}
 	for _, bad := range []Key{{}, {Name: "x"}, {Name: "x", File: "a", Credential: "b"}, {Name: "x", Wrap: []string{"a"}}, {Name: "x", Credential: "../a"}} {
 		if bad.Check() == nil {
 			t.Errorf("%+v is taken for a key", bad)
+		}
+	}
+}
+
+// A replaced key file in old_files still opens what it has wrapped, and wraps nothing new.
+func TestAnOldKeyFileOnlyUnwraps(t *testing.T) {
+	old, current := filepath.Join(t.TempDir(), "old"), filepath.Join(t.TempDir(), "current")
+	for _, file := range []string{old, current} {
+		if err := NewFile(file); err != nil {
+			t.Fatal(err)
+		}
+	}
+	before, after := New([]Key{{Name: "k", File: old}}), New([]Key{{Name: "k", File: current}})
+	both := New([]Key{{Name: "k", File: current, OldFiles: []string{old}}})
+	for i, c := range []struct {
+		wraps, unwraps *Vault
+		opens          bool
+	}{{before, both, true}, {before, after, false}, {both, after, true}, {both, before, false}} {
+		wrapped, err := c.wraps.Wrap(t.Context(), "k", make([]byte, KeyBytes))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := c.unwraps.Unwrap(t.Context(), "k", wrapped); (err == nil) != c.opens {
+			t.Errorf("case %d: %v", i, err)
 		}
 	}
 }

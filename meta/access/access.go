@@ -117,6 +117,7 @@ var rights = map[string]Role{
 	"Meta/Do/maintain_host":   work,
 	"Meta/Do/retire_store":    work,
 
+	"Meta/Do/adopt_key":      Admin,
 	"Meta/Do/purge_volume":   Admin,
 	"Meta/Do/trust_volume":   Admin,
 	"Meta/Do/remove_host":    Admin,

@@ -231,6 +231,7 @@ func (t *term) answer(kv state.KV, req *pb.QueryRequest, rep *pb.QueryReply) (ro
 		rows = append(rows, state.VolumeRows(false, req.HolderHost))
 	case *pb.QueryRequest_Hosts:
 		rep.Hosts, rep.PoolMark, rep.Witnesses = t.Hosts(kv, linux.SinceBoot()), t.PoolMark(), state.Witnesses(kv)
+		rep.KeyFingerprints = state.RecordedFingerprints(kv)
 		if req.WithPlaced {
 			state.NotePlaced(kv, rep.Hosts)
 		}

@@ -22,6 +22,8 @@ func (a *apply) do(cmd *pb.Command) (*pb.Result, error) {
 		return a.putVM(op.PutVm)
 	case *pb.Command_DeleteVm:
 		return a.deleteVM(op.DeleteVm)
+	case *pb.Command_AdoptKey:
+		return a.adoptKey(op.AdoptKey)
 	case *pb.Command_SetHost:
 		return a.setHost(op.SetHost)
 	case *pb.Command_RemoveHost:

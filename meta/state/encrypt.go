@@ -10,8 +10,8 @@ import (
 
 // The metadata has no keys. It knows that a volume is encrypted, and the name of the key
 // that wraps the volume's own. Those are in the volume's header, which its gateway writes
-// (chunk/gateway), so that old metadata loses none. Each host says at its start which keys
-// it can use.
+// (chunk/gateway), so that old metadata loses none. Each host reports which keys it can
+// use (fingerprint.go).
 
 // isHeader reports whether an index is that of a volume's header.
 func isHeader(v *pb.Volume, index uint32) bool {
@@ -37,7 +37,7 @@ func (a *apply) checkKeeps(wrappedBy string) error {
 	if !known {
 		return status.Errorf(status.NotFound, "no host can use a key %q: put it into their configuration as a [[key]], and restart them", wrappedBy)
 	}
-	return nil
+	return a.checkSomeHostWraps(wrappedBy)
 }
 
 func hasStores(kv KV, host string) bool {
@@ -57,10 +57,13 @@ func (a *apply) checkOpens(v *pb.Volume, host string, repair bool) error {
 	}
 	for _, k := range need {
 		if !repair && h.Wraps[k] == "" {
-			return status.Errorf(status.Permission, "volume %s is encrypted, and host %s does not have key %q: put it into that host's configuration as a [[key]], or use another host", v.Name, host, k)
+			return status.Errorf(status.Permission, "volume %s is encrypted, and host %s does not have key %q: put its file there and name it in the configuration as a [[key]], or use another host", v.Name, host, k)
 		}
 	}
-	return nil
+	if repair {
+		return nil
+	}
+	return a.checkFingerprints(v, h, need)
 }
 
 // keysOf names the keys that a reader of a volume needs, those of its origins too.

@@ -72,6 +72,8 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 		if op := cmd.GetCloneVolume(); op.Tenant != nil || op.WrappedBy != "" {
 			return 6
 		}
+	case *pb.Command_AdoptKey:
+		return fingerprintFormat
 	case *pb.Command_CreateVolumes:
 		return 5
 	case *pb.Command_RemoveStore:
@@ -102,6 +104,9 @@ func (a *apply) raiseFormat(to uint32) {
 		}
 		if now < 6 && to >= 6 {
 			a.countVMs()
+		}
+		if now < fingerprintFormat && to >= fingerprintFormat {
+			a.migrateFingerprints()
 		}
 		a.kv.Set(formatKey, put64(uint64(to)))
 		a.event("state version %d is in use: a metadata node whose program knows only %d starts no more", to, now)

@@ -150,6 +150,7 @@ func (a *apply) registerHost(op *pb.RegisterHost) (*pb.Result, error) {
 	h.AwayUntilUnixNs, h.KeepsVms = old.GetAwayUntilUnixNs(), old.GetKeepsVms()
 	h.Epoch, h.Lost = old.GetEpoch(), old.GetLost()
 	put(a.kv, key(tHost, h.Name), h)
+	a.noteFingerprints(h)
 	if old == nil {
 		a.event("host %s joined at %s", h.Name, h.DataAddr)
 		return &pb.Result{}, nil

@@ -161,6 +161,9 @@ func (a *apply) unfit(vm *pb.VM, h *pb.Host) string {
 		if h.Wraps[k] == "" {
 			return "does not have key " + k + ", which its disks are encrypted with: put it into that host's configuration as a [[key]]"
 		}
+		if slices.Contains(h.WrongKeys, k) && VMByName(a.kv, vm.Name).GetHost() != h.Name {
+			return "has a key " + k + " that is not the cluster's: `cairn status` says how to replace it safely"
+		}
 	}
 	at := Label(h, n.GetDomain())
 	if n.GetApart() != "" && a.inGroup(vm, n.Apart, at) {

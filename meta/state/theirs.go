@@ -19,7 +19,7 @@ func Theirs(kv KV, tenant string, req *pb.QueryRequest, rep *pb.QueryReply, rows
 	for _, r := range rows {
 		r.tenant = tenant
 	}
-	rep.PoolMark, rep.LateMs, rep.Witnesses = nil, 0, nil
+	rep.PoolMark, rep.LateMs, rep.Witnesses, rep.KeyFingerprints = nil, 0, nil, nil
 	switch q := req.Q.(type) {
 	case *pb.QueryRequest_Volume:
 		if err := s.volume(q.Volume); err != nil || !req.WithOrigins {

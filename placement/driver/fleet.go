@@ -2,6 +2,7 @@ package driver
 
 import (
 	"hash/fnv"
+	"slices"
 
 	"github.com/cairnstore/cairn/meta/leader"
 	"github.com/cairnstore/cairn/meta/state"
@@ -66,7 +67,9 @@ func machine(h leader.HostView) placement.Machine {
 	m := placement.Machine{Name: h.Name, Up: h.Up, Drained: state.TakesNothing(h.Host), Labels: map[string]string{"host": h.Name},
 		Networks: h.GetPromise().GetNetworks(), Bridges: h.GetPromise().GetBridges(), Capacity: placement.Amounts(state.Capacity(h.Host)), Overcommit: placement.Percents(state.Percents(h.Host))}
 	for k := range h.Wraps {
-		m.Keys = append(m.Keys, k)
+		if !slices.Contains(h.WrongKeys, k) {
+			m.Keys = append(m.Keys, k)
+		}
 	}
 	for k, v := range h.Labels {
 		if k != "host" {

@@ -64,11 +64,21 @@ func (c *control) AttachVolume(ctx context.Context, r *pb.AttachVolumeRequest) (
 // attach attaches a volume for somebody who keeps it, and waits until it serves.
 func (h *Host) attach(ctx context.Context, name string, takeover bool) (*gateway.Volume, error) {
 	h.fetch(ctx, name)
-	v, err := h.gw.Attach(ctx, name, takeover)
-	if err != nil {
-		return nil, err
+	return h.serveOrUndo(ctx, name, func() (*gateway.Volume, error) { return h.gw.Attach(ctx, name, takeover) })
+}
+
+// serveOrUndo runs an attach and waits until the volume serves. After a failure, a volume that
+// was not attached here before is detached again.
+func (h *Host) serveOrUndo(ctx context.Context, name string, attach func() (*gateway.Volume, error)) (*gateway.Volume, error) {
+	before := h.gw.Keeps(name)
+	v, err := attach()
+	if err == nil {
+		v, err = h.gw.Serve(ctx, v, nil)
 	}
-	return h.gw.Serve(ctx, v, nil)
+	if err != nil && !before {
+		err = h.gw.UndoAttach(ctx, name, err)
+	}
+	return v, err
 }
 
 // fetch has a volume handed over that another host serves for a command's work only.
@@ -306,6 +316,7 @@ func (c *control) lastLines(ctx context.Context, name string) []string {
 func (c *control) HostStatus(ctx context.Context, _ *pb.HostStatusRequest) (*pb.HostStatusReply, error) {
 	rep := &pb.HostStatusReply{Host: c.h.cfg.Name, Stores: c.h.usage(), Session: c.h.gw.Session(), UnixNs: time.Now().UnixNano(), Program: build.Program(), VmsOpen: c.h.vms.Open(ctx), Plain: c.h.keys.Plain(), Trust: c.h.keys.Number(), Nbd: c.h.cfg.NBD, Armed: c.h.gw.Armed(), VmsTrouble: c.h.vmsTrouble(linux.SinceBoot())}
 	rep.Machines, rep.KnowsMachines = c.h.machines()
+	rep.Keys, rep.Retries = c.h.keyFiles.troubles(), c.h.failedWork()
 	for _, t := range c.h.services.Troubles() {
 		rep.Keys = append(rep.Keys, &pb.KeyTrouble{Name: t.Key, Why: t.Why, SinceUnixNs: t.Since.UnixNano()})
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/cairnstore/cairn/nbd/kernel"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/retry"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -27,7 +28,7 @@ import (
 const (
 	deviceDir   = "/dev/cairn"
 	devicesDir  = "devices"              // in the host's folder
-	deviceAgain = 200 * time.Millisecond // until its volume is served again
+	deviceAgain = 200 * time.Millisecond // before the first attempt: its volume is being attached again
 )
 
 // devices are the volumes that this process keeps connected.
@@ -143,16 +144,24 @@ func (h *Host) keepDevices(ctx context.Context) {
 
 // remakeDevice waits until a volume is served here, unless another host has it now.
 func (h *Host) remakeDevice(ctx context.Context, volume string) {
-	for linux.Sleep(ctx, deviceAgain) == nil {
-		if _, err := h.device(ctx, volume, false); err == nil {
-			return
+	if linux.Sleep(ctx, deviceAgain) != nil {
+		return
+	}
+	note := filepath.Join(h.cfg.Dir, devicesDir, volume)
+	h.retries.Run(ctx, retry.Work{Kind: retryDevice, Name: volume}, func() error {
+		if _, err := os.Stat(note); errors.Is(err, os.ErrNotExist) { // it was detached meanwhile
+			return nil
+		}
+		_, failed := h.device(ctx, volume, false)
+		if failed == nil {
+			return nil
 		}
 		v, err := h.meta.Volume(ctx, volume)
 		if status.Of(err) == status.NotFound || err == nil && v.HolderHost != h.cfg.Name {
-			_ = os.Remove(filepath.Join(h.cfg.Dir, devicesDir, volume)) // else it is looked at again next time
-			return
+			return os.Remove(note)
 		}
-	}
+		return failed
+	})
 }
 
 // keepDevice keeps one, if nobody here does; devices.mu is held.

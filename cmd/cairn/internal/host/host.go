@@ -50,6 +50,7 @@ import (
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/retry"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/vmhook/agent"
 	"github.com/cairnstore/cairn/vmhook/guard"
@@ -72,6 +73,8 @@ type Host struct {
 	keys       *keyring.Ring
 	vault      *vault.Vault
 	services   *vault.Watch // of keys
+	keyFiles   keyFiles
+	retries    *retry.Set // start-up work that has failed so far
 	audit      *audit.Log
 	orders     sync.Map // volumes of this host that others may have: volume, zero byte, host (ordered.go)
 	meta       *metaclient.Client
@@ -92,6 +95,8 @@ type Host struct {
 	undo       []func() error  // what close has to do, last first
 	ctx        context.Context // ends with close, for what VMs' ends begin
 
+	introducing sync.Mutex // held during a registration, and while network changes
+
 	armed   armedVolumes          // what is armed here
 	network agent.Network         // for VMs' cards
 	noGate  atomic.Pointer[error] // why none is on a bridge; nil: they can be
@@ -107,7 +112,7 @@ type Host struct {
 func Start(ctx context.Context, cfg *config.Host, log *slog.Logger) (h *Host, err error) {
 	debug.SetGCPercent(GCPercent)
 	h = &Host{cfg: cfg, vault: vault.New(cfg.Wraps), log: log.With("host", cfg.Name), adopted: make(chan struct{}), began: linux.SinceBoot(), gone: make(chan struct{}, 1), migrations: newMigrations()}
-	h.services = h.vault.Watch()
+	h.services, h.vault.MayWrap, h.retries = h.vault.Watch(), h.checkClusterKey, retry.NewSet(h.log)
 	h.outside.h = h
 	h.log.Info("starting")
 	defer func() {
@@ -265,6 +270,9 @@ func (h *Host) meet(ctx context.Context) error {
 
 // introduce tells metadata what this host is and offers, again where that has changed.
 func (h *Host) introduce(ctx context.Context) error {
+	h.introducing.Lock()
+	defer h.introducing.Unlock()
+	h.keyFiles.setReported(nil) // until the outcome is known
 	labels := map[string]string{"host": h.cfg.Name}
 	for k, v := range h.cfg.Labels {
 		labels[k] = v
@@ -272,7 +280,7 @@ func (h *Host) introduce(ctx context.Context) error {
 	host := &pb.Host{
 		Name: h.cfg.Name, DataAddr: h.cfg.Data, ControlAddr: h.cfg.Control, Guard: h.cfg.Guard,
 		Labels: labels, Cpus: uint32(h.cfg.CPUs), MemoryBytes: h.cfg.MemoryBytes, Promise: h.offer(),
-		Key: h.keys.Key(), KeepsTags: true, Wraps: h.vault.Usable(h.log),
+		Key: h.keys.Key(), KeepsTags: true, Wraps: h.readKeys(),
 	}
 	if host.Cpus == 0 {
 		host.Cpus = uint32(runtime.NumCPU())
@@ -289,6 +297,9 @@ func (h *Host) introduce(ctx context.Context) error {
 		reg.JoinToken = h.cfg.JoinToken
 	}
 	_, err := h.meta.Do(ctx, &pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: reg}})
+	if err == nil {
+		h.keyFiles.setReported(host.Wraps)
+	}
 	return err
 }
 
@@ -307,7 +318,7 @@ func (h *Host) startGateway() error {
 		leaseCap = h.guard.LeaseCap
 	}
 	h.gw = gateway.New(gateway.Config{LeaseCap: leaseCap, Host: h.cfg.Name, Cluster: h.cfg.Cluster, Meta: h.meta, Local: local, Usage: h.usage, Resized: h.resized, FillRenew: h.say, OnRenewed: h.keeper.Heard, Dialer: link.Dialer{Paths: h.paths, DSCP: h.cfg.Network.DSCP}, Keys: h.keys, Vault: h.vault,
-		OnClosed: h.closed, Users: func(name string) int { return h.nbd.Conns(name) }, Grace: h.cfg.ReplaceWait, Views: filepath.Join(h.cfg.Dir, "views.json"), Alone: true, Log: h.log})
+		OnClosed: h.closed, Users: func(name string) int { return h.nbd.Conns(name) }, Grace: h.cfg.ReplaceWait, Views: filepath.Join(h.cfg.Dir, "views.json"), Alone: true, Retries: h.retries, Log: h.log})
 	h.keys.OnUnknown(h.gw.RenewNow)
 	return h.serveNBD()
 }
@@ -339,18 +350,10 @@ func (h *Host) serveControl(ctx context.Context) error {
 	h.grpc = grpc.NewServer(grpc.Creds(h.keys.CredentialsBeside(keyring.Beside{Protocol: metaclient.ExportProtocol, Serve: h.outside.serve})), grpc.ChainUnaryInterceptor(knownUnary, h.audit.Unary, access.Unary, h.tenantUnary), grpc.ChainStreamInterceptor(knownStream, h.audit.Stream, access.Stream, h.tenantStream),
 		grpc.MaxConcurrentStreams(maxCalls), grpc.KeepaliveParams(keepalive.ServerParameters{Time: 30 * time.Second}))
 	pb.RegisterHostControlServer(h.grpc, &control{h: h})
-	if here, err := h.keys.ListenLocal(h.cfg.Control); err != nil {
-		h.log.Warn("programs of this machine need a key", "err", err)
-	} else {
-		go h.served("control service for this machine", func() error { return h.grpc.Serve(here) })
-	}
+	h.serveLocalControl()
 	h.undo = append(h.undo, func() error { h.vms.Close(); return nil }, func() error { h.grpc.Stop(); return nil })
 	go h.served("control service", func() error { return h.grpc.Serve(l) })
-	h.background(func(ctx context.Context) {
-		if err := h.gw.Recover(ctx); err != nil && ctx.Err() == nil {
-			h.log.Error("volumes not attached again", "err", err)
-		}
-	})
+	h.background(h.gw.Recover)
 	if h.cfg.Metrics != "" {
 		m, err := metrics.Serve(h.cfg.Metrics, hostMetrics(h), h.keys, h.log)
 		if err != nil {
@@ -368,6 +371,7 @@ func (h *Host) serveControl(ctx context.Context) error {
 	h.background(func(ctx context.Context) { h.meta.KeepKey(ctx, h.log) })
 	h.background(h.tellDamage)
 	h.background(h.watchServices)
+	h.background(h.watchKeyFiles)
 	return nil
 }
 

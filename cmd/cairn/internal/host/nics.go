@@ -45,7 +45,9 @@ func (h *Host) gateLater(ctx context.Context) {
 			h.noGate.Store(&err)
 			continue
 		}
+		h.introducing.Lock()
 		h.network.Gate, h.network.Bridges = g, h.cfg.Bridges
+		h.introducing.Unlock()
 		h.vms.SetNetwork(h.network)
 		for h.introduce(ctx) != nil && linux.Sleep(ctx, gateAgain) == nil {
 		}

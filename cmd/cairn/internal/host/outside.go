@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cairnstore/cairn/chunk/gateway"
 	"github.com/cairnstore/cairn/meta/access"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/netplane/keyring"
@@ -139,10 +140,9 @@ func (h *Host) attachOutside(ctx context.Context, r *pb.AttachVolumeRequest) *pb
 			return refused(err)
 		}
 	}
-	v, err := h.gw.AttachFor(ctx, r.Volume, r.Client, r.AfterEpoch, r.Takeover)
-	if err == nil {
-		v, err = h.gw.Serve(ctx, v, nil)
-	}
+	v, err := h.serveOrUndo(ctx, r.Volume, func() (*gateway.Volume, error) {
+		return h.gw.AttachFor(ctx, r.Volume, r.Client, r.AfterEpoch, r.Takeover)
+	})
 	if err != nil {
 		return refused(err)
 	}

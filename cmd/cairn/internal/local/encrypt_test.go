@@ -194,8 +194,8 @@ func TestSnapshotsOfAnEncryptedVolume(t *testing.T) {
 	if err := os.Rename(filepath.Join(dir, "keys"), filepath.Join(dir, "elsewhere")); err != nil {
 		t.Fatal(err)
 	}
-	upFor(t, dir, func(ctx context.Context, s *admin.Session) { // which makes a new key, of no use here
-		if _, _, err := s.Attach(ctx, "v", "host-1", false, false); err == nil || !strings.Contains(err.Error(), "not the one that wrapped") {
+	upFor(t, dir, func(ctx context.Context, s *admin.Session) {
+		if _, _, err := s.Attach(ctx, "v", "host-1", false, false); err == nil || !strings.Contains(err.Error(), `does not have key "default"`) {
 			t.Errorf("without its key: %v", err)
 		}
 	})

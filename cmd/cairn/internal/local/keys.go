@@ -2,10 +2,12 @@ package local
 
 import (
 	"errors"
+	"os"
 	"sync"
 
 	"github.com/cairnstore/cairn/chunk/vault"
 	"github.com/cairnstore/cairn/netplane/keyring"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -39,8 +41,16 @@ func (l *Cluster) makeKeys() error {
 // volumeKey is the file with the key for encrypted volumes.
 func (l *Cluster) volumeKey() string { return l.path("keys", vault.Default) }
 
-// makeVolumeKey makes it, once.
-func (l *Cluster) makeVolumeKey() error {
+// ensureVolumeKey creates the key of a cluster that has never had one. A key that has gone
+// missing is not replaced: volumes may need it.
+func (l *Cluster) ensureVolumeKey() error {
+	// Consoles came with the same release as the key, and get their ports after it is created.
+	if hadKey := l.Meta[0].HTTP != ""; hadKey {
+		if _, err := os.Stat(l.volumeKey()); errors.Is(err, os.ErrNotExist) {
+			l.say("the encryption key %s is missing, so encrypted volumes are not served: restore it from your copy. If no volume is encrypted, `cairn config key %s` creates a new one.", l.volumeKey(), ids.ShellWord(l.volumeKey()))
+		}
+		return nil
+	}
 	if err := vault.NewFile(l.volumeKey()); status.Of(err) != status.Exists {
 		return err
 	}

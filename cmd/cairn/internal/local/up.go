@@ -5,7 +5,6 @@
 package local
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -117,7 +116,10 @@ func Up(ctx context.Context, dir string, f Options) (err error) {
 			return err
 		}
 	}
-	if err := cmp.Or(l.makeVolumeKey(), l.consolePorts()); err != nil {
+	if err := l.ensureVolumeKey(); err != nil {
+		return err
+	}
+	if err := l.consolePorts(); err != nil {
 		return err
 	}
 	pid := pidFile(dir, "up")

@@ -1,0 +1,135 @@
+// Package retry repeats failed work with back-off, and lists the work that still fails.
+//
+// Duty: the pauses, and the last error of each piece of work, for reports. Layer: F0. It starts
+// no goroutine, and does not decide which errors are final: the work returns nil for those.
+package retry
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+)
+
+// The pause before an attempt doubles from firstPause up to maxPause.
+const (
+	firstPause = 200 * time.Millisecond
+	maxPause   = 10 * time.Second
+)
+
+// Work names a piece of work, such as attaching the volume "db".
+type Work struct{ Kind, Name string }
+
+// Failure is work that has not succeeded yet.
+type Failure struct {
+	Work
+	Err   error     // of the last attempt
+	Since time.Time // the first attempt
+}
+
+// Set holds the failed work of one process. It is safe for concurrent use.
+type Set struct {
+	log *slog.Logger
+
+	mu       sync.Mutex // guards the fields below
+	failures map[Work]Failure
+	wake     chan struct{} // closed and replaced by Wake
+}
+
+// NewSet returns an empty set.
+func NewSet(log *slog.Logger) *Set {
+	return &Set{log: log, failures: map[Work]Failure{}, wake: make(chan struct{})}
+}
+
+// Try makes the first attempt. If that fails, the work is listed, and the caller must call the
+// returned function, which repeats the work until it succeeds or ctx ends. Nil: the work is done.
+func (s *Set) Try(ctx context.Context, w Work, do func() error) (repeat func()) {
+	woken := s.woken()
+	if s.attempt(ctx, w, do) {
+		return nil
+	}
+	return func() {
+		for pause := firstPause; ; pause = min(2*pause, maxPause) {
+			select {
+			case <-time.After(pause):
+			case <-woken:
+			case <-ctx.Done():
+				s.forget(w)
+				return
+			}
+			if woken = s.woken(); s.attempt(ctx, w, do) {
+				return
+			}
+		}
+	}
+}
+
+// Run does the work until it succeeds or ctx ends.
+func (s *Set) Run(ctx context.Context, w Work, do func() error) {
+	if repeat := s.Try(ctx, w, do); repeat != nil {
+		repeat()
+	}
+}
+
+// attempt reports whether the work is over. An error is logged when it differs from the last one.
+func (s *Set) attempt(ctx context.Context, w Work, do func() error) (over bool) {
+	err := do()
+	if err == nil || ctx.Err() != nil {
+		if s.forget(w) && err == nil {
+			s.log.Info("retries are over", "kind", w.Kind, "name", w.Name)
+		}
+		return true
+	}
+	s.mu.Lock()
+	last, again := s.failures[w]
+	if !again {
+		last.Since = time.Now()
+	}
+	s.failures[w] = Failure{w, err, last.Since}
+	s.mu.Unlock()
+	if !again || last.Err.Error() != err.Error() {
+		s.log.Warn("failed, and will be retried", "kind", w.Kind, "name", w.Name, "err", err)
+	}
+	return false
+}
+
+func (s *Set) forget(w Work) (listed bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	_, listed = s.failures[w]
+	delete(s.failures, w)
+	return listed
+}
+
+func (s *Set) woken() <-chan struct{} {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.wake
+}
+
+// Wake ends all pauses, because a cause of failures may be gone.
+func (s *Set) Wake() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	close(s.wake)
+	s.wake = make(chan struct{})
+}
+
+// Err returns the last error of a piece of work, or nil if it is not being retried.
+func (s *Set) Err(w Work) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.failures[w].Err
+}
+
+// Failures lists the work that is being retried, by kind and name.
+func (s *Set) Failures() []Failure {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.SortedFunc(maps.Values(s.failures), func(a, b Failure) int {
+		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Name, b.Name))
+	})
+}
