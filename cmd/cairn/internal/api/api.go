@@ -113,17 +113,17 @@ func (s *Server) serve(l net.Listener, secure bool, run func(net.Listener) error
 func (s *Server) Handler(secure bool) http.Handler {
 	mux := http.NewServeMux()
 	for _, o := range table {
-		mux.HandleFunc(o.method+" "+prefix+o.path, func(w http.ResponseWriter, r *http.Request) { s.answer(w, r, o) })
+		mux.HandleFunc(o.method+" "+prefix+o.path, strict(o.parameters(), func(w http.ResponseWriter, r *http.Request) { s.answer(w, r, o) }))
 	}
-	mux.HandleFunc("POST "+prefix+"/login", func(w http.ResponseWriter, r *http.Request) { s.login(w, r, secure) })
-	mux.HandleFunc("POST "+prefix+"/logout", func(w http.ResponseWriter, r *http.Request) { s.logout(w, secure) })
+	mux.HandleFunc("POST "+prefix+"/login", strict(nil, func(w http.ResponseWriter, r *http.Request) { s.login(w, r, secure) }))
+	mux.HandleFunc("POST "+prefix+"/logout", strict(nil, func(w http.ResponseWriter, r *http.Request) { s.logout(w, secure) }))
 	mux.HandleFunc("GET "+prefix+"/me", s.me)
 	mux.HandleFunc("GET "+prefix+"/tasks", s.listTasks)
 	mux.HandleFunc("GET "+prefix+"/changes", s.changes)
 	mux.HandleFunc("GET "+prefix+"/history", s.history)
 	mux.HandleFunc("GET "+prefix+"/rebuilds", s.rebuilds)
 	mux.HandleFunc("GET "+prefix+"/vms/{name}/reach/{part}", s.terminal)
-	mux.HandleFunc("POST "+prefix+"/typed/{id}", s.typed)
+	mux.HandleFunc("POST "+prefix+"/typed/{id}", strict(nil, s.typed))
 	mux.HandleFunc("GET "+prefix+"/openapi.json", func(w http.ResponseWriter, _ *http.Request) { reply(w, http.StatusOK, Document()) })
 	mux.HandleFunc(prefix+"/", func(w http.ResponseWriter, r *http.Request) { refuse(w, notThere(r)) })
 	mux.Handle("/", console.Handler())

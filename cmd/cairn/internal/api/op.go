@@ -127,6 +127,10 @@ func (s *Server) answer(w http.ResponseWriter, r *http.Request, o op) {
 		refuse(w, err)
 		return
 	}
+	if err := o.resolveVolume(r.Context(), who, in); err != nil {
+		refuse(w, err)
+		return
+	}
 	if in, is := in.(configured); is {
 		if err := in.configure(s); err != nil {
 			refuse(w, err)
@@ -150,6 +154,22 @@ func (s *Server) answer(w http.ResponseWriter, r *http.Request, o op) {
 	}
 	reply(w, http.StatusOK, out)
 }
+
+// resolveVolume replaces id:N in a volume's path by its name, except for the operations that
+// find deleted volumes too.
+func (o *op) resolveVolume(ctx context.Context, who *person, in any) error {
+	if !strings.HasPrefix(o.path, "/volumes/{name}") || o.name == "volume" || o.name == "undeleteVolume" {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, lookWait)
+	defer cancel()
+	name := in.(interface{ pathName() *string }).pathName()
+	resolved, err := who.meta.ResolveVolume(ctx, *name)
+	*name = resolved
+	return err
+}
+
+func (n *named) pathName() *string { return &n.Name }
 
 // fill reads a request: fields with a tag `path` or `query` from its address, others from
 // its body.
@@ -207,6 +227,9 @@ func decode(r *http.Request, in any) error {
 	dec := json.NewDecoder(r.Body)
 	dec.DisallowUnknownFields()
 	err := dec.Decode(in)
+	if err == nil && dec.More() {
+		err = errors.New("it continues after its JSON value")
+	}
 	var big *http.MaxBytesError
 	switch {
 	case errors.As(err, &big):
