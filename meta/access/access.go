@@ -104,6 +104,7 @@ var rights = map[string]Role{
 	"Meta/Do/resize_volume":   own,
 	"Meta/Do/delete_volume":   own,
 	"Meta/Do/undelete_volume": own,
+	"Meta/Do/force_detach":    own,
 	"Meta/Do/undo_shrink":     own,
 	"Meta/Do/update_volume":   own,
 	"Meta/Do/set_replicas":    own,

@@ -72,6 +72,7 @@ func asks(whom string, id uint64) []*pb.Command {
 		{Op: &pb.Command_ResizeVolume{ResizeVolume: &pb.ResizeVolume{Volume: v, SizeBytes: 2 << 30}}},
 		{Op: &pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{Volume: v, KeepSeconds: 9}}},
 		{Op: &pb.Command_UndeleteVolume{UndeleteVolume: &pb.UndeleteVolume{Volume: whom + ".gone", Name: "acme.back"}}},
+		{Op: &pb.Command_ForceDetach{ForceDetach: &pb.ForceDetach{VolumeId: id}}},
 		{Op: &pb.Command_UndoShrink{UndoShrink: &pb.UndoShrink{Volume: v}}},
 		{Op: &pb.Command_UpdateVolume{UpdateVolume: &pb.UpdateVolume{Volume: v, SetTags: map[string]string{"a": "b"}}}},
 		{Op: &pb.Command_SetReplicas{SetReplicas: &pb.SetReplicas{Volume: v, Replicas: 1}}},
@@ -100,7 +101,7 @@ func TestATenantCommandsItsOwn(t *testing.T) {
 		}
 		if err := state.Narrow(c.kv, "acme", cmd); err != nil {
 			t.Errorf("%s of one's own: %v", name, err)
-		} else if res := c.do(cmd); res.Status != 0 && name != "undo_shrink" { // there is none
+		} else if res := c.do(cmd); res.Status != 0 && name != "undo_shrink" && name != "force_detach" { // there is no shrink, and no attachment
 			t.Errorf("%s of one's own: %s", name, res.Detail)
 		}
 		a, b := state.Narrow(c.kv, "acme", others[i]), state.Narrow(c.kv, "acme", nobodys[i])

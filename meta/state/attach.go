@@ -47,7 +47,11 @@ func (a *apply) attach(op *pb.Attach) (*pb.Result, error) {
 	giveUpOpen(v)
 	// Moved: some epoch since the last detach is not known to be dead, only its
 	// lease can end it. A maintenance session never serves a read.
-	v.Moved = v.HolderSession != "" && (v.Moved || !v.Maintenance && !mine && !gone && !v.Unleased)
+	if v.HolderSession != "" {
+		v.Moved = v.Moved || !v.Maintenance && !mine && !gone && !v.Unleased
+	} else if FormatOf(a.kv) < forceDetachFormat {
+		v.Moved = false
+	}
 	a.openedFor(v, op)
 	v.Maintenance = op.Maintenance
 	v.Borrowed = op.Borrow && FormatOf(a.kv) >= 6
@@ -87,11 +91,16 @@ func (a *apply) detach(op *pb.Detach) (*pb.Result, error) {
 		return nil, err
 	}
 	a.event("volume %s detached from host %s", v.Name, v.HolderHost)
-	v.HolderHost, v.HolderSession, v.AttachedUnixNs, v.Moved = "", "", 0, false
-	v.Maintenance, v.Borrowed = false, false
-	v.Client, v.Unleased = "", false
+	v.Moved = false
+	clearHolder(v)
 	put(a.kv, key(tVolume, v.Id), v)
 	return &pb.Result{Volume: v}, nil
+}
+
+func clearHolder(v *pb.Volume) {
+	v.HolderHost, v.HolderSession, v.AttachedUnixNs = "", "", 0
+	v.Maintenance, v.Borrowed = false, false
+	v.Client, v.Unleased = "", false
 }
 
 // lendVolume notes that a holder has a volume for a command's work only, or keeps it

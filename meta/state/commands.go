@@ -87,6 +87,8 @@ func (a *apply) doVolume(cmd *pb.Command) (*pb.Result, error) {
 		return a.attach(op.Attach)
 	case *pb.Command_Detach:
 		return a.detach(op.Detach)
+	case *pb.Command_ForceDetach:
+		return a.forceDetach(op.ForceDetach)
 	case *pb.Command_Allocate:
 		return a.allocate(op.Allocate)
 	case *pb.Command_ChangeMembers:

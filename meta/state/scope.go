@@ -102,6 +102,8 @@ func Narrow(kv KV, tenant string, cmd *pb.Command) error {
 		return s.volume(op.ResizeVolume.Volume)
 	case *pb.Command_DeleteVolume:
 		return cmp.Or(s.volume(op.DeleteVolume.Volume), s.othersClones(op.DeleteVolume.Volume, ""))
+	case *pb.Command_ForceDetach:
+		return s.volume(fmt.Sprintf("id:%d", op.ForceDetach.VolumeId))
 	case *pb.Command_UndoShrink:
 		return s.volume(op.UndoShrink.Volume)
 	case *pb.Command_SetReplicas:

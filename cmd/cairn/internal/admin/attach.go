@@ -3,7 +3,6 @@ package admin
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
@@ -25,6 +24,9 @@ func (s *Session) HandOver(ctx context.Context, name, host string, force bool) e
 	}
 	st, err := metaclient.OnHost(ctx, s.Meta, host, pb.HostControlClient.HostStatus, &pb.HostStatusRequest{})
 	if err != nil {
+		return err
+	}
+	if lost, err := s.detachIfLost(ctx, name, v.HolderHost, force); lost || err != nil {
 		return err
 	}
 	err = metaclient.TellHost(ctx, s.Meta, v.HolderHost, pb.HostControlClient.HandOverVolume, &pb.HandOverVolumeRequest{Volume: name, Host: host, Session: st.Session, Force: force})
@@ -130,35 +132,6 @@ func (s *Session) Attach(ctx context.Context, name, host string, takeover, force
 	return rep.GetUri(), host, err
 }
 
-func (s *Session) detach(ctx context.Context, name string) error { return s.DetachBy(ctx, name, false) }
-
-func (s *Session) DetachBy(ctx context.Context, name string, force bool) error {
-	if ids.IsSnapshot(name) {
-		return s.closeSnapshot(ctx, name, force)
-	}
-	v, err := s.Meta.Volume(ctx, name)
-	if err != nil {
-		return err
-	}
-	if v.HolderHost == "" {
-		s.Say("volume %s is not attached", name)
-		return nil
-	}
-	if err := deviceFree(name); err != nil {
-		return err
-	}
-	rep, err := metaclient.OnHost(ctx, s.Meta, v.HolderHost, pb.HostControlClient.DetachVolume, &pb.DetachVolumeRequest{Volume: name, Force: force})
-	if rep == nil {
-		return fmt.Errorf("%w; `cairn volume attach %s --takeover` serves the volume elsewhere", err, name)
-	}
-	if status.Of(err) == status.NotFound {
-		if v, again := s.Meta.Volume(ctx, name); again == nil && v.HolderHost == "" {
-			return nil // its host has let it go by itself
-		}
-	}
-	return err
-}
-
 // HostDevice has a host make a volume that it serves a block device of its machine.
 func (s *Session) HostDevice(ctx context.Context, name, host string) (path string, err error) {
 	return s.hostDevice(ctx, name, host, false)
@@ -167,40 +140,6 @@ func (s *Session) HostDevice(ctx context.Context, name, host string) (path strin
 func (s *Session) hostDevice(ctx context.Context, name, host string, end bool) (string, error) {
 	rep, err := metaclient.OnHost(ctx, s.Meta, host, pb.HostControlClient.VolumeDevice, &pb.VolumeDeviceRequest{Volume: name, End: end})
 	return rep.GetPath(), err
-}
-
-// DetachFrom has one host let go of a volume, attached or armed there, that no client has
-// open there. It may be on another host by now: there it stays.
-func (s *Session) DetachFrom(ctx context.Context, name, host string, force bool) error {
-	_, err := s.hostDevice(ctx, name, host, true)
-	if err != nil && status.Of(err) != status.Unsupported { // else its program is older, and makes none
-		return err
-	}
-	hosts, err := s.Meta.Hosts(ctx)
-	if err != nil {
-		return err
-	}
-	if slices.Contains(hostsHere(ctx, hosts), host) {
-		if err := deviceFree(name); err != nil {
-			return err
-		}
-	}
-	g := gatewayOf{s, host}
-	if !force {
-		open, err := g.staysOpen(ctx, name)
-		if open {
-			err = status.Errorf(status.Held, "volume %s is open on host %s: end its client first, or give --force", name, host)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	err = metaclient.TellHost(ctx, s.Meta, host, pb.HostControlClient.DetachVolume, &pb.DetachVolumeRequest{Volume: name, Force: force})
-	if status.Of(err) == status.NotFound {
-		s.Say("volume %s is not attached on host %s", name, host)
-		return nil
-	}
-	return err
 }
 
 // Arm has a host serve a volume that another one holds, until a write there brings it.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -120,11 +121,17 @@ func (s *Session) CreateVM(ctx context.Context, vm *pb.VM) (*pb.VM, error) {
 			s.Say("there is no %s on this machine: the VM's host must have it", file)
 		}
 	}
-	for _, v := range append([]string{vm.Volume}, vm.Disks...) {
-		if _, err := s.Meta.Volume(ctx, v); err != nil {
+	disks := append([]string{vm.Volume}, vm.Disks...)
+	for i, disk := range disks {
+		var err error
+		if disks[i], err = s.diskName(ctx, disk); err != nil {
 			return nil, err
 		}
+		if at := slices.Index(vm.Boot, disk); at >= 0 {
+			vm.Boot[at] = disks[i]
+		}
 	}
+	vm.Volume, vm.Disks = disks[0], disks[1:]
 	if err := s.onNetworks(ctx, vm.Nics); err != nil {
 		return nil, err
 	}
@@ -167,7 +174,7 @@ func (s *Session) StopVM(ctx context.Context, name string, force bool, timeout t
 		if werr := s.Want(ctx, name, "stopped", "", nil); werr != nil {
 			return errors.Join(err, werr)
 		}
-		s.Say("VM %s is noted as stopped, but its host %s is down: if the machine still runs there, it is ended when the host is back. Until then its volumes are held there: `cairn volume attach --takeover` fences that host", name, vm.Host)
+		s.Say("VM %s is noted as stopped, but its host %s is down: if the machine still runs there, it is ended when the host is back. Until then its volumes are held there: `cairn volume detach` or `cairn volume attach --takeover` fences that host", name, vm.Host)
 		return nil
 	}
 	return err

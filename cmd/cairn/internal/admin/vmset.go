@@ -112,7 +112,8 @@ func (s *Session) changeVM(ctx context.Context, name string, change func(vm *pb.
 
 // AddVMDisk gives a VM another volume, at once if it runs.
 func (s *Session) AddVMDisk(ctx context.Context, name, volume string) error {
-	if _, err := s.Meta.Volume(ctx, volume); err != nil {
+	volume, err := s.diskName(ctx, volume)
+	if err != nil {
 		return err
 	}
 	return s.changeVM(ctx, name, func(vm *pb.VM) error {
@@ -123,12 +124,27 @@ func (s *Session) AddVMDisk(ctx context.Context, name, volume string) error {
 	})
 }
 
+// diskName is the name of an existing volume, given by name or as id:N. A VM's definition
+// must have the name: the checks that protect its disks compare names.
+func (s *Session) diskName(ctx context.Context, volume string) (string, error) {
+	name, err := s.Meta.ResolveVolume(ctx, volume)
+	if err == nil {
+		_, err = s.Meta.Volume(ctx, name)
+	}
+	return name, err
+}
+
 // RemoveVMDisk takes a volume from a VM. A running guest has to let go of it first: one that
 // does not keeps it.
 func (s *Session) RemoveVMDisk(ctx context.Context, name, volume string) error {
 	vm, err := s.Vm(ctx, name)
 	if err != nil {
 		return err
+	}
+	if !slices.Contains(vm.Disks, volume) { // an older program stored id:N as it was typed
+		if volume, err = s.Meta.ResolveVolume(ctx, volume); err != nil {
+			return err
+		}
 	}
 	if !slices.Contains(vm.Disks, volume) {
 		if vm.Volume == volume {

@@ -114,7 +114,14 @@ func (s *Session) Refreshed(ctx context.Context, v *pb.Volume) error {
 	if v.HolderHost == "" {
 		return nil
 	}
-	err := metaclient.TellHost(ctx, s.Meta, v.HolderHost, pb.HostControlClient.RefreshVolume, &pb.VolumeRef{Volume: v.Name})
+	lost, err := s.HostLost(ctx, v.HolderHost, v.Name, false)
+	if lost {
+		s.Say("host %s is down: the user of volume %s sees the new size when the volume is served again", v.HolderHost, v.Name)
+		return nil
+	}
+	if err == nil {
+		err = metaclient.TellHost(ctx, s.Meta, v.HolderHost, pb.HostControlClient.RefreshVolume, &pb.VolumeRef{Volume: v.Name})
+	}
 	if err != nil {
 		return fmt.Errorf("volume %s has its new size, but its user on host %s does not see it yet: %w", v.Name, v.HolderHost, err)
 	}
@@ -163,6 +170,15 @@ func (s *Session) Remove(ctx context.Context, name string, keep time.Duration, f
 	}
 	op := &pb.Command{Op: &pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{Volume: name, KeepSeconds: units.Seconds(keep)}}}
 	res, err := s.Meta.Do(ctx, op)
+	if status.Of(err) == status.Held && v.HolderHost != "" && (force || v.Borrowed) {
+		lost, derr := s.detachIfLost(ctx, name, v.HolderHost, false)
+		if derr != nil {
+			return derr
+		}
+		if lost {
+			res, err = s.Meta.Do(ctx, op)
+		}
+	}
 	for try := 1; v.Parting && status.Of(err) == status.Held && try < partedTries; try++ { // a host copies it, and may just have begun, or ended
 		var now *pb.Volume
 		if now, err = s.Meta.Volume(ctx, name); err == nil && now.Borrowed {

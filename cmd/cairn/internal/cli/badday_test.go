@@ -90,8 +90,9 @@ func TestStatusOnBadDays(t *testing.T) {
 	n.says(0, "healthy")
 	n.signal(syscall.SIGSTOP, "host-1")
 	n.says(1, "host host-1 is down", "attached there and without service: v", "--takeover")
-	n.refuses("--takeover` serves the volume elsewhere", "volume", "detach", "v", "--force")
+	n.ok("volume", "detach", "v", "--force")
 	n.signal(syscall.SIGCONT, "host-1")
+	n.writeTo("v", 3)
 	n.says(0, "healthy")
 	n.onlyCopyDamaged()
 }

@@ -76,7 +76,7 @@ func (d *deviceService) detach(ctx context.Context, name string, force bool) (ou
 		return false, err
 	}
 	for _, v := range all.Devices {
-		if name != v.Volume && name != v.Path && name != fmt.Sprintf("id:%d", v.VolumeId) {
+		if name != v.Volume && name != v.Path && name != device.IDName(v.Volume, v.VolumeId) {
 			continue
 		}
 		rep, err := c.DetachDevice(ctx, &pb.DetachDeviceRequest{Volume: v.Volume, Force: force})

@@ -96,6 +96,7 @@ Start here:
 	root.AddCommand(deviceCommand(c), csiCommand(c), vm.Libvirt(), versionCommand(), manualCommand(), secureCommand(c), userCommand(c), loginCommand(), logoutCommand(c), apiCommand(c), topCommand(c), supportCommand(c))
 	otherNames(root)
 	tellDone(root)
+	resolveIDs(c, root)
 	asUsage(root)
 	completion(c, root)
 	return root

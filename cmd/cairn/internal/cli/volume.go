@@ -310,6 +310,9 @@ which is waited for, and not when he goes on.
 With --force it is let go whatever waits, and whoever uses it: writes that nobody was told are done may be lost,
 all others are on every copy that is in sync, and the next attach makes them durable.
 
+A host that has been down for 10 seconds is not asked: the volume is detached in the metadata,
+and that host is fenced. With --force this happens as soon as the host does not answer.
+
 With --host only that host lets go of it, and only if no client there has it open, be it quiet
 or not. Where the volume has gone on to another host, it stays there: for programs that move guests.`,
 		Example: "  cairn volume detach db\n  cairn volume detach db --force\n  cairn volume detach db --host host-1   # a guest has moved away from there",

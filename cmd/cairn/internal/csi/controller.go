@@ -40,7 +40,7 @@ func (d *driver) volume(ctx context.Context, id string) (*pb.Volume, error) {
 		return nil, gstatus.Errorf(codes.NotFound, "there is no volume %q", id)
 	}
 	v, err := d.s.Meta.Volume(ctx, "id:"+id)
-	if status.Of(err) == status.NotFound {
+	if status.Of(err) == status.NotFound || v.GetDeletedUnixNs() > 0 { // its name may be another volume's by now
 		return nil, gstatus.Errorf(codes.NotFound, "there is no volume %s", id)
 	}
 	return v, err

@@ -12,14 +12,13 @@
 //	device, control  the service: which volumes are attached, and who asks for it
 //	link             requests that outlive their gateway
 //	find             which gateway that is
+//	identity         the client id, and taking volumes back after a reboot
 //	start            the service as a process of its own
 package device
 
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -33,6 +32,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/volume"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/nbd/client"
@@ -78,6 +78,7 @@ type Service struct {
 // kept is what outlives the service's process: devices.json in its folder.
 type kept struct {
 	Client  string            `json:"client"`  // who this machine is, for the cluster
+	Boot    string            `json:"boot"`    // the boot in which that id was made; "": an older program made it
 	Devices map[string]string `json:"devices"` // volumes that are attached, with the path of the block device, if any
 }
 
@@ -102,11 +103,17 @@ func New(cfg Config) (*Service, error) {
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, status.Errorf(status.Corrupt, "%s cannot be read: detach the volumes it names on the cluster, and remove it (%w)", s.file(), err)
 	}
-	if s.kept.Client == "" {
-		var id [4]byte
-		_, _ = rand.Read(id[:]) // never fails
-		s.kept = kept{Client: cfg.Who + "#" + hex.EncodeToString(id[:]), Devices: map[string]string{}}
+	boot, err := linux.BootID()
+	if err != nil {
+		return nil, err
 	}
+	if s.kept.Client == "" || s.kept.Boot != "" && s.kept.Boot != boot { // a clone has the same file
+		s.kept = kept{Devices: map[string]string{}}
+		if s.kept.Client, err = newClientID(cfg.Who, cfg.Dir); err != nil {
+			return nil, err
+		}
+	}
+	s.kept.Boot = boot
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.nbd = nbdserver.New(nbdserver.Config{Exports: exports{s}, Log: cfg.Log})
 	l, err := nbdserver.Inherited("nbd")
@@ -244,6 +251,7 @@ func (s *Service) attach(ctx context.Context, r *pb.AttachDeviceRequest, again b
 // prepare makes an attachment without a connection.
 func (s *Service) prepare(name string, id uint64) *attachment {
 	g := &gateways{meta: s.cfg.Meta, volume: name, client: s.kept.Client}
+	g.admin = &admin.Session{Meta: s.cfg.Meta, Who: s.cfg.Who, Say: func(format string, args ...any) { s.cfg.Log.Info(fmt.Sprintf(format, args...)) }}
 	g.at.Store(new(string))
 	l := &link{dial: g.next, alive: g.alive, readOnly: ids.IsSnapshot(name)}
 	l.back.L = &l.mu
@@ -263,15 +271,13 @@ func (s *Service) giveUp(g *gateways) {
 
 // named is a volume's name of now.
 func (s *Service) named(ctx context.Context, name string) (string, uint64, error) {
-	base, snapshot := ids.ParseName(name)
-	v, err := s.cfg.Meta.Volume(ctx, base)
+	name, err := s.cfg.Meta.ResolveVolume(ctx, name)
 	if err != nil {
 		return "", 0, err
 	}
-	if snapshot == "" {
-		return v.Name, v.Id, nil
-	}
-	return ids.SnapshotName(v.Name, snapshot), v.Id, nil
+	base, _ := ids.ParseName(name)
+	v, err := s.cfg.Meta.Volume(ctx, base)
+	return name, v.GetId(), err
 }
 
 // drop forgets an attachment that is over.
@@ -328,12 +334,18 @@ func (s *Service) unused(ctx context.Context, a *attachment) error {
 	return nil
 }
 
+// IDName is id:N for a volume's name, and id:N@SNAPSHOT for a snapshot's.
+func IDName(name string, id uint64) string {
+	volume, _ := ids.ParseName(name)
+	return fmt.Sprintf("id:%d%s", id, name[len(volume):])
+}
+
 // find is an attachment by the volume's name, id:N or the path of its device; nil: there is none.
 func (s *Service) find(name string) (*attachment, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, a := range s.open {
-		if name == a.g.volume || name == fmt.Sprintf("id:%d", a.id) || name == a.path && name != "" {
+		if name == a.g.volume || name == IDName(a.g.volume, a.id) || name == a.path && name != "" {
 			return a, nil
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/nbd/client"
@@ -29,6 +30,7 @@ const (
 // gateways finds the one that serves a volume for a client, or gives it another.
 type gateways struct {
 	meta   *metaclient.Client
+	admin  *admin.Session // over meta
 	volume string
 	client string // who this is, for the cluster
 
@@ -72,9 +74,14 @@ func (g *gateways) first(ctx context.Context, force bool) (*client.Client, error
 // free takes a volume from its host, if nobody uses it there.
 func (g *gateways) free(ctx context.Context, v *pb.Volume, force bool) error {
 	if v.Client != "" && !force {
-		return status.Errorf(status.Held, "volume %s is attached by %s: `cairn device detach %s` there lets it go, and --force takes it away", v.Name, v.Client, v.Name)
+		if !sameMachine(v.Client, g.client) {
+			return status.Errorf(status.Held, "volume %s is attached by %s: `cairn device detach %s` there lets it go, and --force takes it away", v.Name, v.Client, v.Name)
+		}
+		if err := g.awaitGone(ctx, v); err != nil {
+			return err
+		}
 	}
-	err := metaclient.TellHost(ctx, g.meta, v.HolderHost, pb.HostControlClient.DetachVolume, &pb.DetachVolumeRequest{Volume: v.Name, Force: force})
+	err := g.admin.EndEpoch(ctx, v, force)
 	if status.Of(err) == status.NotFound {
 		return nil
 	}
@@ -270,7 +277,7 @@ func (g *gateways) leave(ctx context.Context, force bool) error {
 		return nil
 	}
 	if err == nil {
-		err = metaclient.TellHost(ctx, g.meta, v.HolderHost, pb.HostControlClient.DetachVolume, &pb.DetachVolumeRequest{Volume: v.Name, Force: force})
+		err = g.admin.EndEpoch(ctx, v, force)
 	}
 	if status.Of(err) == status.NotFound {
 		return nil

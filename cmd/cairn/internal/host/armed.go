@@ -63,7 +63,8 @@ func (h *Host) fetchArmed(ctx context.Context, name string) error {
 	if v.HolderSession != "" && v.HolderHost != h.cfg.Name {
 		err = metaclient.TellHost(ctx, h.meta, v.HolderHost, pb.HostControlClient.HandOverVolume,
 			&pb.HandOverVolumeRequest{Volume: name, Host: h.cfg.Name, Session: h.gw.Session(), Armed: true})
-		if err != nil && status.Of(err) != status.NotFound { // NotFound: it was let go meanwhile
+		// NotFound: it was detached meanwhile. Unavailable: the attach succeeds once the lease has expired.
+		if k := status.Of(err); err != nil && k != status.NotFound && k != status.Unavailable {
 			return err
 		}
 	}

@@ -347,7 +347,7 @@ func (h *Host) serveControl(ctx context.Context) error {
 	h.vms = agent.New(agent.Config{Dir: filepath.Join(h.cfg.Dir, "vm"), Volumes: vmVolumes{h}, Log: h.log, OnExit: h.vmEnded, Here: h.hasVM, Epoch: h.epochOf, Listen: h.listenMemory, Dial: h.dialMemory,
 		Network: h.network, Isolation: &agent.Isolation{Users: h.cfg.Users(), Serve: h.serveVM}, BootDirs: h.cfg.BootDirs, Unfiltered: h.cfg.VMUnfiltered})
 	// A command whose machine is gone is noticed, and what it had borrowed is let go.
-	h.grpc = grpc.NewServer(grpc.Creds(h.keys.CredentialsBeside(keyring.Beside{Protocol: metaclient.ExportProtocol, Serve: h.outside.serve})), grpc.ChainUnaryInterceptor(knownUnary, h.audit.Unary, access.Unary, h.tenantUnary), grpc.ChainStreamInterceptor(knownStream, h.audit.Stream, access.Stream, h.tenantStream),
+	h.grpc = grpc.NewServer(grpc.Creds(h.keys.CredentialsBeside(keyring.Beside{Protocol: metaclient.ExportProtocol, Serve: h.outside.serve})), grpc.ChainUnaryInterceptor(knownUnary, h.audit.Unary, access.Unary, h.tenantUnary, h.resolveUnary), grpc.ChainStreamInterceptor(knownStream, h.audit.Stream, access.Stream, h.tenantStream, h.resolveStream),
 		grpc.MaxConcurrentStreams(maxCalls), grpc.KeepaliveParams(keepalive.ServerParameters{Time: 30 * time.Second}))
 	pb.RegisterHostControlServer(h.grpc, &control{h: h})
 	h.serveLocalControl()
