@@ -38,6 +38,8 @@ type BackupHeader struct {
 	Term    uint64    `json:"term"`   // of the leader that made it
 	Hash    string    `json:"hash"`   // of the state
 	Format  int       `json:"format"` // state version
+
+	Members []Peer `json:"members,omitempty"` // the voting nodes; older versions wrote none
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -80,6 +82,7 @@ func (s *Server) backup(out pb.Meta_BackupServer) error {
 	sn := snap.(*snapshot)
 	h := BackupHeader{Time: time.Now().UTC(), Index: sn.applied, Term: t.number, Hash: fmt.Sprintf("%016x", sn.hash), Format: int(state.FormatOf(sn.kv)),
 		Cluster: state.ClusterID(sn.kv)}
+	h.Members = s.peersOf(voters(s.servers()))
 	if err := s.still(t); err != nil {
 		return err
 	}
@@ -158,10 +161,11 @@ func CheckBackup(r io.Reader) (BackupHeader, error) {
 	return h, nil
 }
 
-// Restore makes a new directory for a node out of a backup. Each node of
-// cfg.Peers is given the same file: they then begin with the same state, as if
-// each had just taken it as a snapshot. The state is changed on the way so that
-// nothing given out since the backup is given out again (state.Restorer).
+// Restore makes a new directory for a node out of a backup. Each member is given
+// the same file: they then begin with the same state, as if each had just taken it
+// as a snapshot. The state is changed on the way so that nothing given out since
+// the backup is given out again (state.Restorer). The returned header lists the
+// members of the restored cluster (restoremembers.go).
 //
 // Crash points: the directory gets its record last; without it, a start refuses
 // and the restore is begun again with an empty directory.
@@ -183,13 +187,25 @@ func Restore(cfg Config, file string) (h BackupHeader, err error) {
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return h, err
 	}
+	members, err := restoredMembers(cfg, h, f)
+	if err != nil {
+		return h, err
+	}
+	if _, err := f.Seek(0, io.SeekStart); err != nil {
+		return h, err
+	}
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return h, err
 	}
+	lineage := restoredLineage(h, members)
+	h.Members = members
 	if err := restoreRaft(cfg, h, f); err != nil {
 		return h, err
 	}
-	d := &nodeDir{path: cfg.Dir, rec: record{Format: formatVersion, ID: cfg.ID, Cluster: cfg.Cluster, Joined: true}}
+	d := &nodeDir{path: cfg.Dir, rec: restoredRecord(cfg, members)}
+	if err := d.saveLineage(lineage); err != nil {
+		return h, err
+	}
 	return h, d.save()
 }
 
@@ -212,7 +228,7 @@ func restoreRaft(cfg Config, h BackupHeader, f io.Reader) (err error) {
 		return err
 	}
 	var c raft.Configuration
-	for _, p := range cfg.Peers {
+	for _, p := range h.Members {
 		c.Servers = append(c.Servers, raft.Server{ID: raft.ServerID(p.ID), Address: joinAddr(p)})
 	}
 	_, encode := raft.NewInmemTransport("") // only writes the peers of an old format

@@ -43,6 +43,9 @@ type Config struct {
 	Program      string            // the commit it was built from, for those who ask
 	Work         func() []*pb.Work // for the same; may be nil
 
+	MembersFile      string // outside Dir: remembers the members when Dir is lost; "": none
+	MembersFromPeers bool   // Restore: the members are Peers, not those of the backup
+
 	// For tests of this package.
 	logs      func(raft.LogStore) raft.LogStore // wraps raft's log
 	format    uint32                            // state.Format of an older or a newer program

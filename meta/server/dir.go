@@ -24,6 +24,8 @@ import (
 //	snapshots/   raft's snapshots, the newest few
 //	state/       Badger: a cache of the two above; may be deleted while stopped
 //	refused.json hosts that get no lease any more (meta/grantor)
+//	lineage.json which restore of a backup the node comes from, if any (lineage.go)
+//	superseded   the cluster was restored without this directory
 //
 // Version 1 had a log and a vote without checksums; 2 is the first with them.
 const formatVersion = 2

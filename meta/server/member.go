@@ -56,16 +56,9 @@ func (v *voter) may(term uint64) (uint64, bool) {
 
 // others are the other nodes: as last heard, or of the file.
 func (s *Server) others() (out []Peer) {
-	all := s.dir.record().Members
-	if len(all) == 0 {
-		all = s.cfg.Peers
-	}
-	for _, p := range all {
+	for _, p := range s.knownMembers() {
 		if p.ID != s.id && p.ID != s.cfg.ID {
-			if q, ok := s.addrs[raft.ServerID(p.ID)]; ok {
-				p = q
-			}
-			out = append(out, p)
+			out = append(out, s.locate(p))
 		}
 	}
 	return out
@@ -88,7 +81,7 @@ func (s *Server) say(phase string) { s.phase.Store(&phase) }
 func (s *Server) enter() {
 	err := s.decide()
 	if err == nil && s.dir.record().NeedIndex == 0 {
-		s.waitForPeers("that it has decided", func(r *pb.NodeReply) bool { return r.State != phaseNew })
+		_, err = s.waitForPeers("that it has decided", func(r *pb.NodeReply) bool { return r.State != phaseNew })
 	}
 	if err == nil && s.ctx.Err() == nil {
 		err = s.start()
@@ -99,11 +92,16 @@ func (s *Server) enter() {
 }
 
 // waitForPeers asks until every peer's answer will do, or the server is closed.
-func (s *Server) waitForPeers(what string, do func(r *pb.NodeReply) bool) (replies []*pb.NodeReply) {
+func (s *Server) waitForPeers(what string, do func(r *pb.NodeReply) bool) (replies []*pb.NodeReply, err error) {
 	for told := time.Duration(0); s.ctx.Err() == nil; told += askEvery {
 		missing := ""
 		peers := s.others()
 		replies = s.askAll(s.ctx, peers)
+		if changed, err := s.learnMembers(replies); err != nil {
+			return nil, err
+		} else if changed {
+			missing = "the current members"
+		}
 		for i, r := range replies {
 			if r == nil || !do(r) {
 				missing = peers[i].ID + " at " + peers[i].APIAddr
@@ -120,28 +118,35 @@ func (s *Server) waitForPeers(what string, do func(r *pb.NodeReply) bool) (repli
 		case <-time.After(askEvery):
 		}
 	}
-	return replies
+	return replies, nil
 }
 
 // decide finds out whether the cluster is new or this node's memory lost, and
 // records it. Crash points: before the record the next start asks again; after
 // it, it knows.
 func (s *Server) decide() error {
-	replies := s.waitForPeers("how far it is", func(*pb.NodeReply) bool { return true })
-	if s.ctx.Err() != nil {
-		return nil
+	replies, err := s.waitForPeers("how far it is", func(r *pb.NodeReply) bool { return !pending(r.Lineage) })
+	if err != nil || s.ctx.Err() != nil {
+		return err
 	}
 	s.dir.mu.Lock()
 	defer s.dir.mu.Unlock()
 	index, rec := uint64(0), &s.dir.rec
-	for _, r := range replies {
+	var lineage *pb.Lineage
+	for _, r := range newestLineage(replies) {
+		lineage = r.Lineage
 		index, rec.AboveTerm = max(index, r.LastIndex), max(rec.AboveTerm, r.Term)
 	}
 	if index > 1 {
+		if err := s.adoptLineage(lineage); err != nil {
+			return err
+		}
 		rec.NeedIndex = index
 		s.log.Warn("this metadata node's directory is new but the cluster is not: it votes once it has caught up", "index", index, "term", rec.AboveTerm)
 	} else if rec.Lost {
 		return status.Errorf(status.Corrupt, "the memory of this metadata node was damaged and emptied, and no other node has any: restore a backup (`cairn meta restore`)")
+	} else if err := s.checkNewCluster(); err != nil {
+		return err
 	} else if has, err := raft.HasExistingState(s.logs, s.vote, s.snaps); err != nil {
 		return err
 	} else if !has {

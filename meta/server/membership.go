@@ -35,6 +35,9 @@ func (s *Server) changed(ctx context.Context, err error) (*pb.NodesReply, error)
 	if err != nil {
 		return &pb.NodesReply{Status: uint32(status.Of(err)), Detail: err.Error(), Leader: s.leaderAPI()}, nil
 	}
+	if err := s.saveMembers(); err != nil { // the watchdog retries
+		s.log.Warn("the list of metadata nodes is not saved", "err", err)
+	}
 	return &pb.NodesReply{Nodes: s.nodes(ctx)}, nil
 }
 
@@ -58,12 +61,19 @@ func (s *Server) addNode(ctx context.Context, req *pb.AddNodeRequest) error {
 	if err != nil {
 		return err
 	}
+	if rep.Role != "none" && rep.LastIndex > 0 && !related(s.lineage.Load().proto(), rep.Lineage) {
+		return status.Errorf(status.Conflict, "node %s at %s does not come from the same restore of a backup as this cluster: move its directory away and start it again; nothing was changed", rep.Name, req.ApiAddr)
+	}
 	switch role(servers, p.ID) {
 	case "voter":
-		if goes != nil {
-			return s.remove(ctx, *goes)
+		if err := s.readdress(ctx, p, rep); err != nil || goes == nil {
+			return err
 		}
-		return nil
+		return s.remove(ctx, *goes)
+	case "learner":
+		if err := s.readdress(ctx, p, rep); err != nil {
+			return err
+		}
 	case "none":
 		used, err := s.formatInUse()
 		if err != nil {
@@ -214,7 +224,10 @@ func (s *Server) remove(ctx context.Context, goes raft.Server) error {
 	if err := s.settleVoters(ctx); err != nil {
 		return err
 	}
-	if err := s.answer(s.raft.Load().RemoveServer(goes.ID, 0, changeTimeout)); err != nil {
+	s.removing.Lock()
+	err := s.answer(s.raft.Load().RemoveServer(goes.ID, 0, changeTimeout))
+	s.removing.Unlock()
+	if err != nil {
 		return s.changeFailed(string(goes.ID), err)
 	}
 	s.log.Info("metadata node removed", "node", goes.ID)
@@ -249,7 +262,7 @@ func (s *Server) canLose(ctx context.Context, left []Peer) error {
 	}
 	up, silent := 0, []string{}
 	for i, r := range s.askAll(ctx, left) {
-		if left[i].ID == s.id || r != nil && r.State != phaseNew && r.State != phaseStarting {
+		if left[i].ID == s.id || r != nil && runsRaft(r) {
 			up++
 		} else {
 			silent = append(silent, nameOf(left[i].ID))

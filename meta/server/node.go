@@ -16,7 +16,10 @@ func (s *Server) Node(ctx context.Context, req *pb.NodeRequest) (*pb.NodeReply, 
 		return s.auditEnd()
 	}
 	if req.TermOnly {
-		return &pb.NodeReply{Id: s.id, VotingTerm: s.votingTerm()}, nil
+		return &pb.NodeReply{Id: s.id, VotingTerm: s.votingTerm(), Lineage: s.lineage.Load().proto()}, nil
+	}
+	if who := keyring.Caller(ctx); req.From != nil && (who.Anybody || who.Is("meta")) {
+		s.hearAnnouncement(req.From)
 	}
 	if s.raft.Load() != nil && s.cfg.Keys != nil {
 		if _, err := s.learnTrust(); err != nil { // keepTrust says so
@@ -35,6 +38,7 @@ func (s *Server) node() *pb.NodeReply {
 	if s.cfg.Work != nil {
 		rep.Work = s.cfg.Work()
 	}
+	rep.Lineage = s.lineage.Load().proto()
 	rep.Applied, rep.StateHash = s.fsm.at()
 	rep.AuditIndex, rep.AuditHash = s.fsm.audit()
 	servers := s.servers()
@@ -49,6 +53,9 @@ func (s *Server) node() *pb.NodeReply {
 	r := s.raft.Load()
 	if r == nil {
 		rep.State, rep.LastIndex, rep.Term = *s.phase.Load(), s.oldIndex, s.oldTerm
+		if why := s.waitsFor.Load(); why != nil {
+			rep.Detail = *why
+		}
 		return rep
 	}
 	rep.Term, rep.LastIndex, rep.LeaderAddr = r.CurrentTerm(), r.LastIndex(), s.leaderAPI()

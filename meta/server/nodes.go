@@ -15,8 +15,7 @@ import (
 // node that is added later has an id for this life of its directory, NAME~RANDOM:
 // one that was removed and comes back with an empty directory is somebody else
 // to raft, and nothing it may have promised before counts. An address in the
-// configuration is "raft,api"; for nodes in this node's file, the file counts,
-// so that they may move.
+// configuration is "raft,api"; addresses.go says which address is used.
 //
 //	added:    waits (role none) → learner, until it has caught up → voter
 //	replaced: the new one is a learner → the dead one goes → the new one is a voter;
@@ -29,6 +28,9 @@ func nameOf(id string) string {
 	name, _, _ := strings.Cut(id, "~")
 	return name
 }
+
+// Name is the node's id without the suffix of an added node.
+func (p Peer) Name() string { return nameOf(p.ID) }
 
 // newJoinID makes the id of a new directory of a node that is to be added.
 func newJoinID(name string) string {
@@ -50,15 +52,12 @@ func cutAddr(a raft.ServerAddress) (raftAddr, apiAddr string) {
 
 // peerOf resolves a server of raft's configuration.
 func (s *Server) peerOf(sv raft.Server) Peer {
-	if p, ok := s.addrs[sv.ID]; ok {
-		return p
-	}
 	r, a := cutAddr(sv.Address)
-	return Peer{ID: string(sv.ID), RaftAddr: r, APIAddr: a}
+	return s.locate(Peer{ID: string(sv.ID), RaftAddr: r, APIAddr: a})
 }
 
 // servers is raft's latest configuration; before raft runs, or before a leader
-// has written to a node that waits, what the file says.
+// has written to a node that waits, the known members.
 func (s *Server) servers() []raft.Server {
 	if r := s.raft.Load(); r != nil {
 		if f := r.GetConfiguration(); f.Error() == nil && len(f.Configuration().Servers) > 0 {

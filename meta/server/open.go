@@ -35,7 +35,10 @@ func (s *Server) begins() error {
 		delete(s.addrs, raft.ServerID(s.cfg.ID))
 		s.addrs[raft.ServerID(s.id)] = p
 	}
-	return nil
+	if err := s.loadLineage(); err != nil {
+		return err
+	}
+	return s.loadMembers()
 }
 
 // openHealing opens the files; damaged ones are emptied, once, if the others can
@@ -108,10 +111,13 @@ func (s *Server) openFiles() (err error) {
 	if s.oldTerm, err = s.vote.GetUint64([]byte("CurrentTerm")); err != nil && !errors.Is(err, raftboltdb.ErrKeyNotFound) {
 		return fmt.Errorf("reading the metadata log: %w", err)
 	}
-	if s.dir.rec.Joined {
-		s.say(phaseStarting)
-	} else {
+	switch {
+	case !s.dir.rec.Joined:
 		s.say(phaseNew)
+	case pending(s.lineage.Load().proto()):
+		s.say(phaseRestored)
+	default:
+		s.say(phaseStarting)
 	}
 	if s.fsm, s.kept, err = openFSM(s.dir.file("state"), tableBytes(s.id), s.cfg.boot, newest, last); err != nil {
 		return err

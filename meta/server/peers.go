@@ -22,8 +22,8 @@ import (
 // dials keeps a connection to every node, and host, this one has asked something. Bounded
 // by those there have been since the start.
 type dials struct {
-	mu    sync.Mutex // guards both below
-	conns map[string]*grpc.ClientConn
+	mu    sync.Mutex                     // guards both below
+	conns map[[2]string]*grpc.ClientConn // by address and name: an address may pass to another machine
 	ended bool
 }
 
@@ -37,7 +37,7 @@ func (s *Server) dialTo(addr, name string) (*grpc.ClientConn, error) {
 	if d.ended {
 		return nil, status.Errorf(status.Shutdown, "this node is closing")
 	}
-	if c := d.conns[addr]; c != nil {
+	if c := d.conns[[2]string{addr, name}]; c != nil {
 		return c, nil
 	}
 	c, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(s.cfg.Keys.Credentials(name)), grpc.WithContextDialer(link.Dialer{}.Dial),
@@ -47,9 +47,9 @@ func (s *Server) dialTo(addr, name string) (*grpc.ClientConn, error) {
 		return nil, status.Errorf(status.Invalid, "%q is not an address: %w", addr, err)
 	}
 	if d.conns == nil {
-		d.conns = map[string]*grpc.ClientConn{}
+		d.conns = map[[2]string]*grpc.ClientConn{}
 	}
-	d.conns[addr] = c
+	d.conns[[2]string{addr, name}] = c
 	return c, nil
 }
 
@@ -72,11 +72,22 @@ func (s *Server) askNode(ctx context.Context, addr string) *pb.NodeReply {
 	}
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
-	rep, err := pb.NewMetaClient(c).Node(ctx, &pb.NodeRequest{})
+	rep, err := pb.NewMetaClient(c).Node(ctx, &pb.NodeRequest{From: &pb.NodeReply{Id: s.id, Addr: s.addrs[raft.ServerID(s.id)].APIAddr}})
 	if err != nil {
 		return nil
 	}
 	return rep
+}
+
+// askEach is askNode for several addresses at once.
+func (s *Server) askEach(ctx context.Context, addrs []string) []*pb.NodeReply {
+	out := make([]*pb.NodeReply, len(addrs))
+	var wg sync.WaitGroup
+	for i, addr := range addrs {
+		wg.Go(func() { out[i] = s.askNode(ctx, addr) })
+	}
+	wg.Wait()
+	return out
 }
 
 // askAll asks these nodes at once; a nil element has not answered, or is not

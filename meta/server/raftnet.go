@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io"
 	"maps"
 	"net"
 	"slices"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
+	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -155,6 +157,10 @@ type streams struct {
 	rest  time.Duration // for what is left of a message that was begun, and for an answer
 	heard atomic.Uint64 // reads of all accepted connections
 
+	// Set before the first connection (lineage.go).
+	lineage func() *pb.Lineage      // of this node
+	admit   func(*pb.Lineage) error // whether a peer's connection is served
+
 	mu     sync.Mutex             // guards both below
 	conns  map[net.Conn]*accepted // len ≤ maxRaftConns
 	closed bool
@@ -165,7 +171,8 @@ type streams struct {
 const maxRaftConns = 256
 
 func newStreams(l net.Listener, keys *keyring.Ring) *streams {
-	return &streams{Listener: keys.Listener(l, onlyNodes), keys: keys, rest: raftRest, conns: map[net.Conn]*accepted{}}
+	return &streams{Listener: keys.Listener(l, onlyNodes), keys: keys, rest: raftRest, conns: map[net.Conn]*accepted{},
+		lineage: func() *pb.Lineage { return nil }, admit: func(*pb.Lineage) error { return nil }}
 }
 
 // onlyNodes refuses who has a key and is no metadata node.
@@ -206,8 +213,9 @@ type accepted struct {
 	heard atomic.Uint64 // place among all reads of all connections
 
 	// Of the reader's goroutine. A snapshot is read by another one, while this waits.
-	frame frame
-	late  time.Time // when the message under way must have come; zero: not waited for yet
+	admitted bool
+	frame    frame
+	late     time.Time // when the message under way must have come; zero: not waited for yet
 }
 
 // Read implements net.Conn.
@@ -223,7 +231,7 @@ func (c *accepted) Read(b []byte) (int, error) {
 	if err := c.SetReadDeadline(c.late); err != nil {
 		return 0, err
 	}
-	n, err := c.Conn.Read(b)
+	n, err := c.readAdmitted(b)
 	c.heard.Store(c.s.heard.Add(1))
 	before := c.frame.ended
 	if e := c.frame.take(b[:n]); e != nil {
@@ -233,6 +241,32 @@ func (c *accepted) Read(b []byte) (int, error) {
 		c.late = time.Time{}
 	}
 	return n, err
+}
+
+// readAdmitted reads what follows the peer's greeting, once its lineage is admitted.
+func (c *accepted) readAdmitted(b []byte) (int, error) {
+	if c.admitted || len(b) == 0 {
+		return c.Conn.Read(b)
+	}
+	n, err := io.ReadFull(c.Conn, b[:1])
+	var theirs *pb.Lineage
+	if err == nil && b[0] == greetingMark {
+		n = 0
+		if err = c.SetReadDeadline(time.Now().Add(c.s.rest)); err == nil {
+			theirs, err = readGreeting(c.Conn)
+		}
+		err = cmp.Or(err, c.SetReadDeadline(c.late))
+	}
+	if err == nil {
+		err = c.s.admit(theirs)
+	}
+	if c.admitted = err == nil; err != nil {
+		return 0, err
+	}
+	if n == 0 {
+		return c.Conn.Read(b)
+	}
+	return n, nil
 }
 
 // Write implements net.Conn.
@@ -273,5 +307,13 @@ func (s *streams) Dial(addr raft.ServerAddress, timeout time.Duration) (net.Conn
 	if err != nil {
 		return nil, err
 	}
-	return s.keys.Dial(ctx, c, keyring.AnyMeta)
+	if c, err = s.keys.Dial(ctx, c, keyring.AnyMeta); err != nil {
+		return nil, err
+	}
+	if own := s.lineage(); own != nil {
+		if err := writeGreeting(c, own); err != nil {
+			return nil, errors.Join(err, c.Close())
+		}
+	}
+	return c, nil
 }

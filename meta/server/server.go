@@ -45,8 +45,15 @@ type Server struct {
 	addrs  map[raft.ServerID]Peer // in the file
 	kept   bool                   // the state in Badger needs no restoring
 
+	book        *addressBook
+	known       atomic.Pointer[[]Peer] // the members as last heard of; nil: the configured peers
+	membersFile membersFile
+	lineage     atomic.Pointer[lineage] // nil: the cluster was never restored
+	removing    sync.Mutex              // keeps an address update from adding a node that has just been removed
+
 	// What a node says of itself before raft runs.
-	phase             atomic.Pointer[string] // new or starting
+	waitsFor          atomic.Pointer[string] // why a restored node does not start
+	phase             atomic.Pointer[string] // new, restored or starting
 	oldIndex, oldTerm uint64                 // in its directory
 
 	grpc   *grpc.Server
@@ -109,7 +116,7 @@ func begin(cfg Config) (_ *Server, err error) {
 	if err := cfg.check(); err != nil {
 		return nil, err
 	}
-	s := &Server{cfg: cfg, log: cfg.Log.With("node", cfg.ID), addrs: map[raft.ServerID]Peer{}, done: make(chan struct{}), kick: make(chan struct{}, 1)}
+	s := &Server{cfg: cfg, log: cfg.Log.With("node", cfg.ID), addrs: map[raft.ServerID]Peer{}, book: newAddressBook(), done: make(chan struct{}), kick: make(chan struct{}, 1)}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.quorumFree.Store(math.MaxUint64)
 	for _, p := range cfg.Peers {
@@ -140,14 +147,17 @@ func begin(cfg Config) (_ *Server, err error) {
 		return nil, err
 	}
 	s.serve()
-	if !s.dir.rec.Joined {
-		if len(s.others()) > 0 {
-			s.wg.Go(s.enter)
-			return s, nil
+	s.wg.Go(s.watchMembers)
+	switch rec := s.dir.record(); {
+	case !rec.Joined && len(s.others()) > 0:
+		s.wg.Go(s.enter)
+	case !rec.Joined:
+		if err = s.decide(); err == nil {
+			err = s.start()
 		}
-		err = s.decide()
-	}
-	if err == nil {
+	case pending(s.lineage.Load().proto()):
+		s.wg.Go(s.enterRestored)
+	default:
 		err = s.start()
 	}
 	if err != nil {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -30,19 +31,14 @@ func (s *Server) raftConfig(kept bool) *raft.Config {
 
 func (s *Server) configuration() raft.Configuration {
 	var c raft.Configuration
-	for _, p := range s.cfg.Peers {
-		if s.id == s.cfg.ID { // one that is added is told by a leader
-			c.Servers = append(c.Servers, raft.Server{ID: raft.ServerID(p.ID), Address: joinAddr(p)})
-		}
+	for _, p := range s.knownMembers() {
+		c.Servers = append(c.Servers, raft.Server{ID: raft.ServerID(p.ID), Address: joinAddr(s.locate(p))})
 	}
 	return c
 }
 
 // ServerAddr implements raft.ServerAddressProvider.
 func (s *Server) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
-	if p, ok := s.addrs[id]; ok {
-		return raft.ServerAddress(p.RaftAddr), nil
-	}
 	if p, ok := s.member(id); ok {
 		return raft.ServerAddress(p.RaftAddr), nil
 	}
@@ -66,7 +62,9 @@ func (s *Server) start() error {
 		return err
 	}
 	logs = lean{cache}
-	s.trans = newTransport(newStreams(s.cfg.RaftListener, s.cfg.Keys), s, vote, s.leadsIn, raftLogger(s.log))
+	streams := newStreams(s.cfg.RaftListener, s.cfg.Keys)
+	streams.lineage, streams.admit = func() *pb.Lineage { return s.lineage.Load().proto() }, s.admitLineage
+	s.trans = newTransport(streams, s, vote, s.leadsIn, raftLogger(s.log))
 	r, err := raft.NewRaft(s.raftConfig(s.kept), s.fsm, logs, s.vote, s.snaps, s.trans)
 	if err != nil {
 		return errors.Join(cmp.Or(s.Err(), fmt.Errorf("starting raft: %w", err)), s.trans.Close())

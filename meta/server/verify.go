@@ -134,7 +134,7 @@ func (s *Server) askTerm(ctx context.Context, p Peer) uint64 {
 		return 0
 	}
 	rep, err := pb.NewMetaClient(c).Node(ctx, &pb.NodeRequest{TermOnly: true})
-	if err != nil || rep.Id != p.ID {
+	if err != nil || rep.Id != p.ID || !related(s.lineage.Load().proto(), rep.Lineage) {
 		return 0
 	}
 	return rep.VotingTerm

@@ -70,6 +70,9 @@ func (s *Server) watchdog() {
 		if err := s.preallocate(); err != nil {
 			s.log.Warn("for a disk that is full", "err", err)
 		}
+		if err := s.saveMembers(); err != nil {
+			s.log.Warn("the list of metadata nodes is not saved", "err", err)
+		}
 		if err := s.remember(r); err != nil {
 			s.fail(err)
 			return
@@ -104,6 +107,7 @@ func (s *Server) remember(r *raft.Raft) error {
 	}
 	if ps := s.members(); role(s.servers(), s.id) != "none" && !slices.Equal(ps, rec.Members) {
 		rec.Members, changed = ps, true
+		s.known.Store(&ps)
 	}
 	if !changed {
 		return nil

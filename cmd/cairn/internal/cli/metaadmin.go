@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -35,7 +37,9 @@ directory and "join = true" in its configuration; it becomes a voter once it has
 everything. An odd number of nodes is best: 1, 3 or 5.
 
 With --replace a dead node goes once the new one has everything. Asked again
-after an interruption, the same command goes on.`,
+after an interruption, the same command goes on.
+
+For a node that is a member already, the command records its new address.`,
 		Example: "  cairn meta add --api 10.0.0.4:7100\n  cairn meta add --api 10.0.0.4:7100 --replace meta-2   # meta-2 is dead",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -50,12 +54,7 @@ after an interruption, the same command goes on.`,
 					}
 					return err
 				}
-				nodes, err := s.Meta.ReplaceNode(ctx, api, replace)
-				if err == nil {
-					command.Say("metadata node %s is removed", replace)
-					sayNodes(nodes)
-				}
-				return err
+				return replaceNode(ctx, s, api, replace)
 			})
 		},
 	}
@@ -65,15 +64,41 @@ after an interruption, the same command goes on.`,
 	return cmd
 }
 
+// replaceNode replaces a metadata node and reports whether one was removed.
+func replaceNode(ctx context.Context, s *admin.Session, api, name string) error {
+	before, err := s.Meta.Members(ctx)
+	if err != nil {
+		return err
+	}
+	after, err := s.Meta.ReplaceNode(ctx, api, name)
+	if err != nil {
+		return err
+	}
+	gone := func(n *pb.NodeReply) bool {
+		return !slices.ContainsFunc(after, func(m *pb.NodeReply) bool { return m.Id == n.Id })
+	}
+	if slices.ContainsFunc(before, gone) {
+		command.Say("metadata node %s is removed", name)
+	} else {
+		command.Say("the node at %s is a member already: no node was removed", api)
+	}
+	sayNodes(after)
+	return nil
+}
+
 // sayNodes says how many nodes there are and how many may fail.
 func sayNodes(nodes []*pb.NodeReply) {
-	voters := 0
+	voters, silent := 0, 0
 	for _, n := range nodes {
-		if n.Role == "voter" {
-			voters++
+		if n.Role != "voter" {
+			continue
+		}
+		if voters++; n.State == "unreachable" {
+			silent++
+			command.Say("metadata node %s does not answer at %s", n.Name, n.Addr)
 		}
 	}
-	command.Say("%d metadata nodes vote; %d may fail", voters, (voters-1)/2)
+	command.Say("%d metadata nodes vote; %d may fail", voters, max(0, (voters-1)/2-silent))
 	if voters%2 == 0 {
 		command.Say("an even number is no safer than one less: add or remove one")
 	}
@@ -126,14 +151,17 @@ with that one's passphrase or recovery phrase alone.`,
 func metaRestoreCommand() *cobra.Command {
 	var pass passphrase
 	var conf string
-	var check bool
+	var check, fromConfig bool
 	cmd := &cobra.Command{
 		Use:   "restore FILE --config FILE",
 		Short: "Make a metadata node's directory out of a backup",
 		Long: `Make a metadata node's directory out of a backup: the last resort, when a majority
 of the directories is lost. Stop all nodes, move their directories away, run this
 on every one of them with the same backup and its own configuration, then start
-them. Volumes come back closed: "cairn volume trust" opens each, once you are
+them. The members are those in the backup, and they elect a leader once a majority
+of them has been restored.
+
+Volumes come back closed: "cairn volume trust" opens each, once you are
 sure that little enough was done to it since the backup.`,
 		Example: "  cairn meta restore /backup/cairn.meta --config /etc/cairn/meta.toml\n  cairn meta restore /backup/cairn.meta --check",
 		Args:    cobra.ExactArgs(1),
@@ -147,31 +175,42 @@ sure that little enough was done to it since the backup.`,
 					if check {
 						return checkBackup(file, args[0])
 					}
-					return restoreMeta(conf, file)
+					return restoreMeta(conf, file, fromConfig)
 				})
 			})
 		},
 	}
 	cmd.Flags().StringVar(&conf, "config", "", "configuration file of the node")
 	cmd.Flags().BoolVar(&check, "check", false, "only read the backup and say what it is of")
+	cmd.Flags().BoolVar(&fromConfig, "members-from-config", false, "make the [[peer]] list of --config the cluster's members, instead of the nodes in the backup")
 	cmd.MarkFlagsOneRequired("config", "check")
 	pass.register(cmd.Flags())
 	return cmd
 }
 
-func restoreMeta(conf, file string) error {
+func restoreMeta(conf, file string, membersFromConfig bool) error {
 	cfg, err := config.LoadMetaNode(conf)
 	if err != nil {
 		return err
 	}
 	sc := metanode.ServerConfig(cfg)
-	sc.Log = command.Log(cfg.LogFormat)
+	sc.Log, sc.MembersFromPeers = command.Log(cfg.LogFormat), membersFromConfig
 	h, err := server.Restore(sc, file)
 	if err != nil {
 		return err
 	}
 	command.Say("%s holds the metadata of cluster %s as of %s", sc.Dir, h.Cluster, h.Time.Format(time.RFC3339))
+	command.Say("its metadata nodes are %s: restore the same backup on each, then start them", memberNames(h))
 	return nil
+}
+
+// memberNames lists the metadata nodes of a backup.
+func memberNames(h server.BackupHeader) string {
+	var names []string
+	for _, p := range h.Members {
+		names = append(names, p.Name())
+	}
+	return strings.Join(names, ", ")
 }
 
 func checkBackup(file, name string) (err error) {
@@ -185,5 +224,8 @@ func checkBackup(file, name string) (err error) {
 		return err
 	}
 	fmt.Printf("%s: whole; cluster %s, %s, command %d, state hash %s\n", name, h.Cluster, h.Time.Format(time.RFC3339), h.Index, h.Hash)
+	if len(h.Members) > 0 {
+		command.Say("metadata nodes: %s", memberNames(h))
+	}
 	return nil
 }

@@ -135,7 +135,7 @@ func (m *Node) open() (*server.Server, error) {
 	}
 	sc := ServerConfig(m.Cfg)
 	sc.RaftListener, sc.APIListener, sc.Placer, sc.Log, sc.Keys, sc.Audit = raftL, apiL, driver.New(), m.log, m.keys, m.audit
-	sc.Work = m.work
+	sc.Work, sc.MembersFile = m.work, filepath.Join(m.keys.Dir(), "members.json")
 	for _, listen := range []func(string) (net.Listener, error){m.keys.ListenLocal, keyring.ListenOperators} {
 		if l, err := listen(m.Cfg.API); err != nil {
 			m.log.Warn("programs of this machine need a key", "err", err)

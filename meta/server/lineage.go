@@ -1,0 +1,176 @@
+package server
+
+import (
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// A restore forks the cluster's history. The nodes before and after it have the same ids,
+// addresses and keys, and logs whose indexes and terms overlap, so raft cannot tell them
+// apart. The lineage does:
+//
+//   - Each restored directory gets a random id.
+//   - A majority of the directories restored from one backup starts the cluster and
+//     records their ids as its founders (restorestart.go).
+//   - Two nodes exchange raft messages only if they have a founder in common, or if neither
+//     was ever restored. Nodes may record different majorities, which always overlap.
+//   - A node with an empty log adopts the lineage of the cluster that it joins.
+//   - A node that meets the working cluster of a later restore stops permanently.
+//
+// A digest of the backup would not be enough: one backup may be restored twice.
+
+const (
+	lineageFile    = "lineage.json"
+	supersededFile = "superseded"
+)
+
+// lineage is the content of lineageFile. It is not part of the record, whose checksum
+// older versions compute over the fields that they know.
+type lineage struct {
+	Restore   string   `json:"restore"`
+	Directory uint64   `json:"directory,omitempty"`
+	Founders  []uint64 `json:"founders,omitempty"`
+	Started   int64    `json:"started_unix_ns,omitempty"`
+	Former    []string `json:"former,omitempty"` // API addresses at which the old cluster may still run
+}
+
+// proto returns what other nodes are told; nil for a cluster that was never restored.
+func (l *lineage) proto() *pb.Lineage {
+	if l == nil {
+		return nil
+	}
+	return &pb.Lineage{Restore: l.Restore, Directory: l.Directory, Founders: l.Founders, StartedUnixNs: l.Started}
+}
+
+// pending reports whether a directory was restored and has not joined a cluster yet.
+func pending(l *pb.Lineage) bool { return l != nil && len(l.Founders) == 0 }
+
+// related reports whether two nodes share one history.
+func related(a, b *pb.Lineage) bool {
+	if a == nil || b == nil {
+		return a == b
+	}
+	return slices.ContainsFunc(a.Founders, func(id uint64) bool { return slices.Contains(b.Founders, id) })
+}
+
+func (d *nodeDir) saveLineage(l *lineage) error {
+	b, err := json.MarshalIndent(l, "", "  ")
+	if err != nil {
+		return err
+	}
+	return linux.Replace(d.file(lineageFile), append(b, '\n'))
+}
+
+// loadLineage reads the directory's lineage, and refuses a directory that was superseded.
+func (s *Server) loadLineage() error {
+	if why, err := os.ReadFile(s.dir.file(supersededFile)); err == nil {
+		return s.supersededError(string(why))
+	} else if !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	b, err := os.ReadFile(s.dir.file(lineageFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	l := &lineage{}
+	if err := json.Unmarshal(b, l); err != nil {
+		return status.Errorf(status.Corrupt, "%s is damaged (%w): move the directory away and this node gets everything from the others", s.dir.file(lineageFile), err)
+	}
+	s.lineage.Store(l)
+	return nil
+}
+
+// adoptLineage makes this node part of a started lineage; nil changes nothing.
+func (s *Server) adoptLineage(of *pb.Lineage) error {
+	if of == nil {
+		return nil
+	}
+	l := &lineage{Restore: of.Restore, Founders: of.Founders, Started: of.StartedUnixNs}
+	if err := s.dir.saveLineage(l); err != nil {
+		return err
+	}
+	s.lineage.Store(l)
+	return nil
+}
+
+// admitLineage decides whether a raft connection from a node of that lineage is served.
+func (s *Server) admitLineage(theirs *pb.Lineage) error {
+	if related(s.lineage.Load().proto(), theirs) {
+		return nil
+	}
+	s.dir.mu.Lock() // one adoption at a time
+	defer s.dir.mu.Unlock()
+	own, r := s.lineage.Load().proto(), s.raft.Load()
+	switch waits := s.dir.rec.JoinID != "" && !s.dir.rec.Added && r != nil && r.LastIndex() == 0; {
+	case related(own, theirs):
+		return nil
+	case waits && own == nil:
+		return s.adoptLineage(theirs)
+	}
+	return status.Errorf(status.Conflict, "the peer and metadata node %s do not come from the same restore of a backup", s.cfg.ID)
+}
+
+// supersedes reports whether another node works in the cluster of a later restore. Without
+// a leader it may be the leftover itself, whatever its clock said.
+func (s *Server) supersedes(r *pb.NodeReply) bool {
+	own := s.lineage.Load().proto()
+	return s.raft.Load() != nil && r.LeaderAddr != "" && r.Cluster == s.cfg.Cluster &&
+		!related(own, r.Lineage) && r.Lineage.GetStartedUnixNs() > own.GetStartedUnixNs()
+}
+
+// retire ends this node and keeps it from starting again: with other leftovers it could
+// form a second cluster.
+func (s *Server) retire(by *pb.NodeReply) {
+	why := fmt.Sprintf("node %s at %s was restored from a backup on %s", by.Name, by.Addr, time.Unix(0, by.Lineage.StartedUnixNs).UTC().Format(time.RFC3339))
+	s.fail(errors.Join(s.supersededError(why), linux.Replace(s.dir.file(supersededFile), []byte(why))))
+}
+
+func (s *Server) supersededError(why string) error {
+	return status.Errorf(status.Conflict, "the metadata in %s is from before a restore (%s): move the directory away and start this node, which then gets everything from the others. To undo the restore instead, stop the restored nodes and delete %s", s.dir.path, why, s.dir.file(supersededFile))
+}
+
+// A node of a restored cluster begins each raft connection with its lineage:
+//
+//	greetingMark (1), length (2), pb.Lineage
+//
+// The mark is not a raft message type, so older versions close the connection.
+const greetingMark = 0xc1
+
+func writeGreeting(w io.Writer, l *pb.Lineage) error {
+	b, err := proto.Marshal(l)
+	if err != nil {
+		return err
+	}
+	_, err = w.Write(append(binary.BigEndian.AppendUint16([]byte{greetingMark}, uint16(len(b))), b...))
+	return err
+}
+
+// readGreeting reads what follows the mark.
+func readGreeting(r io.Reader) (*pb.Lineage, error) {
+	var size [2]byte
+	if _, err := io.ReadFull(r, size[:]); err != nil {
+		return nil, err
+	}
+	b := make([]byte, binary.BigEndian.Uint16(size[:]))
+	if _, err := io.ReadFull(r, b); err != nil {
+		return nil, err
+	}
+	l := &pb.Lineage{}
+	return l, proto.Unmarshal(b, l)
+}
