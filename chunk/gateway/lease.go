@@ -75,7 +75,7 @@ func (g *Gateway) renew() (lease time.Duration, err error) {
 	ctx, cancel := context.WithTimeout(g.ctx, renewTimeout)
 	defer cancel()
 	sent := linux.SinceBoot()
-	req.Heat = g.heatReport(sent)
+	req.Heat, req.Troubles = g.heatReport(sent), append(req.Troubles, g.troubles(sent)...)
 	rep, err := g.cfg.Meta.Renew(ctx, req)
 	if err != nil {
 		return 0, err

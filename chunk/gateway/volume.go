@@ -34,6 +34,7 @@ type Volume struct {
 	clone      bool   // it reads through an origin
 	outside    outside
 	heat       placement.Meter
+	troubled   troubled
 
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -477,6 +478,7 @@ func (v *Volume) WaitServing(ctx context.Context) error {
 		if k != status.OK {
 			return status.Errorf(k, "volume %s does not serve: %s", v.name, v.Info().Why)
 		}
+		v.serves()
 		return nil
 	case <-v.refused(): // it is tried again, but nobody should wait for that
 		return v.locked.err

@@ -1,6 +1,7 @@
 package leader
 
 import (
+	"cmp"
 	"sync"
 	"time"
 
@@ -10,14 +11,17 @@ import (
 
 // Census is the cluster as its leader sees it.
 type Census struct {
-	Volumes, Deleted, Attached, Degraded, LastCopy int // LastCopy: at most one of the copies is in sync, of several
-	Unserved                                       int // attached on a host that is down
-	HostsUp, HostsDown, StoresOK, StoresBad        int
-	HostsAway                                      int // down, and in maintenance
-	UsedBytes, CapacityBytes                       uint64
-	FillBytesPerSecond                             float64 // lately; below 0: it empties
-	Pool                                           *pb.Pool
-	VMs                                            map[string]int // by what they do
+	Volumes, Deleted, Attached              int
+	Health                                  map[string]int // volumes by state of health
+	Degraded                                int            // volumes that lack a replica, unless that is expected (pb.VolumeHealth)
+	LastCopy                                int            // those of them with at most one replica left
+	Unserved                                int            // attached on a host that does not serve them
+	HostsUp, HostsDown, StoresOK, StoresBad int
+	HostsAway                               int // down, and in maintenance
+	UsedBytes, CapacityBytes                uint64
+	FillBytesPerSecond                      float64 // lately; below 0: it empties
+	Pool                                    *pb.Pool
+	VMs                                     map[string]int // by what they do
 }
 
 // lastCensus keeps one for a while: it reads every volume.
@@ -27,23 +31,30 @@ type lastCensus struct {
 	last *Census
 }
 
-const censusAge = 20 * time.Second
+// A census is kept for censusAgePerVolume times the number of volumes, and at most censusAge.
+const (
+	censusAge          = 20 * time.Second
+	censusAgePerVolume = time.Millisecond
+)
 
-// Census counts volumes, hosts and stores. It may be 20 s old.
+// Census counts volumes, hosts and stores. In a large cluster it may be 20 s old.
 func (t *Term) Census(now time.Duration) (*Census, error) {
 	k := &t.census
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.last != nil && now-k.at < censusAge {
+	if k.last != nil && now-k.at < min(censusAge, time.Duration(k.last.Volumes+k.last.Deleted)*censusAgePerVolume) {
 		return k.last, nil
 	}
-	c := &Census{VMs: map[string]int{}}
+	c := &Census{VMs: map[string]int{}, Health: map[string]int{}}
+	var early error
 	err := t.cfg.State.Read(func(kv state.KV) {
+		var a *Assessor
+		if a, early = t.Assessor(kv, now); early != nil {
+			return
+		}
 		c.Pool = state.PoolOf(kv)
-		up, away := map[string]bool{}, map[string]bool{}
 		for _, h := range t.Hosts(kv, now) {
 			c.countHost(h)
-			up[h.Host.Name], away[h.Host.Name] = h.Up, state.Away(h.Host)
 		}
 		for _, vm := range state.VMs(kv) {
 			c.VMs[does(vm)]++
@@ -53,12 +64,10 @@ func (t *Term) Census(now time.Duration) (*Census, error) {
 				c.Deleted++
 				return
 			}
-			if c.count(v, away); v.HolderHost != "" && !up[v.HolderHost] && !away[v.HolderHost] {
-				c.Unserved++
-			}
+			c.count(v, a.Health(kv, v))
 		})
 	})
-	if err != nil {
+	if err = cmp.Or(err, early); err != nil {
 		return nil, err
 	}
 	k.at, k.last = now, c
@@ -81,23 +90,25 @@ func does(vm *pb.VM) string {
 	return vm.Desired
 }
 
-// count takes a volume; away are the hosts in maintenance.
-func (c *Census) count(v *pb.Volume, away map[string]bool) {
+// count adds a volume with its health.
+func (c *Census) count(v *pb.Volume, h *pb.VolumeHealth) {
 	c.Volumes++
+	c.Health[h.State]++
 	if v.HolderSession != "" {
 		c.Attached++
 	}
-	out, news := 0, false
-	for _, m := range v.Members {
-		if !m.InSync {
-			out, news = out+1, news || !away[m.Host]
-		}
+	if h.Cause == pb.VolumeHealth_UNSERVED {
+		c.Unserved++
 	}
-	if news { // else it is as somebody has announced
+	if h.Expected {
+		return
+	}
+	lacks := h.ReplicasLeft < v.Replicas
+	if lacks || h.State == state.Degraded {
 		c.Degraded++
-		if int(v.Replicas)-out <= 1 {
-			c.LastCopy++
-		}
+	}
+	if lacks && h.ReplicasLeft <= 1 {
+		c.LastCopy++
 	}
 }
 
@@ -118,6 +129,7 @@ func (c *Census) countHost(h *pb.HostState) {
 			c.StoresOK++
 		default:
 			c.StoresBad++
+			continue // its space cannot be used
 		}
 		if st.Usage == nil {
 			continue // this leader has not heard of it: it is not empty for that

@@ -19,6 +19,10 @@ type beat struct {
 	at    time.Duration
 	usage map[string]*pb.StoreUsage // by the 16 bytes of the store's id
 	audit string                    // as RenewRequest.audit_end
+
+	session  string                       // of the host's gateway
+	held     map[uint64]bool              // volumes whose leases were renewed
+	troubles map[uint64]*pb.VolumeTrouble // by volume
 }
 
 // Renew answers a host's heartbeat: it renews leases, and tells the host what to do. now
@@ -50,7 +54,7 @@ func (t *Term) Renew(req *pb.RenewRequest, now time.Duration) (*pb.RenewReply, e
 	if !known {
 		return nil, status.Errorf(status.NotFound, "host %q is not registered: register it before it renews leases", req.Host)
 	}
-	t.hear(req, now)
+	t.hear(req, held, now)
 	t.hearHeat(req.Heat, held, now)
 	return rep, nil
 }
@@ -80,8 +84,11 @@ func holds(kv state.KV, req *pb.RenewRequest, l *pb.Lease) *pb.Volume {
 }
 
 // hear notes a heartbeat of a registered host.
-func (t *Term) hear(req *pb.RenewRequest, now time.Duration) {
-	b := &beat{at: now, usage: map[string]*pb.StoreUsage{}, audit: req.AuditEnd}
+func (t *Term) hear(req *pb.RenewRequest, held map[uint64]bool, now time.Duration) {
+	b := &beat{at: now, usage: map[string]*pb.StoreUsage{}, audit: req.AuditEnd, session: req.Session, held: held, troubles: map[uint64]*pb.VolumeTrouble{}}
+	for _, trouble := range req.Troubles {
+		b.troubles[trouble.VolumeId] = trouble
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, u := range req.Usage {

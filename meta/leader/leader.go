@@ -20,6 +20,7 @@
 //	give         what hosts may attach, and read of others
 //	maintenance  volumes that nobody has attached and that need repair
 //	housekeeping copies that volumes want, marks of stores
+//	health       whether each volume is healthy, degraded or unavailable
 //	census       the cluster in figures
 //	warn         what the event log tells of hosts and the pool
 package leader

@@ -74,8 +74,7 @@ func TestNewsAreToldOnce(t *testing.T) {
 	}
 }
 
-// The silence of a host in maintenance is no news until its time is over, and none of
-// its volumes counts as degraded; another host's does.
+// The silence of a host in maintenance is no news until its time is over.
 func TestAnAnnouncedSilenceIsNoNews(t *testing.T) {
 	w := &reported{silent: map[string]int64{}}
 	h := usedHost("h", false, 0, 0)
@@ -83,15 +82,9 @@ func TestAnAnnouncedSilenceIsNoNews(t *testing.T) {
 	if got := w.news([]*pb.HostState{h}); len(got) > 0 {
 		t.Errorf("told %v", got)
 	}
-	c, away := &Census{}, map[string]bool{"h": true}
-	c.countHost(h)
-	c.count(&pb.Volume{Replicas: 2, Members: []*pb.Member{{Host: "h"}, {Host: "i", InSync: true}}}, away)
-	if c.HostsAway != 1 || c.HostsDown != 0 || c.Degraded != 0 || c.LastCopy != 0 {
+	c := &Census{}
+	if c.countHost(h); c.HostsAway != 1 || c.HostsDown != 0 {
 		t.Errorf("counted as %+v", c)
-	}
-	c.count(&pb.Volume{Replicas: 3, Members: []*pb.Member{{Host: "h"}, {Host: "i"}, {Host: "j", InSync: true}}}, away)
-	if c.Degraded != 1 || c.LastCopy != 1 {
-		t.Errorf("with another host out, counted as %+v", c)
 	}
 	h.Host.AwayUntilUnixNs, h.Stopped = 0, true
 	if got := w.news([]*pb.HostState{h}); len(got) != 1 || !strings.Contains(got[0].What, "it was stopped") {

@@ -63,6 +63,9 @@ func (t *term) answerTo(tenant string, kv state.KV, req *pb.QueryRequest, rep *p
 	if err == nil && tenant != "" {
 		err = state.Theirs(kv, tenant, req, rep, rows)
 	}
+	if err == nil {
+		err = t.addHealth(tenant, kv, req, rep, rows)
+	}
 	return rows, err
 }
 

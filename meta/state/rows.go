@@ -23,6 +23,8 @@ type Rows struct {
 	origin *pb.OriginState       // the rows are its chunks; nil: they stand by themselves
 	tenant string                // only its volumes and VMs; "": all
 
+	assess func(KV, *pb.Volume) *pb.VolumeHealth // adds to each row of a volume; nil: nothing
+
 	from []byte // where the next piece begins; nil: at the beginning
 
 	runs bool // chunks that are laid out alike come together
@@ -143,7 +145,7 @@ func (r *Rows) Next(kv KV, out []byte, most int) (_ []byte, more bool) {
 			into = r.run.add(into, row)
 		} else if row == nil { // not theirs
 		} else if r.keep == nil || r.keep(row) {
-			into = protowire.AppendBytes(protowire.AppendTag(into, field, protowire.BytesType), row)
+			into = protowire.AppendBytes(protowire.AppendTag(into, field, protowire.BytesType), r.assessed(kv, row))
 		}
 		return true
 	})

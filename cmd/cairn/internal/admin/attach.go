@@ -80,7 +80,7 @@ func (s *Session) OriginName(ctx context.Context, o *health.Origin) (string, err
 
 // ViewVolume joins what metadata, the gateway and the stores' hosts say.
 func (s *Session) VolumeView(ctx context.Context, name string) (*health.Volume, error) {
-	v, err := s.Meta.Volume(ctx, name)
+	v, err := s.assessedVolume(ctx, name)
 	if err != nil {
 		return nil, err
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane"
 	"github.com/cairnstore/cairn/netplane/agent"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -25,6 +26,8 @@ type Network struct {
 	Reach    []reachView        `json:"reach"`
 
 	Names map[string]string `json:"-"` // host by data address
+
+	maintenance map[string]bool // hosts to which no path is expected to work
 }
 
 // reachView is one path of one host to another.
@@ -65,11 +68,11 @@ func (s *Session) NetView(ctx context.Context) (*Network, error) {
 	if err != nil {
 		return nil, err
 	}
-	w := &Network{Problems: []string{}, Hosts: []agent.HostReport{}, Silent: []string{}, Reach: []reachView{}, Names: map[string]string{}}
+	w := &Network{Problems: []string{}, Hosts: []agent.HostReport{}, Silent: []string{}, Reach: []reachView{}, Names: map[string]string{}, maintenance: map[string]bool{}}
 	reports := make([]*agent.HostReport, len(hosts))
 	var wg sync.WaitGroup
 	for i, h := range hosts {
-		w.Names[h.Host.DataAddr] = h.Host.Name
+		w.Names[h.Host.DataAddr], w.maintenance[h.Host.Name] = h.Host.Name, state.Away(h.Host)
 		wg.Go(func() {
 			r := &agent.HostReport{}
 			if s.AskNet(ctx, h.Host, r, pb.HostControlClient.NetReport, &pb.NetRequest{}) == nil {
@@ -124,7 +127,7 @@ func (w *Network) Diagnose() {
 				continue
 			}
 			w.Reach = append(w.Reach, reachView{r.Host, to, p.Name, p.Alive, float64(p.RTT.Microseconds()), p.Packet, p.Conns})
-			if p.Name != "stable" {
+			if p.Name != "stable" && !w.maintenance[to] {
 				sights = append(sights, netplane.Sight{From: r.Host, To: to, Spine: p.Name, Alive: p.Alive, Routed: routed[p.Name]})
 			}
 		}

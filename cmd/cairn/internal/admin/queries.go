@@ -49,7 +49,9 @@ func (s *Session) EachVolume(ctx context.Context, q *pb.QueryRequest, take func(
 			if v.Id < next {
 				continue
 			}
-			next = v.Id + 1
+			if next = v.Id + 1; q.WithHealth {
+				v = assessed(v)
+			}
 			if err := take(v); err != nil {
 				return err
 			}
@@ -58,13 +60,14 @@ func (s *Session) EachVolume(ctx context.Context, q *pb.QueryRequest, take func(
 	})
 }
 
-// EachNamed gives those of the named volumes that are there, or all if none is named.
+// EachNamed gives those of the named volumes that are there, or all if none is named, with
+// their health.
 func (s *Session) EachNamed(ctx context.Context, names []string, take func(*pb.Volume) error) error {
 	if len(names) == 0 {
-		return s.EachVolume(ctx, AllVolumes(), take)
+		return s.EachVolume(ctx, AssessedVolumes(), take)
 	}
 	for _, name := range names {
-		v, err := s.Meta.Volume(ctx, name)
+		v, err := s.assessedVolume(ctx, name)
 		if status.Of(err) == status.NotFound {
 			s.Say("%v", err)
 			continue

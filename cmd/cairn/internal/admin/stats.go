@@ -88,7 +88,7 @@ func (s *Session) Activity(ctx context.Context) (*Activity, error) {
 			x := history.Store{Host: h.Host.Name, ID: fmt.Sprintf("%x", st.Store.Id), Leaves: h.Host.Drained || st.Store.Retired, Live: st.Usage.GetLiveBytes()}
 			switch {
 			case !st.Up && h.LastSeenMs < 0 && !st.Replaced && st.PlacedBytes > 0, st.Up && st.Usage == nil: // a new leader has not heard of it yet
-				continue
+				x.Unknown = true
 			case !st.Up:
 				x.Lost, x.Leaves, x.Live = true, st.Replaced, st.PlacedBytes
 			}

@@ -70,7 +70,7 @@ func (s *Session) cluster(ctx context.Context, heard *hearing) (*health.Cluster,
 	defer wg.Wait()
 	nodes := make(chan []health.MetaNode, 1)
 	wg.Go(func() { nodes <- s.MetaViews(ctx) })
-	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volumes{Volumes: true}})
+	rep, err := s.Meta.Query(ctx, AssessedVolumes())
 	if err != nil {
 		w.Meta = <-nodes
 		w.Find(health.NoMetadata(err))
@@ -107,7 +107,7 @@ func (s *Session) cluster(ctx context.Context, heard *hearing) (*health.Cluster,
 	w.Volumes = slices.Grow(w.Volumes, len(rep.Volumes))
 	for i, v := range rep.Volumes {
 		rep.Volumes[i] = nil // there may be a million: not twice in memory
-		x := ViewVolume(v)
+		x := ViewVolume(assessed(v))
 		if st := said[v.HolderHost]; st != nil {
 			x.Merge(v, st)
 		}

@@ -5,8 +5,10 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/chunk/vault"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -231,7 +233,7 @@ type Pool struct {
 
 // Room is the part that metadata knows by itself, from heartbeats.
 type Room struct {
-	Capacity uint64 `json:"capacityBytes"` // of the stores in service
+	Capacity uint64 `json:"capacityBytes"` // of the stores that are in service and up
 	Used     uint64 `json:"usedBytes"`     // of them: segments in use
 	Free     uint64 `json:"freeBytes"`     // capacity - used
 	Logical  uint64 `json:"logicalBytes"`  // sizes of all volumes
@@ -294,7 +296,7 @@ func (s *Session) Room(ctx context.Context) (r Room, err error) {
 	for _, h := range hosts {
 		r.copyOn(h)
 		for _, st := range h.Stores {
-			if !st.Store.Retired {
+			if st.Up && !st.Store.Retired {
 				r.Capacity += st.Usage.GetCapacityBytes()
 				r.Used += st.Usage.GetUsedBytes()
 			}
@@ -322,9 +324,10 @@ func (s *Session) liveBytes(ctx context.Context, p *Pool) (map[uint64]uint64, er
 	}
 	live := map[uint64]uint64{}
 	for _, h := range hosts {
-		stores, retired := []*pb.StoreUsage{}, map[string]bool{}
+		stores, retired, down := []*pb.StoreUsage{}, map[string]bool{}, map[string]bool{}
 		p.copyOn(h)
 		for _, st := range h.Stores {
+			down[string(st.Store.Id)] = !st.Up
 			if retired[string(st.Store.Id)] = st.Store.Retired; st.Usage != nil {
 				stores = append(stores, st.Usage)
 			}
@@ -334,6 +337,9 @@ func (s *Session) liveBytes(ctx context.Context, p *Pool) (map[uint64]uint64, er
 			p.Silent = append(p.Silent, h.Host.Name)
 		} else {
 			stores = rep.Stores
+			for _, u := range stores { // newer than its last heartbeat
+				down[string(u.Store)] = u.State != "ok" && !strings.HasPrefix(u.State, store.NoRoom)
+			}
 			for _, u := range rep.Volumes {
 				live[u.VolumeId] += u.LiveBytes
 			}
@@ -343,8 +349,10 @@ func (s *Session) liveBytes(ctx context.Context, p *Pool) (map[uint64]uint64, er
 				p.Retired += u.LiveBytes
 				continue
 			}
-			p.Capacity += u.CapacityBytes
-			p.Used += u.UsedBytes
+			if !down[string(u.Store)] {
+				p.Capacity += u.CapacityBytes
+				p.Used += u.UsedBytes
+			}
 		}
 	}
 	return live, nil

@@ -6,6 +6,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -71,10 +72,12 @@ type Summary struct {
 
 // Counts are of volumes.
 type Counts struct {
-	All      int    `json:"all"`
-	Attached int    `json:"attached"`
-	Degraded int    `json:"degraded"` // with a copy that is not in sync
-	Logical  uint64 `json:"logicalBytes"`
+	All         int    `json:"all"`
+	Attached    int    `json:"attached"`
+	Healthy     int    `json:"healthy"`
+	Degraded    int    `json:"degraded"`
+	Unavailable int    `json:"unavailable"`
+	Logical     uint64 `json:"logicalBytes"`
 }
 
 func summary(ctx context.Context, s *admin.Session, _ none) (*Summary, error) {
@@ -89,12 +92,7 @@ func summary(ctx context.Context, s *admin.Session, _ none) (*Summary, error) {
 		if v.Holder != "" {
 			out.Volumes.Attached++
 		}
-		for _, m := range v.Members {
-			if !m.InSync {
-				out.Volumes.Degraded++
-				break
-			}
-		}
 	}
+	out.Volumes.Healthy, out.Volumes.Degraded, out.Volumes.Unavailable = w.Count(state.Healthy), w.Count(state.Degraded), w.Count(state.Unavailable)
 	return out, nil // without metadata the picture says so itself
 }

@@ -89,7 +89,7 @@ var volumeOps = []op{
 var errEnough = errors.New("the page is full")
 
 func volumes(ctx context.Context, s *admin.Session, in page) ([]health.Volume, error) {
-	q, out := admin.AllVolumes(), []health.Volume{}
+	q, out := admin.AssessedVolumes(), []health.Volume{}
 	if in.Deleted {
 		q = admin.DeletedVolumes()
 	}

@@ -89,7 +89,7 @@ func TestStatusOnBadDays(t *testing.T) {
 	n.writeTo("late", 3)
 	n.says(0, "healthy")
 	n.signal(syscall.SIGSTOP, "host-1")
-	n.says(1, "host host-1 is down", "attached there and without service: v", "--takeover")
+	n.says(2, "host host-1 is down", "attached there and without service: v", "--takeover", "2 volumes unavailable: attached on host-1, which is down")
 	n.ok("volume", "detach", "v", "--force")
 	n.signal(syscall.SIGCONT, "host-1")
 	n.writeTo("v", 3)

@@ -503,7 +503,7 @@ func TestGarbageHarmsOnlyItsSender(t *testing.T) {
 		}
 	}
 	tool(t, "qemu-io", "-f", "raw", uri, "-c", "write -P 1 0 64k", "-c", "read -P 1 0 64k")
-	if out := n.ok("status"); !strings.HasPrefix(out, "healthy\n- volumes with 1 replica instead of 3: v") {
+	if out := n.ok("status"); !strings.HasPrefix(out, "no failures; 1 volume degraded\n- volumes with 1 replica instead of 3: v") {
 		t.Errorf("after garbage:\n%s", out)
 	}
 }

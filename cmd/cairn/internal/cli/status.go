@@ -54,8 +54,8 @@ was found, as monitoring plugins do: 0 nothing or only what is good to know, 1 w
 }
 
 func printStatus(w *health.Cluster) error {
-	if len(w.Problems) == 0 {
-		fmt.Println("healthy")
+	if line := w.Headline(); line != "" {
+		fmt.Println(line)
 	}
 	for _, f := range w.Evidence {
 		printFinding(f)
@@ -89,9 +89,9 @@ func printStatus(w *health.Cluster) error {
 	fmt.Println()
 	var vols [][]string
 	for _, v := range w.Volumes {
-		vols = append(vols, []string{v.Name, ids.FormatSize(v.SizeBytes), ids.FormatSize(v.Allocated), v.State, units.Dash(v.Holder)})
+		vols = append(vols, []string{v.Name, ids.FormatSize(v.SizeBytes), ids.FormatSize(v.Allocated), v.State, units.Dash(v.Holder), v.Health})
 	}
-	return output.Table([]string{"VOLUME", "SIZE", "ALLOCATED", "STATE", "ATTACHED ON"}, vols)
+	return output.Table([]string{"VOLUME", "SIZE", "ALLOCATED", "STATE", "ATTACHED ON", "HEALTH"}, vols)
 }
 
 func printWork(all []health.Work) error {

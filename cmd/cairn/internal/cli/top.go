@@ -25,6 +25,7 @@ import (
 // topLine is one volume as `cairn top -o json` shows it.
 type topLine struct {
 	Volume string `json:"volume"`
+	Health string `json:"health"`
 	history.Rate
 }
 
@@ -85,8 +86,14 @@ func top(ctx context.Context, s *admin.Session, out *output.Flag, every time.Dur
 		if now, err = s.Activity(ctx); err != nil {
 			return err
 		}
-		lines := busiest(before.Counts, now.Counts, time.Since(at))
-		if before, at = now, time.Now(); !live {
+		took := time.Since(at)
+		at = time.Now()
+		var health map[string]string
+		if health, err = s.AttachedHealth(ctx); err != nil {
+			return err
+		}
+		lines := busiest(health, before.Counts, now.Counts, took)
+		if before = now; !live {
 			return out.Show(lines, topHeader, topRows(lines, len(lines)))
 		}
 		_, height, terr := term.GetSize(int(os.Stdout.Fd()))
@@ -101,12 +108,12 @@ func top(ctx context.Context, s *admin.Session, out *output.Flag, every time.Dur
 	return err
 }
 
-var topHeader = []string{"VOLUME", "READS/S", "READ", "TAKE", "WRITES/S", "WRITTEN", "TAKE"}
+var topHeader = []string{"VOLUME", "READS/S", "READ", "TAKE", "WRITES/S", "WRITTEN", "TAKE", "HEALTH"}
 
 func topRows(lines []topLine, most int) (rows [][]string) {
 	for _, l := range lines[:min(most, len(lines))] {
 		rows = append(rows, []string{l.Volume, fmt.Sprintf("%.0f", l.Reads), ids.FormatSize(uint64(l.ReadBytes)) + "/s", formatUs(uint64(l.ReadUs)),
-			fmt.Sprintf("%.0f", l.Writes), ids.FormatSize(uint64(l.WriteBytes)) + "/s", formatUs(uint64(l.WriteUs))})
+			fmt.Sprintf("%.0f", l.Writes), ids.FormatSize(uint64(l.WriteBytes)) + "/s", formatUs(uint64(l.WriteUs)), l.Health})
 	}
 	return rows
 }
@@ -119,15 +126,16 @@ func total(lines []topLine) (sum history.Rate) {
 	return sum
 }
 
-// busiest are the volumes that are attached, those with most requests first.
-func busiest(before, now map[string]history.Counts, took time.Duration) []topLine {
+// busiest are the volumes that are attached, those with most requests first. One whose
+// host does not answer is listed with its health and no requests.
+func busiest(health map[string]string, before, now map[string]history.Counts, took time.Duration) []topLine {
 	lines := []topLine{}
-	for _, name := range slices.Sorted(maps.Keys(now)) {
+	for _, name := range slices.Sorted(maps.Keys(health)) {
 		was, seen := before[name]
 		if !seen {
 			was = now[name] // attached meanwhile
 		}
-		lines = append(lines, topLine{name, now[name].Since(was, time.Now().Unix(), took.Seconds())})
+		lines = append(lines, topLine{name, health[name], now[name].Since(was, time.Now().Unix(), took.Seconds())})
 	}
 	slices.SortStableFunc(lines, func(a, b topLine) int {
 		return cmp.Or(cmp.Compare(b.Reads+b.Writes, a.Reads+a.Writes), strings.Compare(a.Volume, b.Volume))

@@ -123,7 +123,7 @@ func volumeList(c *command.Cluster) *cobra.Command {
 	cmd := out.On(&cobra.Command{
 		Example: "  cairn volume ls\n  cairn volume ls db web\n  cairn volume ls --deleted -o json",
 		Use:     "ls [NAME…]", Aliases: []string{"list"}, Short: "List the volumes, or those named", Args: cobra.ArbitraryArgs,
-		Long: "List the volumes, or those of the named ones that are there. Only metadata is asked;\n`cairn volume show` asks the hosts too.",
+		Long: "List the volumes, or those of the named ones that are there. HEALTH is healthy, degraded or\nunavailable; `cairn volume show` and -o json give the reason. Only the metadata is asked;\n`cairn volume show` asks the hosts too.",
 		RunE: c.Run(command.Long, func(ctx context.Context, s *admin.Session, names []string) error {
 			if deleted && len(names) > 0 {
 				return command.Usagef("--deleted lists all that can be had back: leave out the names")
@@ -131,7 +131,7 @@ func volumeList(c *command.Cluster) *cobra.Command {
 			if deleted {
 				return listDeleted(ctx, s, &out)
 			}
-			l := out.List("NAME", "SIZE", "ALLOCATED", "REPLICAS", "STATE", "ATTACHED ON")
+			l := out.List("NAME", "SIZE", "ALLOCATED", "REPLICAS", "STATE", "ATTACHED ON", "HEALTH")
 			aside := 0
 			err := l.End(s.EachNamed(ctx, names, func(v *pb.Volume) error {
 				if !all && len(names) == 0 && !out.JSON() && admin.OfImages(v) {
@@ -139,7 +139,7 @@ func volumeList(c *command.Cluster) *cobra.Command {
 					return nil
 				}
 				w := admin.ViewVolume(v)
-				l.Add(w, w.Name, ids.FormatSize(w.SizeBytes), ids.FormatSize(w.Allocated), fmt.Sprint(w.Replicas), w.State, w.HolderText())
+				l.Add(w, w.Name, ids.FormatSize(w.SizeBytes), ids.FormatSize(w.Allocated), fmt.Sprint(w.Replicas), w.State, w.HolderText(), w.Health)
 				return nil
 			}))
 			if err == nil && aside > 0 {
@@ -173,7 +173,7 @@ func volumeShow(c *command.Cluster) *cobra.Command {
 				return err
 			}
 			rows := [][]string{{"name", w.Name}, {"size", ids.FormatSize(w.SizeBytes)}, {"allocated", ids.FormatSize(w.Allocated)},
-				{"replicas", copiesOf(fmt.Sprint(w.Replicas), w.Wanted, w.Domain)}, {"state", w.State}, {"attached on", w.HolderText()},
+				{"replicas", copiesOf(fmt.Sprint(w.Replicas), w.Wanted, w.Domain)}, {"state", w.State}, {"health", w.HealthText()}, {"attached on", w.HolderText()},
 				{"uri", units.Dash(w.URI)}, {"epoch, revision", fmt.Sprintf("%d, %d", w.Epoch, w.Revision)}, {"created", w.Created}}
 			rows = append(rows, w.AdminRows()...)
 			if len(w.Snapshots) > 0 {

@@ -72,7 +72,7 @@ const (
 func Findings(w *Cluster, now time.Time) (out []Finding) {
 	w.rooms = map[string]room{}
 	defer func() { w.rooms = nil }()
-	out = append(out, metaHealth(w.Meta)...)
+	out = append(out, metaHealth(w)...)
 	out = append(out, clockHealth(w)...)
 	out = append(out, programHealth(w)...)
 	out = append(out, keyHealth(w)...)
@@ -91,12 +91,7 @@ func Findings(w *Cluster, now time.Time) (out []Finding) {
 	}
 	out = append(out, spaceHealth(w)...)
 	out = append(out, wantingHealth(w)...)
-	away := w.away(now)
-	for _, v := range w.Volumes {
-		out = append(out, serviceHealth(v, w.room(v), now)...)
-		out = append(out, badHealth(v, away)...)
-		out = append(out, volumeHealth(v, away, w.room(v))...)
-	}
+	out = append(out, volumeFindings(w, now)...)
 	for _, d := range w.DownVMs {
 		out = append(out, d.finding())
 	}
@@ -114,7 +109,8 @@ func Findings(w *Cluster, now time.Time) (out []Finding) {
 	return out
 }
 
-func metaHealth(ms []MetaNode) (out []Finding) {
+func metaHealth(w *Cluster) (out []Finding) {
+	ms, announced := w.Meta, true // all that do not answer are in maintenance
 	voters, up, newest, uses := 0, 0, uint32(0), uint32(0)
 	var silent, older, since []string
 	for _, m := range ms {
@@ -129,7 +125,7 @@ func metaHealth(ms []MetaNode) (out []Finding) {
 		}
 		voters++
 		if m.State == "unreachable" {
-			silent = append(silent, name)
+			silent, announced = append(silent, name), announced && w.inMaintenance(m)
 			m.Heard = cmp.Or(m.Heard, "some time before the leader was elected")
 			if !slices.Contains(since, m.Heard) {
 				since = append(since, m.Heard)
@@ -167,8 +163,12 @@ func metaHealth(ms []MetaNode) (out []Finding) {
 		if left < 0 {
 			means = "nothing can be changed; guests go on while every store with a copy answers"
 		}
-		out = append(out, Finding{Severity: sev, What: fmt.Sprintf("metadata node %s does not answer: %d of %d do", strings.Join(silent, ", "), up, voters), Since: strings.Join(since, ", "), Means: means,
-			Next: "start it again; if its machine is lost, `cairn meta add --replace`"})
+		f := Finding{Severity: sev, What: fmt.Sprintf("metadata node %s does not answer: %d of %d do", strings.Join(silent, ", "), up, voters), Since: strings.Join(since, ", "), Means: means,
+			Next: "start it again; if its machine is lost, `cairn meta add --replace`"}
+		if announced && left >= 0 {
+			f.Severity, f.What, f.Next = Notice, f.What+"; its machine is in maintenance", "it rejoins when its machine is back; take no other machine down until then"
+		}
+		out = append(out, f)
 	}
 	return out
 }
@@ -216,8 +216,8 @@ func hostHealth(w *Cluster, h Host, now time.Time) (out []Finding) {
 		return out
 	}
 	if h.Silent {
-		out = append(out, Finding{Severity: Warning, What: fmt.Sprintf("host %s sends heartbeats and does not answer this machine at %s within %v", h.Name, h.Control, HostWait),
-			Means: "what it does for its volumes is not known here, and commands on it fail", Next: "see whether its process hangs (its log), and whether this machine reaches that address"})
+		out = append(out, h.announced(Finding{Severity: Warning, What: fmt.Sprintf("host %s sends heartbeats and does not answer this machine at %s within %v", h.Name, h.Control, HostWait),
+			Means: "what it does for its volumes is not known here, and commands on it fail", Next: "see whether its process hangs (its log), and whether this machine reaches that address"}))
 	}
 	if h.VMsOpen != "" {
 		out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("VMs are not isolated from host %s: %s", h.Name, h.VMsOpen),
@@ -541,7 +541,10 @@ func volumeHealth(v Volume, away map[string]awayStore, r room) []Finding {
 	if len(missing) == 0 {
 		return out
 	}
-	left := int(v.Replicas) - len(missing)
+	left := int(v.Replicas) - len(missing) // if one chunk is on all of them
+	if h := v.assessed; h != nil && h.State != Unknown {
+		left, expected = int(min(h.ReplicasLeft, v.Replicas-1)), expected || h.Expected
+	}
 	f := Finding{Severity: Warning, What: fmt.Sprintf("volume %s: %d of its %d stores are out of sync or away (%s)", v.Name, len(missing), len(v.Members), units.Some(missing)), Since: "a time that was not noted"}
 	if oldest > 0 {
 		f.Since = units.Time(oldest)

@@ -60,7 +60,7 @@ func spaceHealth(w *Cluster) (out []Finding) {
 	var watched time.Duration
 	for _, h := range w.Hosts {
 		for _, s := range h.Stores {
-			if s.Retired || s.Capacity == 0 || s.State == "down" && s.Used == 0 { // of one that is away nothing is known: it is not empty for that
+			if s.Retired || s.Capacity == 0 || s.State != "ok" && !s.noRoom() { // the space of one that is down cannot be used
 				continue
 			}
 			used, live, capacity, rate = used+s.Used, live+s.Live, capacity+s.Capacity, rate+s.FillRate

@@ -2,6 +2,7 @@ package health
 
 import (
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
@@ -62,6 +63,11 @@ type Volume struct {
 	StallUs   uint64   `json:"maxWriteStallUs"` // longest a write has waited since the attach
 	Members   []Member `json:"members"`
 
+	// Of lists and `volume show`; absent for deleted volumes and in the results of commands.
+	Health       string `json:"health,omitempty"`       // healthy, degraded, unavailable; Unknown
+	HealthReason string `json:"healthReason,omitempty"` // why it is not healthy
+	assessed     *pb.VolumeHealth
+
 	Tenant   string            `json:"tenant,omitempty"`
 	Tags     map[string]string `json:"tags,omitempty"`
 	Thick    bool              `json:"thick"`
@@ -87,6 +93,7 @@ type Volume struct {
 func (w *Volume) Admin(v *pb.Volume) {
 	w.Tenant, w.Tags, w.Thick, w.Shrunk, w.Key, w.Closed = v.Tenant, v.Tags, v.Thick, v.ShrunkFrom, v.WrappedBy, v.RestoredUnixNs > 0
 	w.Client, w.Unleased = v.Client, v.Unleased
+	w.Health, w.HealthReason, w.assessed = v.Health.GetState(), v.Health.GetReason(), v.Health
 	if q := v.Qos; q != nil {
 		w.Qos = &QoS{q.IopsMax, q.BytesPerSecondMax, q.BurstMs, q.IopsMin, q.BytesPerSecondMin}
 	}
@@ -159,6 +166,11 @@ func (w *Volume) Merge(v *pb.Volume, st *pb.HostStatusReply) {
 		w.erred, w.erredAt, w.erredBy = a.Errors, a.ErrorUnixNs, a.Error
 		if a.State != "serving" {
 			w.State = a.State
+		}
+		if !strings.HasPrefix(a.State, "serving") {
+			w.notServed(a.State)
+		} else if a.FullWrites > 0 {
+			w.notServed("writes wait for space on " + strings.Join(a.FullOn, ", "))
 		}
 		for _, r := range a.Replicas {
 			for i := range w.Members {

@@ -17,6 +17,7 @@ type Store struct {
 	Lost     bool   // it is not up
 	Leaves   bool   // it is retired, or its host is drained; lost: its chunks are being made elsewhere
 	Live     uint64 // bytes on it; lost: of the chunks that count on it, each taken whole
+	Unknown  bool   // it exists, and nothing else is known of it at the moment
 }
 
 // Rebuild is a copy that catches up or a store that is emptied or rebuilt, now or earlier.
@@ -111,13 +112,21 @@ func (l *Log) Copies(now int64, out []Copy, known func(volume string) bool) {
 	}
 }
 
-// Stores notes what is on the stores at a moment.
+// Stores notes what is on all stores of the cluster at a moment.
 func (l *Log) Stores(now int64, all []Store) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	for i := range l.rebuilds {
+		// A store can be removed only when it has no replica left, which may be between two looks.
+		if r := &l.rebuilds[i]; r.State == "running" && r.Volume == "" && !slices.ContainsFunc(all, func(s Store) bool { return s.ID == r.Store }) {
+			r.Bytes += r.LeftBytes
+			r.end("done", now)
+		}
+	}
 	for _, s := range all {
 		r := l.running("", s.ID)
 		switch {
+		case s.Unknown:
 		case r == nil && s.Leaves && s.Live > 0:
 			l.add(Rebuild{Host: s.Host, Store: s.ID, Lost: s.Lost, Began: now, LeftBytes: s.Live})
 		case r == nil:

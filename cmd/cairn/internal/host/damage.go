@@ -55,12 +55,23 @@ func stopped(s *hostStore) string {
 	return ""
 }
 
+// noteDamage keeps for heartbeats which volumes have unreadable blocks. A heartbeat does not
+// look itself: that may wait for the disk.
+func (s *hostStore) noteDamage() {
+	var volumes []uint64
+	for _, b := range badCounts(s) {
+		volumes = append(volumes, b.VolumeId)
+	}
+	s.damaged.Store(&volumes)
+}
+
 // tellDamage puts into the log, and into the cluster's events, what verifications of
 // this host's stores find, and that one has stopped.
 func (h *Host) tellDamage(ctx context.Context) {
 	told, sums := make([]scrubNews, len(h.stores)), make([]uint64, len(h.stores))
 	for linux.Sleep(ctx, time.Second); ctx.Err() == nil; linux.Sleep(ctx, time.Second) {
 		for i, s := range h.stores {
+			s.noteDamage()
 			if n := s.ChecksumErrors(); n > sums[i] {
 				h.log.Warn("blocks of a store fail their checksums", "store", s.ID().Short(), "blocks", n-sums[i])
 				sums[i] = n

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/mount"
@@ -21,6 +22,8 @@ const stepEvery = 100 * time.Millisecond
 type hostStore struct {
 	*mount.Store
 	class string // fast, slow; "": fast
+
+	damaged atomic.Pointer[[]uint64] // volumes with unreadable blocks, by id; nil: not looked for yet
 }
 
 // openStores opens every store, making those that do not exist. One that cannot
@@ -50,7 +53,7 @@ func (h *Host) openStores() error {
 		if note := s.Usage().Note; note != "" {
 			h.log.Warn("a store was found damaged", "store", s.ID().Short(), "what", note)
 		}
-		h.stores = append(h.stores, &hostStore{s, sc.Class})
+		h.stores = append(h.stores, &hostStore{Store: s, class: sc.Class})
 		h.undo = append(h.undo, s.Close)
 	}
 	if len(h.stores) == 0 {

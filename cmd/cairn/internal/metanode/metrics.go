@@ -7,6 +7,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/metrics"
 	"github.com/cairnstore/cairn/meta/leader"
+	"github.com/cairnstore/cairn/meta/state"
 )
 
 func metaMetrics(m *Node) metrics.Collect {
@@ -25,6 +26,9 @@ func metaMetrics(m *Node) metrics.Collect {
 		}
 		for state, v := range map[string]int{"there": k.Volumes, "deleted": k.Deleted, "attached": k.Attached, "degraded": k.Degraded, "last_copy": k.LastCopy, "unserved": k.Unserved} {
 			emit(metrics.ClusterVolumes.Of(float64(v), state))
+		}
+		for _, health := range []string{state.Healthy, state.Degraded, state.Unavailable} {
+			emit(metrics.ClusterHealth.Of(float64(k.Health[health]), health))
 		}
 		for _, state := range leader.VMDoes {
 			emit(metrics.ClusterVMs.Of(float64(k.VMs[state]), state))

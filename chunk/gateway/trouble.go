@@ -1,0 +1,70 @@
+package gateway
+
+import (
+	"cmp"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/cairnstore/cairn/chunk/volume"
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// troubleAfter is how long a trouble lasts before heartbeats report it. Every attach,
+// hand-over and exclusion passes through states in which requests wait for a moment.
+const troubleAfter = time.Second
+
+// troubled is what the heartbeat remembers of a volume's trouble.
+type troubled struct {
+	since    time.Duration // of the first heartbeat that saw it; 0: the last one saw none. The renewal's alone
+	reported atomic.Bool   // by the last heartbeat
+}
+
+// troubles lists the attached volumes that are not served, or not with all in-sync
+// replicas. The metadata leader computes their health from it.
+func (g *Gateway) troubles(now time.Duration) (out []*pb.VolumeTrouble) {
+	for _, v := range g.Volumes() {
+		t := troubleOf(v.Info())
+		if t == nil {
+			v.troubled.since = 0
+		} else {
+			v.troubled.since = cmp.Or(v.troubled.since, now)
+		}
+		report := t != nil && now-v.troubled.since >= troubleAfter
+		if v.troubled.reported.Store(report); report {
+			t.VolumeId = uint64(v.id)
+			out = append(out, t)
+		}
+	}
+	return out
+}
+
+// troubleOf says what is wrong with an engine; nil: nothing.
+func troubleOf(in volume.Info) *pb.VolumeTrouble {
+	var why string
+	var unreachable [][]byte
+	switch {
+	case in.State != volume.Serving:
+		why = cmp.Or(in.Why, in.State.String())
+	case in.Why != "":
+		why = in.Why
+	case in.Full > 0:
+		why = "writes wait for space on " + strings.Join(in.FullOn, ", ")
+	}
+	for _, r := range in.Replicas {
+		if r.State == "lost" {
+			unreachable = append(unreachable, r.Store[:])
+		}
+	}
+	if why == "" && unreachable == nil {
+		return nil
+	}
+	return &pb.VolumeTrouble{NotServing: strings.ToValidUTF8(why, "?"), Unreachable: unreachable}
+}
+
+// serves withdraws a reported trouble without waiting for the next heartbeat.
+func (v *Volume) serves() {
+	if v.troubled.reported.Load() {
+		v.g.RenewNow()
+	}
+}

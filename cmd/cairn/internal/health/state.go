@@ -1,0 +1,136 @@
+package health
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// A volume's health comes from the metadata leader (meta/leader/health.go). This file turns
+// it into findings, so that the exit status of `cairn status` is never better than the
+// health of the worst volume.
+
+// Unknown is the health of all volumes while the metadata leader is too old to compute it.
+const Unknown = "unknown"
+
+// NotAssessed stands in for the assessment that an older metadata leader does not give.
+func NotAssessed() *pb.VolumeHealth {
+	return &pb.VolumeHealth{State: Unknown, Reason: "the metadata leader runs an older version, which does not compute volume health"}
+}
+
+// HealthText is the health with its reason.
+func (w *Volume) HealthText() string {
+	if w.HealthReason == "" {
+		return w.Health
+	}
+	return w.Health + ": " + w.HealthReason
+}
+
+// notServed takes a host's direct answer, which is newer than its last heartbeat.
+func (w *Volume) notServed(why string) {
+	if w.Health != state.Unavailable {
+		w.Health, w.HealthReason = state.Unavailable, "attached on "+w.Holder+", which does not serve it: "+why
+	}
+}
+
+// Count is the number of volumes in one state of health.
+func (w *Cluster) Count(health string) (n int) {
+	for i := range w.Volumes {
+		if w.Volumes[i].Health == health {
+			n++
+		}
+	}
+	return n
+}
+
+// Headline is the first line of `cairn status`; "": findings speak for themselves.
+func (w *Cluster) Headline() string {
+	switch degraded := w.Count(state.Degraded); {
+	case len(w.Problems) > 0:
+		return ""
+	case degraded > 0:
+		return "no failures; " + units.Count(degraded, "volume") + " degraded"
+	}
+	return state.Healthy
+}
+
+// volumeFindings gives the findings of all volumes. Those that share a state and its reason
+// get one finding together; details of single volumes follow.
+func volumeFindings(w *Cluster, now time.Time) []Finding {
+	type group struct {
+		health, reason, severity string
+		cause                    pb.VolumeHealth_Cause
+	}
+	var order []group
+	var details []Finding
+	names, away, down := map[group][]string{}, w.away(now), map[string]bool{}
+	for _, h := range w.Hosts {
+		down[h.Name] = !h.Up
+	}
+	for _, v := range w.Volumes {
+		own := slices.Concat(serviceHealth(v, w.room(v), now), badHealth(v, away), volumeHealth(v, away, w.room(v)))
+		details = append(details, own...)
+		h := v.assessed
+		if h.GetState() == Unknown && down[v.Holder] { // that much is known without the leader
+			h = &pb.VolumeHealth{State: state.Unavailable, Cause: pb.VolumeHealth_UNSERVED, Reason: "attached on " + v.Holder + ", which is down"}
+		}
+		if severity := severityOf(h, own); severity != "" {
+			g := group{h.State, h.Reason, severity, h.Cause}
+			if names[g] == nil {
+				order = append(order, g)
+			}
+			names[g] = append(names[g], v.Name)
+		}
+	}
+	var out []Finding
+	for _, g := range order {
+		f := Finding{Severity: g.severity, What: fmt.Sprintf("%s %s: %s", units.Count(len(names[g]), "volume"), g.health, g.reason), Next: remedy(g.cause, names[g][0])}
+		switch g.health {
+		case state.Unavailable:
+			f.Means = "reads or writes wait or fail: " + units.Some(names[g])
+		case state.Degraded:
+			f.Means = "usable, with less redundancy: " + units.Some(names[g])
+		case Unknown:
+			f.What, f.Next = g.reason, "upgrade the metadata nodes"
+		}
+		out = append(out, f)
+	}
+	return append(out, details...)
+}
+
+// severityOf is the severity of the finding that a volume's health needs in addition to
+// its detailed findings; "": none.
+func severityOf(h *pb.VolumeHealth, details []Finding) string {
+	severity := Warning
+	switch {
+	case h == nil || h.State == state.Healthy:
+		return ""
+	case h.State == Unknown:
+		return Info
+	case h.Cause == pb.VolumeHealth_CLOSED, h.Cause == pb.VolumeHealth_WANTED: // closedHealth and wantingHealth report these
+		return ""
+	case h.State == state.Unavailable:
+		return Critical
+	case h.Expected:
+		severity = Notice
+	}
+	if h.Cause != pb.VolumeHealth_ORIGIN && slices.ContainsFunc(details, func(f Finding) bool { return Rank(f.Severity) >= Rank(severity) }) {
+		return ""
+	}
+	return severity
+}
+
+// remedy says what to do, with one of the volumes as the example.
+func remedy(cause pb.VolumeHealth_Cause, volume string) string {
+	return cmp.Or(map[pb.VolumeHealth_Cause]string{
+		pb.VolumeHealth_UNSERVED: "service resumes when the cause is gone; `cairn volume attach " + volume + " --takeover --host HOST` serves it on another host",
+		pb.VolumeHealth_KEY:      "start a host that has the key, or add it to a running host as a [[key]]",
+		pb.VolumeHealth_ORIGIN:   "a clone reads from its origin's replicas: bring those back; `cairn volume show " + volume + "` names the origin",
+		pb.VolumeHealth_DAMAGE:   "`cairn volume show " + volume + "` names the stores, and `cairn store show` lists their damaged blocks",
+	}[cause], "replicas resync automatically while their stores are up; `cairn volume show "+volume+"` lists them")
+}

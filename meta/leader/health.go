@@ -1,0 +1,272 @@
+package leader
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// Volume health is computed here and nowhere else; commands, metrics, the API and the
+// console show the result. The leader is the one place that has all the evidence: where
+// each chunk's replicas are and which are in sync (the state), and which hosts, stores and
+// attachments work (heartbeats). Evidence is as old as the last heartbeat, at most upFor.
+
+// attachGrace is how long a host's own attach counts as evidence that it serves the
+// volume. After that, its heartbeat must renew the volume's lease.
+const attachGrace = 5 * time.Second
+
+// Assessor computes the health of volumes from the heartbeats of one moment. It is not
+// safe for concurrent use.
+type Assessor struct {
+	// ForTenant leaves out what hosts report in their own words: that may name their files.
+	ForTenant bool
+
+	term    *Term
+	now     time.Duration
+	hosts   map[string]hostEvidence
+	stores  map[string]storeEvidence // by the 16 bytes of the id
+	storeUp bool                     // at least one store is
+	keyed   []string                 // of the hosts that are up, one for each distinct set of keys
+	origins map[uint64]replication   // of the origins seen so far
+}
+
+type hostEvidence struct {
+	beat        *beat // nil: the host is down
+	maintenance bool
+}
+
+type storeEvidence struct {
+	up      bool
+	damaged []uint64 // volumes with unreadable blocks, sorted
+}
+
+// Assessor collects the current evidence. It fails with status.Unavailable while a new
+// leader still expects a host's first heartbeat, which takes at most upFor: a guess would
+// either hide a dead host or raise an alarm at every election.
+func (t *Term) Assessor(kv state.KV, now time.Duration) (*Assessor, error) {
+	a := &Assessor{term: t, now: now, hosts: map[string]hostEvidence{}, stores: map[string]storeEvidence{}, origins: map[uint64]replication{}}
+	keySets := map[string]bool{}
+	for _, h := range state.Hosts(kv) {
+		b, up := t.host(h.Name, now)
+		if b == nil && up && t.silentFor(h.Name, now) < upFor {
+			return nil, status.Errorf(status.Unavailable, "the metadata leader was just elected and has not heard from host %s yet: retry in %v", h.Name, upFor)
+		}
+		if !up {
+			b = nil
+		}
+		a.hosts[h.Name] = hostEvidence{b, state.Away(h)}
+		if keys := fmt.Sprint(h.KeepsTags, h.Wraps); b != nil && !keySets[keys] {
+			keySets[keys], a.keyed = true, append(a.keyed, h.Name)
+		}
+	}
+	for _, s := range state.Stores(kv) {
+		b := a.hosts[s.Host].beat
+		u, up := storeUp(b, b != nil, s.Id)
+		a.stores[string(s.Id)] = storeEvidence{up, u.GetDamagedVolumes()}
+		a.storeUp = a.storeUp || up
+	}
+	return a, nil
+}
+
+// Health assesses one volume. It reads the volume's layouts, not its chunks, and each
+// origin once for all its clones.
+func (a *Assessor) Health(kv state.KV, v *pb.Volume) *pb.VolumeHealth {
+	var trouble *pb.VolumeTrouble
+	attached := v.HolderSession != "" && !v.Maintenance // a repair session serves no client
+	if b := a.hosts[v.HolderHost].beat; attached && b != nil {
+		trouble = b.troubles[v.Id]
+	}
+	own := a.replication(kv, v, trouble.GetUnreachable())
+	origin := a.worstOrigin(kv, v)
+	unserved := ""
+	if attached {
+		unserved = a.unserved(v, trouble)
+	}
+	is := func(health string, cause pb.VolumeHealth_Cause, reason string) *pb.VolumeHealth {
+		return &pb.VolumeHealth{State: health, Cause: cause, Reason: reason, ReplicasLeft: uint32(own.left)}
+	}
+	switch {
+	case unserved != "":
+		return is(state.Unavailable, pb.VolumeHealth_UNSERVED, unserved)
+	case own.left == 0:
+		return is(state.Unavailable, pb.VolumeHealth_REPLICAS, own.String())
+	case own.needed > 0:
+		return is(state.Unavailable, pb.VolumeHealth_REPLICAS, fmt.Sprintf("%s; writes need %d", own, own.needed))
+	case v.Origin != nil && origin.left == 0:
+		return is(state.Unavailable, pb.VolumeHealth_ORIGIN, "the origin of the clone has "+origin.String())
+	case !attached && !a.opens(kv, v):
+		return is(state.Unavailable, pb.VolumeHealth_KEY, "no host that is up has the encryption key")
+	case own.damagedOn != "" && own.left == 1:
+		return is(state.Unavailable, pb.VolumeHealth_DAMAGE, "the only replica, on "+own.damagedOn+", has unreadable blocks")
+	case v.RestoredUnixNs > 0:
+		return is(state.Unavailable, pb.VolumeHealth_CLOSED, "restored from a metadata backup, and closed until `cairn volume trust`")
+	}
+	// Degraded. What needs attention is named before what is expected.
+	var found []*pb.VolumeHealth
+	degraded := func(applies, expected bool, cause pb.VolumeHealth_Cause, reason func() string) {
+		if applies {
+			h := is(state.Degraded, cause, reason())
+			h.Expected = expected
+			found = append(found, h)
+		}
+	}
+	degraded(own.lacks(), !own.unplanned, pb.VolumeHealth_REPLICAS, own.String)
+	degraded(own.damagedOn != "", false, pb.VolumeHealth_DAMAGE, func() string { return "the replica on " + own.damagedOn + " has unreadable blocks" })
+	degraded(origin.lacks(), !origin.unplanned, pb.VolumeHealth_ORIGIN, func() string { return "the origin of the clone has " + origin.String() })
+	degraded(origin.damagedOn != "", false, pb.VolumeHealth_ORIGIN, func() string { return "the origin of the clone has unreadable blocks on " + origin.damagedOn })
+	degraded(v.ReplicasWanted > v.Replicas, true, pb.VolumeHealth_WANTED, func() string {
+		return fmt.Sprintf("%d of %d replicas: the others are created when more failure domains have space", v.Replicas, v.ReplicasWanted)
+	})
+	if len(found) == 0 {
+		return is(state.Healthy, pb.VolumeHealth_NONE, "")
+	}
+	return found[max(0, slices.IndexFunc(found, func(h *pb.VolumeHealth) bool { return !h.Expected }))]
+}
+
+// unserved says why the host that has a volume attached does not serve it; "": it does.
+func (a *Assessor) unserved(v *pb.Volume, trouble *pb.VolumeTrouble) string {
+	host, leases := a.hosts[v.HolderHost], a.term.leases
+	on := "attached on " + v.HolderHost
+	switch why := trouble.GetNotServing(); {
+	case host.beat == nil && host.maintenance:
+		return on + ", which is down for maintenance"
+	case host.beat == nil:
+		return on + ", which is down"
+	case why != "" && a.ForTenant:
+		return on + ", which does not serve it"
+	case why != "":
+		return on + ", which does not serve it: " + why
+	case host.beat.session != v.HolderSession:
+		return on + ", which restarted and has not attached it again"
+	case host.beat.held[v.Id]:
+		return ""
+	case leases.clear(v) > a.now:
+		return on + ", which waits for the lease of the previous host to expire"
+	case leases.held(v, a.now) > 0 && time.Duration(a.term.cfg.Today(a.now)-v.AttachedUnixNs).Abs() < attachGrace:
+		return ""
+	}
+	return on + ", which does not serve it"
+}
+
+// opens reports whether a host that is up has the keys of a volume and its origins.
+func (a *Assessor) opens(kv state.KV, v *pb.Volume) bool {
+	return v.WrappedBy == "" && v.Origin == nil || slices.ContainsFunc(a.keyed, func(host string) bool { return state.MayOpen(kv, v, host) })
+}
+
+// replication is the state of one volume's replicas.
+type replication struct {
+	left, wanted int      // reachable in-sync replicas of the chunk that has fewest, and how many it should have
+	needed       int      // > 0: writes to a chunk wait until so many replicas are reachable
+	missing      []string // why replicas do not count, each reason once
+	unplanned    bool     // announced maintenance does not explain all of them
+	damagedOn    string   // a host whose replica has unreadable blocks
+}
+
+func (r replication) lacks() bool { return len(r.missing) > 0 }
+
+// reasonsShown bounds the length of a reason.
+const reasonsShown = 3
+
+func (r replication) String() string {
+	why := strings.Join(r.missing[:min(len(r.missing), reasonsShown)], ", ")
+	if more := len(r.missing) - reasonsShown; more > 0 {
+		why += fmt.Sprintf(" and %d more", more)
+	}
+	return fmt.Sprintf("%d of %d replicas reachable and in sync (%s)", r.left, r.wanted, why)
+}
+
+func (r *replication) miss(why string, planned bool) {
+	if r.unplanned = r.unplanned || !planned; !slices.Contains(r.missing, why) {
+		r.missing = append(r.missing, why)
+	}
+}
+
+// minInSync is how many in-sync replicas of n a gateway keeps: it excludes no replica
+// below that, and its writes wait (MinInSync of chunk/volume).
+func minInSync(n int) int { return (n + 1) / 2 }
+
+// replication counts a volume's replicas, chunk by chunk. unreachable are stores that its
+// gateway does not reach, whatever their own hosts report.
+func (a *Assessor) replication(kv state.KV, v *pb.Volume, unreachable [][]byte) replication {
+	r := replication{left: int(v.Replicas), wanted: int(v.Replicas)}
+	if len(v.Members) == 0 { // nothing was written yet
+		if !a.storeUp {
+			r.left = 0
+			r.miss("no store is up", false)
+		}
+		return r
+	}
+	good, awaited := map[string]bool{}, map[string]bool{} // awaited: in sync and unreachable
+	for _, m := range v.Members {
+		id := string(m.Store)
+		why := a.absent(m, unreachable)
+		if good[id], awaited[id] = why == "", why != "" && m.InSync; why != "" {
+			r.miss(why, a.hosts[m.Host].maintenance)
+		} else if _, is := slices.BinarySearch(a.stores[id].damaged, v.Id); is {
+			r.damagedOn = m.Host
+		}
+	}
+	for _, stores := range state.ReplicaSets(kv, v, func(store []byte) bool { return good[string(store)] }) {
+		left, waits := 0, false
+		for _, id := range stores {
+			if waits = waits || awaited[string(id)]; good[string(id)] {
+				left++
+			}
+		}
+		if r.left = min(r.left, left); waits && left < minInSync(len(stores)) {
+			r.needed = max(r.needed, minInSync(len(stores)))
+		}
+		if len(stores) < r.wanted {
+			r.miss("the others are being created", false)
+		}
+	}
+	return r
+}
+
+// absent says why a member's replicas do not count; "": they do.
+func (a *Assessor) absent(m *pb.Member, unreachable [][]byte) string {
+	switch host := a.hosts[m.Host]; {
+	case host.beat == nil && host.maintenance:
+		return m.Host + " is down for maintenance"
+	case host.beat == nil:
+		return m.Host + " is down"
+	case !a.stores[string(m.Store)].up:
+		return "a store on " + m.Host + " is down"
+	case !m.InSync:
+		return m.Host + " is out of sync"
+	case slices.ContainsFunc(unreachable, func(id []byte) bool { return string(id) == string(m.Store) }):
+		return "the gateway does not reach " + m.Host
+	}
+	return ""
+}
+
+// worstOrigin is the replication of the origin that has fewest replicas left, of all that a
+// clone reads through. All chunks of an origin count, also those that the clone has
+// overwritten: the metadata does not know which blocks a layer has.
+func (a *Assessor) worstOrigin(kv state.KV, v *pb.Volume) replication {
+	if v.GetOrigin() == nil {
+		return replication{}
+	}
+	id := v.Origin.VolumeId
+	if r, known := a.origins[id]; known {
+		return r
+	}
+	r := replication{missing: []string{"it no longer exists"}, unplanned: true}
+	if o := state.VolumeByID(kv, id); o != nil {
+		r = a.replication(kv, o, nil)
+		next := a.worstOrigin(kv, o)
+		damagedOn, unplanned := cmp.Or(r.damagedOn, next.damagedOn), r.unplanned || next.unplanned
+		if next.lacks() && (!r.lacks() || next.left < r.left) {
+			r = next
+		}
+		r.damagedOn, r.unplanned = damagedOn, unplanned
+	}
+	a.origins[id] = r
+	return r
+}

@@ -1,0 +1,54 @@
+package state
+
+import (
+	"slices"
+
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// The states of pb.VolumeHealth. The leader computes them (meta/leader/health.go).
+const (
+	Healthy     = "healthy"     // every chunk has all its replicas, and the volume is served where it is attached
+	Degraded    = "degraded"    // it can be read and written, with fewer good replicas than it should have
+	Unavailable = "unavailable" // reads or writes wait or fail, or would if it were attached
+)
+
+// chunksScanned bounds the chunks that ReplicaSets reads of one volume.
+const chunksScanned = 256
+
+// ReplicaSets lists the distinct sets of stores that hold the complete replicas of a
+// volume's chunks. A large volume from before state version 6 may have no such list yet.
+// For it, the result is the worst set that its members allow: as few good stores as possible.
+func ReplicaSets(kv KV, v *pb.Volume, good func(store []byte) bool) (sets [][][]byte) {
+	if v.ChunkCount > chunksScanned && kv.Get(key(tLaid, v.Id)) == nil {
+		var bad, rest [][]byte
+		for _, m := range v.Members {
+			if good(m.Store) {
+				rest = append(rest, m.Store)
+			} else {
+				bad = append(bad, m.Store)
+			}
+		}
+		return [][][]byte{slices.Concat(bad, rest)[:min(int(v.Replicas), len(v.Members))]}
+	}
+	for _, l := range layouts(kv, v.Id) {
+		sets = append(sets, l.stores)
+	}
+	return sets
+}
+
+// WithHealth makes rows of volumes carry what assess returns for each.
+func (r *Rows) WithHealth(assess func(KV, *pb.Volume) *pb.VolumeHealth) *Rows {
+	r.assess = assess
+	return r
+}
+
+// assessed returns a row, with the volume's health if that was asked for.
+func (r *Rows) assessed(kv KV, row []byte) []byte {
+	if r.assess == nil {
+		return row
+	}
+	v := &pb.Volume{}
+	decode(row, v)
+	return slices.Concat(row, encode(&pb.Volume{Health: r.assess(kv, v)})) // encoded messages merge when they are joined
+}
