@@ -41,6 +41,7 @@ var layers = map[string]int{
 	"cmd/cairn/internal/command":    8,
 	"cmd/cairn/internal/command/vm": 8,
 	"cmd/cairn/internal/local":      7,
+	"cmd/cairn/internal/join":       7,
 	"cmd/cairn/internal/lab":        7,
 	"cmd/cairn/internal/host":       6,
 	"cmd/cairn/internal/device":     6,

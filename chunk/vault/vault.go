@@ -95,8 +95,8 @@ func New(keys []Key) *Vault {
 	return v
 }
 
-// serviceFingerprint stands for the key of any key service, which never shows its key.
-const serviceFingerprint = "service"
+// ServiceFingerprint stands for the key of any key service, which never shows its key.
+const ServiceFingerprint = "service"
 
 // fingerprint tells a key from another one of its name, and reveals nothing about the key.
 func fingerprint(key []byte) string {
@@ -107,7 +107,7 @@ func fingerprint(key []byte) string {
 // Fingerprint reads the key and returns its fingerprint. A key service is not asked.
 func (k *Key) Fingerprint() (string, error) {
 	if len(k.Unwrap) > 0 {
-		return serviceFingerprint, nil
+		return ServiceFingerprint, nil
 	}
 	key, err := k.read()
 	if err != nil {
@@ -145,7 +145,7 @@ func (v *Vault) Wrap(ctx context.Context, name string, secret []byte) ([]byte, e
 		return nil, err
 	}
 	if len(k.Wrap) > 0 {
-		if err := v.MayWrap(ctx, name, serviceFingerprint); err != nil {
+		if err := v.MayWrap(ctx, name, ServiceFingerprint); err != nil {
 			return nil, err
 		}
 		out, err := v.ask(ctx, k, k.Wrap, secret, MaxWrapped)

@@ -80,6 +80,7 @@ func (x *hearing) into(views []health.Host) map[string]*pb.HostStatusReply {
 		for _, k := range rep.Keys {
 			w.KeyTroubles = append(w.KeyTroubles, health.KeyTrouble{Key: k.Name, Why: k.Why, Since: units.Time(k.SinceUnixNs)})
 		}
+		w.Retries = rep.Retries
 		w.Fresh(rep)
 	}
 	return out

@@ -47,7 +47,7 @@ func hostCommand(c *command.Cluster) *cobra.Command {
 	}
 	run.Flags().StringVar(&file, "config", "", "configuration file")
 	command.Must(run.MarkFlagRequired("config"))
-	cmd.AddCommand(run, hostListCommand(c), hostShowCommand(c), hostHereCommand(), hostDrainCommand(c), hostMaintenanceCommand(c), hostResumeCommand(c), hostRemoveCommand(c), hostBanCommand(c), hostWitnessesCommand(c), hostTokenCommand(c))
+	cmd.AddCommand(run, hostListCommand(c), hostShowCommand(c), hostHereCommand(), hostDrainCommand(c), hostMaintenanceCommand(c), hostResumeCommand(c), hostRemoveCommand(c), hostBanCommand(c), hostWitnessesCommand(c), hostTokenCommand(c), hostJoinCommand())
 	return cmd
 }
 

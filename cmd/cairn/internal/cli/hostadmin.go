@@ -148,9 +148,6 @@ func hostRemoveCommand(c *command.Cluster) *cobra.Command {
 	}
 }
 
-// joinTokenPrefix begins a token, so that one is recognised in a log.
-const joinTokenPrefix = "cairn-join-"
-
 func hostTokenCommand(c *command.Cluster) *cobra.Command {
 	var uses uint32
 	var valid time.Duration
@@ -158,10 +155,10 @@ func hostTokenCommand(c *command.Cluster) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "token",
 		Short: "Make a join token for new hosts and print it",
-		Long: `Make a join token for new hosts and print it, alone, on standard output. It goes
-into "join_token" of the new hosts' configuration; the metadata keeps only its
-hash. The new host makes sure that it talks to this cluster before it tells the secret, and
-gets a key of its own. Without a token no host joins.
+		Long: `Make a join token for new hosts and print it, alone, on standard output. Run
+"cairn host join TOKEN" on the new machine, or put it into "join_token" of its configuration;
+the metadata keeps only its hash. The new host makes sure that it talks to this cluster
+before it tells the secret, and gets a key of its own. Without a token no host joins.
 
 --for lets a host that has lost its key come back under its name, with its stores; the old
 key is closed then.`,
@@ -183,7 +180,7 @@ key is closed then.`,
 			}
 			var b [24]byte         // the cluster asks nobody for a key: the token is a secret and no more
 			_, _ = rand.Read(b[:]) // never fails
-			token := joinTokenPrefix + base64.RawURLEncoding.EncodeToString(b[:])
+			token := config.JoinTokenPrefix + base64.RawURLEncoding.EncodeToString(b[:])
 			sum := sha256.Sum256([]byte(token))
 			op.SecretSha256 = sum[:]
 			if err := s.Do(ctx, &pb.Command{Op: &pb.Command_MakeToken{MakeToken: op}}); err != nil {

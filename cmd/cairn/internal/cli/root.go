@@ -93,7 +93,7 @@ Start here:
 	root.AddCommand(upCommand(c), downCommand(c), metaCommand(c), hostCommand(c), guardCommand(), configCommand(),
 		volumeCommand(c), vm.Images(c), repoCommand(), vm.Command(c), storeCommand(c), netCommand(c), routeCommand(c), tenantCommand(c), dfCommand(c), statusCommand(c), whyCommand(c), eventsCommand(c), vm.Place(c),
 		lab.Demo(), lab.Bench(), lab.Chaos())
-	root.AddCommand(deviceCommand(c), csiCommand(c), vm.Libvirt(), versionCommand(), manualCommand(), secureCommand(c), userCommand(c), loginCommand(), logoutCommand(c), apiCommand(c), topCommand(c), supportCommand(c))
+	root.AddCommand(deviceCommand(c), csiCommand(c), vm.Libvirt(), versionCommand(), manualCommand(), secureCommand(c), keyCommand(c), userCommand(c), loginCommand(), logoutCommand(c), apiCommand(c), topCommand(c), supportCommand(c))
 	otherNames(root)
 	tellDone(root)
 	resolveIDs(c, root)

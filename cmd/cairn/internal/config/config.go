@@ -148,7 +148,7 @@ func LoadMetaNode(path string) (*MetaNode, error) {
 		return nil, err
 	}
 	c.JoinToken, err = tokenOf(c.JoinToken, c.JoinTokenFile)
-	if err := cmp.Or(err, c.check()); err != nil {
+	if err := cmp.Or(err, c.check(), c.checkJoining()); err != nil {
 		return nil, status.Errorf(status.Invalid, "configuration file %s: %w", path, err)
 	}
 	return c, nil
@@ -161,7 +161,7 @@ func LoadHost(path string) (*Host, error) {
 		return nil, err
 	}
 	c.JoinToken, err = tokenOf(c.JoinToken, c.JoinTokenFile)
-	if err := cmp.Or(err, c.Check()); err != nil {
+	if err := cmp.Or(err, c.Check(), c.checkJoining()); err != nil {
 		return nil, status.Errorf(status.Invalid, "configuration file %s: %w", path, err)
 	}
 	return c, nil
@@ -387,11 +387,22 @@ func beginKeys(name, first, token string) func(folder string) error {
 		if t, err := keyring.ReadTicket(token); err == nil && t.Name == name {
 			return keyring.Return(folder, t)
 		}
+		// An unused first key of another cluster, left by a start with first_keys, cannot join.
+		if t, err := keyring.ReadTicket(token); err == nil && first == "" {
+			if list := keyring.ListIn(folder); list.GetNumber() == 1 && !keyring.Issued(list, t) {
+				return keyring.Return(folder, t)
+			}
+		}
 		if first == "" {
 			return nil
 		}
 		return keyring.Begin(folder, first)
 	}
+}
+
+// IdentityDir is the default folder of the key of a daemon with this directory and name.
+func IdentityDir(dir, name string) string {
+	return filepath.Join(filepath.Dir(filepath.Clean(dir)), "identity", name)
 }
 
 // openKeys opens a folder that stays when the daemon's own is put back as it was earlier:
@@ -410,7 +421,7 @@ func openKeys(given, dir, name string, begin func(folder string) error) (*keyrin
 	if given != "" {
 		return open(given)
 	}
-	keys, err := open(filepath.Join(filepath.Dir(filepath.Clean(dir)), "identity", name))
+	keys, err := open(IdentityDir(dir, name))
 	if errors.Is(err, os.ErrPermission) || errors.Is(err, unix.EROFS) {
 		return open(inside)
 	}

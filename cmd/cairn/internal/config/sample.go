@@ -88,11 +88,11 @@ func NewCluster(machines []string, to, name string) error {
 				return err
 			}
 			if len(machines) == 1 {
-				text = storeLine.ReplaceAllString(text, fmt.Sprintf("size = %q\nthin = true            # takes up what is written only", ownStore()))
+				text = storeLine.ReplaceAllString(text, thinStore("/var/lib/cairn/host/store-1"))
 			}
 			text = clusterLine.ReplaceAllString(text, fmt.Sprintf("${1}%q\nfirst_keys = %q", name, keys[fmt.Sprintf("%s/%s-%d", kind, kind, i+1)]))
 			if kind == "host" {
-				text += volumeKey
+				text += keySection(filepath.Join(Folder, "volume.key"))
 			}
 			if err := os.WriteFile(filepath.Join(dir, kind+".toml"), []byte(text), 0o600); err != nil {
 				return err
@@ -102,12 +102,14 @@ func NewCluster(machines []string, to, name string) error {
 	return nil
 }
 
-// volumeKey is what a host's configuration says of the key for encrypted volumes.
-const volumeKey = `
+// keySection is what a host's configuration says of the default encryption key.
+func keySection(file string) string {
+	return fmt.Sprintf(`
 [[key]]                     # of encrypted volumes: without this file they are lost
 name = "default"
-file = "/etc/cairn/volume.key"
-`
+file = %q
+`, file)
+}
 
 // clusterLine is where a sample names the cluster.
 var clusterLine = regexp.MustCompile(`(?m)^(cluster *= *)"[^"]*".*$`)
@@ -115,11 +117,10 @@ var clusterLine = regexp.MustCompile(`(?m)^(cluster *= *)"[^"]*".*$`)
 // storeLine is how large a sample's store is.
 var storeLine = regexp.MustCompile(`(?m)^size *= *"500G".*$`)
 
-// ownStore is the size of a store for most of what this machine has free where the
-// sample's is.
-func ownStore() string {
-	_, _, free := diskOf("/var/lib/cairn/host/store-1")
-	return fmt.Sprintf("%dG", max(1, free/10*9>>30))
+// thinStore returns the settings of a thin store file that may fill most of its disk's free space.
+func thinStore(path string) string {
+	_, _, free := diskOf(path)
+	return fmt.Sprintf("size = \"%dG\"\nthin = true            # takes up what is written only", max(1, free/10*9>>30))
 }
 
 // WriteSample puts a sample into a new file that only its owner can read; "": to standard

@@ -89,7 +89,14 @@ var hostTroubles = []trouble{
 		for i, mark := range []string{"a", "b", "a"} {
 			w.Hosts[i].Keys = map[string]string{"acme": mark}
 		}
-	}, Warning, []string{"2 different keys named acme", "one on host-1, host-3; one on host-2", "copy the right key file"}},
+	}, Warning, []string{"2 different keys named acme", "one on host-1, host-3; one on host-2", "Do not overwrite", "cairn key adopt acme"}},
+	{"a key that is not the cluster's", func(w *Cluster) {
+		w.Volumes[0].Key = "acme"
+		for i, mark := range []string{"a", "b", "a"} {
+			w.Hosts[i].Keys = map[string]string{"acme": mark}
+		}
+		w.Hosts[1].WrongKeys = []string{"acme"}
+	}, Warning, []string{"key acme on host-2 is not the cluster's", "Do not overwrite", "old_files", "from host-1"}},
 	{"no host yet", func(w *Cluster) { w.Hosts, w.Volumes = nil, nil }, Warning, []string{"no host has joined", "no volume can be created", "`cairn host run`"}},
 	{"a host down", func(w *Cluster) { w.Hosts[0].Up, w.Hosts[0].LastSeenMs = false, 65_000 }, Warning,
 		[]string{"host-1 is down", units.Time(now.Add(-65 * time.Second).UnixNano()), "without their copy there: v;", "without service: v", "replace_after", "--takeover"}},
@@ -112,6 +119,7 @@ var hostTroubles = []trouble{
 		w.Hosts[0].Drained = true
 	}, Notice, []string{"attached there: v", "--hand-over"}},
 	{"a key service that does not answer", func(w *Cluster) {
+		w.Hosts[1].Keys = map[string]string{"kms": "service"}
 		w.Hosts[1].KeyTroubles = []KeyTrouble{{"kms", "key kms: /bin/kms has not answered in 10s", "monday"}}
 	}, Warning, []string{"host host-2 cannot use key kms: /bin/kms has not answered", "since monday", "cannot be served there", "every minute"}},
 	{"VMs that are not isolated", func(w *Cluster) { w.Hosts[1].VMsOpen = "no namespaces" }, Notice, []string{"not isolated from host host-2: no namespaces", "breaks out", "as root"}},

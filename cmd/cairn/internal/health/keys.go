@@ -19,40 +19,78 @@ func keyHealth(w *Cluster) (out []Finding) {
 			used[v.Key] = append(used[v.Key], v.Name)
 		}
 	}
-	for _, key := range slices.Sorted(maps.Keys(used)) {
-		var without []string
-		kinds := map[string][]string{}
-		for _, h := range w.Hosts {
-			if mark := h.Keys[key]; mark != "" {
-				kinds[mark] = append(kinds[mark], h.Name)
-			} else {
-				without = append(without, h.Name)
-			}
-		}
-		means := fmt.Sprintf("these cannot be served everywhere, should their hosts fail: %s", units.Some(used[key]))
-		if len(kinds) > 1 {
-			var who []string
-			for _, mark := range slices.Sorted(maps.Keys(kinds)) {
-				who = append(who, "one on "+units.Some(kinds[mark]))
-			}
-			out = append(out, Finding{Severity: Warning, What: fmt.Sprintf("there are %d different keys named %s: %s", len(kinds), key, strings.Join(who, "; ")), Means: means,
-				Next: "copy the right key file to the others, and restart them"})
-		}
-		if len(without) > 0 {
-			out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("key %s is not on %s", key, units.Some(without)), Means: means,
-				Next: "put it into their configuration as a [[key]], and restart them"})
-		}
+	names := slices.Collect(maps.Keys(used))
+	for _, h := range w.Hosts {
+		names = slices.AppendSeq(names, maps.Keys(h.Keys))
+	}
+	slices.Sort(names)
+	for _, key := range slices.Compact(names) {
+		out = append(out, keyFindings(w.Hosts, key, used[key])...)
 	}
 	for _, h := range w.Hosts {
 		for _, t := range h.KeyTroubles {
-			out = append(out, Finding{Severity: Warning, What: fmt.Sprintf("host %s cannot use %s", h.Name, t.Why), Since: t.Since,
-				Means: "volumes whose keys it has not opened before cannot be served there: " + cmp.Or(units.Some(used[t.Key]), "none yet"), Next: "its key service is asked again every minute"})
+			f := Finding{Severity: Warning, What: fmt.Sprintf("host %s cannot use %s", h.Name, t.Why), Since: t.Since,
+				Means: "volumes whose keys it has not opened before cannot be served there: " + cmp.Or(units.Some(used[t.Key]), "none yet"), Next: "its key service is asked again every minute"}
+			if h.Keys[t.Key] == "" { // a key service is always listed
+				f.Severity, f.What = severityIfUsed(used[t.Key]), fmt.Sprintf("host %s: %s", h.Name, t.Why)
+				f.Means, f.Next = keyMeans(t.Key, used[t.Key]), "restore the file, from another host or from your copy; the host finds it without a restart"
+			}
+			out = append(out, f)
 		}
 	}
 	return out
 }
 
-// KeyTrouble is a key service that does not answer a host.
+// keyFindings compares the keys that the hosts have under one name.
+func keyFindings(hosts []Host, key string, volumes []string) (out []Finding) {
+	var without, wrong, right []string
+	kinds := map[string][]string{}
+	for _, h := range hosts {
+		switch fingerprint := h.Keys[key]; {
+		case slices.Contains(h.WrongKeys, key):
+			wrong = append(wrong, h.Name)
+		case fingerprint != "":
+			right, kinds[fingerprint] = append(right, h.Name), append(kinds[fingerprint], h.Name)
+		case !slices.ContainsFunc(h.KeyTroubles, func(t KeyTrouble) bool { return t.Key == key }):
+			without = append(without, h.Name)
+		}
+	}
+	const keep = "Do not overwrite or delete a key file: volumes may need it. "
+	const replace = "rename the file, add its new name to old_files of that [[key]], copy the cluster's key from %s to the old path, and restart the host"
+	if len(wrong) > 0 {
+		out = append(out, Finding{Severity: severityIfUsed(volumes), What: fmt.Sprintf("key %s on %s is not the cluster's", key, units.Some(wrong)), Means: keyMeans(key, volumes),
+			Next: fmt.Sprintf(keep+"There, "+replace+". If that key is the right one, run `cairn key adopt %s --host %s` instead", cmp.Or(units.Some(right[:min(1, len(right))]), "your copy"), key, wrong[0])})
+	}
+	if len(kinds) > 1 {
+		var who []string
+		for _, fingerprint := range slices.Sorted(maps.Keys(kinds)) {
+			who = append(who, "one on "+units.Some(kinds[fingerprint]))
+		}
+		out = append(out, Finding{Severity: severityIfUsed(volumes), What: fmt.Sprintf("there are %d different keys named %s: %s", len(kinds), key, strings.Join(who, "; ")), Means: keyMeans(key, volumes),
+			Next: fmt.Sprintf(keep+"Choose the cluster's key with `cairn key adopt %s --host HOST`. On the other hosts, "+replace, key, "that host")})
+	}
+	if len(without) > 0 && len(volumes) > 0 {
+		out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("key %s is not on %s", key, units.Some(without)), Means: keyMeans(key, volumes),
+			Next: "put it into their configuration as a [[key]], and restart them"})
+	}
+	return out
+}
+
+func severityIfUsed(volumes []string) string {
+	if len(volumes) == 0 {
+		return Notice
+	}
+	return Warning
+}
+
+func keyMeans(key string, volumes []string) string {
+	if len(volumes) == 0 {
+		return fmt.Sprintf("no volume uses key %s yet; one that does could not be served everywhere", key)
+	}
+	return "these cannot be served everywhere, should their hosts fail: " + units.Some(volumes)
+}
+
+// KeyTrouble is an encryption key that a host cannot use.
 type KeyTrouble struct {
 	Key   string `json:"key"`
 	Why   string `json:"why"`

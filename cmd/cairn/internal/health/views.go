@@ -260,6 +260,9 @@ type Host struct {
 	VMsTrouble  string            `json:"vmsTrouble,omitempty"` // what its guard keeps from its VMs, and why
 	Keys        map[string]string `json:"keys,omitempty"`       // for encrypted volumes, by name; the value tells one from another of its name
 
+	WrongKeys []string    `json:"-"` // names in Keys that are not the cluster's keys
+	Retries   []*pb.Retry `json:"-"` // start-up work that still fails
+
 	Answers    bool  `json:"-"` // to this machine
 	GuardAway  bool  `json:"-"` // most metadata nodes do not hear its guard
 	toldUnixNs int64 `json:"-"` // of one that is down: when the event log said so
@@ -284,7 +287,7 @@ type Store struct {
 
 func ViewHost(h *pb.HostState) Host {
 	w := Host{Name: h.Host.Name, Up: h.Up, Drained: h.Host.Drained, LastSeenMs: h.LastSeenMs, Data: h.Host.DataAddr, Control: h.Host.ControlAddr,
-		CPUs: h.Host.Cpus, Memory: h.Host.MemoryBytes, Labels: h.Host.Labels, Keys: h.Host.Wraps, toldUnixNs: h.ToldUnixNs, Stores: []Store{}}
+		CPUs: h.Host.Cpus, Memory: h.Host.MemoryBytes, Labels: h.Host.Labels, Keys: h.Host.Wraps, WrongKeys: h.Host.WrongKeys, toldUnixNs: h.ToldUnixNs, Stores: []Store{}}
 	w.GuardAway = time.Duration(h.GuardSilentMs)*time.Millisecond >= fence.Over
 	if h.Host.AwayUntilUnixNs > 0 {
 		w.Away = units.Time(h.Host.AwayUntilUnixNs)

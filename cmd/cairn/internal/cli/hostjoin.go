@@ -1,0 +1,67 @@
+package cli
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/command"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/config"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/join"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/prompt"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+func hostJoinCommand() *cobra.Command {
+	var h config.NewHost
+	var noStart bool
+	cmd := &cobra.Command{
+		Use:   "join TOKEN",
+		Short: "Make this machine a host of an existing cluster",
+		Long: `Make this machine a host of an existing cluster. Run it as root on the new machine, with a
+token of "cairn host token"; with - the token is read from standard input.
+
+The command writes /etc/cairn/host.toml and starts the host. It first sets aside the
+one-machine cluster that the package has configured: files are renamed to NAME.before-join,
+and none is deleted. It refuses if that cluster has volumes.
+
+/etc/cairn/volume.key stays if it is the cluster's encryption key. Otherwise it is set aside
+too, and the command says which file to copy. After an interruption, run the command again.`,
+		Example: "  cairn host join cairn-join-2-…\n  cairn host join - --name host-4 --store /dev/disk/by-id/nvme-X --label rack=r2 <token",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) (err error) {
+			if h.Token, err = prompt.Arg(args[0], cmd.InOrStdin()); err != nil {
+				return err
+			}
+			if os.Geteuid() != 0 {
+				return status.Errorf(status.Permission, "only root can write %s and start the host: run the command with sudo", config.Folder)
+			}
+			h.Token = strings.TrimSpace(h.Token)
+			m := join.Machine{ConfigDir: config.Folder, DataDir: "/var/lib/cairn", Say: command.Say, NoStart: noStart}
+			if _, err := os.Stat("/run/systemd/system"); err == nil {
+				m.Systemctl = systemctl
+			}
+			return m.Join(cmd.Context(), h)
+		},
+	}
+	f := cmd.Flags()
+	f.StringVar(&h.Name, "name", "", "the host's permanent name (default: this machine's host name)")
+	f.StringVar(&h.Address, "address", "", "this machine's address for the other hosts (default: the one that reaches the metadata nodes)")
+	f.StringVar(&h.Store, "store", "", "file or device for the store (default: /var/lib/cairn/host/store-1)")
+	f.StringVar(&h.Size, "size", "", "size of a new store file (default: thin, up to 90% of the free space)")
+	f.StringToStringVar(&h.Labels, "label", nil, "failure domain of the host, such as rack=r2")
+	f.BoolVar(&noStart, "no-start", false, "write the configuration, but do not start the host")
+	return cmd
+}
+
+func systemctl(ctx context.Context, args ...string) error {
+	if out, err := exec.CommandContext(ctx, "systemctl", args...).CombinedOutput(); err != nil {
+		return fmt.Errorf("systemctl %s failed (%w): %s", strings.Join(args, " "), err, bytes.TrimSpace(out))
+	}
+	return nil
+}

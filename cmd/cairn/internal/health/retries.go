@@ -1,0 +1,34 @@
+package health
+
+import (
+	"fmt"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+)
+
+// retryHealth reports start-up work that a host is still retrying. A volume that is not attached
+// again is left out: its own health says so.
+func retryHealth(w *Cluster) (out []Finding) {
+	for _, h := range w.Hosts {
+		for _, r := range h.Retries {
+			f := Finding{Severity: Warning, Since: units.Time(r.SinceUnixNs), Next: "remove the cause; the host retries by itself"}
+			switch {
+			case r.Kind == "volume" && r.Name != "":
+				continue
+			case r.Kind == "volume":
+				f.What, f.Means = "attach its volumes again", "they are not served"
+			case r.Kind == "snapshot":
+				f.What, f.Means = "attach snapshot "+r.Name+" again", "its clients cannot read it"
+			case r.Kind == "device":
+				f.What, f.Means = "create the block device of volume "+r.Name+" again", "programs that use the device cannot reach the volume"
+			case r.Kind == "socket":
+				f.Severity, f.What, f.Means = Notice, "open its local control socket", "commands on that machine need a login"
+			default: // of a newer host
+				f.What = fmt.Sprintf("start %s %s", r.Kind, r.Name)
+			}
+			f.What = fmt.Sprintf("host %s cannot %s: %s", h.Name, f.What, r.Why)
+			out = append(out, f)
+		}
+	}
+	return out
+}

@@ -1,0 +1,33 @@
+package keyring
+
+import (
+	"bytes"
+	"slices"
+
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// ListIn returns the list of keys in a machine's folder, or nil if none can be read there.
+func ListIn(dir string) *pb.Trust {
+	r, _ := open(dir) // whoever opens the folder for use reports the error
+	return r.Trust()
+}
+
+// Issued reports whether a list names a metadata node of the ticket, and so is of the cluster
+// that issued it. A list from before those nodes changed their keys does not.
+func Issued(list *pb.Trust, t *pb.Ticket) bool {
+	return slices.ContainsFunc(list.GetKeys(), func(id *pb.Identity) bool {
+		return slices.ContainsFunc(t.Doors, func(d *pb.Door) bool { return len(d.Key) >= doorKey && bytes.HasPrefix(id.Key, d.Key) })
+	})
+}
+
+// OneMachine reports whether a list has never had more than one host and one metadata node.
+func OneMachine(list *pb.Trust) bool {
+	machines := map[string]bool{}
+	for _, id := range list.GetKeys() {
+		if named(id.Name, AnyHost) || named(id.Name, AnyMeta) {
+			machines[id.Name] = true
+		}
+	}
+	return len(machines) <= 2
+}
