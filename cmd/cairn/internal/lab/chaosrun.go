@@ -12,6 +12,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/cell"
 	"github.com/cairnstore/cairn/chaos/fault"
+	"github.com/cairnstore/cairn/chaos/lifecycle"
 	"github.com/cairnstore/cairn/chaos/remote"
 	"github.com/cairnstore/cairn/chaos/report"
 	"github.com/cairnstore/cairn/chaos/scenario"
@@ -27,13 +28,7 @@ import (
 // defaultScenario is played when none is named.
 const defaultScenario = "crashes"
 
-func chaosRunCommand() *cobra.Command {
-	cfg := storm.Config{}
-	var script, name, lab, machines, via string
-	cmd := &cobra.Command{
-		Use:   "run [SCENARIO|FILE]",
-		Short: "Break a cluster of real processes under load, and check what its clients saw",
-		Long: `Start a cluster of real processes on this machine, use a volume of it, and break processes,
+const chaosRunHelp = `Start a cluster of real processes on this machine, use a volume of it, and break processes,
 networks, disks and power meanwhile. In the end every copy must be in sync, readable and whole,
 and what the clients saw must be possible on one correct disk. "cairn chaos ls" lists the
 scenarios; a FILE, which has a dot or a slash in its name, holds one of yours:
@@ -51,14 +46,34 @@ CI (.xml) is written. The run has processes, mounts and networks of its own: not
 left, also when it is killed.
 
 With --lab or --machines the run breaks a cluster that is there already: its processes and its
-packets, never its disks. Each machine must have given its consent, by "cairn chaos allow".`,
+packets, never its disks. Each machine must have given its consent, by "cairn chaos allow".
+
+"lifecycle" tests administrative operations instead. It draws commands, interruptions and machine
+events from the seed, compares the cluster with a model after each step, and shrinks a failure to
+a short script, which --script plays again.`
+
+func chaosRunCommand() *cobra.Command {
+	cfg := storm.Config{}
+	var steps lifecycle.Config
+	var script, name, lab, machines, via string
+	cmd := &cobra.Command{
+		Use:   "run [SCENARIO|FILE]",
+		Short: "Break a cluster of real processes under load, and check what its clients saw",
+		Long:  chaosRunHelp,
 		Example: "  cairn chaos run power-cut --seed 7\n  cairn chaos run my-night.txt --for 10m\n  cairn chaos run mixed --for 1h --continue /srv/chaos   # again, and the hours add up\n" +
-			"  cairn chaos run fabric --lab /tmp/lab\n  cairn chaos run crashes --machines 10.0.0.1,10.0.0.2,10.0.0.3",
+			"  cairn chaos run lifecycle --seed 7 --steps 1000 --jobs 4\n  cairn chaos run fabric --lab /tmp/lab\n  cairn chaos run crashes --machines 10.0.0.1,10.0.0.2,10.0.0.3",
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			what := defaultScenario
 			if len(args) == 1 {
 				what = args[0]
+			}
+			if what == lifecycle.Name {
+				steps.Seed, steps.Round = cfg.Seed, cfg.Round
+				return runLifecycle(cmd, steps, script, name)
+			}
+			if err := refuseFlags(cmd, lifecycleOnly, "this scenario, only to the lifecycle test"); err != nil {
+				return err
 			}
 			if script != "" {
 				if what = script; !strings.ContainsAny(what, "./") {
@@ -101,6 +116,7 @@ packets, never its disks. Each machine must have given its consent, by "cairn ch
 	f.StringVar(&lab, "lab", "", "break the cluster of the \"cairn net lab\" that runs in this directory")
 	f.StringVar(&machines, "machines", "", "break the cluster on these machines, with commas between them")
 	f.StringVar(&via, "via", "ssh -l root", "runs a command on one of the machines: its name and the command follow")
+	lifecycleFlags(f, &steps)
 	cmd.MarkFlagsMutuallyExclusive("lab", "machines")
 	return cmd
 }
@@ -208,6 +224,7 @@ func chaosListCommand() *cobra.Command {
 				return err
 			}
 			l := out.List("SCENARIO", "ANSWERS", "CHECKS", "ROUND")
+			all = append(all, &scenario.Scenario{Name: lifecycle.Name, Question: lifecycle.Question})
 			for _, s := range all {
 				row := struct {
 					Name       string   `json:"name"`
@@ -217,7 +234,7 @@ func chaosListCommand() *cobra.Command {
 					Text       string   `json:"text"`
 				}{s.Name, s.Question, append([]string{}, s.Check...), s.For.Seconds(), s.Text}
 				round := s.For.String()
-				if s.InTurn && !s.Again || len(s.Play) > 0 {
+				if s.InTurn && !s.Again || len(s.Play) > 0 || s.Name == lifecycle.Name {
 					round = "" // it has no fixed length
 				}
 				l.Add(row, s.Name, s.Question, units.Dash(strings.Join(s.Check, " ")), units.Dash(round))

@@ -1,0 +1,168 @@
+package lifecycle
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// backupOperations move data out of the cluster and back in.
+func backupOperations() []*operation {
+	aBackup := func(g *generator) string { return g.oneOf(sortedKeys(g.model.backups)...) }
+	return []*operation{
+		{name: "backup", args: []argument{argVolume, argName, "changes|full"}, commands: []string{"volume backup", "volume backup create"}, weight: 6, calls: 16, plan: planBackup,
+			draw: func(g *generator) []string {
+				return all(g.volume(nil), g.name("b"), g.oneOf("changes", "changes", "changes", "full"))
+			}},
+		{name: "restore", args: []argument{argName, argNew, argCopies, argKey}, commands: []string{"volume restore"}, weight: 5, calls: 12, after: "backup", plan: planRestore,
+			draw: func(g *generator) []string { return all(aBackup(g), g.newVolume(), g.oneOf(g.replicas...), g.key()) }},
+		{name: "backup-rm", args: []argument{argName}, commands: []string{"volume backup rm"}, weight: 2, after: "backup", plan: planBackupRemoval,
+			draw: func(g *generator) []string { return all(aBackup(g)) }},
+		{name: "export", args: []argument{argVolume}, commands: []string{"volume export"}, weight: 2, calls: 6, plan: planExport, draw: anyVolume},
+		{name: "import", args: []argument{argNew, argSize, argCopies, argKey, argNumber}, commands: []string{"volume import"}, weight: 3, calls: 12, plan: planImport,
+			draw: func(g *generator) []string {
+				return all(g.newVolume(), g.size(), g.oneOf(g.replicas...), g.key(), g.number(1_000_000))
+			}},
+	}
+}
+
+func (r *round) repository() string { return filepath.Join(r.dir, "repository") }
+
+func planBackup(r *round, a []string) *command {
+	v := r.usable(a[0])
+	if _, exists := r.model.backups[a[1]]; v == nil || exists {
+		return nil
+	}
+	c := &command{args: []string{"volume", "backup", "create", v.name, r.repository()}, volumes: a[:1], promised: !r.seen(a[0]).Parting, busy: true}
+	if a[2] == "full" {
+		c.args = append(c.args, "--full")
+	}
+	c.aborted = []effect{onVolume(a[0], func(v *volume) { v.unfinished = append(v.unfinished, v.copy()) })}
+	c.effect = func(m *model) {
+		v := m.volumes[a[0]]
+		m.backups[a[1]], v.unfinished = backup{images: append(v.unfinished, v.copy())}, nil
+	}
+	c.then = func(ctx context.Context, out string) error {
+		b := r.model.backups[a[1]]
+		b.name = strings.TrimSpace(out)
+		r.model.backups[a[1]] = b
+		err := r.verifyBackup(ctx, a[1])
+		if len(r.model.backups) > maxBackups { // it stays in the repository, unchecked
+			delete(r.model.backups, sortedKeys(r.model.backups)[0])
+		}
+		return err
+	}
+	return c
+}
+
+// verifyBackup reads a backup without the cluster, and settles which of its images it holds.
+func (r *round) verifyBackup(ctx context.Context, id string) error {
+	b, file := r.model.backups[id], filepath.Join(r.dir, "backup.raw")
+	if _, err := r.must(ctx, "volume", "backup", "export", r.repository(), b.name, file); err != nil {
+		return err
+	}
+	var err error
+	for _, possible := range b.images {
+		possible = possible.copy()
+		if err = readFile(file, possible, "backup "+b.name); err == nil {
+			r.model.backups[id] = backup{b.name, []image{possible}}
+			break
+		}
+	}
+	return errors.Join(err, os.Remove(file))
+}
+
+func readFile(name string, want image, what string) error {
+	f, err := os.Open(name)
+	if err != nil {
+		return err
+	}
+	st, err := f.Stat()
+	if err == nil {
+		err = readAll(f, st.Size(), want, what)
+	}
+	return errors.Join(err, f.Close())
+}
+
+func planRestore(r *round, a []string) *command {
+	b, exists := r.model.backups[a[0]]
+	name, replicas := a[1], number(a[2])
+	if !exists || r.model.volumes[name] != nil || a[3] == rareKey {
+		return nil
+	}
+	flags, key := encryption(a[3])
+	return &command{args: append([]string{"volume", "restore", r.repository(), b.name, name, "--replicas", a[2]}, flags...), volumes: a[1:2], promised: r.roomFor(replicas),
+		effect: func(m *model) { m.add(name, b.images[0], replicas, key) }}
+}
+
+// planBackupRemoval promises nothing: no backup can be removed while another is unfinished.
+func planBackupRemoval(r *round, a []string) *command {
+	b, exists := r.model.backups[a[0]]
+	if !exists {
+		return nil
+	}
+	gone := func(m *model) { delete(m.backups, a[0]) }
+	return &command{args: []string{"volume", "backup", "rm", r.repository(), b.name}, volumes: []string{}, effect: gone, aborted: []effect{gone},
+		then: func(ctx context.Context, _ string) error {
+			for _, id := range sortedKeys(r.model.backups) {
+				if err := r.verifyBackup(ctx, id); err != nil {
+					return err
+				}
+			}
+			return nil
+		}}
+}
+
+func planExport(r *round, a []string) *command {
+	v, file := r.usable(a[0]), filepath.Join(r.dir, "export.raw")
+	if v == nil {
+		return nil
+	}
+	return &command{args: []string{"volume", "export", v.name, file}, volumes: a[:1], always: true, scratch: file,
+		then: func(context.Context, string) error {
+			return readFile(file, r.model.volumes[a[0]].image, "the export of "+v.name)
+		}}
+}
+
+// verifyExport reads a volume without leaving it attached.
+func (r *round) verifyExport(ctx context.Context, name string, want image) error {
+	file := filepath.Join(r.dir, "verify.raw")
+	if _, err := r.insist(ctx, "volume", "export", name, file); err != nil {
+		return err
+	}
+	return errors.Join(readFile(file, want, name), os.Remove(file))
+}
+
+func planImport(r *round, a []string) *command {
+	name, replicas, file := a[0], number(a[2]), filepath.Join(r.dir, "import.raw")
+	if r.model.volumes[name] != nil || a[3] == rareKey {
+		return nil
+	}
+	source, rng := image{bytesOf(a[1]), contents{}}, rand.New(rand.NewPCG(uint64(number(a[4])), 2))
+	var writes []write
+	for range 8 {
+		writes = append(writes, r.drawWrite(rng, source.size))
+		writes[len(writes)-1].applyTo(source.contents)
+	}
+	flags, key := encryption(a[3])
+	return &command{args: slices.Concat([]string{"volume", "import", name, file, "--format", "raw", "--replicas", a[2]}, flags), volumes: a[:1], promised: r.roomFor(replicas),
+		scratch: file, first: func() error { return writeImage(file, source.size, writes) },
+		effect: func(m *model) { m.add(name, source, replicas, key) }}
+}
+
+func writeImage(name string, size int64, writes []write) error {
+	f, err := os.Create(name)
+	if err != nil {
+		return err
+	}
+	err = f.Truncate(size)
+	for _, w := range writes {
+		_, e := f.WriteAt(w.bytes(), w.offset)
+		err = errors.Join(err, e)
+	}
+	return errors.Join(err, f.Close())
+}

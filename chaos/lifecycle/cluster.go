@@ -1,0 +1,370 @@
+package lifecycle
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/BurntSushi/toml"
+
+	"github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/proto/linux"
+)
+
+// Names of encryption keys. Only the first host has rareKey.
+const (
+	defaultKey = "default"
+	secondKey  = "second"
+	rareKey    = "rare"
+)
+
+// A daemon is a host or a metadata node, with the files of its machine below dir:
+//
+//	KIND.toml   its configuration, from `cairn config new`
+//	lib/        what it keeps on the system disk
+//	disks/      a host's stores
+//	keys/       a host's encryption keys
+type daemon struct {
+	kind    string // "host" or "meta"
+	name    string
+	machine int // the last byte of its address
+	dir     string
+	config  map[string]any
+	disks   []string // the paths of its stores, in the order of its configuration
+
+	process *os.Process // nil: it was stopped
+	started time.Time
+	ended   chan struct{} // closed when process has ended
+}
+
+// cluster is the daemons of one round, each machine on an address of loopback.
+type cluster struct {
+	program   string
+	dir       string
+	subnet    int // addresses are 127.subnet.0.machine
+	storeSize string
+	hosts     []*daemon
+	metas     []*daemon
+	machines  int            // the highest number given to one
+	disks     int            // how many have been made
+	names     map[string]int // how many have been given, by kind
+	meta      *client.Client
+}
+
+func (c *cluster) address(machine, port int) string {
+	return fmt.Sprintf("127.%d.0.%d:%d", c.subnet, machine, port)
+}
+
+func (c *cluster) metaAddresses() (list []string) {
+	for _, m := range c.metas {
+		list = append(list, c.address(m.machine, 7100))
+	}
+	return list
+}
+
+func (c *cluster) daemons() []*daemon { return slices.Concat(c.metas, c.hosts) }
+
+func (c *cluster) named(name string) *daemon {
+	for _, d := range c.daemons() {
+		if d.name == name {
+			return d
+		}
+	}
+	return nil
+}
+
+// onMachine returns the daemons of a machine.
+func (c *cluster) onMachine(machine int) []*daemon {
+	return slices.DeleteFunc(c.daemons(), func(d *daemon) bool { return d.machine != machine })
+}
+
+func (c *cluster) nextMachine() int {
+	c.machines++
+	return c.machines
+}
+
+// install writes the files of a new cluster's first machines, as the manual says.
+func (c *cluster) install(ctx context.Context, machines, stores int) error {
+	var addrs []string
+	first := c.machines + 1
+	for range machines {
+		addrs = append(addrs, strings.TrimSuffix(c.address(c.nextMachine(), 0), ":0"))
+	}
+	made := filepath.Join(c.dir, "new")
+	if _, err := c.must(ctx, "config", "new", "--machines", strings.Join(addrs, ","), "--to", made); err != nil {
+		return err
+	}
+	if err := os.Rename(filepath.Join(made, addrs[0], "volume.key"), filepath.Join(c.dir, defaultKey)); err != nil {
+		return err
+	}
+	for _, key := range []string{secondKey, rareKey} {
+		if _, err := c.must(ctx, "config", "key", filepath.Join(c.dir, key)); err != nil {
+			return err
+		}
+	}
+	for i, addr := range addrs {
+		var meta, host map[string]any
+		_, metaErr := toml.DecodeFile(filepath.Join(made, addr, "meta.toml"), &meta)
+		_, hostErr := toml.DecodeFile(filepath.Join(made, addr, "host.toml"), &host)
+		if err := errors.Join(metaErr, hostErr); err != nil {
+			return err
+		}
+		c.addMeta(first+i, meta)
+		if _, err := c.addHost(first+i, stores, host); err != nil {
+			return err
+		}
+	}
+	return c.connect()
+}
+
+func (c *cluster) newName(kind string) string {
+	if c.names == nil {
+		c.names = map[string]int{}
+	}
+	c.names[kind]++
+	return fmt.Sprintf("%s-%d", kind, c.names[kind])
+}
+
+func (c *cluster) addMeta(machine int, config map[string]any) *daemon {
+	d := &daemon{kind: "meta", name: c.newName("meta"), machine: machine, config: config}
+	d.dir = filepath.Join(c.dir, d.name)
+	c.metas = append(c.metas, d)
+	return d
+}
+
+// addHost gives a new host its keys, and the paths of its stores.
+func (c *cluster) addHost(machine, stores int, config map[string]any) (*daemon, error) {
+	d := &daemon{kind: "host", name: c.newName("host"), machine: machine, config: config}
+	d.dir = filepath.Join(c.dir, d.name)
+	err := errors.Join(os.MkdirAll(filepath.Join(d.dir, "disks"), 0o700), os.MkdirAll(filepath.Join(d.dir, "keys"), 0o700))
+	for range stores {
+		d.disks = append(d.disks, c.newDisk(d))
+	}
+	var keys []map[string]any
+	for _, name := range []string{defaultKey, secondKey, rareKey} {
+		if name != rareKey || len(c.hosts) == 0 {
+			err = errors.Join(err, os.Link(filepath.Join(c.dir, name), d.keyFile(name)))
+			keys = append(keys, map[string]any{"name": name, "file": d.keyFile(name)})
+		}
+	}
+	config["key"] = keys
+	c.hosts = append(c.hosts, d)
+	return d, err
+}
+
+func (c *cluster) newDisk(d *daemon) string {
+	c.disks++
+	return filepath.Join(d.dir, "disks", fmt.Sprint("disk-", c.disks))
+}
+
+func (d *daemon) keyFile(name string) string { return filepath.Join(d.dir, "keys", name) }
+func (d *daemon) configFile() string         { return filepath.Join(d.dir, d.kind+".toml") }
+func (d *daemon) logFile() string            { return filepath.Join(d.dir, "log") }
+func (d *daemon) rulesFile() string          { return filepath.Join(d.dir, "disk-rules") }
+func (d *daemon) systemDisk() string         { return filepath.Join(d.dir, "lib") }
+func (d *daemon) stateDir() string           { return filepath.Join(d.systemDisk(), d.kind) }
+
+// configure writes a daemon's configuration, with the addresses of now. Guards, consoles and
+// metrics are left out: no step uses them.
+func (c *cluster) configure(d *daemon) error {
+	for _, key := range []string{"guard", "metrics", "http", "boot_dirs"} {
+		delete(d.config, key)
+	}
+	d.config["dir"], d.config["log_format"] = d.stateDir(), "text"
+	if d.kind == "meta" {
+		d.config["id"], d.config["api"], d.config["raft"] = d.name, c.address(d.machine, 7100), c.address(d.machine, 7101)
+		peers, _ := d.config["peer"].([]map[string]any) // a node that was added has none
+		for _, p := range peers {
+			if m := c.named(fmt.Sprint(p["id"])); m != nil {
+				p["api"], p["raft"] = c.address(m.machine, 7100), c.address(m.machine, 7101)
+			}
+		}
+	} else {
+		var stores []map[string]any
+		for _, path := range d.disks {
+			stores = append(stores, map[string]any{"path": path, "size": c.storeSize, "thin": true})
+		}
+		d.config["name"], d.config["meta"], d.config["store"] = d.name, c.metaAddresses(), stores
+		d.config["data"], d.config["control"] = c.address(d.machine, 7110), c.address(d.machine, 7111)
+	}
+	var text bytes.Buffer
+	if err := errors.Join(toml.NewEncoder(&text).Encode(d.config), os.MkdirAll(d.dir, 0o700)); err != nil {
+		return err
+	}
+	return os.WriteFile(d.configFile(), text.Bytes(), 0o600)
+}
+
+// start starts those of the daemons that are stopped.
+func (c *cluster) start(daemons ...*daemon) error {
+	for _, d := range daemons {
+		if d.process != nil {
+			continue
+		}
+		if err := c.configure(d); err != nil {
+			return err
+		}
+		log, err := os.OpenFile(d.logFile(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+		if err != nil {
+			return err
+		}
+		cmd := exec.Command(c.program, d.kind, "run", "--config", d.configFile())
+		cmd.Env, cmd.Stdout, cmd.Stderr = append(c.environment(), "CAIRN_DISK_RULES=@"+d.rulesFile()), log, log
+		if err := errors.Join(cmd.Start(), log.Close()); err != nil {
+			return err
+		}
+		ended := make(chan struct{})
+		d.process, d.started, d.ended = cmd.Process, time.Now(), ended
+		go func() {
+			_ = cmd.Wait() // an end that nobody asked for is found by died
+			close(ended)
+		}()
+	}
+	return nil
+}
+
+// stopWait is how long a daemon may take to shut down, as with systemd, before it is killed.
+const stopWait = 30 * time.Second
+
+// stop ends daemons with a signal, all at once, and waits for them.
+func stop(how syscall.Signal, daemons ...*daemon) {
+	send(how, daemons...)
+	send(syscall.SIGCONT, daemons...)
+	for _, d := range daemons {
+		if d.process == nil {
+			continue
+		}
+		select {
+		case <-d.ended:
+		case <-time.After(stopWait):
+			send(syscall.SIGKILL, d)
+			<-d.ended
+		}
+		d.process = nil
+	}
+}
+
+func send(signal syscall.Signal, daemons ...*daemon) {
+	for _, d := range daemons {
+		if d.process != nil {
+			_ = d.process.Signal(signal) // it may have ended
+		}
+	}
+}
+
+// freeze stops a daemon, and returns when none of its threads runs.
+func freeze(ctx context.Context, d *daemon) error {
+	for send(syscall.SIGSTOP, d); ; {
+		threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", d.process.Pid))
+		if err != nil || !slices.ContainsFunc(threads, func(stat string) bool {
+			b, err := os.ReadFile(stat)
+			return err == nil && !bytes.Contains(b, []byte(") T ")) && !bytes.Contains(b, []byte(") Z "))
+		}) {
+			return err
+		}
+		if err := linux.Sleep(ctx, time.Millisecond); err != nil {
+			return err
+		}
+	}
+}
+
+// exited reports whether a daemon has ended although it was not stopped.
+func (d *daemon) exited() bool {
+	select {
+	case <-d.ended:
+		return d.process != nil
+	default:
+		return false
+	}
+}
+
+// logTail returns the last lines of a daemon's log.
+func (d *daemon) logTail(lines int) string {
+	b, err := os.ReadFile(d.logFile())
+	if err != nil {
+		return err.Error()
+	}
+	all := strings.Split(strings.TrimSpace(string(b)), "\n")
+	return strings.Join(all[max(0, len(all)-lines):], "\n")
+}
+
+// connect makes the client by which the metadata is read, for the nodes of now.
+func (c *cluster) connect() (err error) {
+	if c.meta != nil {
+		err = c.meta.Close()
+	}
+	c.meta = client.New(client.Config{Addrs: c.metaAddresses(), Who: "lifecycle"})
+	return err
+}
+
+func (c *cluster) close() error {
+	stop(syscall.SIGKILL, c.daemons()...)
+	if c.meta == nil {
+		return nil
+	}
+	return c.meta.Close()
+}
+
+// environment keeps the user's own clusters and credentials away from the round.
+func (c *cluster) environment() []string {
+	return []string{"PATH=" + os.Getenv("PATH"), "HOME=" + c.dir, "TMPDIR=" + c.dir, "CAIRN_META=" + strings.Join(c.metaAddresses(), ",")}
+}
+
+// commandWait bounds one command.
+const commandWait = 3 * time.Minute
+
+// result is how a command has ended.
+type result struct {
+	line     string
+	status   int // -1: by a signal
+	out, err string
+}
+
+func (r result) String() string {
+	return fmt.Sprintf("`cairn %s` ended with status %d: %s", r.line, r.status, strings.TrimSpace(r.err))
+}
+
+// cairn runs a command. started, if not nil, gets its process.
+func (c *cluster) cairn(ctx context.Context, started func(*os.Process), args ...string) (result, error) {
+	limited, cancel := context.WithTimeout(ctx, commandWait)
+	defer cancel()
+	var out, errs strings.Builder
+	cmd := exec.CommandContext(limited, c.program, args...)
+	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = c.environment(), c.dir, &out, &errs, time.Second
+	if err := cmd.Start(); err != nil {
+		return result{}, err
+	}
+	if started != nil {
+		started(cmd.Process)
+	}
+	_ = cmd.Wait() // the exit status says how it went
+	r := result{strings.Join(args, " "), cmd.ProcessState.ExitCode(), out.String(), errs.String()}
+	if ctx.Err() == nil && limited.Err() != nil {
+		return r, violated(progress, "`cairn %s` did not end within %v: %s", r.line, commandWait, r.err)
+	}
+	return r, ctx.Err()
+}
+
+// must runs a command that has to succeed, and returns its output.
+func (c *cluster) must(ctx context.Context, args ...string) (string, error) {
+	r, err := c.cairn(ctx, nil, args...)
+	if err == nil && r.status != 0 {
+		err = violated(refusal, "%v", r)
+	}
+	return strings.TrimSpace(r.out), err
+}
+
+// copyTree copies files with their holes.
+func copyTree(ctx context.Context, from, to string) error {
+	if out, err := exec.CommandContext(ctx, "cp", "-a", "--sparse=always", from, to).CombinedOutput(); err != nil {
+		return fmt.Errorf("cp: %w: %s", err, out)
+	}
+	return nil
+}

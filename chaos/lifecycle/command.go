@@ -1,0 +1,204 @@
+package lifecycle
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/cairnstore/cairn/proto/linux"
+)
+
+// A command is one run of the command line, with what the model expects of it.
+type command struct {
+	args    []string
+	volumes []string // those it acts on; none: all
+	effect  effect   // with status 0
+	aborted []effect // the possible effects when it is cut short; nil: none, or effect
+
+	promised bool // the manual says that it succeeds now, on a cluster without faults
+	always   bool // it succeeds even while a host is down or the stores are full
+	refused  bool // it cannot succeed
+	busy     bool // a guest may use the first volume meanwhile
+	unlisted bool // only the volume's contents tell whether it took effect
+
+	scratch string       // a file that is removed before the command runs
+	first   func() error // prepares its input
+
+	// then is a further check after status 0. It gets the command's standard output.
+	then func(ctx context.Context, out string) error
+}
+
+// execute runs a command, interrupted if that is planned, and checks what became of it.
+func (r *round) execute(ctx context.Context, op *operation, c *command, plan *Interrupt) error {
+	if c.volumes == nil {
+		c.volumes = sortedKeys(r.model.volumes)
+	}
+	if plan != nil && plan.How == crash && r.impaired() {
+		plan = nil // one failure at a time
+	}
+	res, outcome, err := r.attempt(ctx, c, plan)
+	if err != nil {
+		return err
+	}
+	r.coverage.add(op, c.volumes, outcome)
+	if outcome == interrupted && plan.Repeat {
+		// The command is planned again: what was promised may be refused now that half is done.
+		return r.take(ctx, r.step)
+	}
+	if outcome != refused || !c.always && (!c.promised || r.impaired()) {
+		return nil
+	}
+	return r.eventually(ctx, func() error { // a daemon may still be finishing an earlier command
+		if res, outcome, err = r.attempt(ctx, c, nil); err == nil && outcome == refused {
+			return violated(refusal, "%v", res)
+		}
+		return final(err)
+	})
+}
+
+// impaired reports whether commands may fail halfway for a fault of the cluster.
+func (r *round) impaired() bool { return r.down != nil || r.full }
+
+// attempt runs a command once, and brings the model up to date.
+func (r *round) attempt(ctx context.Context, c *command, plan *Interrupt) (res result, o outcome, err error) {
+	if err := c.prepare(); err != nil {
+		return res, 0, err
+	}
+	stopGuest := func() ([]write, error) { return nil, nil }
+	if c.busy && r.holder(c.volumes[0]) != "" && !r.full {
+		stopGuest = r.busyGuest(ctx, c.volumes[0])
+	}
+	var cut bool
+	if plan == nil {
+		res, err = r.cairn(ctx, nil, c.args...)
+	} else {
+		res, cut, err = r.interrupted(ctx, *plan, c.args)
+	}
+	writes, guestErr := stopGuest()
+	if err = errors.Join(err, guestErr); err != nil {
+		return res, 0, err
+	}
+	r.trace("  %v", res)
+	aborted := c.aborted
+	if aborted == nil {
+		aborted = []effect{nil, c.effect}
+	}
+	var possible []effect
+	switch {
+	case res.status == 0 && c.refused:
+		return res, 0, violated(settings, "%v; it should have been refused", res)
+	case res.status == 0:
+		o, possible = done, []effect{c.effect}
+	case cut:
+		o, possible = interrupted, aborted
+	case res.status != 1 && res.status != 2 || res.err == "":
+		return res, 0, violated(progress, "%v", res)
+	case r.impaired():
+		o, possible = refused, aborted
+	default:
+		o, possible = refused, []effect{nil}
+	}
+	if cut {
+		err = r.quiesce(ctx, plan.How == crash)
+	}
+	if len(writes) > 0 {
+		possible = slices.Clone(possible)
+		for i, e := range possible {
+			possible[i] = during(c.volumes[0], writes, e)
+		}
+	}
+	if err == nil {
+		err = r.conclude(ctx, c, res.String(), possible)
+	}
+	if err == nil && res.status == 0 && c.then != nil {
+		err = c.then(ctx, res.out)
+	}
+	return res, o, err
+}
+
+func (c *command) prepare() error {
+	if err := os.RemoveAll(c.scratch); err != nil || c.first == nil {
+		return err
+	}
+	return c.first()
+}
+
+// conclude finds the possible effect that the cluster shows, and applies it to the model.
+func (r *round) conclude(ctx context.Context, c *command, cause string, possible []effect) error {
+	if err := r.observe(ctx); err != nil {
+		return err
+	}
+	var candidates []*model
+	for _, e := range possible {
+		if candidates = append(candidates, r.model.with(e)); r.late != nil {
+			candidates = append(candidates, r.model.with(r.late, e))
+		}
+	}
+	var mismatch error
+	for i, m := range candidates {
+		err := r.checkSettings(m)
+		if err == nil {
+			err = r.checkContents(ctx, m, c, len(possible) > 1)
+		}
+		if err == nil {
+			if r.model, r.late = m, nil; i == 0 && len(possible) > 1 && c.aborted == nil {
+				r.late = c.effect
+			}
+			return nil
+		}
+		if mismatch == nil || i == len(candidates)-1 && r.late == nil {
+			mismatch = errors.Join(mismatch, err)
+		}
+	}
+	return fmt.Errorf("after %s: %w", cause, mismatch)
+}
+
+// checkContents reads the attached volumes that a command has acted on. A detached one is read
+// only if its contents must decide between several outcomes: an attach changes what is tested.
+func (r *round) checkContents(ctx context.Context, m *model, c *command, ambiguous bool) error {
+	defer func(kept *model) { r.model = kept }(r.model)
+	r.model = m
+	for _, id := range c.volumes {
+		var err error
+		switch v, host := r.usable(id), r.holder(id); {
+		case v != nil && host != "":
+			err = r.read(ctx, host, v.name, v.image)
+		case v != nil && ambiguous && c.unlisted:
+			err = r.verifyExport(ctx, v.name, v.image)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// quietFor is how long the metadata must stay the same after an interruption.
+const quietFor = 250 * time.Millisecond
+
+// quiesce waits until the daemons have finished or dropped what an interrupted command began.
+func (r *round) quiesce(ctx context.Context, crashed bool) error {
+	if crashed {
+		if err := r.settle(ctx); err != nil {
+			return err
+		}
+	}
+	var last string
+	for range 40 {
+		if err := r.observe(ctx); err != nil {
+			return err
+		}
+		now := fmt.Sprint(r.volumes)
+		if now == last {
+			break
+		}
+		last = now
+		if err := linux.Sleep(ctx, quietFor); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,101 @@
+package lifecycle
+
+import "slices"
+
+// outcome is how a step has ended.
+type outcome int
+
+const (
+	done outcome = iota
+	refused
+	interrupted
+)
+
+// Count is how often an operation has ended in each way.
+type Count struct {
+	Done        int `json:"done"`
+	Refused     int `json:"refused"`
+	Interrupted int `json:"interrupted"`
+}
+
+// coverage counts steps, and the pairs of them that have met on one volume: the first was done,
+// and the second was tried at any later time in the life of that volume. An operation on a host
+// or on the cluster meets all volumes.
+type coverage struct {
+	steps   int // commands and machine events; writes of guests are not counted
+	counts  map[string]*Count
+	pairs   map[string]map[string]int
+	history map[string][]string // of each volume of one round: the operations done to it
+}
+
+func newCoverage() *coverage {
+	return &coverage{counts: map[string]*Count{}, pairs: map[string]map[string]int{}, history: map[string][]string{}}
+}
+
+func (c *coverage) add(op *operation, volumes []string, o outcome) {
+	if op.name == "write" {
+		return
+	}
+	c.steps++
+	count := c.count(op.name)
+	*[]*int{&count.Done, &count.Refused, &count.Interrupted}[o]++
+	for _, id := range volumes {
+		for _, first := range c.history[id] {
+			c.meet(first, op.name, 1)
+		}
+		if o == done && !slices.Contains(c.history[id], op.name) {
+			c.history[id] = append(c.history[id], op.name)
+		}
+	}
+}
+
+func (c *coverage) count(name string) *Count {
+	if c.counts[name] == nil {
+		c.counts[name] = &Count{}
+	}
+	return c.counts[name]
+}
+
+func (c *coverage) meet(first, second string, times int) {
+	if c.pairs[first] == nil {
+		c.pairs[first] = map[string]int{}
+	}
+	c.pairs[first][second] += times
+}
+
+// merge adds the counts of another round.
+func (c *coverage) merge(o *coverage) {
+	c.steps += o.steps
+	for name, n := range o.counts {
+		sum := c.count(name)
+		sum.Done, sum.Refused, sum.Interrupted = sum.Done+n.Done, sum.Refused+n.Refused, sum.Interrupted+n.Interrupted
+	}
+	for first, seconds := range o.pairs {
+		for second, n := range seconds {
+			c.meet(first, second, n)
+		}
+	}
+}
+
+// volumePair reports whether two operations on one volume can follow each other: nothing comes
+// before a volume is made, or after it is gone.
+func volumePair(first, second *operation) bool {
+	return first.name != "write" && second.name != "write" && first.name != "rm-now" && first.name != "purge" &&
+		(first.takesVolume() || first.makesVolume()) && second.takesVolume()
+}
+
+// volumePairs returns how many such pairs there are, and those that have not met.
+func (c *coverage) volumePairs() (possible int, missing []string) {
+	missing = []string{}
+	for _, first := range operations {
+		for _, second := range operations {
+			if !volumePair(first, second) {
+				continue
+			}
+			if possible++; c.pairs[first.name][second.name] == 0 {
+				missing = append(missing, first.name+", "+second.name)
+			}
+		}
+	}
+	return possible, missing
+}

@@ -1,0 +1,201 @@
+package lifecycle
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"time"
+)
+
+// Bounds of what a round holds at a time: with few volumes, operations meet on each.
+const (
+	maxVolumes   = 4
+	maxSnapshots = 3
+	maxBackups   = 4
+)
+
+// A generator draws the steps of one round from a seed, and from the state that they lead to.
+//
+// Each round has only some of the operations, keys and numbers of replicas (swarm testing, Groce
+// et al., 2012). A fault that needs four particular steps in a row is then likely in some rounds,
+// where it would be unlikely in all.
+type generator struct {
+	*round
+	rng       *rand.Rand
+	enabled   []*operation
+	keys      []string
+	replicas  []string
+	interrupt float64 // the share of commands that is interrupted
+	names     int
+	queue     []Step
+}
+
+// essential operations are in every round.
+var essential = []string{"create", "attach", "detach", "rm", "verify"}
+
+func newGenerator(r *round, seed, number uint64) (*generator, Shape) {
+	g := &generator{round: r, rng: rand.New(rand.NewPCG(seed, number))}
+	shape := pick(g.rng, []Shape{{4, 3, 2, "1G"}, {4, 3, 1, "1G"}, {4, 1, 1, "1G"}, {3, 3, 2, "1G"}, {3, 1, 1, smallStore}, {3, 1, 1, "1G"}, {1, 1, 2, "1G"}})
+	g.keys = pick(g.rng, [][]string{{noKey}, {defaultKey, secondKey}, {noKey, defaultKey, secondKey}, {noKey, defaultKey, secondKey}})
+	g.replicas = pick(g.rng, [][]string{{"3"}, {"2", "3"}, {"1", "2", "3"}, {"1", "2", "3"}})
+	if shape.Hosts == 1 {
+		g.replicas = []string{"1"}
+	}
+	g.interrupt = pick(g.rng, []float64{0, 0.15, 0.4})
+	share := pick(g.rng, []float64{0.2, 0.5, 0.9})
+	chosen := slices.Clone(essential)
+	if shape.StoreSize == smallStore {
+		chosen = append(chosen, "fill")
+	}
+	for _, op := range operations {
+		chance := share
+		if op.event != nil && !op.takesVolume() {
+			chance = 0.16
+		}
+		if op.weight > 0 && g.rng.Float64() < chance {
+			chosen = append(chosen, op.name)
+		}
+	}
+	g.enabled = withPartners(chosen)
+	return g, shape
+}
+
+// withPartners returns the chosen operations, those that they need, and the events that end theirs.
+func withPartners(chosen []string) (enabled []*operation) {
+	for range 2 { // the longest chain is flatten, clone, snapshot
+		for _, op := range operations {
+			if slices.Contains(chosen, op.name) && op.after != "" {
+				chosen = union(chosen, []string{op.after})
+			}
+			if op.event != nil && slices.Contains(chosen, op.after) {
+				chosen = union(chosen, []string{op.name})
+			}
+		}
+	}
+	return slices.DeleteFunc(slices.Clone(operations), func(op *operation) bool { return !slices.Contains(chosen, op.name) })
+}
+
+// next returns the next step.
+func (g *generator) next() Step {
+	for len(g.queue) == 0 {
+		op := g.operation()
+		if args := op.draw(g); args != nil {
+			g.prepare(op, args)
+			g.queue = append(g.queue, Step{op.name, args, g.interruption(op)})
+		}
+	}
+	step := g.queue[0]
+	g.queue = g.queue[1:]
+	return step
+}
+
+func (g *generator) operation() *operation {
+	if len(g.model.volumes) == 0 && g.down == nil && !g.full {
+		return operationNamed("create")
+	}
+	total := 0
+	for _, op := range g.enabled {
+		total += op.weight
+	}
+	n := g.rng.IntN(total)
+	for _, op := range g.enabled {
+		if n -= op.weight; n < 0 {
+			return op
+		}
+	}
+	panic("the weights do not add up")
+}
+
+// prepare queues a guest's writes before an operation, and attaches or detaches its volume.
+func (g *generator) prepare(op *operation, args []string) {
+	id := g.volume(nil)
+	if len(op.args) > 0 && op.args[0] == argVolume {
+		id = args[0]
+	}
+	v := g.usable(id)
+	if v == nil || len(g.inService()) == 0 {
+		return
+	}
+	isAttached := g.holder(id) != ""
+	if !isAttached && (op.needs == attached || len(v.contents) == 0 || g.chance(0.15)) {
+		g.queue, isAttached = append(g.queue, Step{Op: "attach", Args: []string{id, g.host()}}), true
+	}
+	if isAttached && (len(v.contents) == 0 || g.chance(0.7)) {
+		g.queue = append(g.queue, Step{Op: "write", Args: []string{id, g.number(1_000_000)}})
+	}
+	if isAttached && op.needs == detached && g.chance(0.9) {
+		g.queue = append(g.queue, Step{Op: "detach", Args: []string{id, "flush"}})
+	}
+}
+
+func (g *generator) interruption(op *operation) *Interrupt {
+	if op.plan == nil || !g.chance(g.interrupt) {
+		return nil
+	}
+	how := pick(g.rng, []string{ctrlC, ctrlC, ctrlC, kill, kill, kill, lostReply, lostReply, lostReply, crash})
+	after := pick(g.rng, []time.Duration{0, 0, 300 * time.Microsecond, time.Millisecond, 3 * time.Millisecond, 10 * time.Millisecond})
+	return &Interrupt{How: how, Call: 1 + g.rng.IntN(max(2, op.calls)), After: after, Repeat: g.chance(0.5)}
+}
+
+func (g *generator) chance(p float64) bool   { return g.rng.Float64() < p }
+func (g *generator) number(below int) string { return strconv.Itoa(g.rng.IntN(below)) }
+func (g *generator) oneOf(words ...string) string {
+	if len(words) == 0 {
+		return ""
+	}
+	return pick(g.rng, words)
+}
+
+// name returns one that the round has not used.
+func (g *generator) name(prefix string) string {
+	g.names++
+	return fmt.Sprint(prefix, g.names)
+}
+
+// newVolume returns the name for one more volume, or "" if there are enough.
+func (g *generator) newVolume() string {
+	if len(g.model.volumes) >= maxVolumes {
+		return ""
+	}
+	return g.name("v")
+}
+
+// volume returns a usable volume that has a property, or "".
+func (g *generator) volume(has func(id string, v *volume) bool) string {
+	return g.oneOf(slices.DeleteFunc(sortedKeys(g.model.volumes), func(id string) bool {
+		v := g.usable(id)
+		return v == nil || has != nil && !has(id, v)
+	})...)
+}
+
+// snapshot returns a usable volume and one of its snapshots, or "".
+func (g *generator) snapshot() (id, name string) {
+	if id = g.volume(func(_ string, v *volume) bool { return len(v.snapshots) > 0 }); id != "" {
+		name = g.oneOf(sortedKeys(g.model.volumes[id].snapshots)...)
+	}
+	return id, name
+}
+
+func (g *generator) host() string { return g.oneOf(g.inService()...) }
+func (g *generator) key() string  { return g.oneOf(g.keys...) }
+func (g *generator) size() string { return g.oneOf("64M", "96M", "128M", "128M") }
+
+// anyVolume draws the arguments of an operation that takes any volume and nothing else.
+func anyVolume(g *generator) []string { return all(g.volume(nil)) }
+
+// all returns the words, or nil if one of them could not be drawn.
+func all(words ...string) []string {
+	if slices.Contains(words, "") {
+		return nil
+	}
+	return append([]string{}, words...)
+}
+
+// when returns the arguments if a condition holds.
+func when(condition bool, args []string) []string {
+	if !condition {
+		return nil
+	}
+	return args
+}

@@ -1,0 +1,201 @@
+package lifecycle
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/cairnstore/cairn/netplane/keyring"
+)
+
+// An interposer stands between one command and the daemons, counts the command's calls, and
+// interrupts it at one of them. Root's commands reach daemons of their machine through unix
+// sockets, in clear, so it takes the place of these sockets and reads the frames of HTTP/2. The
+// program under test needs no hook, and can be any release.
+type interposer struct {
+	plan    Interrupt
+	command chan *os.Process // has the process once it has started
+	calls   atomic.Int64
+	fired   atomic.Bool
+	victim  atomic.Pointer[daemon] // of a crash
+	work    sync.WaitGroup
+}
+
+// interrupted runs a command, and reports whether it got as far as the planned call. A daemon
+// that was killed is started again.
+func (c *cluster) interrupted(ctx context.Context, plan Interrupt, args []string) (r result, fired bool, err error) {
+	p := &interposer{plan: plan, command: make(chan *os.Process, 1)}
+	relays, cancel := context.WithCancel(ctx)
+	var undo []func() error
+	for _, d := range c.daemons() {
+		restore, e := p.intercept(relays, c, d)
+		if err = errors.Join(err, e); restore != nil {
+			undo = append(undo, restore)
+		}
+	}
+	restore := sync.OnceValue(func() (err error) {
+		for _, u := range undo {
+			err = errors.Join(err, u())
+		}
+		return err
+	})
+	if err == nil {
+		r, err = p.watch(ctx, c, args, restore)
+	}
+	cancel()
+	err = errors.Join(err, restore())
+	p.work.Wait()
+	return r, p.fired.Load(), errors.Join(err, p.revive(c))
+}
+
+// watch runs the command. A daemon that crashes meanwhile comes back, as under systemd.
+func (p *interposer) watch(ctx context.Context, c *cluster, args []string, restore func() error) (r result, err error) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		r, err = c.cairn(ctx, func(process *os.Process) { p.command <- process }, args...)
+	}()
+	var revived error
+	for tick := time.Tick(100 * time.Millisecond); ; {
+		select {
+		case <-done:
+			return r, errors.Join(err, revived)
+		case <-tick:
+			if p.victim.Load() != nil {
+				revived = errors.Join(restore(), p.revive(c))
+			}
+		}
+	}
+}
+
+func (p *interposer) revive(c *cluster) error {
+	d := p.victim.Swap(nil)
+	if d == nil {
+		return nil
+	}
+	stop(syscall.SIGKILL, d)
+	return c.start(d)
+}
+
+// intercept takes the place of a daemon's socket until restore is called.
+func (p *interposer) intercept(ctx context.Context, c *cluster, d *daemon) (restore func() error, err error) {
+	port := 7111
+	if d.kind == "meta" {
+		port = 7100
+	}
+	found, err := filepath.Glob(filepath.Join(keyring.RunDir(), "*-"+c.address(d.machine, port)+".sock"))
+	if err != nil || len(found) != 1 || d.process == nil {
+		return nil, err
+	}
+	path, real, process := found[0], found[0]+".real", d.process
+	if err := os.Rename(path, real); err != nil {
+		return nil, err
+	}
+	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
+	if err != nil {
+		return nil, errors.Join(err, os.Rename(real, path))
+	}
+	l.SetUnlinkOnClose(false)
+	p.work.Go(func() {
+		for {
+			conn, err := l.Accept()
+			if err != nil {
+				return
+			}
+			p.work.Go(func() { p.relay(ctx, conn, real, d, process) })
+		}
+	})
+	return func() error { return errors.Join(l.Close(), os.Rename(real, path)) }, nil
+}
+
+// The parts of HTTP/2 (RFC 9113) that tell one call from the next.
+const (
+	prefaceBytes     = 24
+	frameHeaderBytes = 9
+	frameData        = 0
+	frameHeaders     = 1
+)
+
+// relay passes one connection on. A call counts when the first of its data has been passed on.
+func (p *interposer) relay(ctx context.Context, command net.Conn, path string, d *daemon, process *os.Process) {
+	defer command.Close()
+	server, err := net.Dial("unix", path)
+	if err != nil {
+		return
+	}
+	defer server.Close()
+	defer context.AfterFunc(ctx, func() { _ = server.SetDeadline(time.Now()) })() // fails only when closed
+	var unanswered atomic.Uint32                                                  // the stream whose reply is lost
+	p.work.Go(func() {
+		defer command.Close()
+		_ = eachFrame(server, func(kind byte, stream uint32, frame []byte) error { // ends with the connection
+			if kind == frameHeaders && stream == unanswered.Load() {
+				return io.EOF
+			}
+			_, err := command.Write(frame)
+			return err
+		})
+	})
+	if _, err := io.CopyN(server, command, prefaceBytes); err != nil {
+		return
+	}
+	var last uint32
+	_ = eachFrame(command, func(kind byte, stream uint32, frame []byte) error { // likewise
+		planned := false
+		if kind == frameData && stream > last {
+			last, planned = stream, p.calls.Add(1) == int64(p.plan.Call)
+		}
+		if planned && p.plan.How == lostReply {
+			unanswered.Store(stream)
+		}
+		_, err := server.Write(frame)
+		if planned {
+			p.fire(d, process)
+		}
+		return err
+	})
+}
+
+func eachFrame(from io.Reader, take func(kind byte, stream uint32, frame []byte) error) error {
+	r := bufio.NewReader(from)
+	for {
+		head, err := r.Peek(frameHeaderBytes)
+		if err != nil {
+			return err
+		}
+		frame := make([]byte, frameHeaderBytes+int(binary.BigEndian.Uint32(head)>>8))
+		if _, err := io.ReadFull(r, frame); err != nil {
+			return fmt.Errorf("half a frame: %w", err)
+		}
+		if err := take(frame[3], binary.BigEndian.Uint32(frame[5:])&^(1<<31), frame); err != nil {
+			return err
+		}
+	}
+}
+
+// fire interrupts after the planned delay. Signals may come too late for their process.
+func (p *interposer) fire(d *daemon, process *os.Process) {
+	p.fired.Store(true)
+	p.work.Go(func() {
+		time.Sleep(p.plan.After)
+		switch p.plan.How {
+		case ctrlC:
+			_ = (<-p.command).Signal(syscall.SIGINT)
+		case kill:
+			_ = (<-p.command).Kill()
+		case crash:
+			_ = process.Kill()
+			p.victim.Store(d)
+		}
+	})
+}

@@ -1,0 +1,225 @@
+// Package lifecycle is a model-based test of administrative operations on a cluster of real daemons.
+//
+// Duty: draw commands, interruptions and machine events from a seed, carry them out through the
+// command line, compare the cluster with a model after each, and shrink a failure to a short
+// script. Layer: F5. It does not judge the order of concurrent I/O, or faults of networks and
+// disks under load: chaos/storm does.
+//
+// A run consists of rounds. Each round starts a new cluster from configuration files, takes about
+// a hundred steps, verifies all data on every replica, removes it, and waits for the space.
+package lifecycle
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/cairnstore/cairn/chaos/cell"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// Name and Question describe the test in the list of scenarios.
+const (
+	Name     = "lifecycle"
+	Question = "Does any sequence of commands, interruptions and reboots lose data or mislead the administrator?"
+)
+
+// Bounds of a run.
+const (
+	RoundSteps = 100
+	MaxJobs    = 64
+)
+
+// Config describes a run. It must take place in a cell (chaos/cell): it uses fixed addresses of loopback.
+type Config struct {
+	Program  string        // the binary under test
+	Seed     uint64        // with a round's number, decides that round
+	Steps    int           // commands and machine events, over all rounds
+	Round    int           // > 0: only this round
+	Script   *Script       // not nil: these steps, instead of drawn ones
+	Jobs     int           // rounds at the same time, 1 to MaxJobs
+	Patience time.Duration // for anything that has to happen by itself
+	Shrink   time.Duration // the time for shrinking failures
+	Progress io.Writer     // gets a line for each round
+}
+
+// Run plays all rounds, also after one has failed, and then shrinks the failures. An error means
+// that the run could not take place; violations are in the report.
+func Run(ctx context.Context, cfg Config) (_ *Report, err error) {
+	if cfg.Jobs < 1 || cfg.Jobs > MaxJobs || cfg.Steps < 1 {
+		return nil, status.Errorf(status.Invalid, "a run needs at least 1 step, and 1 to %d jobs", MaxJobs)
+	}
+	dir, remove, err := cell.Scratch()
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, remove()) }()
+	run := &run{Config: cfg, dir: dir, total: newCoverage()}
+	report := &Report{Seed: cfg.Seed, Began: time.Now(), Failures: []*Failure{}}
+	var jobs sync.WaitGroup
+	for job := range cfg.Jobs {
+		jobs.Go(func() {
+			for number, steps := run.nextRound(); steps > 0 && ctx.Err() == nil; number, steps = run.nextRound() {
+				if p := run.play(ctx, job, number, steps, cfg.Script); ctx.Err() == nil {
+					run.record(report, p, steps)
+				}
+			}
+		})
+	}
+	jobs.Wait()
+	report.sum(run.total, ctx.Err() != nil)
+	run.shrinkAll(ctx, report.Failures)
+	return report, nil
+}
+
+type run struct {
+	Config
+	dir string
+
+	mu      sync.Mutex // guards the rest
+	rounds  int        // begun
+	claimed int        // steps that were taken, or that running rounds will take
+	total   *coverage
+}
+
+// nextRound returns the number and length of the next round; 0 steps: there is none.
+func (run *run) nextRound() (number, steps int) {
+	run.mu.Lock()
+	defer run.mu.Unlock()
+	if run.rounds > 0 && (run.Round > 0 || run.Script != nil) || run.claimed >= run.Steps {
+		return 0, 0
+	}
+	steps = min(RoundSteps, run.Steps)
+	run.rounds, run.claimed = run.rounds+1, run.claimed+steps
+	return max(run.Round, run.rounds), steps
+}
+
+// played is a round that is over.
+type played struct {
+	number   int
+	script   Script // as far as it got
+	coverage *coverage
+	err      error
+	log      string // the steps with their results, and the ends of the daemons' logs
+}
+
+// play plays a script, or so many drawn steps, on a new cluster.
+func (run *run) play(ctx context.Context, job, number, steps int, script *Script) *played {
+	var log strings.Builder
+	began := time.Now()
+	r := &round{cluster: &cluster{program: run.Program, dir: filepath.Join(run.dir, fmt.Sprint(job)), subnet: job + 1}, patience: run.Patience, coverage: newCoverage()}
+	r.trace = func(format string, args ...any) {
+		fmt.Fprintf(&log, "%s %6.2fs  %s\n", time.Now().UTC().Format("15:04:05.000"), time.Since(began).Seconds(), fmt.Sprintf(format, args...))
+	}
+	g, shape := newGenerator(r, run.Seed, uint64(number))
+	p := &played{number: number, script: Script{Shape: shape}, coverage: r.coverage}
+	next, more := g.next, func() bool { return r.coverage.steps < steps }
+	if script != nil {
+		p.script.Shape = script.Shape
+		next = func() Step { return script.Steps[len(p.script.Steps)] }
+		more = func() bool { return len(p.script.Steps) < len(script.Steps) }
+	}
+	if p.err = os.Mkdir(r.dir, 0o700); p.err == nil {
+		p.err = r.begin(ctx, p.script.Shape)
+	}
+	for p.err == nil && more() {
+		step := next()
+		p.script.Steps = append(p.script.Steps, step)
+		p.err = r.take(ctx, step)
+	}
+	if p.err == nil {
+		p.err = r.end(ctx)
+	}
+	if p.err != nil {
+		r.trace("%v", p.err)
+		r.explain(ctx, &log)
+	}
+	p.err, p.log = errors.Join(p.err, r.close(), os.RemoveAll(r.dir)), log.String()
+	return p
+}
+
+// logLines is how much of each daemon's log is kept with a failure.
+const logLines = 150
+
+// explain writes down the state of a cluster that has failed.
+func (r *round) explain(ctx context.Context, w io.Writer) {
+	for _, args := range [][]string{{"status"}, {"events", "--last", "80"}} {
+		if res, err := r.cairn(ctx, nil, args...); err == nil {
+			fmt.Fprintf(w, "\n== cairn %s\n%s%s", res.line, res.out, res.err)
+		}
+	}
+	fmt.Fprint(w, "\n== volumes\n")
+	for _, v := range r.byAge() {
+		fmt.Fprintln(w, v)
+	}
+	for _, d := range r.daemons() {
+		fmt.Fprintf(w, "\n== %s\n%s\n", d.name, d.logTail(logLines))
+	}
+}
+
+// record adds a round to the report.
+func (run *run) record(report *Report, p *played, planned int) {
+	run.mu.Lock()
+	defer run.mu.Unlock()
+	run.total.merge(p.coverage)
+	run.claimed += max(p.coverage.steps, 1+planned/10) - planned // a run ends even if each round fails at once
+	report.Rounds++
+	if p.err == nil {
+		fmt.Fprintf(run.Progress, "round %d: %d steps, passed\n", p.number, p.coverage.steps)
+		return
+	}
+	f := &Failure{Round: p.number, Rule: string(ruleOf(p.err)), Why: p.err.Error(), Script: p.script.String(), Log: p.log, script: p.script}
+	report.Failures = append(report.Failures, f)
+	fmt.Fprintf(run.Progress, "round %d: failed after %d steps (%s): %s\n", p.number, p.coverage.steps, f.Rule, firstLine(f.Why))
+}
+
+// ruleOf names the rule that an error breaks, or says that the test itself could not go on.
+func ruleOf(err error) rule {
+	if v, ok := errors.AsType[*violation](err); ok {
+		return v.rule
+	}
+	return trouble
+}
+
+// shrinkAll shrinks one failure after the other, while there is time.
+func (run *run) shrinkAll(ctx context.Context, failures []*Failure) {
+	ctx, cancel := context.WithTimeout(ctx, run.Shrink)
+	defer cancel()
+	for _, f := range failures {
+		if f.Rule == string(trouble) || ctx.Err() != nil {
+			continue
+		}
+		before := len(f.script.Steps)
+		shrink(f.script.Steps, run.Jobs, func() bool { return ctx.Err() == nil }, func(candidates [][]Step) []Step {
+			p := run.firstFailing(ctx, f, candidates)
+			if p == nil {
+				return nil
+			}
+			f.Why, f.Script, f.Log, f.script = p.err.Error(), p.script.String(), p.log, p.script
+			return p.script.Steps
+		})
+		fmt.Fprintf(run.Progress, "round %d: shrunk from %d lines to %d\n", f.Round, before, len(f.script.Steps))
+	}
+}
+
+// firstFailing plays candidates side by side, and returns the first that breaks the same rule.
+func (run *run) firstFailing(ctx context.Context, f *Failure, candidates [][]Step) *played {
+	results := make([]*played, len(candidates))
+	var jobs sync.WaitGroup
+	for job, steps := range candidates {
+		jobs.Go(func() { results[job] = run.play(ctx, job, f.Round, 0, &Script{f.script.Shape, steps}) })
+	}
+	jobs.Wait()
+	for _, p := range results {
+		if ctx.Err() == nil && p.err != nil && string(ruleOf(p.err)) == f.Rule {
+			return p
+		}
+	}
+	return nil
+}

@@ -1,0 +1,387 @@
+package lifecycle
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"time"
+
+	nbdclient "github.com/cairnstore/cairn/nbd/client"
+	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// machineEvents are outages and reboots.
+func machineEvents() []*operation {
+	return []*operation{
+		{name: "stop-host", args: []argument{argHost, "shutdown|crash|hang"}, weight: 3, event: stopHost,
+			draw: func(g *generator) []string {
+				return when(len(g.hosts) > 1 && !g.impaired(), all(g.anyHost(), g.oneOf("shutdown", "crash", "hang")))
+			}},
+		{name: "start-host", weight: 10, after: "stop-host", draw: func(g *generator) []string { return when(g.down != nil, all()) },
+			event: func(ctx context.Context, r *round, _ []string) error { return r.startHost(ctx) }},
+		{name: "reboot", args: []argument{argHost, "shutdown|crash", "same|reordered|swapped"}, weight: 3, event: reboot,
+			draw: func(g *generator) []string {
+				return when(g.down == nil, all(g.anyHost(), g.oneOf("shutdown", "crash"), g.oneOf("same", "reordered", "swapped")))
+			}},
+		{name: "power-cut", weight: 2, event: powerCut, draw: func(g *generator) []string { return when(g.down == nil, all()) }},
+		{name: "late-disk", args: []argument{argHost}, weight: 2, event: lateDisk, draw: quietHost},
+		{name: "late-key", args: []argument{argHost, argKey}, weight: 3, event: withoutKey,
+			draw: func(g *generator) []string { return when(!g.impaired(), all(g.host(), g.oneOf(defaultKey, secondKey))) }},
+		{name: "save-image", args: []argument{argHost}, weight: 6, event: saveImage,
+			draw: func(g *generator) []string { return when(len(g.hosts) > 1 && g.image == nil, quietHost(g)) }},
+		{name: "restore-image", args: []argument{"one|all"}, weight: 10, after: "save-image", event: restoreImage,
+			draw: func(g *generator) []string {
+				return when(g.image != nil && !g.impaired(), all(g.oneOf("one", "all", "all")))
+			}},
+		{name: "fill", weight: 3, event: fill, draw: func(g *generator) []string {
+			return when(g.storeSize == smallStore && !g.impaired() && !g.restored, all())
+		}},
+		{name: "unfill", weight: 3, after: "fill", draw: func(g *generator) []string { return when(g.full, all()) },
+			event: func(ctx context.Context, r *round, _ []string) error { return r.unfill(ctx) }},
+		{name: "failed-sync", args: []argument{argHost}, weight: 2, event: failedSync, draw: quietHost},
+	}
+}
+
+func (g *generator) anyHost() string { return pick(g.rng, g.hosts).name }
+
+// quietHost draws the arguments of an event that takes any host of a cluster without faults.
+func quietHost(g *generator) []string { return when(!g.impaired(), all(g.anyHost())) }
+
+// repair ends an outage and frees full stores, so that the next event is the only fault.
+func (r *round) repair(ctx context.Context) error {
+	for _, end := range []func(context.Context) error{r.startHost, r.unfill} {
+		if err := end(ctx); err != nil && !errors.Is(err, errSkipped) {
+			return err
+		}
+	}
+	return r.settle(ctx)
+}
+
+// subject returns the host of an event, once the cluster has no other fault.
+func (r *round) subject(ctx context.Context, name string) (*daemon, error) {
+	d := r.named(name)
+	if d == nil || d.kind != "host" {
+		return nil, errSkipped
+	}
+	return d, r.repair(ctx)
+}
+
+// resume follows a machine event: guests go on with their volumes, all replicas return to sync,
+// and no setting has changed.
+func (r *round) resume(ctx context.Context) error {
+	if err := r.observe(ctx); err != nil {
+		return err
+	}
+	for _, id := range sortedKeys(r.model.volumes) {
+		if err := r.guestWrites(ctx, id, int(r.stamps)); err != nil && !errors.Is(err, errSkipped) {
+			return err
+		}
+	}
+	if !r.full { // a replica that has no room stays behind
+		if err := r.settle(ctx); err != nil {
+			return err
+		}
+	}
+	return r.conclude(ctx, &command{}, "a machine event", []effect{nil})
+}
+
+func signalFor(how string) syscall.Signal {
+	if how == "shutdown" {
+		return syscall.SIGTERM
+	}
+	return syscall.SIGKILL
+}
+
+func stopHost(ctx context.Context, r *round, a []string) error {
+	d, err := r.subject(ctx, a[0])
+	if err != nil {
+		return err
+	}
+	if a[1] == "hang" {
+		send(syscall.SIGSTOP, d)
+	} else {
+		stop(signalFor(a[1]), d)
+	}
+	r.down, r.stranded = d, map[string]bool{}
+	err = r.eventually(ctx, func() error { // until then, a new chunk could be placed there
+		if err := r.observe(ctx); err != nil || !r.hostState(d.name).GetUp() {
+			return final(err)
+		}
+		return violated(truth, "%s is down, and the metadata calls it up", d.name)
+	})
+	if err != nil {
+		return err
+	}
+	names, err := r.dependents(ctx, d.name)
+	for id, v := range r.model.volumes {
+		r.stranded[id] = slices.Contains(names, v.name)
+	}
+	return err
+}
+
+func (r *round) startHost(ctx context.Context) error {
+	d := r.down
+	if d == nil {
+		return errSkipped
+	}
+	send(syscall.SIGCONT, d)
+	r.down, r.stranded, r.admitted = nil, nil, ""
+	if err := r.start(d); err != nil {
+		return err
+	}
+	return r.resume(ctx)
+}
+
+// reboot restarts a machine. Its stores come back in another order of the configuration, or
+// under each other's device names.
+func reboot(ctx context.Context, r *round, a []string) error {
+	d := r.named(a[0])
+	if d == nil || d.kind != "host" || r.down != nil {
+		return errSkipped
+	}
+	machine := r.onMachine(d.machine)
+	stop(signalFor(a[1]), machine...)
+	if len(d.disks) == 2 && a[2] == "reordered" {
+		slices.Reverse(d.disks)
+	}
+	if len(d.disks) == 2 && a[2] == "swapped" {
+		x := d.disks[0] + ".moving"
+		if err := errors.Join(os.Rename(d.disks[0], x), os.Rename(d.disks[1], d.disks[0]), os.Rename(x, d.disks[1])); err != nil {
+			return err
+		}
+	}
+	if err := r.start(machine...); err != nil {
+		return err
+	}
+	return r.resume(ctx)
+}
+
+func powerCut(ctx context.Context, r *round, _ []string) error {
+	if r.down != nil {
+		return errSkipped
+	}
+	stop(syscall.SIGKILL, r.daemons()...)
+	if err := r.start(r.daemons()...); err != nil {
+		return err
+	}
+	return r.resume(ctx)
+}
+
+// hidden restarts a host while one of its files is missing. The file appears after meanwhile.
+func (r *round) hidden(ctx context.Context, d *daemon, file string, meanwhile func() error) error {
+	stop(syscall.SIGTERM, d)
+	if err := os.Rename(file, file+".away"); err != nil {
+		return err
+	}
+	if err := r.start(d); err != nil {
+		return err
+	}
+	stores := len(slices.DeleteFunc(slices.Clone(d.disks), func(disk string) bool { return disk == file }))
+	err := r.eventually(ctx, func() error {
+		if _, err := os.Lstat(file); err == nil {
+			return final(violated(identity, "%s was missing when %s started, and a new one was made in its place", filepath.Base(file), d.name))
+		}
+		return errors.Join(r.observe(ctx), r.checkHost(d, stores))
+	})
+	if err == nil {
+		err = meanwhile()
+	}
+	return errors.Join(err, os.Rename(file+".away", file))
+}
+
+// lateDisk starts a host before one of its disks has appeared.
+func lateDisk(ctx context.Context, r *round, a []string) error {
+	d, err := r.subject(ctx, a[0])
+	if err != nil {
+		return err
+	}
+	err = r.hidden(ctx, d, d.disks[0], func() error {
+		return r.admits(ctx, func() (verdict, error) {
+			if slices.Contains(r.outOfService(), d.name) || r.retired() != nil {
+				return verdict{}, nil
+			}
+			return verdict{status: statusWarning, because: "a disk of " + d.name + " is missing"}, nil
+		})
+	})
+	if err != nil {
+		return err
+	}
+	return r.resume(ctx)
+}
+
+func (r *round) imageDir() string { return filepath.Join(r.dir, "image") }
+
+// saveImage takes a snapshot of a running host's disks, as a hypervisor would.
+func saveImage(ctx context.Context, r *round, a []string) error {
+	d, err := r.subject(ctx, a[0])
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(os.RemoveAll(r.imageDir()), os.Mkdir(r.imageDir(), 0o700)); err != nil {
+		return err
+	}
+	if err := freeze(ctx, d); err != nil {
+		return err
+	}
+	defer send(syscall.SIGCONT, d)
+	r.image = d
+	return errors.Join(copyTree(ctx, d.stateDir(), r.imageDir()), copyTree(ctx, filepath.Join(d.dir, "disks"), r.imageDir()))
+}
+
+// restoreImage crashes the host, or all machines, and starts the host from its image. The other
+// replicas have everything, so nothing may be missing, not even in the first read on that host.
+func restoreImage(ctx context.Context, r *round, a []string) error {
+	if r.image == nil {
+		return errSkipped
+	}
+	d, err := r.subject(ctx, r.image.name)
+	if r.image = nil; err != nil {
+		return err
+	}
+	if err := r.expendable(ctx, d); err != nil {
+		return err
+	}
+	crashed := []*daemon{d}
+	if a[0] == "all" {
+		crashed = r.daemons()
+	}
+	stop(syscall.SIGKILL, crashed...)
+	for _, dir := range []string{d.stateDir(), filepath.Join(d.dir, "disks")} {
+		if err := errors.Join(os.RemoveAll(dir), os.Rename(filepath.Join(r.imageDir(), filepath.Base(dir)), dir)); err != nil {
+			return err
+		}
+	}
+	if err := r.start(crashed...); err != nil {
+		return err
+	}
+	if err := r.verifyAll(ctx, d.name); err != nil {
+		return err
+	}
+	return r.resume(ctx)
+}
+
+// expendable skips an event that would destroy the only replica of something.
+func (r *round) expendable(ctx context.Context, d *daemon) error {
+	if err := r.observe(ctx); err != nil {
+		return err
+	}
+	for _, v := range r.volumes {
+		if v.Replicas == 1 { // wherever it is now, it may be on its way to this host
+			return errSkipped
+		}
+	}
+	names, err := r.dependents(ctx, d.name)
+	if err == nil && (len(names) > 0 || len(r.hosts) == 1) {
+		return errSkipped
+	}
+	return err
+}
+
+// Stores of smallStore are quick to fill, with the volume filler.
+const (
+	smallStore = "320M"
+	filler     = "filler"
+)
+
+// fill writes over snapshots of one volume until the stores have no space left, reserves included.
+func fill(ctx context.Context, r *round, _ []string) error {
+	if r.full || r.storeSize != smallStore || len(r.hosts) != 3 || len(r.hosts[0].disks) != 1 {
+		return errSkipped
+	}
+	if err := inOrder(ctx, r.repair, r.returnToService); err != nil {
+		return err
+	}
+	host := r.hosts[0].name
+	for _, args := range [][]string{{"volume", "create", filler, "--size", "64M", "--replicas", "3"}, {"volume", "attach", filler, "--host", host}} {
+		if _, err := r.insist(ctx, args...); err != nil {
+			return err
+		}
+	}
+	block := make([]byte, 1<<20)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(block) // it never fails
+	for n := 0; !r.full; n++ {
+		if err := r.fillOnce(ctx, host, block); err != nil {
+			return err
+		}
+		if _, err := r.cairn(ctx, nil, "volume", "snapshot", "create", filler); err != nil {
+			return err
+		}
+		if n > 20 {
+			return violated(space, "stores of %s have taken 20 times 64 MiB", smallStore)
+		}
+	}
+	return r.observe(ctx)
+}
+
+func (r *round) fillOnce(ctx context.Context, host string, block []byte) error {
+	return r.asGuest(ctx, host, filler, func(disk *nbdclient.Patient) error {
+		for offset := int64(0); offset < chunkBytes && !r.full; offset += int64(len(block)) {
+			_, err := disk.WriteAt(block, offset)
+			if r.full = errors.Is(err, status.NoSpace); err != nil && !r.full {
+				return violated(data, "a write that fills the stores fails: %v", err)
+			}
+		}
+		return nil
+	})
+}
+
+func (r *round) unfill(ctx context.Context) error {
+	if !r.full {
+		return errSkipped
+	}
+	if err := r.discard(ctx, filler); err != nil {
+		return err
+	}
+	err := r.eventually(ctx, func() error {
+		if err := r.observe(ctx); err != nil {
+			return final(err)
+		}
+		for _, h := range r.hostStates {
+			if room := h.Stores[0].Usage.GetRoomBytes(); room < chunkBytes {
+				return violated(space, "the volume that filled the stores is removed, and %s has only %d bytes free", h.Host.Name, room)
+			}
+		}
+		return nil
+	})
+	if r.full = false; err != nil {
+		return err
+	}
+	return r.resume(ctx)
+}
+
+// failedSync lets one sync of a host's stores fail while guests write, and restarts the host.
+func failedSync(ctx context.Context, r *round, a []string) error {
+	d, err := r.subject(ctx, a[0])
+	if err != nil {
+		return err
+	}
+	if err := r.expendable(ctx, d); err != nil {
+		return err
+	}
+	if err := os.WriteFile(d.rulesFile(), []byte("sync #1 fails EIO\n"), 0o600); err != nil {
+		return err
+	}
+	for range 8 { // the host looks at its rules a few times a second
+		for _, id := range sortedKeys(r.model.volumes) {
+			if err := r.guestWrites(ctx, id, int(r.stamps)); err != nil && !errors.Is(err, errSkipped) {
+				return err
+			}
+		}
+		if err := linux.Sleep(ctx, 100*time.Millisecond); err != nil {
+			return err
+		}
+	}
+	stop(syscall.SIGKILL, d)
+	if err := errors.Join(os.Remove(d.rulesFile()), r.start(d)); err != nil {
+		return err
+	}
+	if err := r.resume(ctx); err != nil {
+		return err
+	}
+	return r.verifyAll(ctx, d.name)
+}

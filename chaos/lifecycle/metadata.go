@@ -1,0 +1,278 @@
+package lifecycle
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// metadataEvents replace metadata nodes, slow them down, and take the metadata back in time.
+func metadataEvents() []*operation {
+	quiet := func(g *generator) []string { return when(!g.impaired(), all()) }
+	return []*operation{
+		{name: "meta-backup", commands: []string{"meta backup"}, weight: 6, event: backUpMetadata,
+			draw: func(g *generator) []string { return when(g.saved == nil, quiet(g)) }},
+		{name: "meta-restore", commands: []string{"meta restore", "volume trust"}, weight: 5, after: "meta-backup", event: restoreMetadata,
+			draw: func(g *generator) []string { return when(g.saved != nil, quiet(g)) }},
+		{name: "replace-meta", args: []argument{argNumber, "replace|add-then-remove"}, commands: []string{"meta add", "meta remove", "meta token"}, weight: 2, event: replaceMeta,
+			draw: func(g *generator) []string {
+				return when(len(g.metas) > 1 && !g.impaired(), all(g.number(3), g.oneOf("replace", "add-then-remove")))
+			}},
+		{name: "slow-metadata", args: []argument{argName}, weight: 1, event: slowMetadata,
+			draw: func(g *generator) []string { return when(!g.impaired() && g.chance(0.3), all(g.name("v"))) }},
+	}
+}
+
+// metaBackup is what the cluster was when its metadata was saved.
+type metaBackup struct {
+	model   *model
+	volumes map[string]*pb.Volume
+}
+
+func (r *round) metaFile() string { return filepath.Join(r.dir, "metadata.backup") }
+
+func backUpMetadata(ctx context.Context, r *round, _ []string) error {
+	if err := errors.Join(r.repair(ctx), os.RemoveAll(r.metaFile())); err != nil {
+		return err
+	}
+	r.saved = &metaBackup{r.model.with(), r.volumes}
+	_, err := r.insist(ctx, "meta", "backup", r.metaFile())
+	return err
+}
+
+// restoreMetadata loses all metadata directories, and follows the manual. Volumes get back the
+// names and settings of the backup, and keep the contents that were flushed last.
+func restoreMetadata(ctx context.Context, r *round, _ []string) error {
+	if r.saved == nil {
+		return errSkipped
+	}
+	if err := inOrder(ctx, r.repair, r.returnToService, r.undeleteAll, r.tellStores, r.settle); err != nil {
+		return err
+	}
+	saved, latest, predictable := r.saved, r.model, r.predictable()
+	r.machinesChanged()
+	r.restored, r.late = true, nil
+	stop(syscall.SIGTERM, r.hosts...)
+	stop(syscall.SIGTERM, r.metas...)
+	for _, d := range r.metas {
+		if err := errors.Join(os.RemoveAll(d.stateDir()), r.configure(d)); err != nil {
+			return err
+		}
+		if _, err := r.must(ctx, "meta", "restore", r.metaFile(), "--config", d.configFile()); err != nil {
+			return err
+		}
+	}
+	if err := r.start(r.daemons()...); err != nil {
+		return err
+	}
+	if err := r.checkQuorum(ctx); err != nil {
+		return err
+	}
+	for _, d := range r.hosts {
+		if err := r.eventually(ctx, func() error { return errors.Join(r.observe(ctx), r.checkHost(d, len(d.disks))) }); err != nil {
+			return err
+		}
+	}
+	r.model = saved.model
+	r.model.backups = latest.backups
+	unpredictable := r.leftovers()
+	for id, v := range r.model.volumes {
+		if !predictable[id] {
+			unpredictable = append(unpredictable, v.name)
+		}
+	}
+	if err := r.discard(ctx, unpredictable...); err != nil {
+		return err
+	}
+	if err := inOrder(ctx, r.returnToService, r.undeleteAll); err != nil {
+		return err
+	}
+	for _, id := range sortedKeys(r.model.volumes) {
+		if err := r.trust(ctx, id, latest.volumes[id]); err != nil {
+			return err
+		}
+	}
+	if err := r.verifyAll(ctx, ""); err != nil {
+		return fmt.Errorf("after the metadata was restored: %w", err)
+	}
+	return r.resume(ctx)
+}
+
+// tellStores attaches each volume once. Stores hear of a rollback at the next attach, and a
+// restore of the metadata undoes what they have not heard of.
+func (r *round) tellStores(ctx context.Context) error {
+	for _, id := range sortedKeys(r.model.volumes) {
+		if err := r.verifyOn(ctx, id, cmp.Or(r.holder(id), r.hosts[0].name)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// predictable finds the volumes of the backup whose contents the manual promises: those that
+// still exist, were not shrunk, and have origins of which the same holds.
+func (r *round) predictable() map[string]bool {
+	byID, out := map[uint64]bool{0: true}, map[string]bool{}
+	ids := sortedKeys(r.saved.model.volumes)
+	then := func(id string) *pb.Volume { return r.saved.volumes[r.saved.model.volumes[id].name] }
+	slices.SortFunc(ids, func(a, b string) int { return cmp.Compare(then(a).GetId(), then(b).GetId()) })
+	for _, id := range ids {
+		was, is := then(id), r.seen(id)
+		out[id] = is != nil && was.ShrunkFrom == 0 && is.ShrunkFrom == 0 && is.Cuts == was.Cuts && byID[was.Origin.GetVolumeId()] &&
+			(is.SizeBytes == was.SizeBytes || is.SizeBytes > was.SizeBytes && was.SizeBytes%chunkBytes == 0)
+		byID[was.Id] = out[id]
+	}
+	return out
+}
+
+// trust opens a volume after a restore, and brings its model up to date.
+func (r *round) trust(ctx context.Context, id string, latest *volume) error {
+	v := r.model.volumes[id]
+	if r.seen(id).GetRestoredUnixNs() > 0 { // a clone may have opened it already
+		if _, err := r.insist(ctx, "volume", "trust", v.name); err != nil {
+			return err
+		}
+	}
+	if err := r.observe(ctx); err != nil {
+		return err
+	}
+	seen := r.seen(id)
+	v.size, v.contents = max(v.size, int64(seen.SizeBytes)), latest.contents
+	v.keys, v.unfinished = union(v.keys, latest.keys), slices.Concat(v.unfinished, latest.unfinished)
+	for offset, values := range v.contents {
+		if offset >= v.size && !slices.Contains(values, 0) {
+			return violated(data, "after the metadata was restored, %s ends at byte %d, before its data at byte %d", v.name, v.size, offset)
+		}
+	}
+	v.contents = v.contents.upTo(v.size)
+	maps.DeleteFunc(v.snapshots, func(name string, _ snapshot) bool { // those removed since may be gone
+		_, kept := latest.snapshots[name]
+		return !kept && snapshotsOf(seen)[name] == nil
+	})
+	for _, name := range userSnapshots(seen) {
+		if strings.HasPrefix(name, "recovered-") { // taken since, so the backup has no name for it
+			if _, err := r.insist(ctx, "volume", "snapshot", "rm", v.name+"@"+name); err != nil {
+				return err
+			}
+		}
+	}
+	return r.observe(ctx)
+}
+
+// checkQuorum asks each metadata node alone. All must name the same members and one leader.
+func (r *round) checkQuorum(ctx context.Context) error {
+	var want []string
+	for _, d := range r.metas {
+		want = append(want, d.name)
+	}
+	slices.Sort(want)
+	return r.eventually(ctx, func() error {
+		var leaders []string
+		for _, d := range r.metas {
+			out, err := r.must(ctx, "--meta", r.address(d.machine, 7100), "meta", "ls", "-o", "json")
+			if err != nil {
+				return err
+			}
+			var nodes []struct{ Name, State string }
+			if err := json.Unmarshal([]byte(out), &nodes); err != nil {
+				return final(fmt.Errorf("`meta ls -o json`: %w", err))
+			}
+			var got []string
+			for _, n := range nodes {
+				if n.State == "leader" {
+					leaders = union(leaders, []string{n.Name})
+				}
+				if n.State == "leader" || n.State == "follower" {
+					got = union(got, []string{n.Name})
+				} else {
+					got = union(got, []string{n.Name + " (" + n.State + ")"})
+				}
+			}
+			if !slices.Equal(got, want) {
+				return violated(identity, "%s is in a cluster of %v, and should be in one of %v", d.name, got, want)
+			}
+		}
+		if len(leaders) != 1 {
+			return violated(identity, "the metadata nodes name %v as their leaders", leaders)
+		}
+		return nil
+	})
+}
+
+// replaceMeta destroys a metadata node, and adds one on a new machine.
+func replaceMeta(ctx context.Context, r *round, a []string) error {
+	if len(r.metas) < 3 || r.machines >= maxMachines {
+		return errSkipped
+	}
+	if err := r.repair(ctx); err != nil {
+		return err
+	}
+	old := r.metas[number(a[0])%len(r.metas)]
+	r.machinesChanged()
+	r.forget(old)
+	token, err := r.insist(ctx, "meta", "token")
+	if err != nil {
+		return err
+	}
+	d := r.addMeta(r.nextMachine(), map[string]any{"cluster": old.config["cluster"], "join": true, "join_token": token})
+	if err := r.start(d); err != nil {
+		return err
+	}
+	commands := [][]string{{"meta", "add", "--api", r.address(d.machine, 7100), "--replace", old.name}}
+	if a[1] != "replace" {
+		commands = [][]string{commands[0][:4], {"meta", "remove", old.name}}
+	}
+	for _, args := range commands {
+		if _, err := r.insist(ctx, args...); err != nil {
+			return err
+		}
+	}
+	if err := r.connect(); err != nil {
+		return err
+	}
+	return inOrder(ctx, r.checkQuorum, r.resume)
+}
+
+// slowSyncUs is how long each sync of a slow metadata disk takes, as on a busy hard disk.
+const slowSyncUs = 400_000
+
+// slowMetadata makes, attaches and writes a volume while all metadata nodes have slow disks.
+func slowMetadata(ctx context.Context, r *round, a []string) (err error) {
+	if err := r.repair(ctx); err != nil || r.model.volumes[a[0]] != nil || len(r.inService()) == 0 {
+		return cmp.Or(err, errSkipped)
+	}
+	args := []string{"-f", "-qq", "-o", os.DevNull, "-e", "trace=fdatasync", "-e", fmt.Sprint("inject=fdatasync:delay_enter=", slowSyncUs)}
+	for _, d := range r.metas {
+		args = append(args, "-p", strconv.Itoa(d.process.Pid))
+	}
+	strace := exec.Command("strace", args...)
+	if err := strace.Start(); err != nil {
+		return fmt.Errorf("slowing a disk down needs strace: %w", err)
+	}
+	for _, step := range []Step{{Op: "create", Args: []string{a[0], "64M", "1", noKey}}, {Op: "attach", Args: []string{a[0], r.inService()[0]}}, {Op: "write", Args: []string{a[0], "1"}}} {
+		if err == nil {
+			err = r.take(ctx, step)
+		}
+	}
+	err = errors.Join(err, strace.Process.Signal(syscall.SIGTERM))
+	_ = strace.Wait() // it ends by that signal
+	if err != nil {
+		return fmt.Errorf("with slow metadata disks: %w", err)
+	}
+	if err := r.discard(ctx, a[0]); err != nil {
+		return err
+	}
+	return r.resume(ctx)
+}

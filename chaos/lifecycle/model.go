@@ -1,0 +1,164 @@
+package lifecycle
+
+import (
+	"bytes"
+	"encoding/binary"
+	"maps"
+	"slices"
+)
+
+// Guests use two windows of each chunk, so that all they can have written is quick to read.
+const (
+	blockBytes   = 4096
+	chunkBytes   = 64 << 20
+	windowBlocks = 16
+	windowBytes  = windowBlocks * blockBytes
+	secondWindow = 40 << 20 // beyond the end of a volume of 96 MiB, in a chunk that this volume has
+)
+
+// windows returns the offsets of the windows in a volume of this size.
+func windows(size int64) (offsets []int64) {
+	for chunk := int64(0); chunk < size; chunk += chunkBytes {
+		for _, at := range []int64{chunk, chunk + secondWindow} {
+			if at+windowBytes <= size {
+				offsets = append(offsets, at)
+			}
+		}
+	}
+	return offsets
+}
+
+// A stamp numbers a write within its round. 0 stands for zeros.
+type stamp uint64
+
+// blockOf returns the bytes that a write puts into the block at an offset.
+func blockOf(s stamp, offset int64) []byte {
+	if s == 0 {
+		return make([]byte, blockBytes)
+	}
+	unit := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, uint64(s)), uint64(offset))
+	return bytes.Repeat(unit, blockBytes/len(unit))
+}
+
+// stampOf is the reverse of blockOf; false if no write has put these bytes there.
+func stampOf(block []byte, offset int64) (stamp, bool) {
+	s := stamp(binary.BigEndian.Uint64(block))
+	return s, bytes.Equal(block, blockOf(s, offset))
+}
+
+// contents has the values that each block may hold, by offset. A missing block holds zeros.
+// There are several after a write that overlapped a snapshot, and a read settles them. The
+// slices are never changed in place.
+type contents map[int64][]stamp
+
+func (c contents) at(offset int64) []stamp {
+	if s, ok := c[offset]; ok {
+		return s
+	}
+	return []stamp{0}
+}
+
+// allow adds to the values that a block may hold.
+func (c contents) allow(offset int64, more ...stamp) {
+	all := slices.Concat(c.at(offset), more)
+	slices.Sort(all)
+	c[offset] = slices.Compact(all)
+}
+
+// upTo returns a copy of the blocks before an offset.
+func (c contents) upTo(size int64) contents {
+	out := contents{}
+	for offset, s := range c {
+		if offset < size {
+			out[offset] = s
+		}
+	}
+	return out
+}
+
+// An image is what a volume, a snapshot or a backup shows.
+type image struct {
+	size     int64
+	contents contents
+}
+
+func (i image) copy() image { return image{i.size, i.contents.upTo(i.size)} }
+
+// volume is what the model expects of a volume.
+type volume struct {
+	image
+	name       string // the current one; the model finds it by its first
+	deleted    bool
+	shrunkFrom int64 // > 0: a shrink can be undone, and contents has the blocks beyond the end
+	replicas   int
+	keys       []string // the key that wraps its own is one of these; "": it is unencrypted
+	tenant     string
+	tag        string
+	iops       int
+	snapshots  map[string]snapshot
+	unfinished []image // backups that were cut short: the next backup may complete one of them
+}
+
+type snapshot struct {
+	image
+	keys []string
+}
+
+// A backup holds one of its images.
+type backup struct {
+	name   string // VOLUME@ID
+	images []image
+}
+
+// model is what the cluster and the repository of backups must hold.
+type model struct {
+	volumes map[string]*volume
+	backups map[string]backup
+}
+
+func newModel() *model { return &model{volumes: map[string]*volume{}, backups: map[string]backup{}} }
+
+// with returns a copy of the model after some changes.
+func (m *model) with(effects ...effect) *model {
+	out := &model{volumes: map[string]*volume{}, backups: maps.Clone(m.backups)}
+	for id, v := range m.volumes {
+		c := *v
+		c.contents, c.snapshots, c.unfinished = maps.Clone(v.contents), map[string]snapshot{}, slices.Clone(v.unfinished)
+		for name, s := range v.snapshots {
+			c.snapshots[name] = snapshot{s.copy(), s.keys}
+		}
+		out.volumes[id] = &c
+	}
+	for _, e := range effects {
+		if e != nil {
+			e(out)
+		}
+	}
+	return out
+}
+
+// add makes a new volume.
+func (m *model) add(name string, from image, replicas int, keys ...string) *volume {
+	v := &volume{image: from.copy(), name: name, replicas: replicas, keys: keys, snapshots: map[string]snapshot{}}
+	m.volumes[name] = v
+	return v
+}
+
+// An effect is what a command changes.
+type effect func(*model)
+
+// onVolume is an effect on one volume, if that exists.
+func onVolume(id string, change func(*volume)) effect {
+	return func(m *model) {
+		if v := m.volumes[id]; v != nil {
+			change(v)
+		}
+	}
+}
+
+// union returns the strings of all lists, once each.
+func union(lists ...[]string) []string {
+	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(lists...))))
+}
+
+func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }

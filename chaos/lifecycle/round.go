@@ -1,0 +1,349 @@
+package lifecycle
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// A rule is one of the things that the test checks.
+type rule string
+
+const (
+	data     rule = "data"     // volumes, snapshots and backups hold what they should
+	settings rule = "settings" // status 0 did what it says, and a refusal changed nothing
+	refusal  rule = "refusal"  // a command that the manual promises is carried out
+	truth    rule = "status"   // status is never better than the truth
+	identity rule = "identity" // nothing foreign is taken, and nothing is made where something was
+	progress rule = "progress" // commands end, daemons stay up, replicas return to sync
+	space    rule = "space"    // what is removed frees its space
+	trouble  rule = "trouble"  // no rule of the product: the test itself could not go on
+)
+
+// A violation is a broken rule. Any other error is trouble of the test itself.
+type violation struct {
+	rule rule
+	text string
+}
+
+func (v *violation) Error() string { return v.text }
+
+func violated(r rule, format string, args ...any) error {
+	return &violation{r, fmt.Sprintf(format, args...)}
+}
+
+// errSkipped is the outcome of a step that cannot be taken in the state of now.
+var errSkipped = errors.New("skipped")
+
+// round is one cluster, the model of what it holds, and what was done to its machines.
+type round struct {
+	*cluster
+	patience time.Duration // for anything that has to happen by itself
+	coverage *coverage
+	trace    func(format string, args ...any)
+
+	step   Step // the one under way, without its interruption
+	model  *model
+	late   effect // of an abandoned command that has not taken effect, and still may
+	stamps stamp
+
+	volumes    map[string]*pb.Volume // as the metadata had them last, by name; deleted ones too
+	hostStates []*pb.HostState
+	observed   time.Time // before they were asked for
+
+	down     *daemon         // the host that is off or hangs
+	stranded map[string]bool // volumes that have data on that host alone
+	admitted string          // the last verdict that the cluster has admitted during this outage
+	full     bool            // the stores are full
+	image    *daemon         // the host of which an image was saved
+	saved    *metaBackup
+	restored bool // the metadata has gone back, so stores keep data that it does not know
+}
+
+// begin starts the cluster.
+func (r *round) begin(ctx context.Context, shape Shape) error {
+	r.storeSize, r.model = shape.StoreSize, newModel()
+	if err := r.install(ctx, shape.Metas, shape.Stores); err != nil {
+		return err
+	}
+	if err := r.start(r.daemons()...); err != nil {
+		return err
+	}
+	if err := r.settle(ctx); err != nil {
+		return err
+	}
+	for len(r.hosts) < shape.Hosts {
+		if _, err := r.joinHost(ctx, shape.Stores); err != nil {
+			return err
+		}
+	}
+	return r.settle(ctx)
+}
+
+// take carries out one step and checks its outcome.
+func (r *round) take(ctx context.Context, step Step) error {
+	r.trace("%v", step)
+	r.step = Step{Op: step.Op, Args: step.Args}
+	op := operationNamed(step.Op)
+	if op.event != nil {
+		before := sortedKeys(r.model.volumes)
+		err := op.event(ctx, r, step.Args)
+		if errors.Is(err, errSkipped) {
+			r.trace("  skipped")
+			return nil
+		}
+		if len(op.args) > 0 && op.args[0] == argVolume {
+			before = step.Args[:1]
+		}
+		r.coverage.add(op, before, done)
+		if err != nil || op.name == "write" {
+			return err
+		}
+	} else if c := op.plan(r, step.Args); c == nil {
+		r.trace("  skipped")
+		return nil
+	} else if err := r.execute(ctx, op, c, step.Interrupt); err != nil {
+		return err
+	}
+	if err := r.checkDaemons(); err != nil || r.down == nil {
+		return err
+	}
+	return r.checkStatus(ctx)
+}
+
+// end repairs all machines, verifies everything, removes it, and waits for its space.
+func (r *round) end(ctx context.Context) error {
+	r.trace("# the end: everything is verified and removed")
+	if err := inOrder(ctx, r.repair, r.undeleteAll, r.settle); err != nil {
+		return err
+	}
+	if err := r.verifyAll(ctx, ""); err != nil {
+		return err
+	}
+	for _, id := range sortedKeys(r.model.backups) {
+		if err := r.verifyBackup(ctx, id); err != nil {
+			return err
+		}
+	}
+	if err := r.checkRecovered(ctx); err != nil {
+		return err
+	}
+	if err := r.discard(ctx, sortedKeys(r.volumes)...); err != nil {
+		return err
+	}
+	return errors.Join(r.checkSpace(ctx), r.checkDaemons())
+}
+
+// inOrder calls functions until one fails.
+func inOrder(ctx context.Context, calls ...func(context.Context) error) error {
+	for _, call := range calls {
+		if err := call(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// finalError ends eventually at once.
+type finalError struct{ error }
+
+func final(err error) error {
+	if err == nil {
+		return nil
+	}
+	return finalError{err}
+}
+
+// eventually repeats a check until it passes, and returns its last error if it does not.
+func (r *round) eventually(ctx context.Context, check func() error) error {
+	end := time.Now().Add(r.patience)
+	for pause := 20 * time.Millisecond; ; pause = min(2*pause, time.Second) {
+		err := check()
+		if f, ok := errors.AsType[finalError](err); ok {
+			return f.error
+		}
+		if err == nil || ctx.Err() != nil || time.Now().After(end) {
+			return err
+		}
+		if err := errors.Join(r.checkDaemons(), linux.Sleep(ctx, pause)); err != nil {
+			return err
+		}
+	}
+}
+
+// insist runs a command until it succeeds, and returns its output.
+func (r *round) insist(ctx context.Context, args ...string) (out string, err error) {
+	err = r.eventually(ctx, func() error {
+		out, err = r.must(ctx, args...)
+		return err
+	})
+	return out, err
+}
+
+func (r *round) query(ctx context.Context, q *pb.QueryRequest) (*pb.QueryReply, error) {
+	limited, cancel := context.WithTimeout(ctx, r.patience)
+	defer cancel()
+	reply, err := r.meta.Query(limited, q)
+	if err != nil && ctx.Err() == nil {
+		return nil, violated(progress, "the metadata does not answer: %v", err)
+	}
+	return reply, err
+}
+
+// observe reads the volumes and hosts from the metadata.
+func (r *round) observe(ctx context.Context) error {
+	r.observed = time.Now()
+	volumes, err := r.query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}, WithVolumes: true})
+	if err != nil {
+		return err
+	}
+	hosts, err := r.query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Hosts{Hosts: true}})
+	if err != nil {
+		return err
+	}
+	r.volumes, r.hostStates = map[string]*pb.Volume{}, hosts.Hosts
+	for _, v := range volumes.Volumes {
+		if v.DeletedUnixNs == 0 || r.volumes[v.Name] == nil {
+			r.volumes[v.Name] = v
+		}
+	}
+	return nil
+}
+
+// byAge returns the metadata's volumes, origins before their clones.
+func (r *round) byAge() []*pb.Volume {
+	return slices.SortedFunc(maps.Values(r.volumes), func(a, b *pb.Volume) int { return cmp.Compare(a.Id, b.Id) })
+}
+
+// chunks returns a volume's chunk map.
+func (r *round) chunks(ctx context.Context, v *pb.Volume) ([]*pb.Chunk, error) {
+	if v.ChunkCount == 0 {
+		return nil, nil
+	}
+	reply, err := r.query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volume{Volume: fmt.Sprint("id:", v.Id)}, WithChunks: true})
+	return reply.GetChunks(), err
+}
+
+// seen returns the metadata's record of a volume of the model, or nil.
+func (r *round) seen(id string) *pb.Volume {
+	if v := r.model.volumes[id]; v != nil {
+		return r.volumes[v.name]
+	}
+	return nil
+}
+
+// holder is the host on which a volume is attached for guests, or "".
+func (r *round) holder(id string) string {
+	if v := r.seen(id); !v.GetMaintenance() && !v.GetBorrowed() {
+		return v.GetHolderHost()
+	}
+	return ""
+}
+
+// reachable returns a volume that is not deleted and whose data can be reached, or nil.
+func (r *round) reachable(id string) *volume {
+	if v := r.model.volumes[id]; v != nil && !v.deleted && !r.stranded[id] {
+		return v
+	}
+	return nil
+}
+
+// usable returns a reachable volume that is not held by the host that is down, or nil.
+func (r *round) usable(id string) *volume {
+	if r.down != nil && r.seen(id).GetHolderHost() == r.down.name {
+		return nil
+	}
+	return r.reachable(id)
+}
+
+// inService names the hosts that are up and accept new attachments and replicas.
+func (r *round) inService() (names []string) {
+	for _, h := range r.hostStates {
+		if d := r.named(h.Host.Name); d != nil && d != r.down && !h.Host.Drained && h.Host.AwayUntilUnixNs == 0 {
+			names = append(names, d.name)
+		}
+	}
+	return names
+}
+
+// roomFor reports whether so many hosts have a store in service.
+func (r *round) roomFor(replicas int) bool {
+	n, hosts := 0, r.inService()
+	for _, h := range r.hostStates {
+		if slices.Contains(hosts, h.Host.Name) && slices.ContainsFunc(h.Stores, func(s *pb.StoreState) bool { return !s.Store.Retired }) {
+			n++
+		}
+	}
+	return n >= replicas
+}
+
+// hasClones reports whether a clone reads from one snapshot of a volume or, with "", from any.
+func (r *round) hasClones(origin *pb.Volume, snapshot string) bool {
+	for _, v := range r.volumes {
+		if v.Origin != nil && v.Origin.VolumeId == origin.GetId() && (snapshot == "" || snapshotsOf(origin)[snapshot].GetId() == v.Origin.Layer) {
+			return true
+		}
+	}
+	return false
+}
+
+// snapshotsOf returns all snapshots of a volume by name, those of backups too.
+func snapshotsOf(v *pb.Volume) map[string]*pb.Layer {
+	all := map[string]*pb.Layer{}
+	for _, l := range v.GetLayers() {
+		if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT {
+			all[l.Name] = l
+		}
+	}
+	return all
+}
+
+// userSnapshots names the snapshots that are not those of backups.
+func userSnapshots(v *pb.Volume) []string {
+	return slices.DeleteFunc(sortedKeys(snapshotsOf(v)), func(name string) bool { return strings.HasPrefix(name, "backup-") })
+}
+
+// discard removes volumes permanently, whatever their state: clones before their origins.
+func (r *round) discard(ctx context.Context, names ...string) error {
+	if err := r.observe(ctx); err != nil {
+		return err
+	}
+	for _, v := range slices.Backward(r.byAge()) {
+		if !slices.Contains(names, v.Name) {
+			continue
+		}
+		commands := [][]string{{"volume", "detach", v.Name, "--force"}, {"volume", "rm", v.Name, "--now", "--force"}}
+		if v.DeletedUnixNs > 0 {
+			commands = [][]string{{"volume", "purge", fmt.Sprint("id:", v.Id)}}
+		} else if v.HolderHost == "" {
+			commands = commands[1:]
+		}
+		for _, args := range commands {
+			if _, err := r.insist(ctx, args...); err != nil {
+				return err
+			}
+		}
+	}
+	maps.DeleteFunc(r.model.volumes, func(_ string, v *volume) bool { return slices.Contains(names, v.name) })
+	return r.observe(ctx)
+}
+
+func (r *round) undeleteAll(ctx context.Context) error {
+	for _, id := range sortedKeys(r.model.volumes) {
+		if v := r.model.volumes[id]; v.deleted {
+			if _, err := r.insist(ctx, "volume", "undelete", v.name); err != nil {
+				return err
+			}
+			v.deleted = false
+		}
+	}
+	return r.observe(ctx)
+}

@@ -1,0 +1,166 @@
+package lifecycle
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// What `status --exit-code` ends with.
+const (
+	statusWarning  = 1
+	statusCritical = 2
+)
+
+// healths are the states of a volume, from good to bad.
+var healths = []string{"healthy", "degraded", "unavailable"}
+
+// A verdict is the least that the cluster has to admit.
+type verdict struct {
+	status  int
+	volumes map[string]string // health by name
+	because string
+}
+
+// checkStatus compares what the cluster says of itself with the fact that a host is down.
+func (r *round) checkStatus(ctx context.Context) error {
+	least, err := r.outage(ctx)
+	if err != nil || fmt.Sprint(least) == r.admitted {
+		return err
+	}
+	r.admitted = fmt.Sprint(least)
+	return r.admits(ctx, func() (verdict, error) { return r.outage(ctx) })
+}
+
+// outage works out what the host that is down means for each volume.
+func (r *round) outage(ctx context.Context) (verdict, error) {
+	least := verdict{volumes: map[string]string{}, because: r.down.name + " is down"}
+	if !slices.Contains(r.outOfService(), r.down.name) {
+		least.status = statusWarning
+	}
+	for _, v := range r.byAge() {
+		replica, only, err := r.exposure(ctx, v, r.down.name)
+		switch {
+		case err != nil:
+			return least, err
+		case v.HolderHost == r.down.name && !v.Maintenance && !v.Borrowed:
+			least.volumes[v.Name], least.status = "unavailable", statusCritical
+			least.because += ", and " + v.Name + " is attached there"
+		case v.DeletedUnixNs > 0 || v.ShrunkFrom > 0: // chunks beyond the end may be all that the host has
+		case only:
+			least.volumes[v.Name] = "unavailable"
+		case replica:
+			least.volumes[v.Name] = "degraded"
+		}
+	}
+	return least, nil
+}
+
+// checkServed wants each volume that a host holds to be served there, or called unavailable.
+func (r *round) checkServed(ctx context.Context, d *daemon) error {
+	return r.admits(ctx, func() (verdict, error) {
+		least := verdict{volumes: map[string]string{}}
+		for _, id := range sortedKeys(r.model.volumes) {
+			if name := r.model.volumes[id].name; r.holder(id) == d.name && !r.serves(ctx, d, name) {
+				least.volumes[name], least.status, least.because = "unavailable", statusCritical, d.name+" does not serve "+name
+			}
+		}
+		return least, nil
+	})
+}
+
+// admits waits until status and the list of volumes are no better than a verdict.
+func (r *round) admits(ctx context.Context, judge func() (verdict, error)) error {
+	return r.eventually(ctx, func() error {
+		if err := r.observe(ctx); err != nil {
+			return final(err)
+		}
+		least, err := judge()
+		if err != nil {
+			return err
+		}
+		if least.status > 0 {
+			res, err := r.cairn(ctx, nil, "status", "--exit-code")
+			if err != nil {
+				return final(err)
+			}
+			if res.status < least.status {
+				return violated(truth, "%s, and `status --exit-code` ends with %d instead of %d: %s", least.because, res.status, least.status, firstLine(res.out))
+			}
+		}
+		if len(least.volumes) == 0 {
+			return nil
+		}
+		listed, err := r.healthOfVolumes(ctx)
+		for name, want := range least.volumes {
+			if got := listed[name]; got != "" && slices.Index(healths, got) < slices.Index(healths, want) {
+				return violated(truth, "%s, and `volume ls` calls %s %s instead of %s", least.because, name, got, want)
+			}
+		}
+		return err
+	})
+}
+
+// healthOfVolumes returns the state that `volume ls` gives each volume; "" if the program has none.
+func (r *round) healthOfVolumes(ctx context.Context) (map[string]string, error) {
+	out, err := r.must(ctx, "volume", "ls", "-o", "json")
+	if err != nil {
+		return nil, err
+	}
+	var volumes []struct{ Name, Health string }
+	if err := json.Unmarshal([]byte(out), &volumes); err != nil {
+		return nil, fmt.Errorf("`volume ls -o json`: %w", err)
+	}
+	listed := map[string]string{}
+	for _, v := range volumes {
+		listed[v.Name] = v.Health
+	}
+	return listed, nil
+}
+
+// checkRecovered wants a cluster without faults to say so, and its work to have ended.
+func (r *round) checkRecovered(ctx context.Context) error {
+	if err := r.returnToService(ctx); err != nil {
+		return err
+	}
+	return r.eventually(ctx, func() error {
+		res, err := r.cairn(ctx, nil, "status", "--exit-code")
+		if err != nil {
+			return final(err)
+		}
+		if res.status >= statusCritical || strings.Contains(res.out, ", running") {
+			return violated(truth, "all machines work, and `status --exit-code` ends with %d: %s", res.status, res.out)
+		}
+		listed, err := r.healthOfVolumes(ctx)
+		for name, health := range listed {
+			if health != "" && health != "healthy" && r.roomFor(int(r.volumes[name].GetReplicas())) {
+				return violated(truth, "all machines work, and %s stays %s: %s", name, health, res.out)
+			}
+		}
+		return err
+	})
+}
+
+// independentOf lists the volumes for which `volume show` does not name a key. Those that read
+// through snapshots or an origin are left out: releases differ in where they name such keys.
+func (r *round) independentOf(ctx context.Context, key string) (ids []string, err error) {
+	for _, id := range sortedKeys(r.model.volumes) {
+		if v := r.usable(id); v != nil && r.seen(id).Origin == nil && len(snapshotsOf(r.seen(id))) == 0 {
+			out, err := r.insist(ctx, "volume", "show", v.name, "-o", "json")
+			if err != nil {
+				return nil, err
+			}
+			if !strings.Contains(out, `"`+key+`"`) {
+				ids = append(ids, id)
+			}
+		}
+	}
+	return ids, nil
+}
+
+func firstLine(text string) string {
+	line, _, _ := strings.Cut(strings.TrimSpace(text), "\n")
+	return line
+}
