@@ -3,8 +3,10 @@ package storm
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
+	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/together"
@@ -39,9 +41,18 @@ func (r *rig) fatal(err error) error {
 	return err
 }
 
-// unplug cuts a host's power. Nobody may notice, unless it can have the only copy.
+// hasOnlyReplica reports whether the metadata counts no other host's replica as in sync. Without
+// an answer it reports false, which is the stricter judgement.
+func (r *rig) hasOnlyReplica(ctx context.Context, host string) bool {
+	v, err := r.ShowVolume(ctx, r.volume())
+	inSync := slices.DeleteFunc(v.Members, func(m cluster.Member) bool { return !m.InSync })
+	return err == nil && len(inSync) == 1 && inSync[0].Host == host
+}
+
+// unplug cuts a host's power. Clients must not notice, unless it has the only in-sync replica of
+// a volume with one or two: only there are unflushed writes acknowledged by a single replica.
 func (r *rig) unplug(ctx context.Context, host string) error {
-	if r.round.cfg.Scenario.Copies == 1 {
+	if copies := r.round.cfg.Scenario.Copies; copies == 1 || copies == 2 && r.hasOnlyReplica(ctx, host) {
 		return r.unplugAlone(ctx, host)
 	}
 	on, err := r.cutPower(ctx, []string{host}, nil)

@@ -74,7 +74,7 @@ func (e *Engine) admit(op *Op) {
 			op.Len = end - op.Off
 		}
 	}
-	op.parts, op.failed, op.stored = 1, status.OK, false // one for the cutting itself
+	op.parts, op.failed, op.stored, op.exposed = 1, status.OK, false, false // one for the cutting itself
 	for p, ok := e.firstPiece(op); ok; p, ok = e.nextPiece(p) {
 		op.parts++
 		e.start(p)
@@ -239,7 +239,7 @@ func (e *Engine) partDone(op *Op, k status.Kind) {
 		return
 	}
 	switch {
-	case op.Kind != OpRead && op.FUA && op.failed == status.OK:
+	case (op.Kind != OpRead && op.FUA || op.exposed) && op.failed == status.OK:
 		e.flush.next = append(e.flush.next, op)
 	case op.stored || op.failed != status.OK || op.Header: // who has no lease learns nothing by it
 		e.done(op, op.failed)

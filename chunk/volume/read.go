@@ -318,6 +318,7 @@ func (e *Engine) answerRead(rd *read) {
 		}
 	}
 	e.pace.Guest(e.now, e.now-rd.at)
+	e.flushBeforeReadReply(rd)
 	e.cause = cause{legs: &rd.legs, replicas: rd.c.members()}
 	e.partDone(rd.op, status.OK)
 	e.cause = cause{}
