@@ -76,6 +76,7 @@ func Findings(w *Cluster, now time.Time) (out []Finding) {
 	out = append(out, clockHealth(w)...)
 	out = append(out, programHealth(w)...)
 	out = append(out, keyHealth(w)...)
+	out = append(out, retryHealth(w)...)
 	if len(w.Hosts) == 0 {
 		out = append(out, Finding{Severity: Warning, What: "no host has joined the cluster yet", Means: "no volume can be created", Next: "start `cairn host run` on each; the log of one that runs says what it waits for"})
 	}
