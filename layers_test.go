@@ -78,6 +78,7 @@ var layers = map[string]int{
 	"chunk/backup":               3,
 	"chunk/image":                3,
 	"chunk/gc":                   3,
+	"chunk/survey":               2,
 	"nbd/server":                 3,
 	"netplane/bird":              3,
 	"nbd/client":                 3,

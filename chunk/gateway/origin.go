@@ -68,6 +68,9 @@ func (g *Gateway) snapshotState(ctx context.Context, name, snapshot string, may 
 		return nil, nil, status.Errorf(status.NotFound, "there is no volume %q: `cairn volume ls` lists them", name)
 	}
 	v := rep.Volumes[0]
+	if v.RestoredUnixNs > 0 { // its snapshots may be gone, and its replicas elsewhere
+		return nil, nil, status.Errorf(status.Held, "volume %s came out of a metadata backup and is closed: `cairn volume trust %s` opens it and its snapshots", v.Name, v.Name)
+	}
 	for _, l := range v.Layers {
 		if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && l.Name == snapshot {
 			return v, append([]*pb.OriginState{{Volume: v, Layer: l.Id, SizeBytes: l.SizeBytes, Chunks: rep.Chunks}}, rep.Origins...), nil

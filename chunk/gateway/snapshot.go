@@ -38,9 +38,10 @@ type heldFreeze struct {
 type Frozen struct {
 	Volume ids.VolumeID
 	Layer  ids.LayerID
-	Size   uint64        // bytes
-	Held   bool          // until now, without a break
-	For    time.Duration // writes were held for so long
+	Size   uint64            // bytes
+	Marks  []*pb.ReplicaMark // for the command that names it
+	Held   bool              // until now, without a break
+	For    time.Duration     // writes were held for so long
 }
 
 // PrepareFreeze gets a volume's next layer and flushes the volume while it runs. The
@@ -109,7 +110,7 @@ func (g *Gateway) Freeze(ctx context.Context, name string, hold time.Duration) (
 	if n.State != volume.FreezeHeld {
 		return nil, status.Errorf(status.Unavailable, "no snapshot of volume %s: %s", name, n.Why)
 	}
-	c := &Frozen{Volume: v.id, Layer: n.Layer, Size: n.Size}
+	c := &Frozen{Volume: v.id, Layer: n.Layer, Size: n.Size, Marks: n.Marks}
 	if !alone {
 		return c, nil
 	}

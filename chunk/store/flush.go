@@ -57,8 +57,11 @@ func (h *habit) flushed() {
 
 func (h *habit) expectsFlush() bool { return h.unflushed && h.streak == habitAfter }
 
-// durably answers rep when all that was staged before is durable.
+// durably answers rep when all that was staged before is durable, and tells the position.
 func (s *Store) durably(c *caller, rep *wire.Reply, out *outbox) {
+	if s.run.going() {
+		rep.Count64 = s.reach(s.lsn)
+	}
 	if s.durable >= s.lsn {
 		out.reply(c, rep)
 		return
@@ -176,6 +179,9 @@ func (s *Store) seal(c *caller, q *wire.Request, out *outbox) error {
 		}
 		s.abortMerges(func(m *merge) bool { return m.v == v }, status.Unavailable, "the volume was sealed anew", out)
 		rep.Version, rep.Durable, rep.Incarnation = v.high, v.durable, s.incarnation
+		if s.run.going() {
+			rep.SetRuns(wire.Runs{Current: s.run.Last, Previous: s.previous.Last, PreviousEnd: s.previous.End})
+		}
 		if rep.Flags = wire.FlagTags; v.intact {
 			rep.Flags |= wire.FlagIntact
 		}

@@ -41,7 +41,7 @@ func (s *Store) writeHead() error {
 	for _, id := range volumes {
 		v := s.vols[id]
 		for _, m := range v.marks {
-			w.add(kindLayerTable, uint64(id), uint64(m.id)|uint64(m.into)<<32, uint64(v.lastLayer))
+			w.add(kindLayerTable, uint64(id), uint64(m.id)|uint64(m.into)<<32, uint64(v.lastLayer)|uint64(m.distance)<<32)
 		}
 	}
 	for _, k := range slices.SortedFunc(maps.Keys(s.drops), func(a, b dropKey) int {

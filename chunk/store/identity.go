@@ -14,16 +14,20 @@ type Position struct {
 	Written   uint64 // and a kill; Durable ≤ Written
 }
 
-// Position tells how far the log has come. The opening's own head may be behind a gap
-// that only the next batch explains: alone it does not count for the next opening.
+// Position tells how far the log has come.
 func (s *Store) Position() Position {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	p := Position{Opening: s.opening, Recovered: s.recovered, Durable: s.durable, Written: s.written}
-	if p.Durable <= s.headed {
-		p.Durable = s.recovered
+	return Position{Opening: s.opening, Recovered: s.recovered, Durable: s.reach(s.durable), Written: s.written}
+}
+
+// reach is how far the next opening finds the log once it is durable up to lsn. The opening's
+// own head may be behind a gap that only the next batch explains: alone it does not count.
+func (s *Store) reach(lsn uint64) uint64 {
+	if lsn <= s.headed {
+		return s.recovered
 	}
-	return p
+	return lsn
 }
 
 // Renew gives the store another incarnation, above the one it has and above

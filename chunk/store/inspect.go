@@ -271,7 +271,7 @@ func (r *Report) volumes(s *Store) error {
 	for _, id := range slices.Sorted(maps.Keys(s.vols)) {
 		v := s.vols[id]
 		vr := VolumeReport{ID: uint64(id), Epoch: uint32(v.epoch), Durable: v.durable.String(), High: v.high.String(), Intact: v.intact, Live: v.live, Chunks: []ChunkReport{}}
-		for _, ch := range v.order {
+		for _, ch := range v.unlabelled() {
 			cr := ChunkReport{ID: uint64(ch.id), Layer: uint32(ch.layer)}
 			_, err := s.eachEntry(ch, 0, maxChunkBlocks, 0, func(e wire.Entry) bool {
 				switch e.Kind {

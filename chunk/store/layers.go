@@ -20,8 +20,9 @@ import (
 
 // layerMark is one living layer.
 type layerMark struct {
-	id   ids.LayerID
-	into ids.LayerID // > id: it is being merged into this one (merge.go); 0: it is not
+	id       ids.LayerID
+	into     ids.LayerID // > id: it is being merged into this one (merge.go); 0: it is not
+	distance uint32      // id less its parent's, for surveys (survey.go); it only rises; 0: not told
 }
 
 // hasLayers reports whether the store has a list of the volume's layers.
@@ -75,19 +76,38 @@ func (v *vol) checkChain(layer ids.LayerID, chain []ids.LayerID, raw bool) error
 
 // setLayers takes a list of layers into the log and into force.
 func (s *Store) setLayers(c *caller, v *vol, q *wire.Request, out *outbox) error {
+	var before []layerMark
+	if v != nil {
+		before = v.marks
+	}
 	if v != nil && v.takeLayers(q.Layer, marksOf(q.Entries)) {
-		r := record{kind: kindLayers, volume: uint64(v.id), layer: uint32(v.lastLayer), count: uint32(len(v.marks))}
-		st, err := s.append(&r, markBytes*len(v.marks))
-		if err != nil {
+		if err := s.logLayers(v, before); err != nil {
 			return err
 		}
-		putMarks(st.payload, v.marks)
 		s.dropLayers(v, out)
 		if err := s.forget(500); err != nil {
 			return err
 		}
 	}
 	s.afterAppends(c, &wire.Reply{Kind: q.Kind, ID: q.ID}, out)
+	return nil
+}
+
+// logLayers appends the list. A record has room for the parent of one layer, in fields that
+// an older program ignores, so the list is repeated for each parent that is new.
+func (s *Store) logLayers(v *vol, before []layerMark) error {
+	parents := slices.DeleteFunc(slices.Clone(v.marks), func(m layerMark) bool { return m.distance == 0 || slices.Contains(before, m) })
+	if len(parents) == 0 {
+		parents = []layerMark{{}}
+	}
+	for _, m := range parents {
+		r := record{kind: kindLayers, volume: uint64(v.id), layer: uint32(v.lastLayer), count: uint32(len(v.marks)), chunk: uint64(m.id), block: m.distance}
+		st, err := s.append(&r, markBytes*len(v.marks))
+		if err != nil {
+			return err
+		}
+		putMarks(st.payload, v.marks)
+	}
 	return nil
 }
 
@@ -100,7 +120,7 @@ func (v *vol) takeLayers(last ids.LayerID, marks []layerMark) bool {
 	kept := make([]layerMark, 0, len(marks))
 	for _, m := range marks {
 		if old, ok := v.mark(m.id); ok {
-			m.into = max(m.into, old.into)
+			m.into, m.distance = max(m.into, old.into), max(m.distance, old.distance)
 		} else if v.layerDropped(m.id) {
 			continue
 		}
@@ -124,7 +144,7 @@ func (s *Store) dropLayers(v *vol, out *outbox) {
 func marksOf(es []wire.Entry) []layerMark {
 	marks := make([]layerMark, len(es))
 	for i, e := range es {
-		marks[i].id = e.Layer
+		marks[i].id, marks[i].distance = e.Layer, e.Sum
 		if e.Kind == wire.EntryZero {
 			marks[i].into = ids.LayerID(e.Block)
 		}
@@ -169,7 +189,10 @@ func putMarks(b []byte, marks []layerMark) {
 func marksIn(r *record) []layerMark {
 	marks := make([]layerMark, r.count)
 	for i := range marks {
-		marks[i] = layerMark{ids.LayerID(le.Uint32(r.payload[markBytes*i:])), ids.LayerID(le.Uint32(r.payload[markBytes*i+4:]))}
+		marks[i] = layerMark{id: ids.LayerID(le.Uint32(r.payload[markBytes*i:])), into: ids.LayerID(le.Uint32(r.payload[markBytes*i+4:]))}
+		if uint64(marks[i].id) == r.chunk {
+			marks[i].distance = r.block
+		}
 	}
 	return marks
 }

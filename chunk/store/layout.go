@@ -71,7 +71,8 @@ import (
 //	drops     part of the table of forgotten chunks; one that   count × 24: volume, chunk, LSN
 //	          has come back stands there twice
 //	layers    layer = highest id ever given, the living ones    count × 8: id u32, being merged into u32 (0: not)
-//	living    part of the table of all volumes' layers          count × 24: volume, id u32, into u32, highest id
+//	          block = layer `chunk` less its parent; 0: not told
+//	living    part of the table of all volumes' layers          count × 24: volume, id u32, into u32, highest id u32, id less its parent u32
 //	gaps      part of the table of damage already reported      count × 24: gen, first LSN, last LSN
 //
 // The head, a segment's first batches, repeats everything that is true of the

@@ -70,8 +70,9 @@ func (s *Store) newer(v *vol, q *wire.Request, rep *wire.Reply) error {
 		limit = min(limit, int(q.Count))
 	}
 	start := chunkKey{q.Chunk, q.Layer}
-	i, _ := slices.BinarySearchFunc(v.order, start, (*chunk).compare)
-	for _, c := range v.order[i:] {
+	order := v.unlabelled()
+	i, _ := slices.BinarySearchFunc(order, start, (*chunk).compare)
+	for _, c := range order[i:] {
 		from := ids.Block(0)
 		if c.id == q.Chunk && c.layer == q.Layer {
 			from = q.Block
@@ -122,7 +123,7 @@ func (s *Store) list(v *vol, q *wire.Request, rep *wire.Reply) error {
 
 // listGenerations tells the generation of each chunk of a volume, as many as fit.
 func (s *Store) listGenerations(v *vol, rep *wire.Reply) {
-	for i, c := range v.order {
+	for i, c := range v.unlabelled() {
 		if i > 0 && v.order[i-1].id == c.id {
 			continue // another layer of it
 		}

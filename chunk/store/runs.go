@@ -28,6 +28,9 @@ type Runs struct {
 	Next uint64 // name of the run that begins when metadata has taken it; 0: none
 }
 
+// going reports whether a run was confirmed and has not ended.
+func (r *Runs) going() bool { return r.Last != 0 && r.End == 0 }
+
 // The runs are kept in blocks 2 and 3, written in turn: a torn one leaves the other.
 // A program that does not know of them leaves them alone.
 //
@@ -88,9 +91,10 @@ func (s *Store) writeRuns(r Runs) error {
 func (s *Store) endRun(found uint64) error {
 	s.readRuns()
 	r := s.run
-	if r.Last != 0 && r.End == 0 {
+	if r.going() {
 		r.End = found
 	}
+	s.previous = r
 	r.Next = cmp.Or(r.Next, s.cfg.Run)
 	if r == s.run {
 		return nil

@@ -314,7 +314,7 @@ func (s *Store) addTable(d *head, r *record) {
 				d.layers = append(d.layers, volumeLayers{id: ids.VolumeID(a), last: ids.LayerID(c)})
 			}
 			l := &d.layers[len(d.layers)-1]
-			l.marks = append(l.marks, layerMark{ids.LayerID(b), ids.LayerID(b >> 32)})
+			l.marks = append(l.marks, layerMark{ids.LayerID(b), ids.LayerID(b >> 32), uint32(c >> 32)})
 		case kindGaps:
 			d.gaps = append(d.gaps, gap{a, b, c})
 		}

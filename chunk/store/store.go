@@ -98,6 +98,7 @@ type Store struct {
 	headed      uint64 // the last LSN of the head that the opening wrote
 	note        string
 	capacity    uint64 // blocks
+	previous    Runs   // as the opening found them, with the end of the last
 	runSeq      uint64 // of the newer copy of runs on the disk; changed before the store serves only
 
 	mu                sync.Mutex // guards everything below; never held over a disk call or a sink

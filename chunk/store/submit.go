@@ -476,7 +476,10 @@ func (s *Store) fresh(q *wire.Request) uint64 {
 // change stages a Write, Zero or Install and answers when it is written.
 func (s *Store) change(c *caller, q *wire.Request, out *outbox) error {
 	v := s.vol(q.Volume)
-	var err error
+	err := s.label(v, q)
+	if err != nil {
+		return err
+	}
 	switch q.Kind {
 	case wire.Write:
 		err = s.stageRuns(v, q, kindData)

@@ -134,7 +134,8 @@ func (e *Engine) insufficient(reached int) string {
 // beginReconcile asks every member what it holds above the lowest durable version any of
 // them has logged. Above the highest one would do for members that have all they
 // ever flushed; one that was put back as it was a moment ago, unnoticed, tells by
-// its durable version since when it may lack something. A new member has none.
+// its durable version since when it may lack something. A new member has none, nor has
+// one that was put back as it was before its first flush: its chunks are listed whole.
 func (e *Engine) beginReconcile(members []*replica) {
 	a := e.attach
 	a.phase, a.try, a.pending = attachList, a.try+1, 0
@@ -149,9 +150,29 @@ func (e *Engine) beginReconcile(members []*replica) {
 		a.pending++
 		e.listNewer(r, wire.Request{Kind: wire.Newer, Version: a.durable})
 	}
+	for _, c := range e.chunksOfNew(members) {
+		for _, r := range members {
+			if c.heldBy(r) {
+				a.pending++
+				e.listNewer(r, wire.Request{Kind: wire.Newer, Chunk: c.id, Count: wholePage})
+			}
+		}
+	}
 	if a.pending == 0 {
 		e.listed()
 	}
+}
+
+// wholePage bounds the entries of one answer when a chunk is listed whole.
+const wholePage = 1024
+
+// chunksOfNew lists the chunks of members without a durable version, unless all is listed anyway.
+func (e *Engine) chunksOfNew(members []*replica) []*chunk {
+	fresh := slices.DeleteFunc(slices.Clone(members), func(r *replica) bool { return r.durable > 0 })
+	if e.attach.durable == 0 || len(fresh) == 0 {
+		return nil
+	}
+	return slices.DeleteFunc(e.chunks.list(), func(c *chunk) bool { return !slices.ContainsFunc(fresh, c.heldBy) })
 }
 
 // attachFailed goes back to sealing, if the answer is of the running try.
@@ -162,6 +183,7 @@ func (e *Engine) attachFailed(r *replica, rep *wire.Reply) {
 	}
 }
 
+// listNewer enters what a member lists; with q.Count, of q.Chunk alone.
 func (e *Engine) listNewer(r *replica, q wire.Request) {
 	a, try := e.attach, e.attach.try
 	e.call(r, &q, func(rep *wire.Reply) {
@@ -172,8 +194,9 @@ func (e *Engine) listNewer(r *replica, q wire.Request) {
 			e.attachFailed(r, rep)
 			return
 		}
+		beyond := func(en wire.Entry) bool { return q.Count > 0 && en.Chunk != q.Chunk }
 		for _, en := range rep.Entries {
-			if c := e.chunks.withID(en.Chunk); c == nil || !c.heldBy(r) {
+			if c := e.chunks.withID(en.Chunk); c == nil || !c.heldBy(r) || beyond(en) {
 				continue // a copy that was never finished, or has moved away
 			}
 			k := blockKey{en.Chunk, en.Layer, en.Block}
@@ -182,9 +205,9 @@ func (e *Engine) listNewer(r *replica, q wire.Request) {
 				a.best[k] = en
 			}
 		}
-		if n := len(rep.Entries); n > 0 && rep.Flags&wire.FlagMore != 0 {
+		if n := len(rep.Entries); n > 0 && rep.Flags&wire.FlagMore != 0 && !beyond(rep.Entries[n-1]) {
 			last := rep.Entries[n-1]
-			next := wire.Request{Kind: wire.Newer, Version: a.durable, Chunk: last.Chunk, Layer: last.Layer, Block: last.Block + 1}
+			next := wire.Request{Kind: wire.Newer, Version: q.Version, Count: q.Count, Chunk: last.Chunk, Layer: last.Layer, Block: last.Block + 1}
 			e.listNewer(r, next)
 			return
 		}
@@ -301,6 +324,7 @@ func (e *Engine) nextTransfers() {
 // from the next attach what the others lack.
 func (e *Engine) flushAttach() {
 	e.attach.phase = attachFlush
+	e.tellLayers()
 	e.askAll(wire.Request{Kind: wire.Flush, Durable: e.attach.durable}, attachFlush, func() {
 		durable := ids.MakeVersion(e.epoch, 0)
 		e.attach.phase = attachSettle

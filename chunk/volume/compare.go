@@ -164,6 +164,9 @@ func (e *Engine) mend(cp *comparing, best map[place]wire.Entry, lists []map[plac
 			e.compare = nil
 			return
 		}
+		if len(lost) > 0 {
+			e.markRepair(r)
+		}
 		e.mend(cp, best, lists, i+1)
 	}
 	e.runTransfer(t)

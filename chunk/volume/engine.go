@@ -510,7 +510,7 @@ func (e *Engine) detach(force bool) {
 }
 
 func (e *Engine) detachCall() *MetaCall {
-	return &MetaCall{Detach: &pb.Detach{VolumeId: uint64(e.volume), Epoch: uint32(e.epoch)}}
+	return &MetaCall{Detach: &pb.Detach{VolumeId: uint64(e.volume), Epoch: uint32(e.epoch), Marks: e.marks()}}
 }
 
 // stepDetach lets go once nothing is in flight and all is durable.

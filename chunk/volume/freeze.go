@@ -38,11 +38,12 @@ const (
 type FreezeNews struct {
 	Freeze *Freeze // the event it was asked with
 	State  FreezeState
-	Layer  ids.LayerID   // FreezeHeld: the layer that is complete
-	Size   uint64        // FreezeHeld: bytes of the volume
-	For    time.Duration // FreezeReleased: writes were held for so long
-	Late   bool          // FreezeReleased: by itself, because nobody came in time
-	Why    string        // FreezeGivenUp
+	Layer  ids.LayerID       // FreezeHeld: the layer that is complete
+	Size   uint64            // FreezeHeld: bytes of the volume
+	Marks  []*pb.ReplicaMark // FreezeHeld: the members hold the layer from there on (mark.go)
+	For    time.Duration     // FreezeReleased: writes were held for so long
+	Late   bool              // FreezeReleased: by itself, because nobody came in time
+	Why    string            // FreezeGivenUp
 }
 
 // freeze is the one that is under way.
@@ -99,8 +100,9 @@ func (e *Engine) switchTop(c *freeze) {
 	e.layers.top = ids.LayerID(c.ev.Volume.Top)
 	e.layers.chain = append([]ids.LayerID{old}, e.layers.chain...)
 	e.layers.take(c.ev.Volume)
+	e.tellLayers()
 	c.held = true
-	e.out.Freezes = append(e.out.Freezes, FreezeNews{Freeze: c.ev, State: FreezeHeld, Layer: old, Size: e.size})
+	e.out.Freezes = append(e.out.Freezes, FreezeNews{Freeze: c.ev, State: FreezeHeld, Layer: old, Size: e.size, Marks: e.marks()})
 }
 
 // release lets the held writes go; the event names the freeze, so that a late one

@@ -91,6 +91,7 @@ func (e *Engine) beginJoin(r *replica) {
 			return
 		}
 		r.incarnation = rep.Incarnation
+		r.resetMark(rep)
 		r.sealed = true
 		jn.phase, jn.from = joinCopy, ids.MakeVersion(e.epoch, e.counter+1)
 		for c := range e.chunks.all() { // later ones have nothing below from

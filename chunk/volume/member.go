@@ -18,6 +18,7 @@ type memberState struct {
 	excluding  []*replica
 	adding     *replica
 	relocating []*backfill
+	marksDue   bool          // a repair is durable, and metadata is to know the marks (mark.go)
 	after      time.Duration // no call before
 	refused    *replica      // its addition met a conflict: the next news decide
 	news       *pb.Volume    // from metadata, to be taken when no call is under way
@@ -96,6 +97,10 @@ func (e *Engine) startChange() {
 			e.change(&pb.MemberChange{Add: r.store[:], AddIncarnation: uint64(r.incarnation)})
 			return
 		}
+	}
+	if e.member.marksDue && e.state == Serving {
+		e.member.marksDue = false
+		e.change(&pb.MemberChange{})
 	}
 }
 
@@ -183,7 +188,7 @@ func (e *Engine) commitExclusion(out []*replica) {
 }
 
 func (e *Engine) change(m *pb.MemberChange) {
-	m.VolumeId, m.Epoch, m.Revision = uint64(e.volume), uint32(e.epoch), e.revision
+	m.VolumeId, m.Epoch, m.Revision, m.Marks = uint64(e.volume), uint32(e.epoch), e.revision, e.marks()
 	e.member.call = &MetaCall{Change: &pb.ChangeMembers{Changes: []*pb.MemberChange{m}}}
 	e.out.Meta = append(e.out.Meta, e.member.call)
 }
@@ -245,6 +250,7 @@ func (e *Engine) changed(ev *MetaDone) {
 		return
 	default:
 		e.holdMeta(k)
+		e.member.marksDue = e.member.marksDue || len(out) == 0 && add == nil
 		if k == status.Conflict {
 			e.member.refused = add
 			if v := e.member.news; v != nil && v.Revision <= e.revision {

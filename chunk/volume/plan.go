@@ -237,7 +237,7 @@ func (e *Engine) startRelocations() {
 	if len(op.Moves) == 0 {
 		return
 	}
-	m.plan = nil
+	m.plan, op.Marks = nil, e.marks()
 	e.member.call = &MetaCall{Move: op}
 	e.out.Meta = append(e.out.Meta, e.member.call)
 }

@@ -98,7 +98,7 @@ func (e *Engine) childrenOf(p *pb.Layer) (out []*pb.Layer) {
 func LayerEntries(v *pb.VolumeLayers) []wire.Entry {
 	out := make([]wire.Entry, 0, len(v.Layers))
 	for _, l := range v.Layers {
-		en := wire.Entry{Layer: ids.LayerID(l.Id)}
+		en := wire.Entry{Layer: ids.LayerID(l.Id), Sum: l.ParentDistance}
 		if l.Merging {
 			en.Kind, en.Block = wire.EntryZero, ids.Block(l.Into)
 		}
@@ -112,13 +112,32 @@ func LayerEntries(v *pb.VolumeLayers) []wire.Entry {
 func (e *Engine) layerList() []wire.Entry {
 	v := &pb.VolumeLayers{}
 	for _, l := range e.layers.all {
-		ref := &pb.LayerRef{Id: l.Id}
+		ref := &pb.LayerRef{Id: l.Id, ParentDistance: l.Id + 1}
+		if l.HasParent {
+			ref.ParentDistance = l.Id - l.Parent
+		}
 		if ch := e.childrenOf(l); l.State == pb.LayerState_LAYER_STATE_DELETED && len(ch) == 1 {
 			ref.Merging, ref.Into = true, ch[0].Id
 		}
 		v.Layers = append(v.Layers, ref)
 	}
 	return LayerEntries(v)
+}
+
+// tellLayers tells the members of a new top before anything is written to it, so that the
+// flush of that data covers its parent too: metadata that is restored from a backup learns
+// the layers from the stores. Nothing waits for the answers, since garbage collection
+// repeats the list.
+func (e *Engine) tellLayers() {
+	if len(e.layers.all) == 0 {
+		return
+	}
+	list := e.layerList()
+	for _, r := range e.replicas {
+		if r.writable() {
+			e.call(r, &wire.Request{Kind: wire.Layers, Layer: e.layers.last, Entries: list}, func(*wire.Reply) {})
+		}
+	}
 }
 
 // announceMerge tells every member, and then begins with the chunks.
@@ -158,7 +177,7 @@ func (e *Engine) mergeChunks() {
 		}
 	}
 	if rc != nil && rc == e.reclaim && rc.announced && rc.call == nil && e.now >= rc.after && rc.active == 0 && len(rc.queue) == 0 {
-		rc.call = &MetaCall{Prune: &pb.PruneLayer{VolumeId: uint64(e.volume), Epoch: uint32(e.epoch), Revision: e.revision, Layer: uint32(rc.layer)}}
+		rc.call = &MetaCall{Prune: &pb.PruneLayer{VolumeId: uint64(e.volume), Epoch: uint32(e.epoch), Revision: e.revision, Layer: uint32(rc.layer), Marks: e.marks()}}
 		e.out.Meta = append(e.out.Meta, rc.call)
 	}
 }

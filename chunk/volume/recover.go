@@ -117,6 +117,7 @@ func (e *Engine) recoverSeal(r *replica) {
 			r.lost, r.why = true, noTags
 		case rep.Status == status.OK:
 			r.sealed, r.incarnation = true, rep.Incarnation
+			r.resetMark(rep)
 			r.intact, r.durable = rep.Flags&wire.FlagIntact != 0, rep.Durable
 		default:
 			r.lost, r.why = true, rep.Detail
@@ -474,7 +475,7 @@ func (e *Engine) recoverSettle() {
 	e.announceToAll(rc.copies, func() {
 		e.recoverAsk(rc.copies, wire.Request{Kind: wire.Flush}, func([]*wire.Reply) {
 			e.recoverAsk(rc.copies, wire.Request{Kind: wire.Settle, Durable: ids.MakeVersion(e.epoch, 0)}, func([]*wire.Reply) {
-				op := &pb.RecoverVolume{VolumeId: uint64(e.volume), Epoch: uint32(e.epoch), Revision: e.revision, Token: rc.Accept, Who: rc.Who, Loss: rc.report.Loss, Homes: rc.homes}
+				op := &pb.RecoverVolume{VolumeId: uint64(e.volume), Epoch: uint32(e.epoch), Revision: e.revision, Token: rc.Accept, Who: rc.Who, Loss: rc.report.Loss, Homes: rc.homes, Marks: e.marks()}
 				for _, r := range rc.copies {
 					op.Copies = append(op.Copies, &pb.StoreCopy{Store: r.store[:], Incarnation: uint64(r.incarnation)})
 				}

@@ -31,6 +31,8 @@ type replica struct {
 	met          bool                    // it was sealed by this engine
 	durable      ids.Version
 	settled      ids.Version // durable version that it has logged, since this epoch serves
+	mark         mark        // of its log, as far as it has called it durable (mark.go)
+	older        string      // why it is known to lack that; "": it is not
 	gen          uint64
 	tags         bool // its program keeps those of encrypted blocks
 	doubt        bool // while in-sync it lost power, or failed a flush: it may lack what was accepted
@@ -112,7 +114,7 @@ func (e *Engine) addMembers(ms []*pb.Member) {
 			continue
 		}
 		r := &replica{index: len(e.replicas), store: id, host: m.Host, addr: m.DataAddr, local: m.Host == e.cfg.Host,
-			incarnation: ids.Incarnation(m.Incarnation), inSync: m.InSync, leaving: m.Leaving, outSince: e.now}
+			incarnation: ids.Incarnation(m.Incarnation), inSync: m.InSync, leaving: m.Leaving, outSince: e.now, mark: markOf(m)}
 		e.replicas = append(e.replicas, r)
 		e.byStore[id] = r
 		e.out.Links = append(e.out.Links, LinkAction{r.index, true})
@@ -134,6 +136,9 @@ func (e *Engine) send(r *replica, q *wire.Request, s slot) {
 	r.busy++
 	q.ID = uint64(s.tag)<<32 | uint64(i)
 	q.Store, q.Epoch = r.store, e.epoch
+	if s.job != nil {
+		q.Durable = s.job.c.label()
+	}
 	if q.Flags&wire.FlagFrozen == 0 { // else it may be of an origin
 		q.Volume = e.volume
 	}
@@ -163,6 +168,7 @@ func (e *Engine) replies(ev *Replies) {
 		s := &r.slots[i]
 		r.alive = max(r.alive, s.late)
 		e.heard(r, rep)
+		r.advance(rep)
 		if s.job != nil {
 			r.latency.add(e.now - s.at)
 		}
@@ -248,6 +254,10 @@ func (e *Engine) seal(r *replica) {
 		}
 		if r.durable < r.settled {
 			e.exclude(r, fmt.Sprintf("it was settled at %v and has come back at %v: it is an older copy of itself", r.settled, r.durable))
+			return
+		}
+		if why := r.checkMark(rep); why != "" {
+			e.exclude(r, why)
 			return
 		}
 		if e.state == Attaching {

@@ -204,6 +204,9 @@ func (e *Engine) give(t *transfer, es []wire.Entry, data []byte) {
 	left := len(t.to)
 	for _, r := range t.to {
 		q := &wire.Request{Kind: wire.Install, Chunk: es[0].Chunk, Layer: es[0].Layer, Limit: t.limit, Entries: es, Data: data}
+		if c := e.chunks.withID(q.Chunk); c != nil {
+			q.Durable = c.label()
+		}
 		if t.placed {
 			q.Flags = wire.FlagPlaced
 		}
@@ -224,3 +227,6 @@ func (e *Engine) give(t *transfer, es []wire.Entry, data []byte) {
 		})
 	}
 }
+
+// label is how a change tells a store the chunk's index (wire.Write).
+func (c *chunk) label() ids.Version { return ids.Version(c.index) + 1 }

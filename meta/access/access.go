@@ -178,6 +178,7 @@ var rights = map[string]Role{
 	"HostControl/ReclaimVolume":   own,
 	"HostControl/RecoverVolume":   work,
 	"HostControl/FindHeader":      Admin, // who trusts the volume then
+	"HostControl/SurveyVolume":    Admin, // likewise
 	"HostControl/DiffVolume":      own,
 	"HostControl/PrepareCut":      own,
 	"HostControl/HoldCut":         own,

@@ -90,6 +90,7 @@ func (a *apply) detach(op *pb.Detach) (*pb.Result, error) {
 	if err != nil {
 		return nil, err
 	}
+	a.markMembers(v, op.Marks)
 	a.event("volume %s detached from host %s", v.Name, v.HolderHost)
 	v.Moved = false
 	clearHolder(v)

@@ -47,6 +47,9 @@ func (a *apply) cloneVolume(op *pb.CloneVolume) (*pb.Result, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := a.checkOpen(o); err != nil {
+		return nil, err
+	}
 	l := snapshot(o, op.Snapshot)
 	if l == nil {
 		return nil, noSnapshot(o, op.Snapshot)
@@ -130,6 +133,7 @@ func (a *apply) pruneLayer(op *pb.PruneLayer) (*pb.Result, error) {
 			return nil, status.Errorf(status.Conflict, "layer %d of volume %s stays until store %x on host %s is in sync", op.Layer, v.Name, m.Store[:4], m.Host)
 		}
 	}
+	a.markMembers(v, op.Marks)
 	ch[0].HasParent, ch[0].Parent = l.HasParent, l.Parent
 	v.Layers = slices.DeleteFunc(v.Layers, func(o *pb.Layer) bool { return o == l })
 	put(a.kv, key(tVolume, v.Id), v)

@@ -71,6 +71,7 @@ func (a *apply) housekeeping(op *pb.Housekeeping) (*pb.Result, error) {
 	case u64(due[9:]) == 0: // no volume's, but hosts'
 		a.kv.Delete(due)
 		a.endMaintenances()
+	case a.postpone(v, due):
 	case v != nil && v.DeletedUnixNs > 0 && v.PurgeUnixNs <= a.now:
 		if len(due) > 0 && u64(due[1:]) != uint64(dueAtOnceNs) {
 			a.kv.Delete(due)

@@ -97,11 +97,12 @@ func Origins(kv KV, v *pb.Volume) (out []*pb.OriginState) {
 }
 
 // LayersOf tells stores which layers these volumes have. A volume that never had
-// a snapshot, or is not there, is left out.
+// a snapshot, or is not there, is left out. So is a closed one, whose stores may have
+// layers that the backup does not know.
 func LayersOf(kv KV, volumes []uint64) (out []*pb.VolumeLayers) {
 	for _, id := range volumes {
 		v := VolumeByID(kv, id)
-		if v == nil || len(v.Layers) == 0 {
+		if v == nil || len(v.Layers) == 0 || v.RestoredUnixNs > 0 {
 			continue
 		}
 		out = append(out, LayerList(v))
@@ -113,7 +114,10 @@ func LayersOf(kv KV, volumes []uint64) (out []*pb.VolumeLayers) {
 func LayerList(v *pb.Volume) *pb.VolumeLayers {
 	l := &pb.VolumeLayers{VolumeId: v.Id, Last: v.LastLayer}
 	for _, x := range v.Layers {
-		ref := &pb.LayerRef{Id: x.Id}
+		ref := &pb.LayerRef{Id: x.Id, ParentDistance: x.Id + 1}
+		if x.HasParent {
+			ref.ParentDistance = x.Id - x.Parent
+		}
 		if ch := children(v, x.Id); x.State == pb.LayerState_LAYER_STATE_DELETED && len(ch) == 1 {
 			ref.Merging, ref.Into = true, ch[0].Id
 		}

@@ -76,9 +76,12 @@ func (a *apply) changeOne(ch *pb.MemberChange) (*pb.Volume, error) {
 			return nil, err
 		}
 	}
+	a.markMembers(n, ch.Marks)
 	n.Revision++
 	put(a.kv, key(tVolume, n.Id), n)
-	a.event("volume %s: %d stores excluded, %d added", n.Name, len(ch.Exclude), min(1, len(ch.Add)))
+	if len(ch.Exclude)+len(ch.Add) > 0 || FormatOf(a.kv) < replicaMarkFormat { // else it only brings marks
+		a.event("volume %s: %d stores excluded, %d added", n.Name, len(ch.Exclude), min(1, len(ch.Add)))
+	}
 	return n, nil
 }
 
@@ -90,7 +93,7 @@ func (a *apply) addMember(v *pb.Volume, ch *pb.MemberChange) error {
 	if s.Incarnation != ch.AddIncarnation {
 		return status.Errorf(status.Conflict, "store %x is incarnation %d, not %d: join it again", ch.Add, s.Incarnation, ch.AddIncarnation)
 	}
-	m.InSync, m.Incarnation, m.Floor, m.OutUnixNs, m.OutClockNs, m.Older = true, s.Incarnation, 0, 0, 0, false
+	m.InSync, m.Incarnation, m.Floor, m.OutUnixNs, m.OutClockNs, m.Older, m.Mark = true, s.Incarnation, 0, 0, 0, false, nil
 	return nil
 }
 

@@ -53,8 +53,9 @@ func (a *apply) recoverVolume(op *pb.RecoverVolume) (*pb.Result, error) {
 		if m == nil || s.GetIncarnation() != c.Incarnation {
 			return nil, status.Errorf(status.Conflict, "store %x is not what was compared: ask for a new report", c.Store)
 		}
-		m.InSync, m.Incarnation, m.Floor, m.OutUnixNs, m.OutClockNs, m.Older = true, c.Incarnation, 0, 0, 0, false
+		m.InSync, m.Incarnation, m.Floor, m.OutUnixNs, m.OutClockNs, m.Older, m.Mark = true, c.Incarnation, 0, 0, 0, false, nil
 	}
+	a.markMembers(v, op.Marks)
 	m := &relocator{apply: a, v: v, chunks: map[uint32]*pb.Chunk{}}
 	gone := map[uint32][][]byte{}
 	for _, h := range op.Homes {

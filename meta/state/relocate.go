@@ -49,6 +49,7 @@ func (a *apply) moveChunks(op *pb.MoveChunks) (*pb.Result, error) {
 		}
 	}
 	if m.planned+m.moved+m.given > 0 {
+		a.markMembers(m.v, op.Marks)
 		m.keep()
 	}
 	res.Volume = Leaving(m.kv, m.v)

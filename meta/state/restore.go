@@ -16,8 +16,8 @@ import (
 // does a second restore of it: the first leader's first entry adds a random distance,
 // which tells the two apart. Writer epochs have no room for one: a store that has
 // sealed an epoch says so (chunk/volume/seal.go), and the next is above it. Volumes come back fenced, attached by
-// nobody, and closed until somebody vouches for them: which of their copies are
-// in sync, and which chunks they have, is what it was at the backup.
+// nobody, and closed until they are trusted: then their layers, their chunks and which
+// replicas are in sync are taken from their stores (found.go).
 const (
 	idGap    = uint64(1) << 32
 	epochGap = uint32(1) << 14 // of 2^24; a thousand restores fit
@@ -74,6 +74,9 @@ func (r *Restorer) Pair(k, v []byte) (key, val []byte) {
 	}
 	return k, v
 }
+
+// BackupEpoch is the epoch that a closed volume had when the backup was made.
+func BackupEpoch(v *pb.Volume) ids.Epoch { return ids.Epoch(v.Epoch - min(v.Epoch, epochGap)) }
 
 // Marks are the pairs to add at the end: which volume ids are lost, and that the first
 // leader has to say where new ones begin.
@@ -145,7 +148,12 @@ func (a *apply) trustVolume(op *pb.TrustVolume) (*pb.Result, error) {
 		a.event("volume %s: what its recovery of %s may have lost is accepted: %s", v.Name, stamp(v.Recovered.UnixNs), v.Recovered.Loss)
 	}
 	if v.RestoredUnixNs > 0 {
-		if err := a.takeHeader(v, op.Header); err != nil {
+		if op.Found != nil {
+			err = a.takeFound(v, op.Found)
+		} else {
+			err = a.takeHeader(v, op.Header)
+		}
+		if err != nil {
 			return nil, err
 		}
 		a.skipLayers(v)
@@ -161,5 +169,5 @@ func checkTrusted(v *pb.Volume) error {
 	if v.RestoredUnixNs == 0 {
 		return nil
 	}
-	return status.Errorf(status.Held, "volume %s came out of a metadata backup of %s and is closed: what was allocated to it, and which copies fell out of sync, since then is not known; `cairn volume trust %s` opens it", v.Name, stamp(v.RestoredUnixNs), v.Name)
+	return status.Errorf(status.Held, "volume %s came out of a metadata backup of %s and is closed: `cairn volume trust %s` finds on its stores what has changed since, and opens it", v.Name, stamp(v.RestoredUnixNs), v.Name)
 }

@@ -29,6 +29,9 @@ func (a *apply) shrinkVolume(op *pb.ShrinkVolume) (*pb.Result, error) {
 	if v.Epoch != op.Epoch {
 		return nil, status.Errorf(status.Fenced, "epoch %d of volume %s is over (now %d, held by host %q)", op.Epoch, v.Name, v.Epoch, v.HolderHost)
 	}
+	if err := a.checkOpen(v); err != nil {
+		return nil, err
+	}
 	if v.Client != "" { // it would not see the new end, and the last chunk could go that confirms its reads
 		return nil, status.Errorf(status.Held, "volume %s is in use by %s, which would not see its new end: `cairn device detach` there, and then shrink it", v.Name, v.Client)
 	}
@@ -185,16 +188,18 @@ func addOrphan(kv KV, store []byte, volume, chunk uint64) {
 
 // OrphansOf returns copies that a store is to drop, not all if there are many, and none
 // of a volume whose end is being cut off. Its writer learns from the last part that chunks
-// are gone (Cuts), and would bring back what is dropped before.
+// are gone (Cuts), and would bring back what is dropped before. Nor any of a closed volume:
+// its chunks may have moved back since the backup.
 func OrphansOf(kv KV, store []byte) (out []*pb.ChunkCopy) {
-	volume, cutting := uint64(0), false
+	volume, held := uint64(0), false
 	prefix := key(tOrphan, store)
 	kv.Scan(prefix, nil, func(k, _ []byte) bool {
 		c := &pb.ChunkCopy{VolumeId: u64(k[17:]), ChunkId: u64(k[25:])}
 		if c.VolumeId != volume {
-			volume, cutting = c.VolumeId, beingCut(kv, VolumeByID(kv, c.VolumeId))
+			v := VolumeByID(kv, c.VolumeId)
+			volume, held = c.VolumeId, beingCut(kv, v) || v.GetRestoredUnixNs() > 0
 		}
-		if !cutting {
+		if !held {
 			out = append(out, c)
 		}
 		return len(out) < orphanAnswers

@@ -105,6 +105,7 @@ func (a *apply) nameSnapshots(op *pb.NameSnapshots) (*pb.Result, error) {
 		}
 		l.State, l.Name, l.CreatedUnixNs, l.SizeBytes = pb.LayerState_LAYER_STATE_SNAPSHOT, op.Name, a.now, c.SizeBytes
 		l.OverCut = FormatOf(a.kv) >= 6 && (v.ShrunkFrom > 0 || v.SizeBytes > c.SizeBytes) // it may just have been undone
+		a.markMembers(v, c.Marks)
 		res.Volumes, names = append(res.Volumes, v), append(names, v.Name)
 	}
 	for _, v := range res.Volumes {
@@ -136,6 +137,9 @@ func (a *apply) deleteSnapshot(op *pb.DeleteSnapshot) (*pb.Result, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := a.checkOpen(v); err != nil {
+		return nil, err
+	}
 	l := snapshot(v, op.Name)
 	if l == nil {
 		return nil, noSnapshot(v, op.Name)
@@ -153,6 +157,9 @@ func (a *apply) deleteSnapshot(op *pb.DeleteSnapshot) (*pb.Result, error) {
 func (a *apply) rollbackVolume(op *pb.RollbackVolume) (*pb.Result, error) {
 	v, err := a.find(op.Volume)
 	if err != nil {
+		return nil, err
+	}
+	if err := a.checkOpen(v); err != nil {
 		return nil, err
 	}
 	l := snapshot(v, op.Snapshot)

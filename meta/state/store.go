@@ -130,6 +130,7 @@ func (a *apply) registerStore(op *pb.RegisterStore) (*pb.Result, error) {
 	case old.Host != s.Host:
 		a.eachUser(s.Id, func(m *pb.Member) bool { m.Host, m.DataAddr = s.Host, h.DataAddr; return false })
 	}
+	a.checkReplicaMarks(op)
 	if old != nil && ClassOf(old) != ClassOf(s) {
 		a.event("store %x on host %s is %s now", s.Id[:4], s.Host, ClassOf(s))
 	}

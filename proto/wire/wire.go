@@ -82,13 +82,15 @@ const (
 	// A block whose stored version is higher stays as it is. Fenced. Encrypted
 	// blocks come with Tags.
 	// Answered when accepted: it survives a kill of the process, not yet a
-	// power loss.
+	// power loss. Durable, here as in Zero and Install, is the chunk's index + 1
+	// (0: not told): the store keeps it for a restore of the metadata.
 	Write Kind = 3
 	// Zero makes Count blocks from Block on read as zeros at Version
 	// (tombstones; TRIM and WRITE_ZEROES). Otherwise like Write.
 	Zero Kind = 4
 	// Flush makes everything this store answered earlier durable, and logs
-	// Durable for the volume. Fenced.
+	// Durable for the volume. Fenced. Reply.Count64, here as for Seal, Settle and
+	// Merge, is the position up to which the store's log is now durable (0: not told).
 	Flush Kind = 5
 	// Read returns Count blocks from Block on, each from the first of Layer and
 	// the layers of Chain that has an entry for it (a tombstone is one); blocks
@@ -107,7 +109,7 @@ const (
 	// Version and Limit are 16 random bytes that name the writer (0: not told). An
 	// epoch that was sealed for another writer is Fenced for this one, with the same
 	// Reply.Epoch: metadata has given it out twice. FlagTags in the reply: the store
-	// keeps the tags of encrypted blocks.
+	// keeps the tags of encrypted blocks. Reply.Runs names the store's runs.
 	Seal Kind = 7
 	// Newer lists entries of the volume with version > Version, in order of
 	// (chunk, layer, block) from (Chunk, Layer, Block) on, at most Count of
@@ -139,7 +141,8 @@ const (
 	Settle Kind = 14
 	// Layers tells what layers of the volume there are: Layer is the highest id
 	// ever given, Entries name the layers that live (Layer; Kind = EntryZero: it
-	// is being merged into Block). Any other up to Layer is dropped, for good.
+	// is being merged into Block; Sum = its id less its parent's, or 0). Any other up
+	// to Layer is dropped, for good.
 	// Layers only ever go, so it may come from anybody, late and again: not fenced.
 	Layers Kind = 15
 	// Merge gives Chunk's entries of Layer to the layer it is being merged into,
@@ -284,6 +287,25 @@ type Reply struct {
 
 // Err returns the reply's status as an error; nil when OK.
 func (r *Reply) Err() error { return status.New(r.Status, r.Detail) }
+
+// Runs is what the reply to a Seal says of the store's runs, the named stretches of its log
+// (chunk/store). An older store says nothing: all is 0.
+type Runs struct {
+	Current     uint64
+	Previous    uint64
+	PreviousEnd uint64 // position at which the store found the previous run to end
+}
+
+// SetRuns puts them into the reply to a Seal, as its digests.
+func (r *Reply) SetRuns(x Runs) { r.Digests = []uint64{x.Current, x.Previous, x.PreviousEnd} }
+
+// Runs reads them.
+func (r *Reply) Runs() Runs {
+	if len(r.Digests) < 3 {
+		return Runs{}
+	}
+	return Runs{r.Digests[0], r.Digests[1], r.Digests[2]}
+}
 
 // Sink takes replies, in batches, in any order, from any goroutine, possibly
 // before the Submit that caused them has returned. It must not block.

@@ -151,7 +151,7 @@ func (s *Session) cutGroup(ctx context.Context, group []*groupMember) (began, cu
 	err = together.Do(group, func(m *groupMember) error {
 		rep, err := metaclient.AskHost(ctx, addr[m.host], m.conn, pb.HostControlClient.HoldCut, &pb.CutRequest{Volume: m.volume, HoldMs: hold})
 		if err == nil {
-			m.cut = &pb.Cut{VolumeId: rep.VolumeId, Layer: rep.Layer, SizeBytes: rep.SizeBytes}
+			m.cut = &pb.Cut{VolumeId: rep.VolumeId, Layer: rep.Layer, SizeBytes: rep.SizeBytes, Marks: rep.Marks}
 			note(rep.HeldUs)
 			m.frozen = rep.FrozenVm
 		}

@@ -16,7 +16,6 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/status"
 )
 
 // copiesOf says how many copies a volume has, and will have.
@@ -117,37 +116,6 @@ func volumePurge(c *command.Cluster) *cobra.Command {
 			return s.Do(ctx, &pb.Command{Op: &pb.Command_PurgeVolume{PurgeVolume: &pb.PurgeVolume{Volume: args[0]}}})
 		}),
 	}
-}
-
-func volumeTrust(c *command.Cluster) *cobra.Command {
-	var force bool
-	cmd := &cobra.Command{
-		Use: "trust NAME", Short: "Open a volume that came out of a metadata backup, or accept what a recovery has lost", Args: cobra.ExactArgs(1),
-		Long: `End the warning about what "cairn volume recover" may have lost of a volume, or open a
-volume that came out of a metadata backup. The restored metadata knows
-neither the chunks that were allocated to it since the backup (they read as
-zeros) nor which copies fell out of sync since (they may be read). Whoever opens
-it says that this does not matter. The event log keeps who it was. If the volume was
-encrypted after the backup, its keys are found on its stores: all hosts with copies have to
-be up for that.`,
-		Example: "  cairn volume trust db",
-		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			v, err := s.Meta.Volume(ctx, args[0])
-			if err != nil {
-				return err
-			}
-			if w := admin.ViewVolume(v); !w.Closed && w.Recovered == nil {
-				if _, hopeless := health.LeftHealth(w); hopeless {
-					return status.Errorf(status.Corrupt, "no copy of volume %s is in sync, and trust does not change that: `cairn volume recover %s` says what is left", v.Name, v.Name)
-				}
-				command.Say("volume %s is open, and was not recovered: there is nothing to trust", v.Name)
-				return nil
-			}
-			return s.TrustVolume(ctx, v, force)
-		}),
-	}
-	cmd.Flags().BoolVar(&force, "force", false, "although a host with a copy does not answer, and the volume is not encrypted, or can be lost")
-	return cmd
 }
 
 // typed says whether a flag was given, with something in it.

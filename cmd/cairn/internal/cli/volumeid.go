@@ -24,7 +24,7 @@ func volumeArgs(cmd *cobra.Command, args []string) []string {
 		return nil
 	case verb == "backup", verb == "backup create":
 		return args[:len(args)-1]
-	case verb == "rm", verb == "diff", strings.HasPrefix(verb, "snapshot"):
+	case verb == "rm", verb == "trust", verb == "diff", strings.HasPrefix(verb, "snapshot"):
 		return args
 	case ofVolume, path == "cairn why", path == "cairn top":
 		return args[:1]

@@ -3,9 +3,9 @@ package host
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/cairnstore/cairn/chunk/cipher"
-	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -28,7 +28,7 @@ func (c *control) FindHeader(ctx context.Context, r *pb.VolumeRef) (*pb.FindHead
 // findHeader returns the newest header that this host's stores have of a volume; nil: none.
 func (h *Host) findHeader(ctx context.Context, name string) (best *pb.Header, err error) {
 	var v *pb.Volume
-	named := map[ids.ChunkID]bool{} // by metadata
+	named := map[ids.ChunkID]bool{} // by metadata, as data
 	q := &pb.QueryRequest{Q: &pb.QueryRequest_Volume{Volume: name}, WithChunks: true}
 	err = h.meta.Each(ctx, q, func(part *pb.QueryReply, first bool) error {
 		if first {
@@ -39,7 +39,7 @@ func (h *Host) findHeader(ctx context.Context, name string) (best *pb.Header, er
 			v = part.Volumes[0]
 		}
 		for _, c := range part.Chunks {
-			named[ids.ChunkID(c.Id)] = true
+			named[ids.ChunkID(c.Id)] = c.Index != uint32(ids.HeaderChunk)
 		}
 		return nil
 	})
@@ -61,7 +61,7 @@ func (h *Host) findHeader(ctx context.Context, name string) (best *pb.Header, er
 	return best, nil
 }
 
-// lookForHeader reads the first block of each chunk that metadata does not name.
+// lookForHeader reads the first block of each chunk that metadata does not name as data.
 func lookForHeader(ctx context.Context, s *hostStore, v *pb.Volume, named map[ids.ChunkID]bool) (best *pb.Header, err error) {
 	id := ids.VolumeID(v.Id)
 	if !s.Holds(id) {
@@ -74,14 +74,19 @@ func lookForHeader(ctx context.Context, s *hostStore, v *pb.Volume, named map[id
 	if len(list.Digests) >= wire.MaxGenerations {
 		return nil, status.Errorf(status.TooBig, "it has more than %d chunks of volume %s", wire.MaxGenerations/2, v.Name)
 	}
-	top := ids.LayerID(v.Top)
-	_, chain, _ := volume.Between(v.Layers, top, nil, top)
 	for i := 0; i < len(list.Digests); i += 2 {
 		c := ids.ChunkID(list.Digests[i])
 		if named[c] {
 			continue
 		}
-		o := cipher.Opener{Bytes: v.ChunkBytes, Access: storedHeader{ctx, s, wire.Request{Volume: id, Chunk: c, Layer: top, Chain: chain[1:]}}}
+		chain, err := layersOfStart(ctx, s, id, c)
+		if err != nil {
+			return nil, err
+		}
+		if len(chain) == 0 {
+			continue
+		}
+		o := cipher.Opener{Bytes: v.ChunkBytes, Access: storedHeader{ctx, s, wire.Request{Volume: id, Chunk: c, Layer: chain[0], Chain: chain[1:]}}}
 		h, err := o.Look()
 		if err != nil || h == nil || len(h.Keys) == 0 || len(h.Rows) == 0 { // it is a guest's data
 			continue
@@ -92,6 +97,19 @@ func lookForHeader(ctx context.Context, s *hostStore, v *pb.Volume, named map[id
 		}
 	}
 	return best, ctx.Err()
+}
+
+// layersOfStart lists the layers that have one of a chunk's first blocks, the newest first. The
+// layers of the backup would not do: they may have been merged or dropped since.
+func layersOfStart(ctx context.Context, s *hostStore, v ids.VolumeID, c ids.ChunkID) (layers []ids.LayerID, err error) {
+	rep, err := askStore(ctx, s, &wire.Request{Kind: wire.List, Flags: wire.FlagFrozen, Volume: v, Chunk: c, Count: wire.DigestBlocks})
+	if err != nil {
+		return nil, err
+	}
+	for _, e := range slices.Backward(rep.Entries) {
+		layers = append(layers, e.Layer)
+	}
+	return slices.Compact(layers), nil
 }
 
 // storedHeader reads a chunk of one store as if it were a header.
@@ -106,7 +124,7 @@ var _ cipher.Access = storedHeader{}
 // ReadHeader implements cipher.Access.
 func (x storedHeader) ReadHeader(_ int, off uint64, b []byte) error {
 	q := x.at
-	q.Kind, q.Flags, q.Block, q.Count = wire.Read, wire.FlagFrozen|wire.FlagEntries, ids.Block(off/ids.BlockSize), uint32(len(b)/ids.BlockSize)
+	q.Kind, q.Flags, q.Block, q.Count = wire.Read, wire.FlagFrozen|wire.FlagEntries|wire.FlagRaw, ids.Block(off/ids.BlockSize), uint32(len(b)/ids.BlockSize)
 	rep, err := askStore(x.ctx, x.s, &q)
 	if err != nil {
 		return err

@@ -50,7 +50,7 @@ func cutReply(c *gateway.Frozen, err error) *pb.CutReply {
 	if err != nil {
 		return &pb.CutReply{Status: uint32(status.Of(err)), Detail: err.Error()}
 	}
-	return &pb.CutReply{VolumeId: uint64(c.Volume), Layer: uint32(c.Layer), SizeBytes: c.Size, Held: c.Held, HeldUs: uint64(c.For.Microseconds())}
+	return &pb.CutReply{VolumeId: uint64(c.Volume), Layer: uint32(c.Layer), SizeBytes: c.Size, Marks: c.Marks, Held: c.Held, HeldUs: uint64(c.For.Microseconds())}
 }
 
 // PrepareCut implements pb.HostControlServer. A guest that uses the volume has its file

@@ -1,0 +1,128 @@
+package store
+
+import (
+	"math"
+	"slices"
+
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/wire"
+)
+
+// Metadata that is restored from a backup lacks the layers and chunks that came later. A
+// store therefore keeps two facts that it does not need itself: the parent of each layer
+// (layers.go), and the index of each chunk in its volume.
+//
+// The index is kept as a label: one page of tombstones whose version is the index + 1, in
+// chunk id + labelBase, in a layer that is never dropped. Recovery, checkpoints and
+// compaction treat a label like any other tombstones, and so does an older program, which
+// would take a new kind of record for damage. A table in each segment's head was rejected:
+// it would grow to megabytes. A label stays true when its chunk is dropped, and goes with
+// the volume.
+const (
+	labelBase  = ids.ChunkID(1) << 63
+	labelLayer = ids.LayerID(math.MaxUint32)
+)
+
+// surveyChunks bounds the chunks of one page of a survey.
+const surveyChunks = 256
+
+// label keeps the index that a change tells, when it is the first to a layer of its chunk.
+func (s *Store) label(v *vol, q *wire.Request) error {
+	if q.Durable == 0 || v.chunk(q.Chunk, q.Layer, false) != nil || v.chunk(q.Chunk|labelBase, labelLayer, false) != nil {
+		return nil
+	}
+	return s.appendRun(v.chunk(q.Chunk|labelBase, labelLayer, true), run{kind: kindZero, n: pageBlocks, version: q.Durable})
+}
+
+// unlabelled is v.order without the labels.
+func (v *vol) unlabelled() []*chunk {
+	n, _ := slices.BinarySearchFunc(v.order, chunkKey{labelBase, 0}, (*chunk).compare)
+	return v.order[:n]
+}
+
+// Survey reports what the store has of a volume, with some of its chunks above after; nil:
+// it does not know the volume. A chunk without layers is one that the store remembers
+// having dropped. It reads all index pages of these chunks, and is meant for a volume that
+// is not being written.
+func (s *Store) Survey(id ids.VolumeID, after ids.ChunkID) (*pb.StoreSurvey, error) {
+	out, chunks := s.beginSurvey(id, after)
+	for _, c := range chunks {
+		found, err := s.surveyChunk(id, c)
+		if err != nil {
+			return nil, err
+		}
+		out.Chunks = append(out.Chunks, found)
+	}
+	return out, nil
+}
+
+func (s *Store) beginSurvey(id ids.VolumeID, after ids.ChunkID) (*pb.StoreSurvey, []ids.ChunkID) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	v := s.vols[id]
+	if v == nil {
+		return nil, nil
+	}
+	out := &pb.StoreSurvey{Durable: uint64(v.durable)}
+	if v.hasLayers() {
+		out.Layers = &pb.VolumeLayers{VolumeId: uint64(id), Last: uint32(v.lastLayer)}
+		for _, m := range v.marks {
+			out.Layers.Layers = append(out.Layers.Layers, &pb.LayerRef{Id: uint32(m.id), Merging: m.into != 0, Into: uint32(m.into), ParentDistance: m.distance})
+		}
+	}
+	var chunks []ids.ChunkID
+	for _, c := range v.unlabelled() {
+		chunks = append(chunks, c.id)
+	}
+	for k := range s.drops {
+		if k.volume == id && !s.back[k] {
+			chunks = append(chunks, k.chunk)
+		}
+	}
+	chunks = slices.DeleteFunc(chunks, func(c ids.ChunkID) bool { return c <= after })
+	slices.Sort(chunks)
+	chunks = slices.Compact(chunks)
+	out.More = len(chunks) > surveyChunks
+	return out, chunks[:min(len(chunks), surveyChunks)]
+}
+
+// surveyChunk holds the lock for one chunk only: other volumes are in use.
+func (s *Store) surveyChunk(id ids.VolumeID, c ids.ChunkID) (*pb.ChunkSurvey, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case s.failed != nil:
+		return nil, s.failed
+	case s.closed:
+		return nil, errShutdown
+	}
+	out, v := &pb.ChunkSurvey{Id: uint64(c)}, s.vols[id]
+	if v == nil {
+		return out, nil
+	}
+	if l := v.chunk(c|labelBase, labelLayer, false); l != nil {
+		e, err := s.idx.get(l, 0)
+		if err != nil {
+			return nil, err
+		}
+		if index := uint32(e.version - 1); e.kind == kindZero {
+			out.Index = &index
+		}
+	}
+	for _, ch := range v.layers(c) {
+		l := &pb.LayerSurvey{Id: uint32(ch.layer)}
+		_, err := s.eachEntry(ch, 0, maxChunkBlocks, 0, func(e wire.Entry) bool {
+			if l.Entries == 0 || uint64(e.Version) < l.Oldest {
+				l.Oldest = uint64(e.Version)
+			}
+			l.Entries, l.Digest, l.Newest = l.Entries+1, l.Digest+wire.EntryDigest(e), max(l.Newest, uint64(e.Version))
+			return true
+		})
+		if err != nil {
+			return nil, err
+		}
+		out.Layers = append(out.Layers, l)
+	}
+	return out, nil
+}

@@ -1,0 +1,215 @@
+package survey
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// replica is what one store has of a chunk, in the layers that exist.
+type replica struct {
+	store   *Store
+	entries uint64
+	digest  uint64
+	newest  ids.Version
+}
+
+// chunk is one that the backup or a store knows.
+type chunk struct {
+	id       uint64
+	index    *uint32    // nil: its place is not known
+	backup   *pb.Chunk  // nil: it was allocated later
+	replicas []*replica // those with entries, the most complete first
+	dropped  []*Store   // remember having dropped it
+	stores   []*Store   // its place in the new map
+}
+
+func (c *chunk) newest() (v ids.Version) {
+	for _, r := range c.replicas {
+		v = max(v, r.newest)
+	}
+	return v
+}
+
+// digestOn is 0 for a store that has nothing of the chunk.
+func (c *chunk) digestOn(st *Store) uint64 {
+	for _, r := range c.replicas {
+		if r.store == st {
+			return r.digest
+		}
+	}
+	return 0
+}
+
+func (c *chunk) mapped(st *Store) bool {
+	return slices.ContainsFunc(c.backup.GetStores(), func(id []byte) bool { return string(id) == string(st.ID[:]) })
+}
+
+// collectChunks lists all chunks by id.
+func (s *survey) collectChunks() []*chunk {
+	all := map[uint64]*chunk{}
+	for _, c := range s.Chunks {
+		all[c.Id] = &chunk{id: c.Id, index: &c.Index, backup: c}
+	}
+	for _, st := range s.Stores {
+		for _, held := range st.Has.GetChunks() {
+			c := cmp.Or(all[held.Id], &chunk{id: held.Id})
+			all[c.id], c.index = c, cmp.Or(c.index, held.Index)
+			r := &replica{store: st}
+			for _, l := range held.Layers {
+				if s.layers[l.Id] != nil {
+					r.entries, r.digest, r.newest = r.entries+uint64(l.Entries), r.digest+l.Digest, max(r.newest, ids.Version(l.Newest))
+				}
+			}
+			if r.entries > 0 {
+				c.replicas = append(c.replicas, r)
+			} else if len(held.Layers) == 0 {
+				c.dropped = append(c.dropped, st)
+			}
+		}
+	}
+	if c, index := all[s.Header.GetChunkId()], uint32(ids.HeaderChunk); c != nil && *cmp.Or(c.index, &index) == index {
+		c.index = &index
+	} else {
+		s.Header = nil // a guest's data that looks like one
+	}
+	for _, c := range all { // entries are replaced and never removed, so a current replica has the most
+		slices.SortStableFunc(c.replicas, func(a, b *replica) int {
+			return cmp.Or(cmp.Compare(b.entries, a.entries), cmp.Compare(b.newest, a.newest))
+		})
+	}
+	return slices.SortedFunc(maps.Values(all), func(a, b *chunk) int { return cmp.Compare(a.id, b.id) })
+}
+
+// findChunks makes the new chunk map.
+func (s *survey) findChunks() ([]*chunk, error) {
+	byIndex, unplaced := map[uint32]*chunk{}, 0
+	for _, c := range s.collectChunks() {
+		switch {
+		case c.backup == nil && (len(c.replicas) == 0 || c.id <= s.Volume.CutUpto): // empty, or cut off before the backup
+		case c.index == nil:
+			unplaced++
+		case c.backup == nil && *c.index == uint32(ids.HeaderChunk) && s.Header == nil && s.Volume.WrappedBy == "": // nothing was encrypted with it
+		case byIndex[*c.index] == nil || c.newest() > byIndex[*c.index].newest(): // else a shrink has cut it off
+			byIndex[*c.index] = c
+		}
+	}
+	if unplaced > 0 {
+		if s.OriginGone && !s.Force {
+			return nil, s.closed("it was flattened after the backup, and its stores do not know where %d of its new chunks belong; restore a newer backup, or use --force to have them read as zeros", unplaced)
+		}
+		s.note("%d chunks that an older version allocated after the backup cannot be placed: what was written to them is missing, and stays on the stores", unplaced)
+	}
+	var out []*chunk
+	for _, index := range slices.Sorted(maps.Keys(byIndex)) {
+		c := byIndex[index]
+		if err := s.place(c); err != nil {
+			return nil, err
+		}
+		out = append(out, c)
+		if len(c.stores) == len(c.backup.GetStores()) && !slices.ContainsFunc(c.stores, func(st *Store) bool { return !c.mapped(st) }) {
+			continue
+		}
+		found := &pb.Chunk{Index: index, Id: c.id}
+		for _, st := range c.stores {
+			found.Stores = append(found.Stores, st.ID[:])
+		}
+		s.Found.Chunks = append(s.Found.Chunks, found)
+		if start := uint64(index) * s.Volume.ChunkBytes; c.backup == nil && index != uint32(ids.HeaderChunk) && start >= s.Volume.SizeBytes {
+			s.Found.SizeBytes = start + s.Volume.ChunkBytes
+		}
+	}
+	return out, nil
+}
+
+// place chooses the stores of a chunk.
+func (s *survey) place(c *chunk) error {
+	for _, st := range s.Stores {
+		if c.mapped(st) && !slices.Contains(c.dropped, st) {
+			c.stores = append(c.stores, st)
+		}
+	}
+	if len(c.replicas) == 0 {
+		return s.checkEmpty(c)
+	}
+	moved := slices.ContainsFunc(c.replicas, func(r *replica) bool { return !c.mapped(r.store) }) ||
+		slices.ContainsFunc(c.stores, func(st *Store) bool { return !st.Silent && c.digestOn(st) == 0 })
+	if !moved {
+		return nil
+	}
+	// Some of these may be unfinished, or left behind by a move, on a store that is in sync.
+	// No attach would notice that, so only those count that equal the most complete one.
+	best := c.replicas[0]
+	c.stores = nil
+	for _, mapped := range []bool{true, false} {
+		for _, r := range c.replicas {
+			if r.newest > best.newest && uint64(r.newest) <= r.store.Has.Durable && !s.Force {
+				return s.closed("chunk %d was being moved, and neither store %s nor store %s has all of it; start all hosts, or use --force to take the first", *c.index, best.store.ID.Short(), r.store.ID.Short())
+			}
+			free := !slices.ContainsFunc(c.stores, func(st *Store) bool { return st.Domain == r.store.Domain })
+			if c.mapped(r.store) == mapped && r.digest == best.digest && free && len(c.stores) < int(s.Volume.Replicas) {
+				c.stores = append(c.stores, r.store)
+			}
+		}
+	}
+	return nil
+}
+
+// checkEmpty tells a chunk of the backup that has no data (after a rollback, for example)
+// from one whose data is out of reach.
+func (s *survey) checkEmpty(c *chunk) error {
+	cut := *c.index != uint32(ids.HeaderChunk) && uint64(*c.index)*s.Volume.ChunkBytes >= s.Volume.SizeBytes
+	if len(c.stores) > 0 || cut || s.Force {
+		return nil
+	}
+	return s.closed("chunk %d is on no store: it was cut off by a shrink, or moved to a host that has not started yet; start all hosts, or use --force to have the chunk read as zeros", *c.index)
+}
+
+// findInSync lists the members that are in sync. Replicas that differ only above their
+// durable version stay so: the next attach makes them equal, as after any crash.
+func (s *survey) findInSync(chunks []*chunk) {
+	in := map[*Store]bool{}
+	for _, st := range s.Stores {
+		in[st] = !st.Silent && s.mayBeInSync(st)
+	}
+	for _, c := range chunks {
+		for _, st := range c.stores {
+			in[st] = in[st] && !c.behind(st)
+		}
+	}
+	for _, c := range chunks {
+		if slices.ContainsFunc(c.stores, func(st *Store) bool { return in[st] }) {
+			continue
+		}
+		for _, st := range c.stores { // it is needed for this chunk, and an attach brings its others up to date
+			in[st] = s.mayBeInSync(st) && !c.behind(st)
+		}
+	}
+	for _, st := range s.Stores {
+		if in[st] {
+			s.Found.InSync = append(s.Found.InSync, st.ID[:])
+		} else if s.member(st).GetInSync() && slices.ContainsFunc(chunks, func(c *chunk) bool { return slices.Contains(c.stores, st) }) {
+			s.note("its replica on store %s of host %s is outdated or unreachable, and will be resynchronized", st.ID.Short(), st.Host)
+		}
+	}
+}
+
+// mayBeInSync is false for a member that was out of sync in the backup and has not joined
+// since, and for one that may have lost data. Only members in sync are sent flushes.
+func (s *survey) mayBeInSync(st *Store) bool {
+	m, durable := s.member(st), st.Has.GetDurable()
+	if m == nil || m.InSync {
+		return true
+	}
+	return m.Incarnation == st.Incarnation && !m.Older && (ids.Version(durable).Epoch() > s.BackupEpoch || m.Floor > 0 && durable > m.Floor)
+}
+
+// behind reports whether another store of a chunk has a later flush and other contents.
+func (c *chunk) behind(st *Store) bool {
+	return slices.ContainsFunc(c.stores, func(o *Store) bool {
+		return o.Has.GetDurable() > st.Has.GetDurable() && c.digestOn(o) != c.digestOn(st)
+	})
+}

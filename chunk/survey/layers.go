@@ -1,0 +1,232 @@
+package survey
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// RecoveredPrefix begins the name of a snapshot that was taken after the backup; its layer's
+// id follows.
+const RecoveredPrefix = "recovered-"
+
+// layer is one that exists.
+type layer struct {
+	id             uint32
+	backup         *pb.Layer // nil: it came later
+	into           uint32    // it is being merged into this one; 0: it is not
+	distance       uint32    // to its parent, as pb.LayerRef; 0: no store was told
+	oldest, newest ids.Version
+	parent         *layer // nil: it is the root
+}
+
+// backupLayers are the layers of the backup, with the one that every volume begins with.
+func (s *survey) backupLayers() []*pb.Layer {
+	if v := s.Volume; len(v.Layers) == 0 {
+		return []*pb.Layer{{Id: v.Top, State: pb.LayerState_LAYER_STATE_OPEN, CreatedUnixNs: v.CreatedUnixNs}}
+	}
+	return s.Volume.Layers
+}
+
+func (s *survey) backupLayer(id uint32) *pb.Layer {
+	for _, l := range s.backupLayers() {
+		if l.Id == id {
+			return l
+		}
+	}
+	return nil
+}
+
+func lists(list *pb.VolumeLayers, id uint32) bool {
+	return slices.ContainsFunc(list.GetLayers(), func(l *pb.LayerRef) bool { return l.Id == id })
+}
+
+// deleted reports whether the backup or a store knows that a layer is gone. Ids are never
+// reused, so one witness is enough.
+func (s *survey) deleted(id uint32) bool {
+	return id <= s.Volume.LastLayer && s.backupLayer(id) == nil || slices.ContainsFunc(s.Stores, func(st *Store) bool {
+		list := st.Has.GetLayers()
+		return list != nil && id <= list.Last && !lists(list, id)
+	})
+}
+
+// findLayers collects every layer that the backup names, a store lists or a store has data
+// of, unless it is deleted.
+func (s *survey) findLayers() {
+	s.layers = map[uint32]*layer{}
+	get := func(id uint32) *layer {
+		if s.layers[id] == nil {
+			s.layers[id] = &layer{id: id, backup: s.backupLayer(id)}
+		}
+		s.Found.LastLayer = max(s.Found.LastLayer, id)
+		return s.layers[id]
+	}
+	for _, l := range s.backupLayers() {
+		get(l.Id)
+	}
+	for _, st := range s.Stores {
+		s.Found.LastLayer = max(s.Found.LastLayer, st.Has.GetLayers().GetLast())
+		for _, ref := range st.Has.GetLayers().GetLayers() {
+			l := get(ref.Id)
+			l.into, l.distance = max(l.into, ref.Into), max(l.distance, ref.ParentDistance) // both only rise
+		}
+		for _, c := range st.Has.GetChunks() {
+			for _, held := range c.Layers {
+				if l := get(held.Id); held.Entries > 0 {
+					l.oldest, l.newest = min(cmp.Or(l.oldest, ids.MaxVersion), ids.Version(held.Oldest)), max(l.newest, ids.Version(held.Newest))
+				}
+			}
+		}
+	}
+	maps.DeleteFunc(s.layers, func(id uint32, _ *layer) bool { return s.deleted(id) })
+}
+
+// sorted lists the layers by rising id: the root first, the top last.
+func (s *survey) sorted() []*layer {
+	return slices.SortedFunc(maps.Values(s.layers), func(a, b *layer) int { return cmp.Compare(a.id, b.id) })
+}
+
+// findParents makes a tree of the layers.
+func (s *survey) findParents() error {
+	all := s.sorted()
+	if len(all) == 0 {
+		return s.closed("its stores and the backup have no layer in common: restore a newer backup")
+	}
+	for id := range s.Parents {
+		if l := s.layers[id]; l == nil || l == all[0] {
+			return s.closed("it has no layer %d that needs a parent: correct --parent", id)
+		}
+	}
+	for i, l := range all[1:] {
+		may := s.possibleParents(l, all[:i+1])
+		if id, given := s.Parents[l.id]; given {
+			if !slices.Contains(may, s.layers[id]) {
+				return s.closed("layer %d cannot be the parent of layer %d: correct --parent", id, l.id)
+			}
+			may = []*layer{s.layers[id]}
+		}
+		if len(may) != 1 {
+			return s.ambiguous(l, may)
+		}
+		l.parent = may[0]
+	}
+	return nil
+}
+
+// possibleParents lists the layers that may be right below l, the newest first. A snapshot
+// puts a new layer on the top, a rollback on any snapshot, and stores that 978e5665 has
+// written do not know which it was.
+func (s *survey) possibleParents(l *layer, below []*layer) (may []*layer) {
+	for b := l.backup; b.GetHasParent(); b = s.backupLayer(b.Parent) { // what is gone between them was merged
+		if p := s.layers[b.Parent]; p != nil {
+			return []*layer{p}
+		}
+	}
+	if p := s.layers[l.id-l.distance]; p != nil && p.id < l.id {
+		return []*layer{p}
+	}
+	for _, p := range slices.Backward(below) {
+		if p.into != l.id && s.layers[p.into] != nil && p.into != 0 { // its only child is another
+			continue
+		}
+		if may = append(may, p); s.isAncestor(p, l) {
+			break
+		}
+	}
+	return may
+}
+
+// isAncestor reports whether it is certain that l reads through the older layer p.
+func (s *survey) isAncestor(p, l *layer) bool {
+	// A rollback drops the top in the same command that makes the next layer.
+	followed := p.id+1 == l.id || p.id == s.Volume.Top && l.id == s.Volume.LastLayer+1
+	if p.into == l.id || followed && slices.ContainsFunc(s.Stores, func(st *Store) bool { return lists(st.Has.GetLayers(), l.id) }) {
+		return true
+	}
+	// A rollback needs a detached volume, so all that one epoch has written is on one branch.
+	if p.newest != 0 && p.newest.Epoch() == l.oldest.Epoch() {
+		return true
+	}
+	// So is all that was written up to the backup's epoch, if the backup has one branch.
+	early := func(x *layer) bool { return x.backup != nil || x.oldest != 0 && x.oldest.Epoch() <= s.BackupEpoch }
+	backup := s.backupLayers()
+	for i, b := range backup[1:] {
+		if b.Parent != backup[i].Id {
+			return false
+		}
+	}
+	return early(p) && early(l)
+}
+
+func (s *survey) ambiguous(l *layer, may []*layer) error {
+	if len(may) == 0 {
+		return s.closed("its stores contradict each other about the parent of layer %d: restore a newer backup", l.id)
+	}
+	var choices []string
+	for _, p := range may[1:] {
+		choices = append(choices, fmt.Sprintf("--parent %d=%d if it was rolled back to %s", l.id, p.id, describe(p)))
+	}
+	return s.closed("its stores do not show whether it was rolled back after the backup; trust it with --parent %d=%d if it went on from %s, or %s",
+		l.id, may[0].id, describe(may[0]), strings.Join(choices, ", or "))
+}
+
+func describe(l *layer) string {
+	if name := l.backup.GetName(); name != "" {
+		return "snapshot " + name
+	}
+	return fmt.Sprintf("a snapshot taken after the backup (layer %d)", l.id)
+}
+
+// nameLayers gives each layer its state. One that may be a snapshot is kept as one.
+func (s *survey) nameLayers() {
+	all := s.sorted()
+	for p := all[len(all)-1].parent; p != nil; p = p.parent { // a rollback to a larger snapshot
+		s.Found.SizeBytes = max(s.Found.SizeBytes, p.backup.GetSizeBytes())
+	}
+	if size := s.Found.SizeBytes; size > s.Volume.SizeBytes {
+		s.note("it has grown after the backup: its size is now %s", ids.FormatSize(size))
+	}
+	for i, l := range all {
+		out := &pb.Layer{Id: l.id}
+		if l.backup != nil {
+			out = proto.CloneOf(l.backup)
+		}
+		if out.HasParent, out.Parent = l.parent != nil, 0; out.HasParent {
+			out.Parent = l.parent.id
+		}
+		switch {
+		case i == len(all)-1:
+			out.State, out.Name = pb.LayerState_LAYER_STATE_OPEN, ""
+		case l.into != 0 || out.State == pb.LayerState_LAYER_STATE_DELETED:
+			out.State, out.Name = pb.LayerState_LAYER_STATE_DELETED, ""
+		case out.State != pb.LayerState_LAYER_STATE_SNAPSHOT:
+			out.State, out.Name, out.CreatedUnixNs = pb.LayerState_LAYER_STATE_SNAPSHOT, s.freeName(l.id), 0
+			out.SizeBytes, out.OverCut = s.Found.SizeBytes, s.Volume.ShrunkFrom > s.Found.SizeBytes
+			s.note("a snapshot that was taken after the backup is kept as %s", ids.SnapshotName(s.Volume.Name, out.Name))
+		}
+		s.Found.Layers = append(s.Found.Layers, out)
+	}
+	for _, b := range s.backupLayers() {
+		if b.Name != "" && !slices.ContainsFunc(s.Found.Layers, func(l *pb.Layer) bool { return l.Name == b.Name }) {
+			s.note("snapshot %s was deleted after the backup", b.Name)
+		}
+	}
+	if slices.EqualFunc(s.Found.Layers, s.backupLayers(), func(a, b *pb.Layer) bool { return proto.Equal(a, b) }) {
+		s.Found.Layers = nil
+	}
+}
+
+func (s *survey) freeName(id uint32) string {
+	name := fmt.Sprint(RecoveredPrefix, id)
+	for slices.ContainsFunc(s.Volume.Layers, func(l *pb.Layer) bool { return l.Name == name }) {
+		name += "a"
+	}
+	return name
+}

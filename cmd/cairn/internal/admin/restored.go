@@ -1,0 +1,204 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/cairnstore/cairn/chunk/survey"
+	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+const (
+	// daemonPatience is how long a host or a metadata node may take to start: after a restore
+	// all of them do.
+	daemonPatience = 10 * time.Second
+	// surveyPatience bounds one answer of a host that has started.
+	surveyPatience = time.Minute
+)
+
+// Truster opens volumes that came out of a metadata backup, or accepts what a recovery has
+// lost. It waits only once for a store that does not answer.
+type Truster struct {
+	Session *Session
+	Force   bool              // accept the loss of what cannot be reached or placed
+	Parents map[uint32]uint32 // of layers of the volume that Trust is given, where its stores do not tell
+
+	silent sync.Map // ids.StoreID
+}
+
+// TrustVolume is Truster.Trust for one volume.
+func (s *Session) TrustVolume(ctx context.Context, v *pb.Volume, force bool) error {
+	return (&Truster{Session: s, Force: force}).Trust(ctx, v)
+}
+
+// Trust opens a volume as its stores have it, and before that the origins of a clone.
+func (t *Truster) Trust(ctx context.Context, v *pb.Volume) error {
+	if v.RestoredUnixNs == 0 {
+		return t.commit(ctx, &pb.TrustVolume{Volume: v.Name})
+	}
+	return t.open(ctx, v.Id, t.Parents)
+}
+
+func (t *Truster) commit(ctx context.Context, op *pb.TrustVolume) error {
+	ctx, cancel := context.WithTimeout(ctx, surveyPatience)
+	defer cancel()
+	return t.Session.Do(ctx, &pb.Command{Op: &pb.Command_TrustVolume{TrustVolume: op}})
+}
+
+func (t *Truster) read(ctx context.Context, id uint64, chunks bool) (*pb.Volume, []*pb.Chunk, error) {
+	ctx, cancel := context.WithTimeout(ctx, surveyPatience)
+	defer cancel()
+	rep, err := t.Session.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volume{Volume: fmt.Sprintf("id:%d", id)}, WithChunks: chunks})
+	if err != nil {
+		return nil, nil, err
+	}
+	if len(rep.Volumes) != 1 {
+		return nil, nil, status.Errorf(status.NotFound, "there is no volume with id %d", id)
+	}
+	return rep.Volumes[0], rep.Chunks, nil
+}
+
+// open surveys a closed volume and commits the result. It starts again when a store has
+// registered meanwhile, or the state version has yet to rise.
+func (t *Truster) open(ctx context.Context, id uint64, parents map[uint32]uint32) error {
+	for began := linux.SinceBoot(); ; {
+		v, chunks, err := t.read(ctx, id, true)
+		if err != nil || v.RestoredUnixNs == 0 {
+			return err
+		}
+		res, err := t.survey(ctx, survey.Input{Volume: v, Chunks: chunks, BackupEpoch: state.BackupEpoch(v), Parents: parents, Force: t.Force})
+		if err != nil {
+			return err
+		}
+		err = t.commit(ctx, &pb.TrustVolume{Volume: v.Name, Found: res.Found})
+		if status.Of(err) == status.Unsupported && len(res.Notes)+len(res.Found.Layers)+len(res.Found.Chunks) == 0 { // the backup is right
+			err = t.commit(ctx, &pb.TrustVolume{Volume: v.Name})
+		}
+		if k := status.Of(err); k == status.Conflict || k == status.Unsupported && linux.SinceBoot()-began < daemonPatience {
+			if linux.Sleep(ctx, borrowAgain) == nil {
+				continue
+			}
+		}
+		for i := 0; err == nil && i < len(res.Notes); i++ {
+			t.Session.Say("volume %s: %s", v.Name, res.Notes[i])
+		}
+		return err
+	}
+}
+
+// survey completes the input from the volume's origin and from all stores.
+func (t *Truster) survey(ctx context.Context, in survey.Input) (_ *survey.Result, err error) {
+	v := in.Volume
+	if in.OriginGone, err = t.originGone(ctx, v); err != nil {
+		return nil, err
+	}
+	hosts, err := t.hosts(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var wg sync.WaitGroup
+	var mu sync.Mutex // guards err
+	for _, h := range hosts {
+		for _, s := range h.Stores {
+			id, serr := ids.StoreIDFromBytes(s.Store.Id)
+			if serr != nil {
+				continue // the state has no such store
+			}
+			st := &survey.Store{ID: id, Host: h.Host.Name, Domain: state.Label(h.Host, v.Domain), Incarnation: s.Store.Incarnation}
+			in.Stores = append(in.Stores, st)
+			wg.Go(func() {
+				if serr := t.surveyStore(ctx, h.Host, st, v.Id); serr != nil {
+					mu.Lock()
+					defer mu.Unlock()
+					err = serr
+				}
+			})
+		}
+	}
+	if wg.Wait(); err != nil {
+		return nil, err
+	}
+	if in.Header, err = t.Session.findHeader(ctx, v, hosts, in.Stores); err != nil {
+		return nil, err
+	}
+	return survey.Reconcile(in)
+}
+
+func (t *Truster) hosts(ctx context.Context) ([]*pb.HostState, error) {
+	ctx, cancel := context.WithTimeout(ctx, surveyPatience)
+	defer cancel()
+	return t.Session.Meta.Hosts(ctx)
+}
+
+// originGone opens the origin of a clone, and reports whether the clone's snapshot no longer
+// exists. It could only be deleted after the clone was flattened or removed.
+func (t *Truster) originGone(ctx context.Context, v *pb.Volume) (bool, error) {
+	if v.Origin == nil {
+		return false, nil
+	}
+	switch err := t.open(ctx, v.Origin.VolumeId, nil); status.Of(err) {
+	case status.OK:
+	case status.NotFound:
+		return true, nil
+	default:
+		return false, status.Errorf(status.Of(err), "clone %s stays closed until its origin is open: %w", v.Name, err)
+	}
+	origin, _, err := t.read(ctx, v.Origin.VolumeId, false)
+	for _, l := range origin.GetLayers() {
+		if l.Id == v.Origin.Layer && l.State == pb.LayerState_LAYER_STATE_SNAPSHOT {
+			return false, nil
+		}
+	}
+	return true, err
+}
+
+// surveyStore fills in what a store has of a volume, or that it cannot be asked.
+func (t *Truster) surveyStore(ctx context.Context, h *pb.Host, st *survey.Store, volume uint64) error {
+	if _, st.Silent = t.silent.Load(st.ID); st.Silent {
+		return nil
+	}
+	q := &pb.SurveyRequest{VolumeId: volume, Store: st.ID[:]}
+	for {
+		rep, err := askStarting(ctx, t.Session, h, pb.HostControlClient.SurveyVolume, q)
+		switch k := status.Of(err); {
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case k == status.Permission:
+			return err
+		case err != nil:
+			t.Session.Say("store %s cannot be asked: %v", st.ID.Short(), err)
+			t.silent.Store(st.ID, true)
+			st.Silent, st.Has = true, nil
+			return nil
+		}
+		page := rep.Survey
+		if st.Has == nil {
+			st.Has = page
+		} else {
+			st.Has.Chunks = append(st.Has.Chunks, page.GetChunks()...)
+		}
+		if !page.GetMore() {
+			return nil
+		}
+		q.AfterChunk = page.Chunks[len(page.Chunks)-1].Id
+	}
+}
+
+// askStarting calls a host that may still be starting.
+func askStarting[Q any, R comparable](ctx context.Context, s *Session, h *pb.Host, call metaclient.HostCall[Q, R], q Q) (R, error) {
+	ctx, cancel := context.WithTimeout(ctx, surveyPatience)
+	defer cancel()
+	for began := linux.SinceBoot(); ; {
+		rep, err := metaclient.CallHost(ctx, s.Meta, h, call, q)
+		if status.Of(err) != status.Unavailable || linux.SinceBoot()-began >= daemonPatience || linux.Sleep(ctx, borrowAgain) != nil {
+			return rep, err
+		}
+	}
+}
