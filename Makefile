@@ -17,7 +17,7 @@ CAIRN := bin/cairn
 # the tests are about, and in three lanes: they wait more than they compute. Those
 # of the command line, the most, are in two of them.
 INT_LANE1 := chaos/cluster vmhook/machine chaos/outage chaos/bench chaos/libvirt
-INT_LANE2 := cmd/cairn/internal/csi chaos/netlab netplane/kernel netplane/bird
+INT_LANE2 := cmd/cairn/internal/csi chaos/netlab netplane/kernel netplane/bird chaos/lun
 INT_LANE3 := chaos/guest cmd/proxmox cmd/cinder
 CLI := cmd/cairn/internal/cli
 UNIT_PKGS = $$($(GO) list ./... $(foreach d,$(INT_LANE1) $(INT_LANE2) $(INT_LANE3) $(CLI) cmd/packaging,| grep -v '/$(d)$$'))

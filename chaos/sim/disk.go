@@ -88,6 +88,9 @@ func (d *faultyDisk) complete(op *disk.Op, life int, in time.Duration) {
 func (d *faultyDisk) finish(op *disk.Op) error {
 	if d.failNext && (op.Kind == disk.Write || op.Kind == disk.Sync) {
 		d.failNext = false
+		if op.Kind == disk.Sync { // the store's next process finds these pages clean and readable
+			d.mem.FailWriteback(uint64(d.w.now), int(d.w.now%2)*50)
+		}
 		d.node.failedUntil = d.w.now + d.failFor + time.Millisecond
 		d.w.faults.failedUntil = max(d.w.faults.failedUntil, d.node.failedUntil)
 		d.w.after(d.failFor, func() { d.w.faults.replace(d.node) })

@@ -116,6 +116,7 @@ func (n *node) start() {
 		n.start()
 		return
 	}
+	n.disk.mem.DropCache(nil) // what a failed sync left in the page cache must be on the disk by now
 	n.opened, n.dark, n.rots = s, false, false
 	for _, c := range n.unheard { // whatever they send now is answered with a reset
 		c.reset()

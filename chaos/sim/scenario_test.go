@@ -23,6 +23,7 @@ var (
 	rare  = shape{hosts: 3, replicas: 3, local: true, flushes: 0, zeros: 10}
 	trims = shape{hosts: 3, replicas: 3, flushes: 9, zeros: 40}
 	moves = shape{hosts: 4, replicas: 3, flushes: 25, zeros: 10, grace: time.Second}
+	alone = shape{hosts: 3, replicas: 1, flushes: 25, zeros: 10}
 	twins = shape{hosts: 3, replicas: 2, flushes: 2, zeros: 10}
 	rots  = shape{hosts: 3, replicas: 3, flushes: 9, zeros: 10, rot: true, victim: 1}
 )
@@ -50,6 +51,8 @@ var scenarios = []scenario{
 	{"reading a write in flight", three, []Fault{{At: 20, Kind: HangDisk, Host: 1, For: 700 * ms}, {At: 24, Kind: KillHost, Host: 0, For: 700 * ms}}, []string{"read-in-flight", "read-before-write"}},
 	{"writes in parts of a block", three, []Fault{{At: 20, Kind: SlowDisk, Host: 0, For: 900 * ms, Arg: 9}, {At: 60, Kind: KillGate, Host: 0, For: 100 * ms}}, []string{"merge-race"}},
 	{"a failed sync ends the store", apart, []Fault{{At: 20, Kind: DiskError, Host: 1, For: 600 * ms}, {At: 70, Kind: DiskError, Host: 2, For: 600 * ms}}, []string{"flush-of-all-but-one"}},
+	{"a failed sync leaves clean pages in the cache", alone, []Fault{{At: 20, Kind: DiskError, Host: 0, For: 100 * ms}, {At: 70, Kind: DiskError, Host: 0, For: 100 * ms}, {At: 120, Kind: DiskError, Host: 0, For: 100 * ms},
+		{At: 170, Kind: DiskError, Host: 0, For: 100 * ms}, {At: 220, Kind: PowerHost, Host: 0, For: 100 * ms}}, nil},
 	{"power fails behind a flush", three, []Fault{{At: 20, Kind: PowerFlush, For: 800 * ms}, {At: 120, Kind: Survivor, For: 800 * ms, Arg: 256}}, []string{"flush-without-flush", "sync-skipped", "sync-covers-later"}},
 	{"the metadata leader falls with an unknown outcome", three, []Fault{{At: 20, Kind: KillStore, Host: 1, For: 600 * ms}, {At: 20, Kind: LeaderFalls, For: 200 * ms}, {At: 22, Kind: Echo, For: 3000 * ms}, {At: 40, Kind: LeaderFalls, For: 200 * ms}}, []string{"reapply", "new-leader-forgets"}},
 	{"double attach", apart, []Fault{{At: 20, Kind: Takeover, Gate: 1}, {At: 22, Kind: Takeover, Gate: 2}, {At: 60, Kind: Takeover, Gate: 0}}, []string{"attach-without-exclusion"}},

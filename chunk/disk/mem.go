@@ -15,6 +15,9 @@ const SectorBytes = 512
 // crash: Crash gives the disk as found after a power loss. Its pages are never
 // changed once they are there, so that a crash copies what was written since
 // the last sync and shares the rest.
+//
+// It also has the state that Linux is in after a failed sync (FailWriteback): pages that are
+// clean and readable, and not on the disk.
 type Mem struct {
 	mu      sync.Mutex // guards all fields
 	size    int64
@@ -22,6 +25,7 @@ type Mem struct {
 	durable []*memPage
 	unsync  []uint8 // of each page, the sectors written since the last sync
 	dirty   []int   // pages with such sectors, in the order they came
+	stale   []int   // pages whose write-back failed: their clean sectors may differ from durable
 	ops     int     // writes and syncs so far
 	failAt  int     // the op with this number fails (1 = the next); 0: none
 	cutAt   int     // from this op on nothing takes effect and nothing is answered OK
@@ -117,7 +121,42 @@ func (m *Mem) PowerLoss(seed uint64, keepPercent int) {
 		m.durable[n] = m.data[n]
 	}
 	m.synced()
+	m.dropCache(nil)
 }
+
+// FailWriteback is what a failed sync does to the page cache: every unsynced sector becomes
+// clean, but reaches the disk only with keepPercent probability, chosen by seed. The others
+// stay readable, no later sync writes them, and a Direct read does not see them. DropCache,
+// Crash and PowerLoss lose them.
+func (m *Mem) FailWriteback(seed uint64, keepPercent int) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, n := range m.dirty {
+		m.durable[n] = m.kept(n, byChance(seed, keepPercent))
+	}
+	m.stale = append(m.stale, m.dirty...)
+	m.synced()
+}
+
+// DropCache evicts clean pages, except those whose number keep accepts; nil keeps none.
+func (m *Mem) DropCache(keep func(page int64) bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.dropCache(keep)
+}
+
+func (m *Mem) dropCache(keep func(page int64) bool) {
+	m.stale = slices.DeleteFunc(m.stale, func(n int) bool {
+		if keep != nil && keep(int64(n)) {
+			return false
+		}
+		m.data[n] = m.uncached(n)
+		return true
+	})
+}
+
+// uncached is what a read around the page cache finds: it writes dirty sectors out first.
+func (m *Mem) uncached(n int) *memPage { return m.merge(n, m.unsync[n]) }
 
 // kept is what a power loss leaves of a page.
 func (m *Mem) kept(n int, keep func(int64) bool) *memPage {
@@ -161,7 +200,7 @@ func (m *Mem) Clear() {
 	clear(m.data)
 	clear(m.durable)
 	m.synced()
-	m.ops, m.failAt, m.cutAt = 0, 0, 0
+	m.stale, m.ops, m.failAt, m.cutAt = nil, 0, 0, 0
 }
 
 // Written calls f for the sectors that may hold something, with their bytes as
@@ -213,9 +252,14 @@ func (m *Mem) run(op *Op) error {
 	off := op.Off
 	switch op.Kind {
 	case Read:
+		direct := op.Direct && op.aligned()
 		for _, b := range op.Bufs {
 			for len(b) > 0 {
-				n := copy(b, m.data[off/memPageBytes].bytes()[off%memPageBytes:])
+				p := m.data[off/memPageBytes]
+				if direct {
+					p = m.uncached(int(off / memPageBytes))
+				}
+				n := copy(b, p.bytes()[off%memPageBytes:])
 				b, off = b[n:], off+int64(n)
 			}
 		}

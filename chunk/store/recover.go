@@ -14,7 +14,8 @@ import (
 
 // The way of recovery:
 //
-//  1. findUses: the segments' first batches, and the heads among them.
+//  1. findUses: the segments' first batches, and the heads among them. What no
+//     sync is known to have covered is then brought to the disk (unsynced.go).
 //  2. survey: the newest head and what follows it give the log's course; the
 //     batches there say up to where it must be whole (bound), and up to where
 //     it is (cut). A gap below bound is damage; the first one above is the end.
@@ -23,8 +24,8 @@ import (
 //  5. A new segment with a new head, durable before anything is answered: it
 //     says where the log was cut, so that the next recovery cuts it there too.
 //
-// A kill (same boot id) keeps all that was written, so bound is then the
-// highest written mark, after a power loss the highest durable one. Above
+// After a kill (same boot id) all that was written must be there, so bound is then
+// the highest written mark, after a power loss the highest durable one. Above
 // bound, a batch whose data does not match its checksums ends the log: it was
 // never promised, nor was anything behind it.
 //
@@ -51,6 +52,8 @@ type course struct {
 	roots   []root // of the checkpoints below cut, newest first
 	from    uint64 // up to here the index is a checkpoint's; 0: none
 	read    int64  // bytes of log behind it
+
+	unsynced []unsynced // the batches above the highest durable mark, by LSN
 }
 
 // recover rebuilds the store from its log and makes it ready for requests.
@@ -58,6 +61,9 @@ func (s *Store) recover() error {
 	c := &course{w: newWindow(s.disk), cut: 1<<64 - 1}
 	defer c.w.release()
 	c.uses = s.findUses(&c.w)
+	if err := s.persistUnsynced(c); err != nil {
+		return err
+	}
 	if err := s.survey(c); err != nil {
 		return err
 	}
@@ -96,6 +102,10 @@ func (s *Store) survey(c *course) error {
 		gap, err := s.measure(c)
 		if err != nil {
 			return err
+		}
+		if lost, ok := s.firstLost(c); ok {
+			gap = lost
+			c.damage = fmt.Sprintf("batch %d was written and did not reach the disk whole", lost)
 		}
 		if gap >= c.cut {
 			return nil

@@ -1,0 +1,106 @@
+// Package lun makes a file system whose disk can refuse writes for a while, as a thinly
+// provisioned LUN does when its pool is full. The kernel's write-back then really fails, and
+// leaves pages in the page cache that are clean, readable and not on the disk.
+//
+// Duty: ext4 on a loop device over a sparse file in memory. Layer: F5. It needs root, mount and
+// mkfs.ext4, and does not know what is stored on it.
+package lun
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+)
+
+// metadataBytes at the start of the disk hold the journal and the bitmaps, and never refuse a
+// write: ext4 would turn read-only.
+const metadataBytes = 16 << 20
+
+// LUN is one such file system.
+type LUN struct {
+	pool, dir string // mount points: of the memory, and of the file system
+	size      int64
+}
+
+// New mounts a file system of size bytes, at most 16 GiB, below the directory dir.
+func New(dir string, size int64) (*LUN, error) {
+	l := &LUN{pool: filepath.Join(dir, "pool"), dir: filepath.Join(dir, "fs"), size: size}
+	if err := errors.Join(os.MkdirAll(l.pool, 0o700), os.MkdirAll(l.dir, 0o700)); err != nil {
+		return nil, err
+	}
+	if err := unix.Mount("lun", l.pool, "tmpfs", 0, fmt.Sprint("size=", 2*size)); err != nil {
+		return nil, fmt.Errorf("mount a tmpfs on %s: %w", l.pool, err)
+	}
+	image := filepath.Join(l.pool, "image")
+	for _, args := range [][]string{
+		{"truncate", "--size", fmt.Sprint(size), image},
+		{"mkfs.ext4", "-q", "-b", "4096", "-N", "256", "-J", "size=4", "-O", "^resize_inode", "-E", "nodiscard,lazy_itable_init=0,packed_meta_blocks=1", image},
+		{"fallocate", "--length", fmt.Sprint(metadataBytes), image},
+		{"mount", "-o", "loop", image, l.dir},
+	} {
+		if out, err := exec.Command(args[0], args[1:]...).CombinedOutput(); err != nil {
+			return nil, errors.Join(fmt.Errorf("%s: %w: %s", args[0], err, out), unix.Unmount(l.pool, unix.MNT_DETACH))
+		}
+	}
+	// Keep later files out of the part that never refuses.
+	if out, err := exec.Command("fallocate", "--length", fmt.Sprint(metadataBytes), filepath.Join(l.dir, ".padding")).CombinedOutput(); err != nil {
+		return nil, errors.Join(fmt.Errorf("fallocate: %w: %s", err, out), l.Close())
+	}
+	return l, nil
+}
+
+// Dir is where the file system is mounted.
+func (l *LUN) Dir() string { return l.dir }
+
+// fillTries bounds how often Fill loses the race with a write that takes more of the pool.
+const fillTries = 100
+
+// Fill syncs the file system. From then on, writes to blocks that were never written fail on
+// their way from the page cache to the disk.
+func (l *LUN) Fill() error {
+	d, err := os.Open(l.dir)
+	if err != nil {
+		return err
+	}
+	if err = unix.Syncfs(int(d.Fd())); err != nil { // it reports the failures after the last Fill once
+		err = unix.Syncfs(int(d.Fd()))
+	}
+	if err := errors.Join(os.NewSyscallError("syncfs", err), d.Close()); err != nil {
+		return err
+	}
+	for range fillTries {
+		var fs unix.Statfs_t
+		if err = unix.Statfs(l.pool, &fs); err == nil {
+			err = l.resize(int64(fs.Blocks-fs.Bfree) * fs.Bsize)
+		}
+		if !errors.Is(err, unix.EINVAL) {
+			break
+		}
+	}
+	return err
+}
+
+// Free lets writes succeed again.
+func (l *LUN) Free() error { return l.resize(2 * l.size) }
+
+func (l *LUN) resize(bytes int64) error {
+	return os.NewSyscallError("remount", unix.Mount("", l.pool, "", unix.MS_REMOUNT, fmt.Sprint("size=", bytes)))
+}
+
+// Close unmounts the file system. The loop device and the memory go with its last open file.
+func (l *LUN) Close() error {
+	return os.NewSyscallError("umount", errors.Join(unix.Unmount(l.dir, unix.MNT_DETACH), unix.Unmount(l.pool, unix.MNT_DETACH)))
+}
+
+// DropCache makes the kernel forget the clean pages of a file, as it may at any time.
+func DropCache(path string) error {
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	return errors.Join(os.NewSyscallError("fadvise", unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)), f.Close())
+}

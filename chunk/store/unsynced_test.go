@@ -1,0 +1,117 @@
+package store
+
+import (
+	"fmt"
+	"syscall"
+	"testing"
+
+	"github.com/cairnstore/cairn/chunk/disk"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/proto/wire"
+)
+
+// writebackFails is a disk on which one sync fails as it does on Linux.
+type writebackFails struct {
+	*disk.Mem
+	failAt      int // counted from 1; 0: none
+	keepPercent int
+	syncs       int
+}
+
+func (d *writebackFails) Submit(op *disk.Op) {
+	if op.Kind == disk.Sync {
+		if d.syncs++; d.syncs == d.failAt {
+			d.FailWriteback(uint64(d.failAt), d.keepPercent)
+			op.Done(syscall.EIO)
+			return
+		}
+	}
+	d.Mem.Submit(op)
+}
+
+// untilASyncFails opens the store and plays requests until one fails. It returns the states
+// before and after that request. The store is not closed: its process is killed.
+func untilASyncFails(t *testing.T, d *writebackFails, seed uint64) []model {
+	s, err := Open(Config{Disk: d, BootID: testBoot})
+	if err != nil {
+		return []model{{}}
+	}
+	p := newPlayer(t, seed, s)
+	for {
+		q, after := p.next()
+		if ask(s, q).Status != status.OK {
+			return []model{p.m, after}
+		}
+		p.m = after
+	}
+}
+
+// Whichever sync fails, the next process on the same boot brings every acknowledged write to
+// the disk before it answers anything.
+func TestAnOpeningPersistsWhatAFailedSyncLeftInTheCache(t *testing.T) {
+	for seed := range uint64(24) {
+		what := fmt.Sprintf("seed %d", seed)
+		d := &writebackFails{Mem: formatMem(t), failAt: 1 + int(seed), keepPercent: int(seed%2) * 50}
+		if seed >= 2 { // else the opening itself fails
+			d.failAt += 4
+		}
+		models := untilASyncFails(t, d, seed)
+		s := open(t, d.Mem, testBoot)
+		d.DropCache(nil)
+		for _, s := range []*Store{s, open(t, d.Crash(seed, 0), "boot-2")} {
+			if bad := anyOf(t, s, models, what); bad > 0 || s.Incarnation() != 1 {
+				t.Fatalf("%s: %d unreadable blocks, incarnation %d: %s", what, bad, s.Incarnation(), s.Usage().Note)
+			}
+		}
+	}
+}
+
+// If the page cache has dropped any page of an acknowledged write, the store does not pass for
+// the one that was in sync, and its index names no block that it lacks.
+func TestWritesDroppedFromTheCacheAreDamage(t *testing.T) {
+	const writes, blocks = 4, 2
+	for dropped := range int64(writes * (1 + blocks)) {
+		what := fmt.Sprintf("page %d dropped", dropped)
+		d := &writebackFails{Mem: formatMem(t)}
+		s := open(t, d, testBoot)
+		first, m := int64(s.base(s.open)+s.open.tail), model{}
+		for i := range uint64(writes) {
+			b, v := ids.Block(i*blocks), ids.MakeVersion(1, i+1)
+			mustOK(t, ask(s, put(1, b, blocks, v, 10*i+1)))
+			for j := range uint64(blocks) {
+				m[blockID{1, b + ids.Block(j)}] = state{wire.EntryData, v, 10*i + 1 + j}
+			}
+		}
+		d.failAt = d.syncs + 1
+		if ask(s, wire.Request{Kind: wire.Flush, Volume: 1}).Status == status.OK {
+			t.Fatal("the flush succeeded")
+		}
+		seen := s.Position()
+		d.DropCache(func(page int64) bool { return page != first+dropped })
+
+		s = open(t, d.Mem, testBoot)
+		if s.Incarnation() == 1 && s.Position().Recovered >= seen.Written {
+			t.Errorf("%s: neither the store nor its record notices", what)
+		}
+		mustOK(t, ask(s, put(2, 0, 1, ids.MakeVersion(1, 9), 99)))
+		m[blockID{2, 0}] = state{wire.EntryData, ids.MakeVersion(1, 9), 99}
+		again := open(t, d.Mem, testBoot)
+		if again.Incarnation() != s.Incarnation() {
+			t.Errorf("%s: the same loss raises the incarnation twice", what)
+		}
+		if bad := anyOf(t, again, []model{{}, m}, what); bad > 0 {
+			t.Errorf("%s: %d blocks are in the index and not on the disk", what, bad)
+		}
+	}
+}
+
+// A superblock that a failed sync left in the page cache reaches the disk too.
+func TestAnOpeningPersistsTheSuperblocks(t *testing.T) {
+	d := &writebackFails{Mem: disk.NewMem(testSize), failAt: 2} // the first one is for the head
+	if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: testSeg}); err == nil {
+		t.Fatal("the superblocks' sync did not fail")
+	}
+	open(t, d.Mem, testBoot)
+	open(t, d.Crash(1, 0), "boot-2")
+}
