@@ -45,8 +45,9 @@ func (r *rig) wipe(ctx context.Context, host string) error {
 	if err != nil {
 		return status.Errorf(status.Unavailable, "its stores are not known now: %w", err)
 	}
-	err = r.stopped(host, func() error {
-		files, err := r.files(host)
+	var files []string
+	err = r.stopped(host, func() (err error) {
+		files, err = r.files(host)
 		for _, f := range files {
 			err = errors.Join(err, os.Remove(f))
 		}
@@ -55,7 +56,30 @@ func (r *rig) wipe(ctx context.Context, host string) error {
 	if err != nil {
 		return err
 	}
-	return r.forget(context.WithoutCancel(ctx), host, old)
+	ctx = context.WithoutCancel(ctx)
+	if err := r.format(ctx, host, files); err != nil {
+		return err
+	}
+	return r.forget(ctx, host, old)
+}
+
+// format has a host create stores in place of those that are gone.
+func (r *rig) format(ctx context.Context, host string, files []string) error {
+	ctx, cancel := context.WithTimeout(ctx, healWait)
+	defer cancel()
+	for _, f := range files {
+		err := r.Await(ctx, f+" is a new store", func(ctx context.Context) (bool, string, error) {
+			if _, err := os.Stat(f); err == nil { // an answer was lost, or an older program has made it by itself
+				return true, "", nil
+			}
+			_, err := r.Cairn(ctx, "store", "format", f, "--host", host)
+			return err == nil, "", err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // stopped does something while a host does not run.

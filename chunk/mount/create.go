@@ -1,9 +1,11 @@
 package mount
 
 import (
-	"bytes"
 	"errors"
 	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/chunk/store"
@@ -18,20 +20,47 @@ const (
 	thinSegments     = 1 << 16 // more of them are listed in too large a head; larger ones then
 )
 
+// Create makes an empty store where Probe finds NoFile or Blank, and refuses anything else.
+func Create(cfg Config, id ids.StoreID) error {
+	found, err := Probe(cfg.Path)
+	if err != nil {
+		return err
+	}
+	form := store.Format{ID: id, Incarnation: 1, Cluster: cfg.Cluster}
+	switch found.Content {
+	case NoFile:
+		return createFile(&cfg, form)
+	case NoDevice:
+		return status.Errorf(status.NotFound, "cannot create a store at %s: %s", cfg.Path, found.Detail)
+	case Blank:
+		f, err := disk.Open(cfg.Path)
+		if err != nil {
+			return err
+		}
+		return errors.Join(store.Make(f, form), f.Close())
+	}
+	return status.Errorf(status.Exists, "cannot create a store at %s: it is not empty", cfg.Path)
+}
+
 // createFile makes a store file under another name first: a crash leaves no
 // half-made store behind.
-func createFile(cfg *Config) (_ *disk.File, err error) {
+func createFile(cfg *Config, form store.Format) error {
+	if err := CanCreate(cfg.Path, cfg.SizeBytes, cfg.Thin); err != nil {
+		return err
+	}
+	if _, err := os.Stat(filepath.Dir(cfg.Path)); errors.Is(err, os.ErrNotExist) {
+		return ErrNoDirectory
+	}
 	tmp := cfg.Path + ".new"
 	if err := os.Remove(tmp); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return nil, err
+		return err
 	}
 	d, err := disk.Create(tmp, int64(cfg.SizeBytes))
 	if err != nil {
-		return nil, err
+		return err
 	}
-	form := store.Format{ID: ids.NewStoreID(), Incarnation: 1, Cluster: cfg.Cluster}
 	if !cfg.Thin {
-		err = d.Reserve()
+		err = reserve(d)
 	} else if cfg.SizeBytes >= 256*thinSegmentBytes {
 		form.SegmentBytes = thinSegmentBytes
 		for cfg.SizeBytes/uint64(form.SegmentBytes) > thinSegments && form.SegmentBytes < 64<<20 {
@@ -41,36 +70,75 @@ func createFile(cfg *Config) (_ *disk.File, err error) {
 	if err == nil {
 		err = store.Make(d, form)
 	}
-	if err == nil {
+	if err = errors.Join(err, d.Close()); err == nil {
 		err = linux.Rename(tmp, cfg.Path)
 	}
 	if err != nil {
-		return nil, errors.Join(err, d.Close(), os.Remove(tmp))
+		return errors.Join(err, os.Remove(tmp))
 	}
-	return d, nil
+	return nil
 }
 
-// formatDevice makes a store on a device that holds nothing. One that holds
-// anything else is refused: its owner has to say that it may go.
-func formatDevice(f *disk.File, cfg *Config) error {
-	const edge = 1 << 20
-	b := disk.Aligned(edge)
-	if f.Size() < 2*edge {
-		return status.Errorf(status.Invalid, "device %s of %d bytes is too small for a store", cfg.Path, f.Size())
+// CanCreate says why a store file could not be created at path, where that is known
+// without trying: a reservation that fails fills the file system for a moment.
+func CanCreate(path string, sizeBytes uint64, thin bool) error {
+	if sizeBytes > maxDiskBytes {
+		return Refuse(status.TooBig, "a store has at most 16 TiB", "give it a smaller `size`, and add more stores")
 	}
-	if err := disk.ReadAt(f, b, 0); err != nil {
+	if thin {
+		return nil
+	}
+	f, err := os.OpenFile(filepath.Dir(path), os.O_RDWR|unix.O_TMPFILE, 0o600)
+	if err != nil {
+		return nil // no temporary files here, or no access: the real attempt tells
+	}
+	var fs unix.Statfs_t
+	var old unix.Stat_t // of an interrupted attempt, which the next one removes
+	if unix.Stat(path+".new", &old) != nil {
+		old.Blocks = 0
+	}
+	switch {
+	case errors.Is(unix.Fallocate(int(f.Fd()), 0, 0, 4096), unix.EOPNOTSUPP):
+		err = errNoReserve
+	case unix.Fstatfs(int(f.Fd()), &fs) == nil && fs.Blocks > 0 && fs.Bfree*uint64(fs.Bsize)+uint64(old.Blocks)*512 < sizeBytes:
+		err = Refuse(status.NoSpace, "the file system has no room for a store of "+ids.FormatSize(sizeBytes), "make the store smaller, or thin")
+	}
+	return errors.Join(err, f.Close())
+}
+
+// ErrNoDirectory is the answer for a store file whose directory is missing.
+var ErrNoDirectory = Refuse(status.NotFound, "its directory does not exist", "mount or create it")
+
+var errNoReserve = Refuse(status.Unsupported, "its file system cannot reserve space", "add `thin = true` to this [[store]]")
+
+// reserve allocates the whole of a store file.
+func reserve(f *disk.File) error {
+	if err := f.Reserve(); !errors.Is(err, unix.EOPNOTSUPP) {
 		return err
 	}
-	if bytes.HasPrefix(b, []byte("CAIRNST")) || bytes.HasPrefix(b[4096:], []byte("CAIRNST")) {
-		return nil // a store, whole or damaged: store.Open says which
+	return errNoReserve
+}
+
+// Erase destroys what a file or device holds, so that Create accepts it. It refuses one that
+// is mounted or open as a store. It returns the path for Create: that of a link's target.
+//
+// Crash points: a file is gone or intact. A device may keep its last MiB, and is erased again.
+func Erase(path string) (target string, err error) {
+	if target, err = filepath.EvalSymlinks(path); err != nil {
+		return "", err
 	}
-	empty := make([]byte, edge)
-	head := bytes.Equal(b, empty)
-	if err := disk.ReadAt(f, b, (f.Size()-edge)/4096*4096); err != nil {
-		return err
+	f, err := disk.Open(target)
+	if err != nil {
+		return "", err
 	}
-	if !head || !bytes.Equal(b, empty) {
-		return status.Errorf(status.Exists, "device %[1]s holds something that is not a store: if it may go, erase it with `wipefs -a %[1]s` and `blkdiscard -z %[1]s`", cfg.Path)
+	defer func() { err = errors.Join(err, f.Close()) }()
+	if !f.Device() {
+		return target, os.Remove(target)
 	}
-	return store.Make(f, store.Format{ID: ids.NewStoreID(), Incarnation: 1, Cluster: cfg.Cluster})
+	for _, off := range edges(f.Size()) {
+		if err := disk.WriteAt(f, disk.Aligned(edgeBytes), off); err != nil {
+			return "", err
+		}
+	}
+	return target, disk.SyncAll(f)
 }

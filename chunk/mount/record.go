@@ -2,7 +2,7 @@
 // is kept beside it: its index pages (Pages), how far its scrubs are, and how far the store
 // had come, so that an older copy put in its place is recognised.
 //
-// Duty: making and opening; store.Pages over Badger; the record, and the verdict on a store
+// Duty: probing, making and opening; which path had which store (Inventory); store.Pages over Badger; the record, and the verdict on a store
 // that was just opened; scrubs in time. Layer: F3. What may be an older copy is given another
 // incarnation by its caller.
 package mount
@@ -13,6 +13,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 
 	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -69,13 +70,24 @@ func openRecord(path string) (*record, error) {
 	if n, err := f.ReadAt(b, 0); err != nil && n < len(b) && !errors.Is(err, io.EOF) {
 		return nil, errors.Join(fmt.Errorf("read the record of a store: %w", err), f.Close())
 	}
-	for i := range 2 {
-		if seq, seen, ok := decode(b[i*slotBytes : (i+1)*slotBytes]); ok && seq > r.seq {
-			r.seq, r.seen, r.had = seq, seen, true
-		}
-	}
+	r.seq, r.seen = newest(b)
+	r.had = r.seq > 0
 	return r, nil
 }
+
+// newest decodes the newer intact slot of a record; seq 0: there is none.
+func newest(b []byte) (seq uint64, seen sighting) {
+	for slot := range slices.Chunk(b, slotBytes) {
+		if n, s, ok := decode(slot); ok && n > seq {
+			seq, seen = n, s
+		}
+	}
+	return seq, seen
+}
+
+// doubted stands for the incarnation of a store that may be an older copy. No store reaches
+// it, so older programs doubt the store too.
+const doubted = ^ids.Incarnation(0)
 
 // judge says why a store that was just opened may be an older copy of itself;
 // "": it is the one that was seen, with everything that was seen of it.
@@ -83,6 +95,8 @@ func (r *record) judge(now sighting) string {
 	switch s := r.seen; {
 	case !r.had || s.store != now.store:
 		return "this host has not seen it before"
+	case s.incarnation == doubted:
+		return "it was taken for one at its last opening"
 	case now.incarnation < s.incarnation:
 		return fmt.Sprintf("it is incarnation %d and was %d", now.incarnation, s.incarnation)
 	case now.Opening <= s.Opening:

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/chunk/store"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -30,13 +30,13 @@ const recordDurably = time.Minute
 // Config says where a store is, and where what is kept beside it.
 type Config struct {
 	Path      string
-	SizeBytes uint64 // of a file that does not exist yet
+	SizeBytes uint64 // of a file, for Create
 	Thin      bool   // a file takes up what is written only
 	Cluster   string
 	Boot      string     // of the system
 	ScrubPace int64      // bytes per second, once a week; 0: only when asked
 	Dir       string     // of pages-N, seen-N and scrub-N.json
-	Number    int        // N
+	Number    int        // N: its position in the configuration (sidefiles.go)
 	Rules     disk.Rules // nil: the disk does right
 
 	NextRules func() (disk.Rules, bool) // see disk.Faulty.Follow; nil: they stay
@@ -65,9 +65,9 @@ type Store struct {
 	scrubbed time.Time // when that was last written
 }
 
-// Open opens a store and holds it against its record. A file that does not exist is
-// made, and so is a store on a device that holds nothing.
-func Open(cfg Config) (_ *Store, err error) {
+// Open opens the store that Probe has found, and compares it with its record. Two calls for
+// one Dir must not overlap.
+func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 	s := &Store{cfg: cfg}
 	var undo []func() error
 	defer func() {
@@ -76,22 +76,26 @@ func Open(cfg Config) (_ *Store, err error) {
 		}
 	}()
 	f, err := disk.Open(cfg.Path)
-	if errors.Is(err, os.ErrNotExist) {
-		f, err = createFile(&cfg)
-	}
 	if err != nil {
 		return nil, err
 	}
 	s.disk, s.Corker = f, f
 	undo = append(undo, func() error { return s.disk.Close() })
+	label, err := store.ReadLabel(f)
+	if err != nil {
+		return nil, err
+	}
+	if label.ID != id {
+		return nil, status.Errorf(status.Unavailable, "the disk changed from store %s to store %s while it was opened", id.Short(), label.ID.Short())
+	}
 	switch {
 	case f.Device():
-		s.kind, err = device, formatDevice(f, &cfg)
+		s.kind = device
 	case cfg.Thin:
 		s.kind = thinFile
 		f.Leave(leftBy(cfg.Path))
 	default:
-		s.kind, err = plainFile, f.Reserve()
+		s.kind, err = plainFile, reserve(f)
 	}
 	if err != nil {
 		return nil, err
@@ -101,6 +105,9 @@ func Open(cfg Config) (_ *Store, err error) {
 		if s.disk = faulty; cfg.NextRules != nil {
 			faulty.Follow(cfg.NextRules)
 		}
+	}
+	if err := takeSideFiles(cfg.Dir, id, cfg.Number); err != nil {
+		return nil, err
 	}
 	if s.pages, err = OpenPages(cfg.beside("pages")); err != nil {
 		return nil, err
@@ -125,9 +132,14 @@ func Open(cfg Config) (_ *Store, err error) {
 		return nil, err
 	}
 	if why := s.record.judge(s.seen()); why != "" {
-		return s, s.Doubt(why)
+		err = s.Doubt(why)
+	} else {
+		err = s.Trust()
 	}
-	return s, s.Trust()
+	if err != nil {
+		return nil, errors.Join(err, s.Store.Close())
+	}
+	return s, nil
 }
 
 // Path is where the store is.
@@ -146,7 +158,7 @@ func (s *Store) Older() string { return s.older }
 // doubts it as well, although it finds a longer log.
 func (s *Store) Doubt(why string) error {
 	s.older = why
-	return s.record.save(sighting{}, true)
+	return s.record.save(sighting{store: s.ID(), incarnation: doubted}, true)
 }
 
 // Trust says that the store is what it says, or has taken another incarnation.

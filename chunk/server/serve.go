@@ -245,7 +245,7 @@ func (c *conn) take(q *wire.Request) error {
 	if err := c.may.check(q); err != nil {
 		return err
 	}
-	st := c.s.stores[q.Store]
+	st := (*c.s.stores.Load())[q.Store]
 	if st == nil {
 		c.out.Replies(&wire.Reply{Kind: q.Kind, ID: q.ID, Status: status.NotFound,
 			Detail: fmt.Sprintf("this chunk server has no store %s: the volume's map is old, or a disk is missing", q.Store)})

@@ -66,7 +66,7 @@ type Config struct {
 // Server serves stores until it is closed.
 type Server struct {
 	cfg    Config
-	stores map[ids.StoreID]Store
+	stores atomic.Pointer[map[ids.StoreID]Store] // replaced as a whole, under mu
 	log    *slog.Logger
 	start  time.Time
 	wg     sync.WaitGroup // one per connection
@@ -91,12 +91,22 @@ func New(cfg Config) *Server {
 		cfg.WindowBytes = stream.Window
 	}
 	cfg.allBytes = cmp.Or(cfg.allBytes, allBytes)
-	s := &Server{cfg: cfg, stores: map[ids.StoreID]Store{}, log: cfg.Log, start: time.Now(), stop: make(chan struct{}), listeners: map[net.Listener]bool{}, conns: map[*conn]bool{}}
+	s := &Server{cfg: cfg, log: cfg.Log, start: time.Now(), stop: make(chan struct{}), listeners: map[net.Listener]bool{}, conns: map[*conn]bool{}}
 	s.log = cmp.Or(s.log, slog.New(slog.DiscardHandler))
+	s.stores.Store(&map[ids.StoreID]Store{})
 	for _, st := range cfg.Stores {
-		s.stores[st.ID()] = st
+		s.Add(st)
 	}
 	return s
+}
+
+// Add serves one more store, on open connections too.
+func (s *Server) Add(st Store) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	stores := maps.Clone(*s.stores.Load())
+	stores[st.ID()] = st
+	s.stores.Store(&stores)
 }
 
 // Serve accepts connections from l, which it closes, until Close (nil) or until

@@ -39,6 +39,8 @@ type BackupHeader struct {
 	Hash    string    `json:"hash"`   // of the state
 	Format  int       `json:"format"` // state version
 
+	ClusterUUID string `json:"clusterId,omitempty"` // from state version 7 on
+
 	Members []Peer `json:"members,omitempty"` // the voting nodes; older versions wrote none
 }
 
@@ -81,7 +83,7 @@ func (s *Server) backup(out pb.Meta_BackupServer) error {
 	defer snap.Release()
 	sn := snap.(*snapshot)
 	h := BackupHeader{Time: time.Now().UTC(), Index: sn.applied, Term: t.number, Hash: fmt.Sprintf("%016x", sn.hash), Format: int(state.FormatOf(sn.kv)),
-		Cluster: state.ClusterID(sn.kv)}
+		Cluster: state.ClusterID(sn.kv), ClusterUUID: state.ClusterUUID(sn.kv)}
 	h.Members = s.peersOf(voters(s.servers()))
 	if err := s.still(t); err != nil {
 		return err
@@ -183,6 +185,9 @@ func Restore(cfg Config, file string) (h BackupHeader, err error) {
 	}
 	if cfg.Cluster != "" && h.Cluster != "" && cfg.Cluster != h.Cluster {
 		return h, status.Errorf(status.Conflict, "the backup is of cluster %s and the configuration of cluster %s: use the right one", h.Cluster, cfg.Cluster)
+	}
+	if err := cfg.checkBackupCluster(h); err != nil {
+		return h, err
 	}
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return h, err

@@ -27,6 +27,7 @@ type Peer struct{ ID, RaftAddr, APIAddr string }
 type Config struct {
 	ID           string
 	Cluster      string // identity written into the directory and compared at every start; "": not compared
+	ClusterFile  string // outside of Dir: remembers the cluster (clusterid.go); "": none
 	Dir          string
 	RaftListener net.Listener // closed by Close, also when New fails
 	APIListener  net.Listener // the same

@@ -89,5 +89,5 @@ func (s *Server) raiseFormat() error {
 	if all <= used {
 		return nil
 	}
-	return s.propose(&pb.Housekeeping{Audit: true, Format: all})
+	return s.propose(&pb.Housekeeping{Audit: true, Format: all, ClusterUuid: newUUID()})
 }

@@ -147,6 +147,8 @@ func (s *Server) decide() error {
 		return status.Errorf(status.Corrupt, "the memory of this metadata node was damaged and emptied, and no other node has any: restore a backup (`cairn meta restore`)")
 	} else if err := s.checkNewCluster(); err != nil {
 		return err
+	} else if err := s.cfg.mayBootstrap(); err != nil {
+		return err
 	} else if has, err := raft.HasExistingState(s.logs, s.vote, s.snaps); err != nil {
 		return err
 	} else if !has {

@@ -269,6 +269,6 @@ func (t *term) answer(kv state.KV, req *pb.QueryRequest, rep *pb.QueryReply) (ro
 	default:
 		return nil, status.Errorf(status.Unsupported, "a query without a question: is the client newer than this service?")
 	}
-	rep.ClusterId = state.ClusterID(kv)
+	rep.ClusterId, rep.ClusterUuid = state.ClusterID(kv), state.ClusterUUID(kv)
 	return rows, nil
 }

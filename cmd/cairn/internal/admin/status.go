@@ -76,7 +76,7 @@ func (s *Session) cluster(ctx context.Context, heard *hearing) (*health.Cluster,
 		w.Find(health.NoMetadata(err))
 		return w, err
 	}
-	w.Cluster = rep.ClusterId
+	w.Cluster, w.ClusterID = rep.ClusterId, rep.ClusterUuid
 	hrep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Hosts{Hosts: true}, Trust: 1})
 	if err != nil {
 		return nil, err

@@ -26,7 +26,7 @@ import (
 
 func storeCommand(c *command.Cluster) *cobra.Command {
 	return command.Group(&cobra.Command{Use: "store", Short: "Stores: the disks of chunk servers"},
-		storeListCommand(c), storeShowCommand(c), storeScrubCommand(c), storeVerifyCommand(c), storeRetireCommand(c), storeRemoveCommand(c), storeDumpCommand(), storeGrowCommand())
+		storeListCommand(c), storeShowCommand(c), storeScrubCommand(c), storeVerifyCommand(c), storeRetireCommand(c), storeRemoveCommand(c), storeDumpCommand(), storeGrowCommand(), storeFormatCommand(c))
 }
 
 func storeListCommand(c *command.Cluster) *cobra.Command {

@@ -60,6 +60,7 @@ func TestStores(t *testing.T) {
 		t.Fatal(err)
 	}
 	n = startUp(t, n.dir, args...)
+	n.ok("store", "format", goes.Path, "--host", goes.Host)
 	n.ok("store", "retire", goes.ID)
 	until(t, "the lost store is forgotten", func() bool { return n.cairn("store", "rm", goes.ID).status == 0 })
 	if stores := decodeJSON[[]health.Store](t, n.ok("store", "ls", "-o", "json")); len(stores) != 4 || slices.ContainsFunc(stores, func(s health.Store) bool { return s.ID == goes.ID }) {

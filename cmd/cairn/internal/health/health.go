@@ -84,6 +84,7 @@ func Findings(w *Cluster, now time.Time) (out []Finding) {
 	for _, h := range w.Hosts {
 		out = append(out, hostHealth(w, h, now)...)
 	}
+	out = append(out, diskHealth(w)...)
 	out = append(out, witnessHealth(w)...)
 	if len(w.Unguarded) > 0 && len(w.Hosts) > 1 {
 		out = append(out, Finding{Severity: Info, What: "VMs run on hosts without a guard: " + units.Some(w.Unguarded),

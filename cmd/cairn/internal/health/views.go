@@ -193,14 +193,15 @@ type Origin struct {
 
 // Cluster is the cluster as `cairn status -o json` shows it.
 type Cluster struct {
-	Cluster  string     `json:"cluster"`
-	Problems []string   `json:"problems"` // one sentence each
-	Evidence []Finding  `json:"evidence"` // the same, taken apart, and what is worth knowing
-	Meta     []MetaNode `json:"meta"`
-	Hosts    []Host     `json:"hosts"`
-	Volumes  []Volume   `json:"volumes"`
-	Tenants  []Tenant   `json:"tenants"`
-	Work     []Work     `json:"work"` // as the nodes see it that serve the console
+	Cluster   string     `json:"cluster"`
+	ClusterID string     `json:"clusterId,omitempty"` // random, unlike the name; from state version 7 on
+	Problems  []string   `json:"problems"`            // one sentence each
+	Evidence  []Finding  `json:"evidence"`            // the same, taken apart, and what is worth knowing
+	Meta      []MetaNode `json:"meta"`
+	Hosts     []Host     `json:"hosts"`
+	Volumes   []Volume   `json:"volumes"`
+	Tenants   []Tenant   `json:"tenants"`
+	Work      []Work     `json:"work"` // as the nodes see it that serve the console
 
 	DownVMs []DownVM `json:"-"`
 
@@ -254,6 +255,8 @@ type Host struct {
 	Silent     bool              `json:"silent"`  // no answer to this machine, though its heartbeats arrive
 	ClockMs    int64             `json:"clockMs"` // ahead of this machine's; 0 if it does not answer
 	Program    string            `json:"program"` // the commit it was built from; empty: it does not say
+
+	DiskProblems []DiskProblem `json:"diskProblems,omitempty"`
 
 	VMsOpen     string            `json:"vmsNotIsolated,omitempty"` // why its VMs are not isolated from it
 	KeyTroubles []KeyTrouble      `json:"keyTroubles,omitempty"`
@@ -349,6 +352,7 @@ const (
 // Fresh takes what a host says of its stores itself: metadata knows it since the last
 // heartbeat, and a new leader not at all before the first.
 func (h *Host) Fresh(st *pb.HostStatusReply) {
+	h.DiskProblems = viewDiskProblems(st.GetDiskProblems())
 	for _, u := range st.GetStores() {
 		for i := range h.Stores {
 			if s := &h.Stores[i]; s.ID == fmt.Sprintf("%x", u.Store) && u.CapacityBytes > 0 {

@@ -316,6 +316,7 @@ func (c *control) lastLines(ctx context.Context, name string) []string {
 func (c *control) HostStatus(ctx context.Context, _ *pb.HostStatusRequest) (*pb.HostStatusReply, error) {
 	rep := &pb.HostStatusReply{Host: c.h.cfg.Name, Stores: c.h.usage(), Session: c.h.gw.Session(), UnixNs: time.Now().UnixNano(), Program: build.Program(), VmsOpen: c.h.vms.Open(ctx), Plain: c.h.keys.Plain(), Trust: c.h.keys.Number(), Nbd: c.h.cfg.NBD, Armed: c.h.gw.Armed(), VmsTrouble: c.h.vmsTrouble(linux.SinceBoot())}
 	rep.Machines, rep.KnowsMachines = c.h.machines()
+	rep.DiskProblems = c.h.diskProblems()
 	rep.Keys, rep.Retries = c.h.keyFiles.troubles(), c.h.failedWork()
 	for _, t := range c.h.services.Troubles() {
 		rep.Keys = append(rep.Keys, &pb.KeyTrouble{Name: t.Key, Why: t.Why, SinceUnixNs: t.Since.UnixNano()})

@@ -68,7 +68,7 @@ func (s *hostStore) noteDamage() {
 // tellDamage puts into the log, and into the cluster's events, what verifications of
 // this host's stores find, and that one has stopped.
 func (h *Host) tellDamage(ctx context.Context) {
-	told, sums := make([]scrubNews, len(h.stores)), make([]uint64, len(h.stores))
+	told, sums := make([]scrubNews, len(h.cfg.Stores)), make([]uint64, len(h.cfg.Stores))
 	for linux.Sleep(ctx, time.Second); ctx.Err() == nil; linux.Sleep(ctx, time.Second) {
 		for i, s := range h.stores {
 			s.noteDamage()

@@ -7,7 +7,8 @@
 // Files by what they are for:
 //
 //	host, heap, stopping         start and end
-//	stores, storeidentity, room  the stores: open, recognise, scrub; what is left for them
+//	disks, format, membership    from a configured path to a store of this cluster
+//	stores, storeidentity, room  the stores in use: recognise older copies; what is left for them
 //	control, *control            what other machines ask of a host
 //	vms, migration*              VMs, and their migration
 //	gc, damage, hoststats        what is done unasked: garbage, what was found damaged, errors
@@ -51,7 +52,6 @@ import (
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/retry"
-	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/vmhook/agent"
 	"github.com/cairnstore/cairn/vmhook/guard"
 	"github.com/cairnstore/cairn/vmhook/keeper"
@@ -78,7 +78,9 @@ type Host struct {
 	audit      *audit.Log
 	orders     sync.Map // volumes of this host that others may have: volume, zero byte, host (ordered.go)
 	meta       *metaclient.Client
-	stores     []*hostStore
+	uuid       atomic.Pointer[string] // the cluster's id; nil: it has none yet
+	disks      disks
+	inUse      storeList
 	chunks     *chunkserver.Server
 	gw         *gateway.Gateway
 	net        *agentnet.Agent // nil: this host's routes are not ours
@@ -146,7 +148,10 @@ func Start(ctx context.Context, cfg *config.Host, log *slog.Logger) (h *Host, er
 	h.meta = metaclient.New(metaclient.Config{Addrs: cfg.Meta, Who: cfg.Name, Keys: h.keys})
 	h.undo = append(h.undo, h.meta.Close, h.leave)
 	met := h.meetEarly(ctx)
-	if err := h.openStores(); err != nil {
+	if err := h.loadDisks(); err != nil {
+		return h, err
+	}
+	if err := h.openKnown(); err != nil {
 		return h, err
 	}
 	h.log.Info("stores open")
@@ -224,14 +229,14 @@ func (h *Host) join(ctx context.Context) error {
 	return err
 }
 
-// meetEarly does what needs no store while they are opened, unless this host has to join first.
+// meetEarly connects to the metadata while stores are opened, unless this host has to join first.
 // The function waits for it.
 func (h *Host) meetEarly(ctx context.Context) func() error {
 	if keyring.IsTicket(h.cfg.JoinToken) && !h.keys.Listed() {
-		return func() error { return h.meet(ctx) }
+		return func() error { return h.meta.Open(ctx) }
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	met := sync.OnceValue(func() error { return h.meet(ctx) })
+	met := sync.OnceValue(func() error { return h.meta.Open(ctx) })
 	go met()
 	h.undo = append(h.undo, func() error { cancel(); _ = met(); return nil }) // Start has told of it
 	return met
@@ -245,27 +250,17 @@ func (h *Host) register(ctx context.Context, met func() error) error {
 	if err := met(); err != nil {
 		return err
 	}
-	if err := h.introduce(ctx); err != nil {
-		return err
-	}
-	return registerStores(ctx, h.meta, h.cfg.Name, h.stores, h.log)
-}
-
-// meet makes sure that metadata is of this host's cluster. A cluster without an identity gets
-// the configured one.
-func (h *Host) meet(ctx context.Context) error {
-	_, err := h.meta.Do(ctx, &pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{ClusterId: h.cfg.Cluster}}})
-	if err != nil && status.Of(err) != status.Exists {
-		return err
-	}
-	q, err := h.meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Cluster{Cluster: true}})
+	c, err := h.viewCluster(ctx)
 	if err != nil {
 		return err
 	}
-	if q.ClusterId != h.cfg.Cluster {
-		return status.Errorf(status.Conflict, "host %s is configured for cluster %s and its metadata nodes belong to cluster %s: correct one of them", h.cfg.Name, h.cfg.Cluster, q.ClusterId)
+	if c, err = h.claimName(ctx, c); err != nil {
+		return err
 	}
-	return nil
+	if err := h.introduce(ctx); err != nil {
+		return err
+	}
+	return h.useDisks(ctx, c)
 }
 
 // introduce tells metadata what this host is and offers, again where that has changed.
@@ -370,6 +365,8 @@ func (h *Host) serveControl(ctx context.Context) error {
 	h.background(h.tellErrors)
 	h.background(func(ctx context.Context) { h.meta.KeepKey(ctx, h.log) })
 	h.background(h.tellDamage)
+	h.background(h.retryDisks)
+	h.background(h.labelStores)
 	h.background(h.watchServices)
 	h.background(h.watchKeyFiles)
 	return nil
@@ -404,7 +401,7 @@ func (h *Host) collectGarbage(ctx context.Context) {
 			if stopped(s) != "" {
 				continue // tellDamage says so
 			}
-			if err := collectStore(ctx, h.meta, s); err != nil && ctx.Err() == nil {
+			if err := collectStore(ctx, sameCluster{h.meta, h.clusterUUID}, s); err != nil && ctx.Err() == nil {
 				h.log.Warn("removed volumes not collected", "store", s.ID().Short(), "err", err)
 				again = true
 			}

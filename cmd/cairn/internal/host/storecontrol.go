@@ -24,7 +24,7 @@ func (c *control) store(id []byte) (*hostStore, error) {
 			return s, nil
 		}
 	}
-	return nil, status.Errorf(status.NotFound, "host %s has no store %s open: its log says why, if its configuration names it", c.h.cfg.Name, want.Short())
+	return nil, status.Errorf(status.NotFound, "host %s has no store %s open: `cairn status` says why, if its configuration names it", c.h.cfg.Name, want.Short())
 }
 
 // ShowStore implements pb.HostControlServer.

@@ -129,7 +129,7 @@ func markStores(ctx context.Context, meta registry, stores []*hostStore) error {
 func (h *Host) leave() error {
 	ctx, cancel := context.WithTimeout(context.Background(), markWait)
 	defer cancel()
-	if err := markStores(ctx, h.meta, h.stores); err != nil {
+	if err := markStores(ctx, h.meta, h.inUse.all()); err != nil {
 		h.log.Info("metadata was not told how far the stores have come: they are judged by what it heard last", "err", err)
 	}
 	return nil

@@ -81,7 +81,11 @@ type oneReply chan *wire.Reply
 func (c oneReply) Replies(rs []*wire.Reply) { c <- rs[0] }
 
 func (o *oneStore) open() {
-	s, err := mount.Open(mount.Config{Path: filepath.Join(o.dir, "store-1"), SizeBytes: 32 << 20, Thin: true, Cluster: "c", Boot: fmt.Sprint("boot-", o.boot), Dir: o.dir, Number: 1})
+	cfg, id := mount.Config{Path: filepath.Join(o.dir, "store-1"), SizeBytes: 32 << 20, Thin: true, Cluster: "c", Boot: fmt.Sprint("boot-", o.boot), Dir: o.dir, Number: 1}, ids.StoreID{1}
+	if err := mount.Create(cfg, id); err != nil && status.Of(err) != status.Exists {
+		o.t.Fatal(err)
+	}
+	s, err := mount.Open(cfg, id)
 	if err != nil {
 		o.t.Fatal(err)
 	}

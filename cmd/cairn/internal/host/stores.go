@@ -1,18 +1,17 @@
 package host
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"fmt"
+	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/cairnstore/cairn/chunk/client"
 	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/chunk/volume"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/config"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
-	"github.com/cairnstore/cairn/proto/status"
 )
 
 // stepEvery is the time between steps of the stores' background work, unless all rest.
@@ -26,40 +25,52 @@ type hostStore struct {
 	damaged atomic.Pointer[[]uint64] // volumes with unreadable blocks, by id; nil: not looked for yet
 }
 
-// openStores opens every store, making those that do not exist. One that cannot
-// be opened does not keep the others from serving.
-func (h *Host) openStores() error {
-	boot, err := linux.BootID()
-	if err != nil {
-		return fmt.Errorf("cannot tell whether the machine lost power: %w", err)
-	}
-	rules, err := diskRules(h.cfg.Name)
-	if err != nil {
-		return err
-	}
-	var errs []error
-	for i, sc := range h.cfg.Stores {
-		s, err := mount.Open(mount.Config{Path: sc.Path, SizeBytes: cmp.Or(sc.SizeBytes, config.DefaultStoreSize), Thin: sc.Thin, ScrubPace: sc.ScrubPace,
-			Cluster: h.cfg.Cluster, Boot: boot, Dir: h.cfg.Dir, Number: i + 1, Rules: rules, NextRules: h.followRules(rules)})
-		if status.Of(err) == status.NotFound {
-			err = status.Errorf(status.Corrupt, "its superblocks are gone: if the disk is damaged, or what was there may go, move the file away (a device: erase it with `wipefs -a` and `blkdiscard -z`) and start the host, which makes a new store there; the other copies are whole: `cairn store retire` the old one")
+// storeList is the stores that are in use. It only grows.
+type storeList struct {
+	mu   sync.Mutex
+	list []*hostStore // guarded by mu
+}
+
+func (l *storeList) add(s *hostStore) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.list = append(l.list, s)
+}
+
+func (l *storeList) all() []*hostStore {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.list
+}
+
+// stores iterates over the stores that are in use. Each keeps its index.
+func (h *Host) stores(yield func(int, *hostStore) bool) {
+	for i, s := range h.inUse.all() {
+		if !yield(i, s) {
+			return
 		}
-		if err != nil {
-			err = fmt.Errorf("store %s: %w", sc.Path, err)
-			h.log.Error("a store cannot be opened", "err", err)
-			errs = append(errs, err)
-			continue
-		}
-		if note := s.Usage().Note; note != "" {
-			h.log.Warn("a store was found damaged", "store", s.ID().Short(), "what", note)
-		}
-		h.stores = append(h.stores, &hostStore{Store: s, class: sc.Class})
-		h.undo = append(h.undo, s.Close)
 	}
-	if len(h.stores) == 0 {
-		return errors.Join(errs...)
+}
+
+// localStore returns a store of this host; nil: it is not in use here.
+func (h *Host) localStore(id ids.StoreID) client.Submitter {
+	for _, s := range h.stores {
+		if s.ID() == id {
+			return s
+		}
 	}
 	return nil
+}
+
+// closeStores closes every store that is open, in use or not.
+func (h *Host) closeStores() (err error) {
+	h.disks.turn <- struct{}{} // not given back: nothing is opened from here on
+	for _, d := range h.disks.list {
+		if d.store != nil {
+			err = errors.Join(err, d.store.Close())
+		}
+	}
+	return err
 }
 
 // stepStores drives the stores' background work and remembers how far they are.

@@ -131,6 +131,9 @@ func Up(ctx context.Context, dir string, f Options) (err error) {
 		if err := l.checkFree(ctx); err != nil {
 			return err
 		}
+		if err := l.checkParts(); err != nil {
+			return err
+		}
 	}
 	var r runner
 	if f.Processes {

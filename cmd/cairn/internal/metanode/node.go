@@ -63,7 +63,10 @@ func (m *Node) work() []*pb.Work {
 
 func Start(cfg *config.MetaNode, log *slog.Logger, beside ...Beside) (*Node, error) {
 	m := &Node{Cfg: cfg, log: log, Done: make(chan struct{})}
-	var err error
+	err := server.CheckDir(ServerConfig(cfg)) // before anything is created in it
+	if err != nil {
+		return nil, err
+	}
 	if m.keys, err = cfg.Keys(); err != nil {
 		return nil, err
 	}
@@ -211,6 +214,7 @@ func (m *Node) Close() error {
 // ServerConfig is the node without what runs it.
 func ServerConfig(c *config.MetaNode) server.Config {
 	sc := server.Config{ID: c.ID, Cluster: c.Cluster, Dir: c.Dir, Join: c.Join, Timeout: time.Duration(c.TimeoutMs) * time.Millisecond, Program: build.Program()}
+	sc.ClusterFile = filepath.Join(c.IdentityDir(), server.ClusterFileName)
 	for _, p := range c.Peers {
 		sc.Peers = append(sc.Peers, server.Peer{ID: p.ID, RaftAddr: p.Raft, APIAddr: p.API})
 	}

@@ -1,0 +1,161 @@
+package mount
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+const inventoryVersion = 1
+
+// Inventory is disks.json in a host's directory: the cluster that the directory belongs to,
+// and the store that each path held last. It tells a new disk from one that is missing.
+type Inventory struct {
+	Version     int              `json:"version"`
+	ClusterUUID string           `json:"clusterId,omitempty"`
+	Paths       map[string]Entry `json:"paths"` // relative if inside the directory, which may be moved
+
+	dir   string
+	saved []byte
+}
+
+// Entry is what a host remembers of a path. Stores are named by their ids in hex.
+type Entry struct {
+	Store string `json:"store,omitempty"`    // in use there last
+	New   string `json:"newStore,omitempty"` // created there by this host, and not registered yet
+
+	RefusedStore string `json:"refusedStore,omitempty"` // found there and not used, for `cairn config check`
+	Refusal      string `json:"refusal,omitempty"`      // why
+}
+
+func inventoryFile(dir string) string { return filepath.Join(dir, "disks.json") }
+
+// LoadInventory reads the inventory of a host's directory; paths are the configured ones,
+// in order. It writes nothing.
+func LoadInventory(dir string, paths []string) (*Inventory, error) {
+	v := &Inventory{Version: inventoryVersion, Paths: map[string]Entry{}, dir: dir}
+	b, err := os.ReadFile(inventoryFile(dir))
+	if errors.Is(err, fs.ErrNotExist) {
+		return v, v.derive(paths)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if err := json.Unmarshal(b, v); err != nil || v.Paths == nil {
+		return nil, status.Errorf(status.Corrupt, "%s is damaged: delete it, and the host rebuilds it from its stores", inventoryFile(dir))
+	}
+	if v.Version != inventoryVersion {
+		return nil, status.Errorf(status.Unsupported, "%s has version %d, and this program reads version %d: use the program that wrote it", inventoryFile(dir), v.Version, inventoryVersion)
+	}
+	v.saved = b
+	return v, nil
+}
+
+// derive fills in a directory that an older program has used: a store that is on none of the
+// paths now was at the position that its record has.
+func (v *Inventory) derive(paths []string) error {
+	all, err := sightings(v.dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	present := map[ids.StoreID]bool{}
+	for _, path := range paths {
+		if d, err := Probe(path); err == nil { // the host reports the others
+			present[d.Label.ID] = true
+		}
+	}
+	for i, path := range paths {
+		if s, ok := all[i+1]; ok && !present[s.store] {
+			v.Set(path, Entry{Store: s.store.String()})
+		}
+	}
+	return err
+}
+
+func (v *Inventory) key(path string) string {
+	if rel, err := filepath.Rel(v.dir, path); err == nil && filepath.IsLocal(rel) {
+		return rel
+	}
+	return filepath.Clean(path)
+}
+
+// Get returns what is remembered of a path.
+func (v *Inventory) Get(path string) Entry { return v.Paths[v.key(path)] }
+
+// Set changes it, in memory.
+func (v *Inventory) Set(path string, e Entry) {
+	if v.Paths[v.key(path)] = e; e == (Entry{}) {
+		delete(v.Paths, v.key(path))
+	}
+}
+
+// Created reports whether this host created a store and has not registered it yet.
+func (v *Inventory) Created(id ids.StoreID) bool {
+	for _, e := range v.Paths {
+		if e.New == id.String() {
+			return true
+		}
+	}
+	return false
+}
+
+// Save writes the inventory durably if it has changed.
+func (v *Inventory) Save() error {
+	b, err := json.MarshalIndent(v, "", "  ")
+	if b = append(b, '\n'); err != nil || bytes.Equal(b, v.saved) {
+		return err
+	}
+	if err := linux.Replace(inventoryFile(v.dir), b); err != nil {
+		return fmt.Errorf("write the list of the host's disks: %w", err)
+	}
+	v.saved = b
+	return nil
+}
+
+// FormatCommand is the command that creates a store on a host's disk.
+func FormatCommand(host, path string, erase bool) string {
+	cmd := "cairn store format " + ids.ShellWord(path) + " --host " + host
+	if erase {
+		cmd += " --erase"
+	}
+	return "`" + cmd + "`"
+}
+
+// Check says why a host cannot use what it found at a path, as far as that is known without
+// the metadata. After nil, the disk holds a store, or the host has never had one there.
+func (v *Inventory) Check(host, cluster, path string, d Disk) error {
+	had := v.Get(path).Store
+	had = had[:min(8, len(had))]
+	replace := "if the disk was replaced, run " + FormatCommand(host, path, false)
+	switch {
+	case d.Content == NoDevice:
+		return Refuse(status.NotFound, d.Detail, "connect the disk, and the host opens it without a restart; or correct `path`")
+	case d.Content == NoFile && had != "":
+		return Refuse(status.NotFound, fmt.Sprintf("the file of store %s is not there", had), "mount its file system, and the host opens it without a restart; "+replace)
+	case d.Content == Blank && had != "":
+		return Refuse(status.NotFound, fmt.Sprintf("store %s is not there, and the device is blank", had), "check whether the disks have changed names (those in /dev/disk/by-id do not); "+replace)
+	case d.Content == OtherData:
+		return Refuse(status.Corrupt, d.Detail, "check `path`; to destroy its content and create a store, run "+FormatCommand(host, path, true))
+	case d.Content == OneStore && d.Label.Cluster != cluster:
+		return Foreign(host, path, fmt.Sprintf("store %s belongs to cluster %q, not to %q", d.Label.ID.Short(), d.Label.Cluster, cluster))
+	}
+	return nil
+}
+
+// Foreign refuses a store of another cluster.
+func Foreign(host, path, why string) error {
+	return Refuse(status.Conflict, why, "its data is untouched; to get at it, bring back the metadata of its cluster (`cairn meta restore`); to destroy it and use the disk here, run "+FormatCommand(host, path, true))
+}
+
+// Twice refuses a store that the host also has at another path.
+func Twice(id ids.StoreID, other string) error {
+	return Refuse(status.Conflict, fmt.Sprintf("store %s is also at %s: this is the same disk under another name, or a copy", id.Short(), other), "remove one of the two from the configuration")
+}

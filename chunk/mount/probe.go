@@ -1,0 +1,140 @@
+package mount
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/cairnstore/cairn/chunk/store"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// Content is what a configured path holds.
+type Content int
+
+// The kinds of Content.
+const (
+	NoFile    Content = iota // nothing, and a store file could be created there
+	NoDevice                 // nothing, below /dev or behind a link: no file is ever created there
+	Blank                    // a device whose first and last MiB are zeros
+	OneStore                 // a store with a readable superblock
+	OtherData                // anything else, a store without superblocks too
+)
+
+const (
+	edgeBytes    = 1 << 20  // at each end of a device, zeros in a blank one
+	maxDiskBytes = 16 << 40 // a store addresses 2^32 blocks
+)
+
+// Disk is what Probe found. Two of them are equal while the path's content stays the same.
+type Disk struct {
+	Content Content
+	Label   store.Label // of OneStore
+	Device  bool
+	Detail  string // of NoDevice and OtherData: what exactly was found
+}
+
+// Problem is why a disk cannot be used, and what the administrator can do about it.
+type Problem struct{ Why, Remedy string }
+
+func (p *Problem) Error() string { return p.Why + ": " + p.Remedy }
+
+// Refuse returns a Problem as an error of a kind.
+func Refuse(kind status.Kind, why, remedy string) error {
+	return status.Errorf(kind, "%w", &Problem{why, remedy})
+}
+
+// Probe looks at what a path holds. It writes nothing and takes no lock, so it also works
+// on a store that is open.
+func Probe(path string) (d Disk, err error) {
+	st, err := os.Stat(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return absent(path), nil
+	}
+	if err != nil {
+		return d, err
+	}
+	if d.Device = st.Mode().Type() == fs.ModeDevice; !d.Device && !st.Mode().IsRegular() {
+		what := "neither a regular file nor a block device"
+		if st.IsDir() {
+			what = "a directory"
+		}
+		return d, Refuse(status.Invalid, "it is "+what, "set `path` to a file or a block device")
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return d, err
+	}
+	defer func() { err = errors.Join(err, f.Close()) }()
+	head := make([]byte, store.LabelBytes)
+	if _, err := f.ReadAt(head, 0); err != nil && !errors.Is(err, io.EOF) {
+		return d, status.Errorf(status.IO, "read the superblock: %w", err)
+	}
+	switch d.Label, err = store.DecodeLabel(head); {
+	case err == nil:
+		d.Content = OneStore
+	case status.Of(err) == status.Unsupported:
+		return d, err
+	case status.Of(err) != status.NotFound:
+		d.Content, d.Detail = OtherData, "it holds a store whose superblocks are damaged"
+	case !d.Device:
+		d.Content, d.Detail = OtherData, "the file is not a store, or its superblocks are gone"
+	default:
+		return probeDevice(f)
+	}
+	return d, nil
+}
+
+// absent tells a store file that does not exist yet from a disk that has not appeared.
+func absent(path string) Disk {
+	if target, err := os.Readlink(path); err == nil {
+		return Disk{Content: NoDevice, Detail: fmt.Sprintf("it is a link to %s, which is not there", target)}
+	}
+	dir := filepath.Dir(path)
+	if real, err := filepath.EvalSymlinks(dir); err == nil {
+		dir = real
+	}
+	if abs, err := filepath.Abs(dir); err == nil {
+		dir = abs
+	}
+	// /dev is in memory. So is /dev/shm, but a store there is deliberate: benchmarks use it.
+	if dir += "/"; strings.HasPrefix(dir, "/dev/") && !strings.HasPrefix(dir, "/dev/shm/") {
+		return Disk{Content: NoDevice, Detail: "the device is not there"}
+	}
+	return Disk{Content: NoFile}
+}
+
+// probeDevice examines a device that holds no store.
+func probeDevice(f *os.File) (Disk, error) {
+	d := Disk{Content: Blank, Device: true}
+	size, err := f.Seek(0, io.SeekEnd)
+	switch {
+	case err != nil:
+		return d, err
+	case size == 0: // a loop device or a reader without a medium
+		return Disk{Content: NoDevice, Detail: "the device has no medium"}, nil
+	case size < 2*edgeBytes:
+		return d, Refuse(status.Invalid, fmt.Sprintf("the device has %d bytes, too few for a store", size), "use a larger one")
+	case size > maxDiskBytes:
+		return d, Refuse(status.TooBig, fmt.Sprintf("the device has %s, and a store has at most 16 TiB", ids.FormatSize(uint64(size))), "partition it, and list each partition as a [[store]]")
+	}
+	b, zeros := make([]byte, edgeBytes), make([]byte, edgeBytes)
+	for _, off := range edges(size) {
+		if _, err := f.ReadAt(b, off); err != nil {
+			return d, status.Errorf(status.IO, "read the device: %w", err)
+		}
+		if !bytes.Equal(b, zeros) {
+			d.Content, d.Detail = OtherData, "the device holds something that is not a store"
+		}
+	}
+	return d, nil
+}
+
+// edges are the offsets of a device's first and last edgeBytes.
+func edges(size int64) []int64 { return []int64{0, (size - edgeBytes) / 4096 * 4096} }

@@ -1,0 +1,41 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/command"
+)
+
+// formatWait allows for reserving a large file.
+const formatWait = 10 * time.Minute
+
+func storeFormatCommand(c *command.Cluster) *cobra.Command {
+	var host string
+	var erase bool
+	cmd := &cobra.Command{
+		Use: "format PATH --host HOST", Short: "Create an empty store on a replaced or foreign disk", Args: cobra.ExactArgs(1),
+		Long: `Create an empty store on a disk of a running host, and print its id. PATH is the path of
+a [[store]] in that host's configuration. A host formats a new path by itself, but never
+one where it had a store before: that disk may only be unmounted or late.
+
+A disk that holds anything, such as a store of another cluster, needs --erase. A store
+that is in use, or that the host can use, is never formatted.`,
+		Example: "  cairn store format /dev/disk/by-id/nvme-eui.0025385b --host host-2\n  cairn store format /srv/cairn/store-1 --host host-4 --erase",
+		RunE: c.Run(formatWait, func(ctx context.Context, s *admin.Session, args []string) error {
+			id, err := s.FormatStore(ctx, host, args[0], erase)
+			if err == nil {
+				fmt.Println(id)
+			}
+			return err
+		}),
+	}
+	cmd.Flags().StringVar(&host, "host", "", "host that has the disk")
+	cmd.Flags().BoolVar(&erase, "erase", false, "destroy the data on the disk")
+	command.Must(cmd.MarkFlagRequired("host"))
+	return cmd
+}

@@ -1,0 +1,124 @@
+package config
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"syscall"
+
+	"github.com/cairnstore/cairn/chunk/mount"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// StorePaths are the paths of the host's disks, in order.
+func (c *Host) StorePaths() (paths []string) {
+	for _, s := range c.Stores {
+		paths = append(paths, s.Path)
+	}
+	return paths
+}
+
+// Inventory reads what the host's directory remembers of its disks.
+func (c *Host) Inventory() (*mount.Inventory, error) {
+	return mount.LoadInventory(c.Dir, c.StorePaths())
+}
+
+// DiskProblems names each disk that the host could not use on this machine, and why. It
+// changes nothing, and the host may be running.
+func (c *Host) DiskProblems() (out []string) {
+	inventory, err := c.Inventory()
+	if err != nil {
+		return []string{err.Error()}
+	}
+	stores := map[ids.StoreID]string{} // by id, the first path
+	left := map[uint64]uint64{}        // by file system: what stores that are still to be made leave free
+	for i, s := range c.Stores {
+		d, err := mount.Probe(s.Path)
+		if err == nil && d.Content == mount.NoDevice {
+			out = append(out, fmt.Sprintf("it has no device %s (%s)", s.Path, d.Detail))
+			continue
+		}
+		if err = cmp.Or(err, sameDisk(s.Path, c.Stores[:i]), inventory.Check(c.Name, c.Cluster, s.Path, d)); err == nil {
+			switch e := inventory.Get(s.Path); {
+			case d.Content == mount.NoFile:
+				err = cmp.Or(roomFor(s, left), c.directoryFor(s))
+			case d.Content != mount.OneStore:
+			case e.RefusedStore == d.Label.ID.String():
+				err = fmt.Errorf("the host did not use it at its last attempt: %s", e.Refusal)
+			case stores[d.Label.ID] != "":
+				err = mount.Twice(d.Label.ID, stores[d.Label.ID])
+			case d.Label.ClusterUUID != "" && inventory.ClusterUUID != "" && d.Label.ClusterUUID != inventory.ClusterUUID:
+				err = mount.Foreign(c.Name, s.Path, "it belongs to another cluster, with id "+d.Label.ClusterUUID)
+			default:
+				stores[d.Label.ID] = s.Path
+			}
+		}
+		if err != nil {
+			out = append(out, fmt.Sprintf("store %s: %v", s.Path, err))
+		}
+	}
+	return out
+}
+
+// sameDisk refuses a path that leads to the same file or device as an earlier one.
+func sameDisk(path string, earlier []Store) error {
+	for _, o := range earlier {
+		if diskName(path) == diskName(o.Path) {
+			return status.Errorf(status.Conflict, "it is the same disk as %s: remove one of the two from the configuration", o.Path)
+		}
+	}
+	return nil
+}
+
+// diskName is the same for all names of a file or device, also of a file that does not exist yet.
+func diskName(path string) string {
+	fi, err := os.Stat(path)
+	if err != nil {
+		dir, err := filepath.EvalSymlinks(filepath.Dir(path))
+		if err != nil {
+			return filepath.Clean(path)
+		}
+		return filepath.Join(dir, filepath.Base(path))
+	}
+	st := fi.Sys().(*syscall.Stat_t)
+	if fi.Mode().Type() == os.ModeDevice {
+		return fmt.Sprint("device ", st.Rdev)
+	}
+	return fmt.Sprint("file ", st.Dev, " ", st.Ino)
+}
+
+// roomFor says why a store file could not be created, and takes its size from left.
+func roomFor(s Store, left map[uint64]uint64) error {
+	size := cmp.Or(s.SizeBytes, DefaultStoreSize)
+	if !s.Thin {
+		dir, disk, free := diskOf(s.Path)
+		if _, ok := left[disk]; ok {
+			free = left[disk]
+		}
+		if left[disk] = free - min(free, size); size > free {
+			return status.Errorf(status.NoSpace, "it is to have %s, and %s has %s free for it: give it a smaller size, or a larger disk", ids.FormatSize(size), dir, ids.FormatSize(free))
+		}
+	}
+	return mount.CanCreate(s.Path, size, s.Thin)
+}
+
+// directoryFor refuses a store file whose directory is missing, unless the host creates that
+// on the way to its own.
+func (c *Host) directoryFor(s Store) error {
+	dir := filepath.Dir(s.Path)
+	if rel, err := filepath.Rel(dir, c.Dir); err == nil && filepath.IsLocal(rel) {
+		return nil
+	}
+	if _, err := os.Stat(dir); errors.Is(err, os.ErrNotExist) {
+		return mount.ErrNoDirectory
+	}
+	return nil
+}
+
+// IdentityDir is where a metadata node keeps what outlives its directory, if it can.
+func (c *MetaNode) IdentityDir() string {
+	return cmp.Or(c.Identity, filepath.Join(filepath.Dir(filepath.Clean(c.Dir)), "identity", c.ID))
+}

@@ -1,0 +1,39 @@
+package health
+
+import (
+	"encoding/hex"
+	"fmt"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// DiskProblem is a configured disk that its host does not use.
+type DiskProblem struct {
+	Path   string `json:"path"`
+	Why    string `json:"why"`
+	Remedy string `json:"remedy"`
+	Store  string `json:"store,omitempty"` // that the host last had at this path
+	Since  string `json:"since"`
+}
+
+func viewDiskProblems(problems []*pb.DiskProblem) (out []DiskProblem) {
+	for _, p := range problems {
+		out = append(out, DiskProblem{Path: p.Path, Why: p.Why, Remedy: p.Remedy, Store: hex.EncodeToString(p.Store), Since: units.Time(p.SinceUnixNs)})
+	}
+	return out
+}
+
+// diskHealth names the configured disks that are not in use.
+func diskHealth(w *Cluster) (out []Finding) {
+	for _, h := range w.Hosts {
+		for _, p := range h.DiskProblems {
+			f := Finding{Severity: Warning, What: fmt.Sprintf("disk %s on host %s is not in use: %s", p.Path, h.Name, p.Why), Since: p.Since, Means: "its space is not available", Next: p.Remedy}
+			if volumes := w.CopiesOn(p.Store); len(volumes) > 0 {
+				f.Means = "its store has replicas of " + units.Some(volumes)
+			}
+			out = append(out, f)
+		}
+	}
+	return out
+}
