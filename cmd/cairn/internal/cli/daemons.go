@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"runtime"
 
@@ -33,6 +34,7 @@ func hostCommand(c *command.Cluster) *cobra.Command {
 				return err
 			}
 			log := command.Log(cfg.LogFormat)
+			warnUnreachable(log, cfg.OnLoopback())
 			if err := linux.CalmWatchdog(); err != nil {
 				log.Info("each request costs more processor time than it could", "err", err)
 			}
@@ -64,7 +66,9 @@ func guardCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return host.Guard(cmd.Context(), cfg, command.Log(cfg.LogFormat), func() { fmt.Println("ready") })
+			log := command.Log(cfg.LogFormat)
+			warnUnreachable(log, cfg.OnLoopback())
+			return host.Guard(cmd.Context(), cfg, log, func() { fmt.Println("ready") })
 		},
 	}
 	run.Flags().StringVar(&file, "config", "", "the host's configuration file")
@@ -92,6 +96,7 @@ func metaCommand(c *command.Cluster) *cobra.Command {
 				runtime.GOMAXPROCS(2 * runtime.GOMAXPROCS(0))
 			}
 			log := command.Log(cfg.LogFormat)
+			warnUnreachable(log, cfg.OnLoopback())
 			if err := metanode.CoarseTimers(); err != nil {
 				log.Info("each command costs more processor time than it could", "err", err)
 			}
@@ -107,6 +112,13 @@ func metaCommand(c *command.Cluster) *cobra.Command {
 	command.Must(run.MarkFlagRequired("config"))
 	cmd.AddCommand(run, metaListCommand(c), metaAddCommand(c), metaRemoveCommand(c), metaTokenCommand(c), metaAuditCommand(c), metaBackupCommand(c), metaRestoreCommand())
 	return cmd
+}
+
+// warnUnreachable logs why other machines cannot reach a daemon.
+func warnUnreachable(log *slog.Logger, reasons []string) {
+	for _, why := range reasons {
+		log.Warn("other machines cannot reach this daemon", "why", why)
+	}
 }
 
 // waitMeta waits for the end, asked for or not.

@@ -111,7 +111,7 @@ func misspelt(md toml.MetaData) string {
 // here says why this machine could not run the node: what a file that is right for
 // another machine has, too.
 func (c *MetaNode) here() []string {
-	out := foreign(c.listeners())
+	out := append(foreign(c.listeners()), c.OnLoopback()...)
 	for _, p := range c.Peers {
 		if p.ID == c.ID && (p.API != c.API || p.Raft != c.Raft) {
 			out = append(out, fmt.Sprintf("api and raft are %s and %s, and the other nodes look for %s at %s and %s, as its [[peer]] says", c.API, c.Raft, c.ID, p.API, p.Raft))
@@ -125,7 +125,7 @@ func (c *Host) Here() []string {
 	if c.Network.Topology != "" {
 		ls = ls[1:] // the host gives itself the addresses of the storage network
 	}
-	out := foreign(ls)
+	out := append(foreign(ls), c.OnLoopback()...)
 	if err := CheckHostName(c.Dir, c.Name); err != nil {
 		out = append(out, err.Error())
 	}

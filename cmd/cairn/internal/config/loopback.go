@@ -1,0 +1,95 @@
+package config
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cairnstore/cairn/netplane/keyring"
+	"github.com/cairnstore/cairn/netplane/link"
+)
+
+// Debian maps a machine's own name to 127.0.1.1 in /etc/hosts. A daemon that is configured
+// with that name listens on loopback, where the other machines do not find it.
+
+// resolveWait bounds the lookups of one check.
+const resolveWait = 3 * time.Second
+
+// resolver returns the addresses of a name, or none.
+type resolver func(ctx context.Context, name string) []netip.Addr
+
+func systemResolver(ctx context.Context, name string) []netip.Addr {
+	addrs, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", name) // listening or dialing reports an unknown name
+	return addrs
+}
+
+// OnLoopback explains which of the node's own names resolve to loopback although its peers
+// are on other machines.
+func (c *MetaNode) OnLoopback() []string {
+	var peers []string
+	for _, p := range c.Peers {
+		peers = append(peers, p.API)
+	}
+	if t, err := keyring.ReadTicket(c.JoinToken); err == nil { // a node that is added lists no peers
+		for _, d := range t.Doors {
+			peers = append(peers, d.Addr)
+		}
+	}
+	return onLoopback(systemResolver, []listener{{"api", c.API}, {"raft", c.Raft}}, peers)
+}
+
+// OnLoopback is the same for a host and its metadata nodes.
+func (c *Host) OnLoopback() []string {
+	return onLoopback(systemResolver, []listener{{"data", c.Data}, {"control", c.Control}, {"guard", c.Guard}}, c.Meta)
+}
+
+func onLoopback(resolve resolver, own []listener, peers []string) (problems []string) {
+	ctx, cancel := context.WithTimeout(context.Background(), resolveWait)
+	defer cancel()
+	keys := map[string][]string{} // by name
+	for _, l := range own {
+		for _, name := range hostsOf(l.addr) {
+			if _, err := netip.ParseAddr(name); err != nil {
+				keys[name] = append(keys[name], l.key)
+			}
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(keys)) {
+		addr := listenAddr(resolve(ctx, name))
+		if !addr.IsLoopback() {
+			continue
+		}
+		for _, peer := range hostsOf(peers...) {
+			if at := listenAddr(resolve(ctx, peer)); at.IsValid() && !at.IsLoopback() {
+				problems = append(problems, fmt.Sprintf("the name %s (%s) resolves to the loopback address %s here, which %s cannot reach: give it this machine's network address in /etc/hosts, or configure IP addresses", name, strings.Join(keys[name], ", "), addr, peer))
+				break
+			}
+		}
+	}
+	return problems
+}
+
+// listenAddr is the address that a listener takes of a name's: the first one of IPv4, if any.
+func listenAddr(addrs []netip.Addr) netip.Addr {
+	if len(addrs) == 0 {
+		return netip.Addr{}
+	}
+	return addrs[max(0, slices.IndexFunc(addrs, func(a netip.Addr) bool { return a.Unmap().Is4() }))].Unmap()
+}
+
+// hostsOf returns the host parts of address lists.
+func hostsOf(lists ...string) (hosts []string) {
+	for _, list := range lists {
+		for _, a := range link.SplitAddrs(list) {
+			if host, _, err := net.SplitHostPort(a); err == nil && host != "" {
+				hosts = append(hosts, host)
+			}
+		}
+	}
+	return hosts
+}
