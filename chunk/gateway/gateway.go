@@ -95,7 +95,8 @@ type Gateway struct {
 	cancel  context.CancelFunc
 	wg      sync.WaitGroup
 
-	heatTold time.Duration // renewLoop's: the last report
+	heatTold     time.Duration // renewLoop's: the last report
+	renewBackoff int           // renewLoop's: how often its timeout has doubled
 
 	regranting atomic.Bool // grants are being asked for anew
 

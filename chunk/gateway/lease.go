@@ -13,8 +13,9 @@ import (
 )
 
 const (
-	renewTimeout = 2 * time.Second // of one renewal; the next follows at once
-	renewals     = 4               // that fall into a lease: reads go on if some are lost
+	renewTimeout  = 2 * time.Second // of one renewal; the next follows at once
+	renewBackoffs = 3               // how often that doubles while renewals time out
+	renewals      = 4               // that fall into a lease: reads go on if some are lost
 )
 
 // RenewNow asks for a heartbeat without waiting for its turn.
@@ -56,7 +57,7 @@ func renewEvery(most, lease time.Duration) time.Duration {
 // renew asks for all leases and says how long they are. They count from before the
 // asking: however late the answer comes, metadata has not let anybody else in by then.
 func (g *Gateway) renew() (lease time.Duration, err error) {
-	req := &pb.RenewRequest{Host: g.cfg.Host, Session: g.session}
+	req := &pb.RenewRequest{Host: g.cfg.Host, Session: g.session, LostStores: g.lostStores()}
 	if g.cfg.Usage != nil {
 		req.Usage = g.cfg.Usage()
 	}
@@ -72,14 +73,20 @@ func (g *Gateway) renew() (lease time.Duration, err error) {
 		}
 	}
 	req.Troubles = append(req.Troubles, g.pendingTroubles()...)
-	ctx, cancel := context.WithTimeout(g.ctx, renewTimeout)
+	ctx, cancel := context.WithTimeout(g.ctx, renewTimeout<<g.renewBackoff)
 	defer cancel()
 	sent := linux.SinceBoot()
 	req.Heat, req.Troubles = g.heatReport(sent), append(req.Troubles, g.troubles(sent)...)
 	rep, err := g.cfg.Meta.Renew(ctx, req)
+	if ctx.Err() != nil {
+		g.renewBackoff = min(g.renewBackoff+1, renewBackoffs)
+	} else if linux.SinceBoot()-sent < renewTimeout/2 {
+		g.renewBackoff = 0
+	}
 	if err != nil {
 		return 0, err
 	}
+	g.followStores(rep.Located)
 	lease = time.Duration(rep.LeaseMs) * time.Millisecond
 	for _, v := range byID {
 		v.tellForged()
@@ -126,7 +133,9 @@ func (g *Gateway) renew() (lease time.Duration, err error) {
 	for _, v := range byID {
 		v.leased.Store(int64(sent + lease))
 		v.extend()
-		v.unlease(sent)
+		if v.unlease(sent) {
+			g.wg.Go(func() { v.tellUnleased(lendWait) }) // a slow commit must not delay heartbeats
+		}
 	}
 	for _, v := range behind {
 		if err := v.refresh(ctx); err != nil {

@@ -21,6 +21,7 @@ type peer struct {
 	local client.Submitter // its store, if that is in this process
 	link  client.Link      // nil while closed
 	addr  string           // it dials
+	host  string           // that it expects there
 	base  uint64
 	live  bool   // the link has a connection
 	last  uint64 // highest engine generation used
@@ -193,7 +194,7 @@ func (p *peer) open() {
 	p.base = p.last
 	h := &handler{p: p, base: p.base}
 	sub, local := v.g.cfg.Local[r.Store]
-	p.local, p.addr = sub, r.Addr
+	p.local, p.addr, p.host = sub, r.Addr, r.Host
 	v.mu.Unlock()
 	var l client.Link
 	if local {

@@ -92,7 +92,7 @@ func (g *Gateway) repair(name string) error {
 
 // endMaintenance releases the volume; what cannot be flushed now is left to the next attach.
 func (g *Gateway) endMaintenance(v *Volume) error {
-	ctx, cancel := context.WithTimeout(g.ctx, renewTimeout)
+	ctx, cancel := context.WithTimeout(g.ctx, lendWait)
 	defer cancel()
 	v.step(&volume.Detach{})
 	select {

@@ -22,9 +22,10 @@ type outside struct {
 	began    time.Duration // this epoch
 	unleased atomic.Bool   // the engine is told of no lease
 
-	mu    sync.Mutex    // guards what follows
-	told  bool          // metadata knows that no lease runs
-	until time.Duration // by then the last one has ended that the engine was told of; 0: there was none
+	mu      sync.Mutex    // guards what follows
+	told    bool          // metadata knows that no lease runs
+	telling bool          // it is being told
+	until   time.Duration // by then the last one has ended that the engine was told of; 0: there was none
 }
 
 // chunkless is how long reads wait for a first chunk to confirm them. Then they get a lease.
@@ -57,31 +58,41 @@ func (v *Volume) Client() string { return v.outside.client }
 
 // Settle tells metadata at once, and not with the next renewal, that a client's volume which
 // serves now needs no lease.
-func (v *Volume) Settle() { v.unlease(linux.SinceBoot()) }
+func (v *Volume) Settle() {
+	if v.unlease(linux.SinceBoot()) {
+		v.tellUnleased(renewTimeout)
+	}
+}
 
-// unlease has reads confirmed by copies as soon as there is a chunk, and tells metadata when
-// no lease runs any more.
-func (v *Volume) unlease(now time.Duration) {
+// unlease has reads confirmed by copies as soon as there is a chunk. When it reports
+// that no lease runs any more, the caller must call tellUnleased.
+func (v *Volume) unlease(now time.Duration) bool {
 	o := &v.outside
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.client == "" || o.told {
-		return
+	if o.client == "" || o.told || o.telling {
+		return false
 	}
 	switch can := v.confirmable(); {
 	case !can:
 		o.unleased.Store(now-o.began < chunkless)
-		return
+		return false
 	case !o.unleased.Swap(true):
 		o.until = time.Duration(v.leased.Load()) + 1 // the engine was told of no longer one
 	}
-	if now < o.until {
-		return
-	}
-	ctx, cancel := context.WithTimeout(v.ctx, renewTimeout)
+	o.telling = now >= o.until
+	return o.telling
+}
+
+// tellUnleased tells metadata that no lease runs.
+func (v *Volume) tellUnleased(timeout time.Duration) {
+	ctx, cancel := context.WithTimeout(v.ctx, timeout)
 	defer cancel()
 	_, err := v.g.cfg.Meta.Do(ctx, &pb.Command{Op: &pb.Command_LendVolume{LendVolume: &pb.LendVolume{VolumeId: uint64(v.id), Epoch: uint32(v.epoch), Unleased: true}}})
-	if o.told = err == nil; !o.told { // again with the next renewal
+	o := &v.outside
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.told, o.telling = err == nil, false; !o.told { // again with the next renewal
 		v.g.log.Info("metadata does not know yet that a volume needs no lease", "volume", v.name, "err", err)
 	}
 }

@@ -96,17 +96,17 @@ func (v *Volume) tellStale() {
 	}
 }
 
-// followAddr dials anew where a lost replica's host has moved.
+// followAddr dials again where a store has another address or host.
 func (v *Volume) followAddr() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	var moved []volume.LinkAction
 	for _, p := range v.peers {
-		if p == nil || p.local != nil || p.link == nil || p.live {
+		if p == nil || p.local != nil || p.link == nil || p.live && v.engine.Reachable(p.replica) {
 			continue
 		}
-		if r := v.engine.Replica(p.replica); r.Addr != p.addr {
-			p.addr = r.Addr
+		if r := v.engine.Replica(p.replica); r.Addr != p.addr || r.Host != p.host {
+			p.addr, p.host = r.Addr, r.Host
 			moved = append(moved, volume.LinkAction{Replica: p.replica, Open: true})
 		}
 	}

@@ -33,7 +33,7 @@ import (
 const (
 	maxSessions = 8                       // commands in flight per client
 	maxConns    = 32                      // configured addresses and hinted ones
-	tryTimeout  = 1500 * time.Millisecond // of one question to one node; then another is asked
+	tryTimeout  = 1500 * time.Millisecond // of one question to a node that is silent (try.go); then another is asked
 	waitTimeout = 3 * time.Second         // the same, of an attach or detach: these wait for leases
 	roundPause  = 50 * time.Millisecond   // after every node was asked in vain
 	nodeTimeout = time.Second             // of Nodes
@@ -59,12 +59,14 @@ type Client struct {
 	keys  *keyring.Ring // cfg's, or a daemon's of this user
 	slots chan struct{} // one per command in flight; cap maxSessions
 
-	mu     sync.Mutex // guards all below
-	conns  map[string]*grpc.ClientConn
-	order  []string // asked in this order, after the leader; the configured ones first
-	leader string   // the address that answered last
-	closed bool
-	free   []*session // the last used comes first, so that few are ever opened
+	mu       sync.Mutex // guards all below
+	conns    map[string]*grpc.ClientConn
+	order    []string  // asked in this order, after the leader; the configured ones first
+	leader   string    // the address that answered last
+	reported []string  // the nodes' addresses, as the cluster last reported them
+	learned  time.Time // when it was last asked for them
+	closed   bool
+	free     []*session // the last used comes first, so that few are ever opened
 }
 
 // New returns a client. It connects when it is first asked something.
@@ -73,7 +75,7 @@ func New(cfg Config) *Client {
 	if keys == nil && cfg.TLS == nil {
 		keys = keyring.OfDaemon(cfg.Addrs)
 	}
-	return &Client{cfg: cfg, keys: keys, slots: make(chan struct{}, maxSessions), conns: map[string]*grpc.ClientConn{}, order: slices.Clone(cfg.Addrs)}
+	return &Client{cfg: cfg, keys: keys, slots: make(chan struct{}, maxSessions), conns: map[string]*grpc.ClientConn{}, order: slices.Clone(cfg.Addrs), learned: time.Now()}
 }
 
 // Close ends all connections. Calls in flight fail.
@@ -135,6 +137,9 @@ type walk struct {
 	last  error     // of the last node that answered
 	slow  string    // a node that did not answer in time
 	led   time.Time // when a leader was last heard of, or the walk begun
+
+	missed   bool           // a node could not be reached
+	timeouts map[string]int // tries that have timed out, by address
 }
 
 func (c *Client) walk() *walk {
@@ -179,7 +184,7 @@ func (w *walk) next(ctx context.Context) (string, error) {
 // the call. It reports whether that answers the question.
 func (w *walk) answered(addr string, err error, kind status.Kind, detail, leader string) bool {
 	if err != nil {
-		kind = status.Unavailable
+		kind, w.missed = status.Unavailable, true
 		if status.Of(err) == status.Timeout {
 			w.slow = addr
 		}
@@ -229,9 +234,8 @@ func (w *walk) gaveUp(cause error) error {
 	return &status.Error{Kind: status.Unavailable, Text: "no metadata node of " + nodes + " answers: is the cluster up?", Err: cause}
 }
 
-// ask puts one question until a node answers it. try makes one call and says
-// kind, sentence and hint of the reply.
-func (c *Client) ask(ctx context.Context, timeout time.Duration, try func(context.Context, pb.MetaClient) (status.Kind, string, string, error)) error {
+// ask puts one question until a node answers it.
+func (c *Client) ask(ctx context.Context, timeout time.Duration, try call) error {
 	if c.nodes() == 0 {
 		return status.Errorf(status.Invalid, "no address of a metadata node is given: name a local cluster's directory or its metadata nodes")
 	}
@@ -245,9 +249,8 @@ func (c *Client) ask(ctx context.Context, timeout time.Duration, try func(contex
 		if err != nil {
 			return err
 		}
-		tctx, cancel := context.WithTimeout(ctx, timeout)
-		kind, detail, leader, err := try(tctx, pb.NewMetaClient(conn))
-		cancel()
+		m := pb.NewMetaClient(conn)
+		kind, detail, leader, err := w.try(ctx, addr, m, timeout, try)
 		if gstatus.Code(err) == codes.ResourceExhausted { // it is there, and would say so again
 			return status.Errorf(status.TooBig, "a question to metadata node %s, or its answer, is longer than a message can be: upgrade that node and this program (%w)", addr, err)
 		}
@@ -255,6 +258,7 @@ func (c *Client) ask(ctx context.Context, timeout time.Duration, try func(contex
 			return status.New(status.Permission, gstatus.Convert(err).Message())
 		}
 		if w.answered(addr, err, kind, detail, leader) {
+			c.relearn(ctx, m, w.missed)
 			return status.New(kind, detail)
 		}
 	}
@@ -284,7 +288,7 @@ func (c *Client) learn(addrs []string) {
 		}
 	}
 	if len(addrs) > 0 {
-		c.order = order
+		c.order, c.reported, c.learned = order, addrs, time.Now()
 	}
 }
 

@@ -18,15 +18,19 @@ import (
 // Join gives a key its place in a cluster, for a ticket that nobody has used up. The ring
 // has the cluster's list afterwards. Asking again with the same key is fine.
 func Join(ctx context.Context, keys *keyring.Ring, t *pb.Ticket, name string) (*pb.JoinReply, error) {
+	timeouts := map[string]int{}
 	for {
 		var errs []error
 		for _, d := range t.Doors {
-			rep, err := joinAt(ctx, keys, t, d.Addr, name)
+			rep, err := joinAt(ctx, keys, t, d.Addr, name, backedOff(waitTimeout, timeouts[d.Addr]))
 			if err == nil {
 				return rep, keys.Update(rep.Trust)
 			}
 			if k := status.Of(err); k != status.Unavailable && k != status.Timeout && k != status.Unknown {
 				return nil, err
+			}
+			if status.Of(err) == status.Timeout {
+				timeouts[d.Addr]++
 			}
 			errs = append(errs, err)
 		}
@@ -61,13 +65,13 @@ func JoinHere(ctx context.Context, keys *keyring.Ring, addr string) (rep *pb.Joi
 	}
 }
 
-func joinAt(ctx context.Context, keys *keyring.Ring, t *pb.Ticket, addr, name string) (rep *pb.JoinReply, err error) {
+func joinAt(ctx context.Context, keys *keyring.Ring, t *pb.Ticket, addr, name string, timeout time.Duration) (rep *pb.JoinReply, err error) {
 	conn, err := grpc.NewClient("passthrough:///"+addr, grpc.WithNoProxy(), grpc.WithContextDialer(link.Dialer{}.Dial), grpc.WithTransportCredentials(keys.TicketCredentials(t)))
 	if err != nil {
 		return nil, status.Errorf(status.Invalid, "%q is not an address of a metadata node: %w", addr, err)
 	}
 	defer func() { err = errors.Join(err, conn.Close()) }()
-	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	rep, err = pb.NewMetaClient(conn).Join(ctx, &pb.JoinRequest{Name: name, Secret: t.Secret})
 	if err != nil {

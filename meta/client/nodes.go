@@ -65,6 +65,9 @@ func (c *Client) add(ctx context.Context, addr, replace, done string) ([]*pb.Nod
 	if err != nil {
 		return nil, err
 	}
+	if err := c.checkReached(ctx, addr, rep.Nodes); err != nil {
+		return nil, err
+	}
 	return rep.Nodes, c.note(ctx, done)
 }
 
@@ -117,6 +120,9 @@ func (c *Client) members(ctx context.Context, nodes []*pb.NodeReply) []*pb.NodeR
 	}
 	if best == nil {
 		return nodes
+	}
+	if best.LeaderAddr != "" {
+		c.learnMembers(best.Members)
 	}
 	missing := slices.Clone(best.Members)
 	nodes = slices.DeleteFunc(nodes, func(n *pb.NodeReply) bool {

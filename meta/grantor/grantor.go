@@ -107,7 +107,7 @@ func (g *Grantor) Heard(_ context.Context, r *pb.HeardRequest) (*pb.HeardReply, 
 		g.changed++
 	}
 	for i, group := range []*pb.GrantorGroup{r.Voters, r.Witnesses} {
-		if group.GetNumber() > g.groups[i].GetNumber() {
+		if Supersedes(group, g.groups[i]) {
 			g.groups[i] = group
 		}
 	}
@@ -120,6 +120,14 @@ func (g *Grantor) Heard(_ context.Context, r *pb.HeardRequest) (*pb.HeardReply, 
 	}
 	g.mu.Unlock()
 	return rep, g.keep()
+}
+
+// Supersedes reports whether a group is later than another, or the same with newer addresses.
+func Supersedes(group, old *pb.GrantorGroup) bool {
+	if group.GetNumber() != old.GetNumber() {
+		return group.GetNumber() > old.GetNumber()
+	}
+	return old != nil && group.GetRevision() > old.GetRevision()
 }
 
 // Silent is for how long the leader who asked last had not heard hosts' processes, when it

@@ -90,6 +90,7 @@ func (s *Server) watchMembers() {
 func (s *Server) survey() (complete bool) {
 	peers := s.others()
 	replies := s.askEach(s.ctx, apiAddrs(peers))
+	s.notePeerDisks(replies)
 	complete = true
 	for i, p := range peers {
 		r := replies[i]

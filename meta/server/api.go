@@ -243,5 +243,10 @@ func (s *Server) renew(req *pb.RenewRequest) (*pb.RenewReply, error) {
 	for _, p := range s.members() {
 		rep.Meta = append(rep.Meta, p.APIAddr)
 	}
+	if len(req.LostStores) > 0 {
+		if err := s.fsm.read(func(kv state.KV) { rep.Located = state.Locate(kv, req.LostStores) }); err != nil {
+			return nil, err
+		}
+	}
 	return rep, s.grantLeases(req, rep)
 }

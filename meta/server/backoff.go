@@ -92,6 +92,9 @@ func (r *peerBackoff) wait(id raft.ServerID, leading func() bool) {
 
 // AppendEntries implements raft.Transport.
 func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	if t.resignedIn(req.Term) {
+		return errResigned
+	}
 	heartbeat := req.PrevLogEntry == 0 && req.PrevLogTerm == 0 && len(req.Entries) == 0 && req.LeaderCommitIndex == 0
 	if !heartbeat {
 		t.backoff.wait(id, func() bool { return t.leads(req.Term) })

@@ -171,7 +171,7 @@ func (g *grantors) look() error {
 	for _, p := range g.s.peersOf(voters(g.s.servers())) {
 		voting.Members = append(voting.Members, &pb.GrantorRef{Name: keyring.AnyMeta + nameOf(p.ID), Addr: p.APIAddr})
 	}
-	if !slices.EqualFunc(voting.Members, g.groups[0].GetMembers(), same) {
+	if !slices.EqualFunc(voting.Members, g.groups[0].GetMembers(), same) && voting.Number > g.groups[0].GetNumber() {
 		g.groups[0] = voting
 	}
 	return g.s.fsm.read(func(kv state.KV) {
@@ -185,9 +185,13 @@ func (g *grantors) look() error {
 		}
 		w := state.Witnesses(kv)
 		for i, hosts := range [][]string{w.Hosts, w.Before} {
-			g.groups[1+i] = &pb.GrantorGroup{Number: w.Number}
+			// Read after the state, so that it covers the entry that changed an address.
+			group := &pb.GrantorGroup{Number: w.Number, Revision: g.s.raft.Load().CommitIndex()}
 			for _, name := range hosts {
-				g.groups[1+i].Members = append(g.groups[1+i].Members, &pb.GrantorRef{Name: keyring.HostName(name), Addr: addrs[name]})
+				group.Members = append(group.Members, &pb.GrantorRef{Name: keyring.HostName(name), Addr: addrs[name]})
+			}
+			if old := g.groups[1+i]; old == nil || old.Number != group.Number || !slices.EqualFunc(group.Members, old.Members, same) {
+				g.groups[1+i] = group
 			}
 		}
 	})

@@ -35,8 +35,9 @@ func (s *Server) housekeeping(*leader.Term, time.Duration) error {
 }
 
 // audit has every node note its state's hash, if something has happened since the last.
+// While a disk is slow, the entry also shows when it has recovered.
 func (s *Server) audit(*leader.Term, time.Duration) error {
-	if at, _ := s.fsm.at(); at <= s.fsm.auditIndex() {
+	if at, _ := s.fsm.at(); at <= s.fsm.auditIndex() && !s.anySlowDisk() {
 		return nil
 	}
 	return s.propose(&pb.Housekeeping{Audit: true})

@@ -18,8 +18,8 @@ import (
 
 // term is one term of this node as the leader. What it remembers ends with the term.
 type term struct {
-	*leader.Term
-	number uint64
+	*leader.Term // nil until the term is ready; set under Server.mu
+	number       uint64
 
 	ready  sync.Mutex // held while the barrier runs; guards passed
 	passed bool       // every command committed by earlier leaders is applied here
@@ -38,13 +38,13 @@ func (s *Server) lead() (*term, error) {
 		return nil, s.notLeader()
 	}
 	number := r.CurrentTerm()
-	if r.State() != raft.Leader || r.CurrentTerm() != number {
+	if r.State() != raft.Leader || r.CurrentTerm() != number || s.trans.resignedIn(number) {
 		return nil, s.notLeader()
 	}
 	s.mu.Lock()
 	failed := s.err
 	if s.term == nil || s.term.number < number {
-		s.term = s.newTerm(number)
+		s.term = &term{number: number}
 	}
 	t := s.term
 	s.mu.Unlock()
@@ -57,11 +57,22 @@ func (s *Server) lead() (*term, error) {
 	return t, s.makeReady(r, t)
 }
 
-// newTerm makes the memory of a new term.
-func (s *Server) newTerm(number uint64) *term {
-	return &term{number: number, Term: leader.New(leader.Config{
+// newTerm makes the memory of a term that is ready. Hosts' silence counts from now: no
+// heartbeat was answered during the barrier, which takes seconds on slow disks.
+func (s *Server) newTerm(number uint64) *leader.Term {
+	return leader.New(leader.Config{
 		Since: linux.SinceBoot(), Lease: s.cfg.Lease, Session: fmt.Sprintf("queue-%s-%d-%s", s.cfg.ID, number, ids.NewStoreID().Short()),
-		State: node{s}, Log: node{s}, Placer: s.cfg.Placer, Silent: s.grants.Silent(), Grantors: &grantors{s: s, told: map[string]told{}}, Today: s.fsm.clock.today})}
+		State: node{s}, Log: node{s}, Placer: s.cfg.Placer, Silent: s.grants.Silent(), Grantors: &grantors{s: s, told: map[string]told{}}, Today: s.fsm.clock.today})
+}
+
+// lastTerm returns the last term in which this node led, if it became ready.
+func (s *Server) lastTerm() *term {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.term == nil || s.term.Term == nil {
+		return nil
+	}
+	return s.term
 }
 
 // makeReady runs the one barrier of a term: after it, what earlier leaders
@@ -73,13 +84,15 @@ func (s *Server) makeReady(r *raft.Raft, t *term) error {
 		return nil
 	}
 	defer s.flight.begin()()
-	if err := s.answer(r.Barrier(enqueueTimeout)); err != nil {
+	if err := s.answer(r.Barrier(s.enqueueWait())); err != nil {
 		return status.Errorf(status.Unavailable, "the new metadata leader is not ready: %w", err)
 	}
 	if err := s.beginRestored(); err != nil {
 		return status.Errorf(status.Unavailable, "the new metadata leader is not ready: %w", err)
 	}
-	t.passed = true
+	s.mu.Lock()
+	t.Term, t.passed = s.newTerm(t.number), true
+	s.mu.Unlock()
 	s.log.Info("leading the metadata cluster", "term", t.number)
 	return nil
 }
@@ -127,7 +140,7 @@ const enqueueTimeout = time.Second // to get into raft's queue
 // commit puts a command through raft and returns what the state machine said.
 func (s *Server) commit(b []byte) (*pb.Result, error) {
 	defer s.flight.begin()()
-	f := s.raft.Load().Apply(b, enqueueTimeout)
+	f := s.raft.Load().Apply(b, s.enqueueWait())
 	if err := s.answer(f); err != nil {
 		switch {
 		case errors.Is(err, raft.ErrNotLeader):

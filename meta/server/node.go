@@ -38,7 +38,7 @@ func (s *Server) node() *pb.NodeReply {
 	if s.cfg.Work != nil {
 		rep.Work = s.cfg.Work()
 	}
-	rep.Lineage = s.lineage.Load().proto()
+	rep.Lineage, rep.Dir, rep.WriteMs = s.lineage.Load().proto(), s.cfg.Dir, uint32(s.disk.latency(2).Milliseconds())
 	rep.Applied, rep.StateHash = s.fsm.at()
 	rep.AuditIndex, rep.AuditHash = s.fsm.audit()
 	servers := s.servers()
@@ -60,6 +60,9 @@ func (s *Server) node() *pb.NodeReply {
 	}
 	rep.Term, rep.LastIndex, rep.LeaderAddr = r.CurrentTerm(), r.LastIndex(), s.leaderAPI()
 	rep.State = strings.ToLower(r.State().String())
+	if rep.State == "leader" && s.trans.resignedIn(rep.Term) {
+		rep.State = "resigning"
+	}
 	rep.Leader = rep.State == "leader"
 	if rep.Role == "none" && rep.LastIndex == 0 {
 		rep.State, rep.Detail = "waiting", "to be added with `cairn meta add`"

@@ -20,7 +20,7 @@ import (
 //	added:    waits (role none) → learner, until it has caught up → voter
 //	replaced: the new one is a learner → the dead one goes → the new one is a voter;
 //	          whoever asks again goes on where it stopped
-//	removed:  at once; leadership is never handed over (raft's issue 696), a
+//	removed:  at once; raft's transfer of leadership is unsafe (its issue 696), so a
 //	          leader that removes itself stops and the others elect one
 
 // nameOf is what people call a node.

@@ -135,10 +135,7 @@ func (s *Server) nodes(ctx context.Context) []*pb.NodeReply {
 // leader it followed; of the others an earlier word says nothing, for they have
 // answered that leader since.
 func (s *Server) heard(id string) int64 {
-	r := s.raft.Load()
-	s.mu.Lock()
-	t := s.term
-	s.mu.Unlock()
+	r, t := s.raft.Load(), s.lastTerm()
 	if r == nil || t == nil {
 		return 0
 	}

@@ -34,7 +34,8 @@ const raftRest = 2 * raftTimeout
 // transport's own goroutine, which raises the term under the leader's loop; a
 // deposed leader can then store an entry under the new term, and two nodes
 // commit different entries at one index. Without the handler heartbeats pass
-// through the main loop like every other request.
+// through the main loop like every other request, unless that waits for the
+// disk (slowraft.go).
 type transport struct {
 	*raft.NetworkTransport
 	streams *streams
@@ -42,7 +43,10 @@ type transport struct {
 	leads   func(term uint64) bool
 	backoff peerBackoff
 
-	out  chan raft.RPC // with vote: what is left after it
+	disk        atomic.Pointer[slowDisk]    // nil until raft runs
+	resignation atomic.Pointer[resignation] // the last one; nil: none
+
+	out  chan raft.RPC // to raft's main loop
 	stop chan struct{}
 	once sync.Once
 	wg   sync.WaitGroup
@@ -58,10 +62,8 @@ func newTransport(s *streams, peers raft.ServerAddressProvider, vote *voter, lea
 	t := &transport{streams: s, vote: vote, leads: leads, out: make(chan raft.RPC), stop: make(chan struct{})}
 	t.NetworkTransport = raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream: s, MaxPool: 3, Timeout: raftTimeout, ServerAddressProvider: peers, Logger: log})
-	if vote != nil {
-		t.wg.Add(1)
-		go t.filter()
-	}
+	t.NetworkTransport.SetHeartbeatHandler(t.heartbeat)
+	t.wg.Go(t.filter)
 	return t
 }
 
@@ -69,23 +71,17 @@ func newTransport(s *streams, peers raft.ServerAddressProvider, vote *voter, lea
 func (*transport) SetHeartbeatHandler(func(raft.RPC)) {}
 
 // Consumer implements raft.Transport.
-func (t *transport) Consumer() <-chan raft.RPC {
-	if t.vote == nil {
-		return t.NetworkTransport.Consumer()
-	}
-	return t.out
-}
+func (t *transport) Consumer() <-chan raft.RPC { return t.out }
 
 // filter answers the requests for votes this node may not give, and passes on
 // everything else in order.
 func (t *transport) filter() {
-	defer t.wg.Done()
 	for {
 		select {
 		case <-t.stop:
 			return
 		case rpc := <-t.NetworkTransport.Consumer():
-			if t.refuse(rpc) {
+			if t.vote != nil && t.refuse(rpc) {
 				t.vote.refusals.Add(1)
 				continue
 			}
@@ -122,7 +118,7 @@ func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, req
 			return nil
 		}
 	}
-	return t.NetworkTransport.RequestVote(id, target, req, resp)
+	return t.requestVote(id, target, req, resp)
 }
 
 // RequestPreVote implements raft.WithPreVote.
@@ -132,6 +128,9 @@ func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, 
 			*resp = raft.RequestPreVoteResponse{RPCHeader: t.vote.header, Term: term}
 			return nil
 		}
+	}
+	if t.abstains() {
+		return errResigned
 	}
 	return t.NetworkTransport.RequestPreVote(id, target, req, resp)
 }

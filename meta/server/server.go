@@ -66,6 +66,9 @@ type Server struct {
 	verify             verifier
 	lateness           lateness // of answers to confirm
 	flight             flight
+	disk               diskMeter
+	quorumLatency      atomic.Int64 // write latency of the peers that a commit needs
+	slowestPeer        atomic.Int64 // the highest write latency of a peer
 	unreachable        unreachable
 	watches            atomic.Int64 // streams of Watch
 	votersChanged      atomic.Int64 // when this node, as leader, last changed who votes, by CLOCK_BOOTTIME

@@ -57,7 +57,7 @@ func (s *Server) start() error {
 	if s.cfg.logs != nil {
 		logs = s.cfg.logs(logs)
 	}
-	cache, err := raft.NewLogCache(512, logs)
+	cache, err := raft.NewLogCache(512, meteredLog{logs, &s.disk})
 	if err != nil {
 		return err
 	}
@@ -65,10 +65,14 @@ func (s *Server) start() error {
 	streams := newStreams(s.cfg.RaftListener, s.cfg.Keys)
 	streams.lineage, streams.admit = func() *pb.Lineage { return s.lineage.Load().proto() }, s.admitLineage
 	s.trans = newTransport(streams, s, vote, s.leadsIn, raftLogger(s.log))
-	r, err := raft.NewRaft(s.raftConfig(s.kept), s.fsm, logs, s.vote, s.snaps, s.trans)
+	r, err := raft.NewRaft(s.raftConfig(s.kept), s.fsm, logs, meteredVote{s.vote, &s.disk}, s.snaps, s.trans)
 	if err != nil {
 		return errors.Join(cmp.Or(s.Err(), fmt.Errorf("starting raft: %w", err)), s.trans.Close())
 	}
+	s.trans.disk.Store(&slowDisk{patience: s.diskPatience, blockedIn: func(term uint64) bool {
+		age := s.disk.writing()
+		return age > 0 && age < hungTicks*s.cfg.tick && r.CurrentTerm() <= term
+	}})
 	r.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {
 		if l, ok := o.Data.(raft.LeaderObservation); ok {
 			s.trans.backoff.follows(l.LeaderID, raft.ServerID(s.id))
@@ -82,6 +86,7 @@ func (s *Server) start() error {
 		s.raft.Store(r)
 		s.wg.Go(s.watchLeadership)
 		s.wg.Go(s.watchdog)
+		s.wg.Go(s.watchDisk)
 		s.runSteps()
 		s.wg.Go(s.compare)
 		s.wg.Go(s.keepLog)

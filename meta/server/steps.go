@@ -25,6 +25,7 @@ const (
 func (s *Server) runSteps() {
 	s.whileLeading(housekeepingEvery, nil, "metadata housekeeping", s.housekeeping)
 	s.whileLeading(s.cfg.audit, nil, "metadata audit", s.audit)
+	s.whileLeading(s.cfg.Timeout, nil, "measuring the metadata disk", s.remeasure)
 	s.whileLeading(queueEvery, s.kick, "the queue of VMs does not go on", (*leader.Term).Queue)
 	s.whileLeading(failoverEvery, nil, "VMs are not started elsewhere", func(t *leader.Term, now time.Duration) error {
 		defer s.kickQueue()

@@ -49,9 +49,9 @@ func (f *flight) tick() int {
 	return oldest
 }
 
-// hungTicks of the watchdog are 10 s: a leader whose command takes longer has a
-// hung disk. raft would keep it leader for ever (issue 503), since its
-// heartbeats go on.
+// hungTicks of the watchdog are 10 s: a leader whose command takes that much longer
+// than the disks' latency explains has a hung disk. raft would keep it leader
+// indefinitely (issue 503), since its heartbeats go on.
 const hungTicks = 20
 
 // watchdog ends the node when raft has ended or a command hangs, and remembers
@@ -59,7 +59,7 @@ const hungTicks = 20
 func (s *Server) watchdog() {
 	for linux.Sleep(s.ctx, s.cfg.tick) == nil {
 		r := s.raft.Load()
-		if s.flight.tick() >= hungTicks && r.State() == raft.Leader && !s.full() {
+		if s.flight.tick() >= hungTicks+int(s.diskPatience()/s.cfg.tick) && r.State() == raft.Leader && !s.full() {
 			s.fail(status.Errorf(status.IO, "a metadata command has hung for %v on the leader: is its disk %s well?", hungTicks*s.cfg.tick, s.dir.path))
 			return
 		}

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/backoff"
 
 	"github.com/cairnstore/cairn/meta/fence"
+	"github.com/cairnstore/cairn/meta/grantor"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -154,7 +155,7 @@ func (p *peers) learn(rep *pb.GuardGrant) {
 	defer p.mu.Unlock()
 	changed := false
 	for i, g := range []*pb.GrantorGroup{rep.Voters, rep.Witnesses} {
-		if g.GetNumber() > p.groups[i].GetNumber() {
+		if grantor.Supersedes(g, p.groups[i]) {
 			p.groups[i], changed = g, true
 		}
 	}

@@ -1,0 +1,99 @@
+package server
+
+import (
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// slowLog delays every write, as a slow disk does.
+type slowLog struct {
+	raft.LogStore
+	delay *atomic.Int64
+}
+
+func (l slowLog) StoreLogs(entries []*raft.Log) error {
+	time.Sleep(time.Duration(l.delay.Load()))
+	return l.LogStore.StoreLogs(entries)
+}
+
+func slowTrio(t *testing.T) (*trio, *[3]atomic.Int64) {
+	delays := new([3]atomic.Int64)
+	tr := newTrio(t, func(i int, c *Config) {
+		c.logs = func(l raft.LogStore) raft.LogStore { return slowLog{l, &delays[i]} }
+	})
+	hostUp(t, tr.ctx(), tr.client(), 1)
+	return tr, delays
+}
+
+func reportsSlowDisk(t *testing.T, s *Server) {
+	t.Helper()
+	until(t, func() string {
+		if n := s.node(); int64(n.WriteMs) < SlowWrite.Milliseconds() || n.Dir != s.cfg.Dir {
+			return fmt.Sprintf("%s reports %d ms for %q", n.Name, n.WriteMs, n.Dir)
+		}
+		return ""
+	})
+}
+
+// A commit takes longer than a client's try, and a write longer than the leader's lease.
+func TestCommandsGetThroughSlowDisks(t *testing.T) {
+	t.Parallel()
+	tr, delays := slowTrio(t)
+	for i := range delays {
+		delays[i].Store(int64(900 * time.Millisecond))
+	}
+	must(t, tr.ctx(), tr.client(), create("v"))
+	for _, s := range tr.nodes {
+		reportsSlowDisk(t, s)
+	}
+}
+
+func TestALeaderWithASlowDiskResigns(t *testing.T) {
+	t.Parallel()
+	tr, delays := slowTrio(t)
+	slow := tr.leader()
+	delays[slow].Store(int64(SlowWrite))
+	must(t, tr.ctx(), tr.client(), create("v"))
+	until(t, func() string {
+		if tr.leader() == slow {
+			return "the node with the slow disk leads"
+		}
+		return ""
+	})
+	reportsSlowDisk(t, tr.nodes[slow])
+	must(t, tr.ctx(), tr.client(), create("w"))
+	delays[slow].Store(0)
+	tr.agree()
+}
+
+// No heartbeat is answered before a new leader's first commit, so the time for which it
+// takes hosts for up begins after that.
+func TestASlowFirstCommitMakesNoHostDown(t *testing.T) {
+	t.Parallel()
+	dir, delay := t.TempDir(), new(atomic.Int64)
+	start := func() *Server {
+		s, err := solo(t, dir, func(c *Config) { c.logs = func(l raft.LogStore) raft.LogStore { return slowLog{l, delay} } })
+		if err != nil {
+			t.Fatal(err)
+		}
+		return s
+	}
+	s := start()
+	hostUp(t, t.Context(), soloClient(t, s), 1)
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	delay.Store(int64(1600 * time.Millisecond)) // twice: raft's first entry, and the barrier
+	s = start()
+	defer delay.Store(0)
+	rep, err := soloClient(t, s).Query(t.Context(), &pb.QueryRequest{Q: &pb.QueryRequest_Hosts{Hosts: true}})
+	if err != nil || !rep.Hosts[0].Up {
+		t.Fatalf("%v: %v", rep.GetHosts(), err)
+	}
+}
