@@ -15,6 +15,7 @@ groups:
           runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/troubleshooting.md#metadata
       - alert: CairnMetaNodeDown
         expr: up == 0 and on (job, instance) (last_over_time(cairn_meta_voter[1d]) or up{job="cairn-meta"})
+          unless on () count(up == 0 and on (job, instance) (last_over_time(cairn_meta_voter[1d]) or up{job="cairn-meta"})) <= max(cairn_hosts{state="maintenance"})
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -53,13 +54,21 @@ groups:
           summary: Host {{ $labels.instance }} does not answer.
           description: Its process has ended or hangs, or Prometheus does not reach it. `cairn status` knows which.
           runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/admin.md#when-a-host-is-lost
+      - alert: CairnVolumesUnavailable
+        expr: max(cairn_volumes_by_health{health="unavailable"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $value }} volumes are unavailable.'
+          description: Their reads or writes wait or fail. `cairn status` names them and says why.
+          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/admin.md#volume-health
       - alert: CairnVolumesDegraded
         expr: max(cairn_volumes{state="degraded"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value }} volumes have copies that are out of sync.'
-          description: They catch up when their stores are back and the volume is attached.
+          summary: '{{ $value }} volumes are degraded.'
+          description: They lack replicas, which resync when their stores are back. Announced maintenance is not counted.
           runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/troubleshooting.md#hosts-volumes-and-stores
       - alert: CairnVolumesLastCopy
         expr: max(cairn_volumes{state="last_copy"}) > 0
@@ -146,7 +155,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: '{{ $value }} volumes are attached on hosts that are down.'
+          summary: '{{ $value }} volumes are attached on hosts that do not serve them.'
           description: '`cairn status` names them; `cairn volume attach --takeover` serves one elsewhere.'
           runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/admin.md#when-a-host-is-lost
       - alert: CairnRequestsFail

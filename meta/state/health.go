@@ -14,12 +14,20 @@ const (
 )
 
 // chunksScanned bounds the chunks that ReplicaSets reads of one volume.
-const chunksScanned = 256
+const chunksScanned = 16
 
 // ReplicaSets lists the distinct sets of stores that hold the complete replicas of a
 // volume's chunks. A large volume from before state version 6 may have no such list yet.
 // For it, the result is the worst set that its members allow: as few good stores as possible.
 func ReplicaSets(kv KV, v *pb.Volume, good func(store []byte) bool) (sets [][][]byte) {
+	all := &pb.Chunk{}
+	for _, m := range v.Members {
+		all.Stores = append(all.Stores, m.Store)
+	}
+	// Most volumes have every chunk on all members. One lookup shows that, and a scan costs more.
+	if v.ChunkCount > 0 && u64(kv.Get(key(tLaid, v.Id, nameOf(all)))) == v.ChunkCount {
+		return [][][]byte{all.Stores}
+	}
 	if v.ChunkCount > chunksScanned && kv.Get(key(tLaid, v.Id)) == nil {
 		var bad, rest [][]byte
 		for _, m := range v.Members {

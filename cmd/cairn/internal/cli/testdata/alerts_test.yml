@@ -79,7 +79,7 @@ tests:
       - eval_time: 10m
         alertname: CairnVolumesUnserved
         exp_alerts: [{exp_labels: {severity: critical}, exp_annotations: {runbook_url: 'https://github.com/cairnstore/cairn/blob/main/docs/admin.md#when-a-host-is-lost', 
-          summary: 2 volumes are attached on hosts that are down.,
+          summary: 2 volumes are attached on hosts that do not serve them.,
           description: "`cairn status` names them; `cairn volume attach --takeover` serves one elsewhere."}}]
       - eval_time: 10m
         alertname: CairnHostDown
@@ -90,9 +90,23 @@ tests:
     interval: 15s
     input_series:
       - {series: 'up{job="cairn-host", instance="h1"}', values: '1x10 0x30'}
+      - {series: 'up{job="cairn-meta", instance="m2"}', values: '1x10 0x30'}
       - {series: 'cairn_hosts{instance="m1", state="maintenance"}', values: '1x40'}
     alert_rule_test:
       - {eval_time: 10m, alertname: CairnHostNotScraped}
+      - {eval_time: 10m, alertname: CairnMetaNodeDown}
+
+  - name: volumes become unavailable
+    interval: 15s
+    input_series:
+      - {series: 'cairn_volumes_by_health{instance="m1", health="unavailable"}', values: '0x10 3x30'}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: CairnVolumesUnavailable}
+      - eval_time: 5m
+        alertname: CairnVolumesUnavailable
+        exp_alerts: [{exp_labels: {severity: critical}, exp_annotations: {runbook_url: 'https://github.com/cairnstore/cairn/blob/main/docs/admin.md#volume-health',
+          summary: 3 volumes are unavailable.,
+          description: "Their reads or writes wait or fail. `cairn status` names them and says why."}}]
 
   - name: a scrub finds damaged blocks
     interval: 15s

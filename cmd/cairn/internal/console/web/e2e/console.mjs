@@ -112,6 +112,7 @@ async function main(browser, link) {
     io(uri, "write -P 0x22 0 8M");
     await title(/with less to spare|at risk/);
     await page.getByRole("heading", { name: "host host-3 is down" }).first().waitFor();
+    await page.getByRole("link", { name: /^db ?degraded$/ }).waitFor();
     await look(page, "3-host-down");
     await place("Map");
     await page.getByLabel("The machine that goes away").selectOption("host-2");

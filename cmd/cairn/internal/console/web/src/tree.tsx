@@ -91,7 +91,7 @@ export function Tree({ place }: { place: string[] }) {
         </li>
       )}
       {may("status") && <Branch title="Hosts" path="hosts" place={place} names={hosts.data?.map(hostLeaf)} />}
-      <Branch title="Volumes" path="volumes" place={place} part names={volumes.data?.map((v) => ({ name: v.name, bad: v.members.some((m) => !m.inSync) ? "degraded" : undefined }))} />
+      <Branch title="Volumes" path="volumes" place={place} part names={volumes.data?.map((v) => ({ name: v.name, bad: v.health === "healthy" ? undefined : (v.health ?? "unknown") }))} />
       <Branch title="VMs" path="vms" place={place} names={vms.data?.map((v) => ({ name: v.name, bad: /crash|unknown/.test(v.state) ? v.state.split(":")[0] : undefined }))} />
       {may("backups") && (
         <li>

@@ -76,7 +76,9 @@ export interface Counts {
   all: number;
   attached: number;
   degraded: number;
+  healthy: number;
   logicalBytes: number;
+  unavailable: number;
 }
 
 export interface Event {
@@ -601,6 +603,8 @@ export interface Volume {
   encryptedWith?: string;
   epoch: number;
   failureDomain: string;
+  health?: string;
+  healthReason?: string;
   id: number;
   layersToMerge: number;
   maxWriteStallUs: number;

@@ -23,12 +23,15 @@ export function verdict(k: Known<Summary>, now: number): Verdict {
   if (!s && !k.error) return { is: "unknown", title: "Asking how your data is…", text: "" };
   if (!s || now - k.at > unknownMs) return { is: "unknown", title: "It is not known whether your data is safe", text: s ? "What stands below was true a while ago." : "The cluster has not said anything yet." };
   const worst = (severity: string) => s.evidence.filter((f) => f.severity === severity).length;
+  const { all, healthy, degraded, unavailable } = s.volumes;
+  if (unavailable) return { is: "bad", title: `${count(unavailable, "volume")} unavailable`, text: "Reads or writes wait or fail. The findings below say why." };
   if (worst("critical")) return { is: "bad", title: "Data or service is at risk", text: `${count(worst("critical"), "finding")} below cannot wait: one more loss takes data or service away, or has.` };
   const silent = s.hosts.filter((h) => h.silent).length;
   if (silent) return { is: "unknown", title: "Part of the cluster does not answer", text: `${count(silent, "host")} sends heartbeats and does not say how its volumes are.` };
+  if (healthy + degraded < all) return { is: "unknown", title: "The health of volumes is not known", text: "The metadata leader runs an older version." };
   if (worst("warning")) return { is: "warning", title: "Your data is safe, with less to spare", text: "Something is missing. Nothing is lost, and volumes are served." };
-  if (s.volumes.degraded) return { is: "warning", title: "Your data is safe, with less to spare", text: `A copy of ${count(s.volumes.degraded, "volume")} is away, as planned.` };
-  return { is: "good", title: "Your data is safe", text: s.volumes.all ? `All copies of ${count(s.volumes.all, "volume")} are there.` : "There is no volume yet." };
+  if (degraded) return { is: "warning", title: `${count(degraded, "volume")} degraded`, text: "All volumes can be used, but not all have the replicas they should have." };
+  return { is: "good", title: "Your data is safe", text: all ? `All copies of ${count(all, "volume")} are there.` : "There is no volume yet." };
 }
 
 export function FindingItem({ f }: { f: Finding }) {
@@ -69,7 +72,7 @@ export function FindingItem({ f }: { f: Finding }) {
 }
 
 function Numbers({ s }: { s: Summary }) {
-  const stores = s.hosts.flatMap((h) => h.stores).filter((st) => !st.retired);
+  const stores = s.hosts.flatMap((h) => h.stores).filter((st) => !st.retired && /^(ok|no room)/.test(st.state));
   const used = stores.reduce((n, st) => n + st.usedBytes, 0);
   const capacity = stores.reduce((n, st) => n + st.capacityBytes, 0);
   const up = s.hosts.filter((h) => h.up).length;
@@ -85,6 +88,7 @@ function Numbers({ s }: { s: Summary }) {
       <Link to="/volumes">
         <b>{s.volumes.all.toLocaleString("en")}</b>
         {s.volumes.all === 1 ? "volume" : "volumes"}, {s.volumes.attached} in use{s.volumes.degraded > 0 && `, ${s.volumes.degraded} degraded`}
+        {s.volumes.unavailable > 0 && `, ${s.volumes.unavailable} unavailable`}
       </Link>
       <div>
         <b>{bytes(Math.max(0, capacity - used))}</b>

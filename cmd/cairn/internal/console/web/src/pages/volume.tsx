@@ -226,12 +226,14 @@ export function VolumePage({ name }: { name: string }) {
     <>
       <div class="title">
         <h1>{v.name}</h1>
-        <State is={v.state} />
+        <State is={v.health ?? v.state} />
         <Age of={k} />
       </div>
       <Actions v={v} />
       <Facts
         of={[
+          ...(v.healthReason ? ([["Health", `${v.health}: ${v.healthReason}`]] as [string, string][]) : []),
+          ["State", v.state],
           ["Size", bytes(v.sizeBytes)],
           ["Allocated", bytes(v.allocatedBytes)],
           ["Copies", `${v.replicas}, one per ${v.failureDomain}${v.replicasWanted ? `; ${v.replicasWanted} as soon as there is room` : ""}`],

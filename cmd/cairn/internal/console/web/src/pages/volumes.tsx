@@ -41,15 +41,16 @@ export function Volumes() {
       {k.data && all.length === 0 ? (
         <p class="quiet">{search ? "No name has this in it." : "There is no volume yet."}</p>
       ) : (
-        <Table label="Volumes" head={["Name", "State", "Size", "Allocated", "Copies", "Attached on"]}>
+        <Table label="Volumes" head={["Name", "Health", "State", "Size", "Allocated", "Copies", "Attached on"]}>
           {all.slice(0, page).map((v) => (
             <tr key={v.id}>
               <td>
                 <VolumeLink name={v.name} />
               </td>
-              <td>
-                <State is={v.state} />
+              <td title={v.healthReason}>
+                <State is={v.health ?? "unknown"} />
               </td>
+              <td>{v.state}</td>
               <td>{bytes(v.sizeBytes)}</td>
               <td>{bytes(v.allocatedBytes)}</td>
               <td>{v.replicas}</td>
