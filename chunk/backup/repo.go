@@ -97,6 +97,8 @@ type Index struct {
 	Read      uint64            `json:"readBytes"`    // from the volume
 	Chunks    map[uint32]string `json:"chunks"`       // index → name of its list
 	Done      map[uint32]bool   `json:"done,omitempty"`
+
+	ClusterUUID string `json:"clusterId,omitempty"` // of the volume's cluster; older programs write none, and ignore it
 }
 
 // Name is VOLUME@ID.

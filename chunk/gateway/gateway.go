@@ -51,25 +51,25 @@ type Config struct {
 	Host      string // this host's name in metadata
 	Cluster   string // the cluster's identity, checked by every chunk server
 	Meta      Meta
-	Dialer    link.Dialer                      // to the other hosts' chunk servers
-	Keys      *keyring.Ring                    // the same; nil: in clear
-	Vault     *vault.Vault                     // opens the keys of encrypted volumes; nil: there is none
-	Local     map[ids.StoreID]client.Submitter // the stores of this process
-	Usage     func() []*pb.StoreUsage          // for the heartbeat; may be nil
-	LeaseCap  func() time.Duration             // by CLOCK_BOOTTIME: no lease lasts longer; may be nil
-	FillRenew func(*pb.RenewRequest)           // adds what else this host reports to a heartbeat; must not wait; may be nil
-	OnRenewed func(*pb.RenewReply)             // an answer to a heartbeat; must not wait; may be nil
-	Users     func(name string) int            // NBD clients that have an export open; may be nil
-	OnClosed  func(name string)                // an export ended: its connections are to be closed; may be nil
-	Resized   func(name string, size uint64)   // a volume has grown; may be nil
-	Stall     time.Duration                    // see volume.Config
-	Grace     time.Duration                    // see volume.Config
-	Copies    int64                            // bytes per second that all background copies may use; 0: 1 GiB
-	Renew     time.Duration                    // between renewals; 0: 2 s
-	Views     string                           // file that keeps attached snapshots for the next process; "": none
-	Alone     bool                             // proof that this host's earlier gateway process is dead
-	Retries   *retry.Set                       // lists the attaches that are being retried; nil: one of its own
-	Log       *slog.Logger                     // nil: slog.Default
+	Dialer    link.Dialer                        // to the other hosts' chunk servers
+	Keys      *keyring.Ring                      // the same; nil: in clear
+	Vault     *vault.Vault                       // opens the keys of encrypted volumes; nil: there is none
+	Local     func(ids.StoreID) client.Submitter // a store of this process, or nil; may be nil
+	Usage     func() []*pb.StoreUsage            // for the heartbeat; may be nil
+	LeaseCap  func() time.Duration               // by CLOCK_BOOTTIME: no lease lasts longer; may be nil
+	FillRenew func(*pb.RenewRequest)             // adds what else this host reports to a heartbeat; must not wait; may be nil
+	OnRenewed func(*pb.RenewReply)               // an answer to a heartbeat; must not wait; may be nil
+	Users     func(name string) int              // NBD clients that have an export open; may be nil
+	OnClosed  func(name string)                  // an export ended: its connections are to be closed; may be nil
+	Resized   func(name string, size uint64)     // a volume has grown; may be nil
+	Stall     time.Duration                      // see volume.Config
+	Grace     time.Duration                      // see volume.Config
+	Copies    int64                              // bytes per second that all background copies may use; 0: 1 GiB
+	Renew     time.Duration                      // between renewals; 0: 2 s
+	Views     string                             // file that keeps attached snapshots for the next process; "": none
+	Alone     bool                               // proof that this host's earlier gateway process is dead
+	Retries   *retry.Set                         // lists the attaches that are being retried; nil: one of its own
+	Log       *slog.Logger                       // nil: slog.Default
 }
 
 // openWait bounds how long a client's open of a volume waits for the gateway's

@@ -193,11 +193,14 @@ func (p *peer) open() {
 	r := v.engine.Replica(p.replica)
 	p.base = p.last
 	h := &handler{p: p, base: p.base}
-	sub, local := v.g.cfg.Local[r.Store]
+	var sub client.Submitter
+	if v.g.cfg.Local != nil {
+		sub = v.g.cfg.Local(r.Store)
+	}
 	p.local, p.addr, p.host = sub, r.Addr, r.Host
 	v.mu.Unlock()
 	var l client.Link
-	if local {
+	if sub != nil {
 		l = client.Local(sub, h)
 	} else {
 		d := v.g.cfg.Dialer

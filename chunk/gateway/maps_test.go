@@ -39,7 +39,7 @@ func TestALongChunkMapIsAttached(t *testing.T) {
 		}
 	}
 	g := testGateway(t, m, "h1")
-	g.cfg.Local = map[ids.StoreID]client.Submitter{{}: silent{}}
+	g.cfg.Local = func(ids.StoreID) client.Submitter { return silent{} }
 	at, err := g.Attach(context.Background(), "v", false)
 	if err != nil {
 		t.Fatal(err)

@@ -132,16 +132,19 @@ func FormatCommand(host, path string, erase bool) string {
 // Check says why a host cannot use what it found at a path, as far as that is known without
 // the metadata. After nil, the disk holds a store, or the host has never had one there.
 func (v *Inventory) Check(host, cluster, path string, d Disk) error {
+	const renamed = "check whether the disks have changed names (those in /dev/disk/by-id do not)"
 	had := v.Get(path).Store
 	had = had[:min(8, len(had))]
-	replace := "if the disk was replaced, run " + FormatCommand(host, path, false)
+	replace := "if the disk was replaced, run " + FormatCommand(host, path, false) + "; if it was removed, take it out of the configuration"
 	switch {
 	case d.Content == NoDevice:
 		return Refuse(status.NotFound, d.Detail, "connect the disk, and the host opens it without a restart; or correct `path`")
 	case d.Content == NoFile && had != "":
 		return Refuse(status.NotFound, fmt.Sprintf("the file of store %s is not there", had), "mount its file system, and the host opens it without a restart; "+replace)
 	case d.Content == Blank && had != "":
-		return Refuse(status.NotFound, fmt.Sprintf("store %s is not there, and the device is blank", had), "check whether the disks have changed names (those in /dev/disk/by-id do not); "+replace)
+		return Refuse(status.NotFound, fmt.Sprintf("store %s is not there, and the device is blank", had), renamed+"; "+replace)
+	case d.Content == OtherData && d.Device && had != "":
+		return Refuse(status.Corrupt, fmt.Sprintf("store %s is not there, and %s", had, d.Detail), renamed+"; to destroy the device's content and create a store, run "+FormatCommand(host, path, true))
 	case d.Content == OtherData:
 		return Refuse(status.Corrupt, d.Detail, "check `path`; to destroy its content and create a store, run "+FormatCommand(host, path, true))
 	case d.Content == OneStore && d.Label.Cluster != cluster:

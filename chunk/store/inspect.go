@@ -18,6 +18,7 @@ import (
 type Report struct {
 	ID              string          `json:"id"`
 	Cluster         string          `json:"cluster"`
+	ClusterUUID     string          `json:"clusterId,omitempty"`
 	FormatVersion   int             `json:"formatVersion"`
 	Incarnation     uint64          `json:"incarnation"`
 	Openings        uint32          `json:"life"`
@@ -93,6 +94,9 @@ func Inspect(d disk.Disk, progress func(done, of int)) (*Report, error) {
 		return rep, err
 	}
 	rep.ID, rep.Cluster, rep.FormatVersion, rep.SegmentBytes = p.ID.String(), p.Cluster, int(p.format), offset(p.segBlocks)
+	if label, err := ReadLabel(d); err == nil { // the id is optional, and rewritten at each start
+		rep.ClusterUUID = label.ClusterUUID
+	}
 	if err := p.fits(d); err != nil {
 		return rep, err
 	}

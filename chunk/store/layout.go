@@ -11,12 +11,13 @@ import (
 
 // The disk, in blocks of 4 KiB (all integers little endian):
 //
-//	 0            1            2, 3       4 … 15   16            16+S          16+2S
+//	 0            1            2 … 5      6 … 15   16            16+S          16+2S
 //	+------------+------------+----------+--------+-------------+-------------+----
-//	| superblock | its copy   | runs     | unused | segment 0   | segment 1   | …
+//	| superblock | its copy   | runs, id | unused | segment 0   | segment 1   | …
 //	+------------+------------+----------+--------+-------------+-------------+----
 //
-// runs.go has the runs: what tells a store from an older copy of itself.
+// runs.go has the runs: what tells a store from an older copy of itself. label.go has
+// the id of its cluster.
 //
 // A segment is S blocks, filled from its front by batches and never written
 // over: it is given up as a whole.

@@ -91,6 +91,7 @@ func (s *Server) start() error {
 		s.wg.Go(s.compare)
 		s.wg.Go(s.keepLog)
 		s.wg.Go(s.keepTrust)
+		s.wg.Go(s.keepClusterFiles)
 	}
 	s.mu.Unlock()
 	if closed {

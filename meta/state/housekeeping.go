@@ -30,6 +30,7 @@ func Late(kv KV, today int64) (late time.Duration) {
 // it has no number, and doing it twice does the next part.
 func (a *apply) housekeeping(op *pb.Housekeeping) (*pb.Result, error) {
 	a.raiseFormat(op.Format)
+	a.takeUUID(op.ClusterUuid)
 	if len(op.Marks) > 0 {
 		return a.markStores(op.Marks)
 	}

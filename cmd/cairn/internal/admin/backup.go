@@ -187,12 +187,16 @@ func (s *Session) beginBackups(ctx context.Context, repo *backup.Repo, of []sour
 	for _, o := range of {
 		names, all = append(names, o.v.Name), append(all, o.older...)
 	}
+	cluster, err := s.clusterUUID(ctx)
+	if err != nil {
+		return nil, err
+	}
 	id := newBackupID(time.Now(), all)
 	if _, err := s.TakeSnapshot(ctx, backupSnapshot+id, names); err != nil {
 		return nil, err
 	}
 	for _, o := range of {
-		x := &backup.Index{Volume: o.v.Name, VolumeID: o.v.Id, ID: id, Snapshot: backupSnapshot + id}
+		x := &backup.Index{Volume: o.v.Name, VolumeID: o.v.Id, ID: id, Snapshot: backupSnapshot + id, ClusterUUID: cluster}
 		for _, older := range o.older { // the newest whose snapshot is there
 			if !full && snapshotOf(o.v, older) != nil {
 				x.Base = older.ID

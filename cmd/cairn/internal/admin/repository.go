@@ -81,11 +81,12 @@ type Backup struct {
 	Written   uint64 `json:"writtenBytes"` // that were not there yet
 	Base      string `json:"base,omitempty"`
 	Snapshot  string `json:"snapshot"`
+	ClusterID string `json:"clusterId,omitempty"` // of the cluster that made it
 }
 
 // ViewBackup puts a backup into that form.
 func ViewBackup(x *backup.Index, complete bool) Backup {
-	return Backup{x.Volume, x.ID, complete, x.Created().Format(time.RFC3339), x.SizeBytes, len(x.Chunks), x.Read, x.Written, x.Base, x.Snapshot}
+	return Backup{x.Volume, x.ID, complete, x.Created().Format(time.RFC3339), x.SizeBytes, len(x.Chunks), x.Read, x.Written, x.Base, x.Snapshot, x.ClusterUUID}
 }
 
 // Backups lists those of a volume, or of all with "": the complete ones, oldest first, then

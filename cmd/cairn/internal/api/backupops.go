@@ -138,7 +138,7 @@ func restoreVolume(ctx context.Context, s *admin.Session, in restore) (*health.V
 	if err != nil {
 		return nil, err
 	}
-	x, err := repo.Find(ctx, in.Backup)
+	x, err := s.FindBackup(ctx, repo, in.Backup)
 	if err != nil {
 		return nil, err
 	}

@@ -90,7 +90,7 @@ all is there its name is NEW.part; cut short, by kill -9 too, the same command g
 			if err != nil {
 				return err
 			}
-			x, err := repo.Find(ctx, args[1])
+			x, err := s.FindBackup(ctx, repo, args[1])
 			if err != nil {
 				return err
 			}
@@ -152,7 +152,7 @@ func backupShow(pass *passphrase) *cobra.Command {
 			}
 			w := admin.ViewBackup(x, true)
 			return out.Show(w, nil, [][]string{{"backup", x.Name()}, {"of", w.Created}, {"size", ids.FormatSize(w.SizeBytes)}, {"chunks", fmt.Sprint(w.Chunks)},
-				{"read", ids.FormatSize(w.Read)}, {"written", ids.FormatSize(w.Written)}, {"since", units.Dash(w.Base)}, {"snapshot", w.Snapshot}})
+				{"read", ids.FormatSize(w.Read)}, {"written", ids.FormatSize(w.Written)}, {"since", units.Dash(w.Base)}, {"snapshot", w.Snapshot}, {"cluster id", units.Dash(w.ClusterID)}})
 		},
 	})
 }

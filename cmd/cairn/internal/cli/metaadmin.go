@@ -224,6 +224,9 @@ func checkBackup(file, name string) (err error) {
 		return err
 	}
 	fmt.Printf("%s: whole; cluster %s, %s, command %d, state hash %s\n", name, h.Cluster, h.Time.Format(time.RFC3339), h.Index, h.Hash)
+	if h.ClusterUUID != "" {
+		command.Say("cluster id: %s", h.ClusterUUID)
+	}
 	if len(h.Members) > 0 {
 		command.Say("metadata nodes: %s", memberNames(h))
 	}

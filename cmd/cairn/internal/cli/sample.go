@@ -43,7 +43,7 @@ func configCommand() *cobra.Command {
 			return nil
 		},
 	}
-	check.Flags().BoolVar(&here, "here", false, "fail also when this machine cannot run it: addresses it does not have, stores larger than its disk")
+	check.Flags().BoolVar(&here, "here", false, "fail also when this machine cannot run it: addresses it does not have, disks that are missing, foreign or too small")
 	c := &cobra.Command{Use: "config", Short: "Configuration files of daemons"}
 	c.AddCommand(sampleCommand(), newConfigCommand(), check, &cobra.Command{
 		Use:   "key FILE",

@@ -257,7 +257,7 @@ func dumpText(r *store.Report) error {
 	if r.Clean {
 		end = "was closed in order"
 	}
-	if err := output.Table(nil, [][]string{{"store", r.ID}, {"cluster", units.Dash(r.Cluster)}, {"format", fmt.Sprintf("version %d, %s in segments of %s", r.FormatVersion, ids.FormatSize(uint64(r.SizeBytes)), ids.FormatSize(uint64(r.SegmentBytes)))},
+	if err := output.Table(nil, [][]string{{"store", r.ID}, {"cluster", units.Dash(r.Cluster)}, {"cluster id", units.Dash(r.ClusterUUID)}, {"format", fmt.Sprintf("version %d, %s in segments of %s", r.FormatVersion, ids.FormatSize(uint64(r.SizeBytes)), ids.FormatSize(uint64(r.SegmentBytes)))},
 		{"superblocks", strings.Join(r.Superblocks, " · ")}, {"incarnation", fmt.Sprintf("%d, opened %d times", r.Incarnation, r.Openings)},
 		{"end", fmt.Sprintf("it %s, under boot %s", end, units.Dash(r.BootID))}, {"log", fmt.Sprintf("up to LSN %d; whole up to %d for sure", r.LastLSN, r.DurableLSN)},
 		{"checkpoints", fmt.Sprintf("%d named in the log", len(r.Checkpoints))},

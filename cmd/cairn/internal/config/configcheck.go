@@ -7,7 +7,6 @@ import (
 	"maps"
 	"net"
 	"net/netip"
-	"os"
 	"path/filepath"
 	"reflect"
 	"slices"
@@ -20,7 +19,6 @@ import (
 	nbdserver "github.com/cairnstore/cairn/nbd/server"
 	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/netplane/topology"
-	"github.com/cairnstore/cairn/proto/ids"
 )
 
 // fileKind is one kind of configuration file.
@@ -134,26 +132,7 @@ func (c *Host) Here() []string {
 			out = append(out, "nbd_tcp: "+err.Error())
 		}
 	}
-	left := map[uint64]uint64{} // by file system: what stores that are still to be made leave free
-	for _, s := range c.Stores {
-		if _, err := os.Stat(s.Path); !errors.Is(err, os.ErrNotExist) || s.Thin {
-			continue
-		}
-		if strings.HasPrefix(s.Path, "/dev/") {
-			out = append(out, fmt.Sprintf("it has no device %s", s.Path))
-			continue
-		}
-		dir, disk, free := diskOf(s.Path)
-		if _, ok := left[disk]; ok {
-			free = left[disk]
-		}
-		size := cmp.Or(s.SizeBytes, DefaultStoreSize)
-		if size > free {
-			out = append(out, fmt.Sprintf("store %s is to have %s, and %s has %s free for it: give it a smaller size, or a larger disk", s.Path, ids.FormatSize(size), dir, ids.FormatSize(free)))
-		}
-		left[disk] = free - min(free, size)
-	}
-	return out
+	return append(out, c.DiskProblems()...)
 }
 
 // diskOf is the file system a new file would be on: a folder on it, its device, and

@@ -243,7 +243,8 @@ func storeHealth(w *Cluster, h Host, s Store) Finding {
 	f := Finding{Severity: Warning, What: fmt.Sprintf("store %s on host %s: %s", s.ID[:8], h.Name, s.State), Means: "no volume has a copy there",
 		Next: fmt.Sprintf("replace the disk, and `cairn store retire %s`: what was there is made again from the other copies", s.ID[:8])}
 	if s.State == "down" {
-		f.What = fmt.Sprintf("store %s: host %s is up and does not have it open; its log says why", s.ID[:8], h.Name)
+		f.What = fmt.Sprintf("store %s: host %s is up and does not have it open", s.ID[:8], h.Name)
+		f.Next = "connect or mount its disk, and the host opens it; if the disk is lost, " + f.Next
 	}
 	oldest := int64(0)
 	for _, v := range w.Volumes {

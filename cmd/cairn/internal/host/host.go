@@ -34,7 +34,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/keepalive"
 
-	"github.com/cairnstore/cairn/chunk/client"
 	"github.com/cairnstore/cairn/chunk/gateway"
 	chunkserver "github.com/cairnstore/cairn/chunk/server"
 	"github.com/cairnstore/cairn/chunk/vault"
@@ -303,16 +302,12 @@ func (h *Host) introduce(ctx context.Context) error {
 func forVMs(total uint64) uint64 { return total - min(max(2<<30, total/10), total/2) }
 
 func (h *Host) startGateway() error {
-	local := map[ids.StoreID]client.Submitter{}
-	for _, s := range h.stores {
-		local[s.ID()] = s
-	}
 	h.keeper = keeper.New(keeper.Config{Host: h.cfg.Name, Machines: keptVMs{h}, Migrator: migrator{h}, Meta: h.meta, Epoch: h.epoch, Look: func() { h.gw.RenewNow() }, Log: h.log})
 	var leaseCap func() time.Duration
 	if h.guard != nil {
 		leaseCap = h.guard.LeaseCap
 	}
-	h.gw = gateway.New(gateway.Config{LeaseCap: leaseCap, Host: h.cfg.Name, Cluster: h.cfg.Cluster, Meta: h.meta, Local: local, Usage: h.usage, Resized: h.resized, FillRenew: h.say, OnRenewed: h.keeper.Heard, Dialer: link.Dialer{Paths: h.paths, DSCP: h.cfg.Network.DSCP}, Keys: h.keys, Vault: h.vault,
+	h.gw = gateway.New(gateway.Config{LeaseCap: leaseCap, Host: h.cfg.Name, Cluster: h.cfg.Cluster, Meta: h.meta, Local: h.localStore, Usage: h.usage, Resized: h.resized, FillRenew: h.say, OnRenewed: h.keeper.Heard, Dialer: link.Dialer{Paths: h.paths, DSCP: h.cfg.Network.DSCP}, Keys: h.keys, Vault: h.vault,
 		OnClosed: h.closed, Users: func(name string) int { return h.nbd.Conns(name) }, Grace: h.cfg.ReplaceWait, Views: filepath.Join(h.cfg.Dir, "views.json"), Alone: true, Retries: h.retries, Log: h.log})
 	h.keys.OnUnknown(h.gw.RenewNow)
 	return h.serveNBD()
