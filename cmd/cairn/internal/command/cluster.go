@@ -35,6 +35,8 @@ const GiveUp = 4500 * time.Millisecond
 // Cluster is what every command of an admin knows: which cluster.
 type Cluster struct {
 	Dir, Meta string
+
+	login *admin.Login // of the last session; nil: none
 }
 
 func (c *Cluster) LocalDir() string {
@@ -101,6 +103,7 @@ func (c *Cluster) Connect() (*admin.Session, error) {
 		if err != nil {
 			return nil, err
 		}
+		c.login = l
 		return NewSession(l.Meta, l.Keys, GiveUp), nil
 	}
 	addrs, err := c.Addrs()
@@ -138,7 +141,12 @@ func (c *Cluster) With(ctx context.Context, wait time.Duration, f func(ctx conte
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, s.Meta.Close()) }()
+	defer func() {
+		if err := c.login.Remember(s.Meta.Addresses()); err != nil {
+			Say("the new addresses of the metadata nodes are not saved in your login: %v", err)
+		}
+		err = errors.Join(err, s.Meta.Close())
+	}()
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	return f(ctx, s)

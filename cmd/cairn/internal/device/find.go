@@ -20,11 +20,12 @@ import (
 // How long a gateway is tried before another one gets the volume. One whose process was
 // killed alone is back sooner than that in most cases, and has the volume still.
 const (
-	dialWait   = 3 * time.Second        // a connection, its handshake included
-	aliveWait  = 5 * time.Second        // for an answer of a host's process, if no other says that it is late
-	aliveLeast = 250 * time.Millisecond // more than another host's
-	attachWait = 12 * time.Second       // an attach elsewhere: longer than a lease
-	stayFor    = 150 * time.Millisecond // with a gateway that cannot be reached
+	dialWait       = 3 * time.Second        // a connection, its handshake included
+	aliveWait      = 5 * time.Second        // for an answer of a host's process, if no other says that it is late
+	aliveLeast     = 250 * time.Millisecond // more than another host's
+	attachWait     = 12 * time.Second       // an attach elsewhere: longer than a lease
+	attachBackoffs = 3                      // how often that doubles while attaches time out
+	stayFor        = 150 * time.Millisecond // with a gateway that cannot be reached
 )
 
 // gateways finds the one that serves a volume for a client, or gives it another.
@@ -40,6 +41,7 @@ type gateways struct {
 	lost  time.Time              // when it could not be reached first; zero: it can
 	tried []string               // hosts that could not serve it since
 	fresh bool                   // nobody had the volume before; set by first
+	slow  int                    // attaches in a row that timed out; ≤ attachBackoffs
 }
 
 // first attaches the volume, where it is not attached for anybody.
@@ -187,11 +189,15 @@ func (g *gateways) attach(ctx context.Context, h *pb.Host, r *pb.AttachVolumeReq
 	if !lives {
 		return nil, status.Errorf(status.Unavailable, "host %s does not answer", h.Name)
 	}
-	actx, cancel = context.WithTimeout(ctx, attachWait)
+	actx, cancel = context.WithTimeout(ctx, attachWait<<g.slow)
 	defer cancel()
 	if _, err := metaclient.CallHost(actx, g.meta, h, pb.HostControlClient.AttachVolume, r); err != nil {
+		if actx.Err() != nil || status.Of(err) == status.Timeout {
+			g.slow = min(g.slow+1, attachBackoffs)
+		}
 		return nil, err
 	}
+	g.slow = 0
 	return g.open(ctx, h)
 }
 
