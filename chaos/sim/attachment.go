@@ -14,21 +14,22 @@ import (
 // attachment is one attached volume: an engine and what carries out its
 // actions.
 type attachment struct {
-	g        *gateway
-	epoch    uint32
-	id       ids.VolumeID
-	e        *volume.Engine
-	peers    []*peer // by replica
-	client   *client
-	side     *cloneSession                              // that uses a clone, instead of a client
-	view     *view                                      // of a snapshot, instead of a client
-	cuts     map[*volume.Freeze]func(volume.FreezeNews) // who hears of a cut
-	dead     bool                                       // its process is gone, or it was closed
-	ended    bool                                       // its engine has
-	served   bool                                       // it has served
-	lease    time.Duration                              // of reads, by the gateway's clock, until then
-	rekeying bool                                       // its header is being changed
-	ring     *cipher.Ring                               // the checker's, of an encrypted volume
+	g          *gateway
+	epoch      uint32
+	id         ids.VolumeID
+	e          *volume.Engine
+	peers      []*peer // by replica
+	client     *client
+	side       *cloneSession                              // that uses a clone, instead of a client
+	view       *view                                      // of a snapshot, instead of a client
+	cuts       map[*volume.Freeze]func(volume.FreezeNews) // who hears of a cut
+	dead       bool                                       // its process is gone, or it was closed
+	ended      bool                                       // its engine has
+	served     bool                                       // it has served
+	lease      time.Duration                              // of reads, by the gateway's clock, until then
+	rekeying   bool                                       // its header is being changed
+	ring       *cipher.Ring                               // the checker's, of an encrypted volume
+	clearBelow ids.Version                                // it began plain: older writes may leave in clear
 
 	links   []volume.LinkAction // not carried out; bounded as chunk/gateway's
 	linking bool

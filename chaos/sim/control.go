@@ -38,7 +38,7 @@ func (w *world) boot() {
 		cpus = vmsOnHost
 	}
 	for _, n := range w.nodes {
-		b.do(&pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: n.host, DataAddr: n.host + ":1", Cpus: cpus, KeepsTags: true, Wraps: map[string]string{secretName: "1"}}}}}, func() {
+		b.do(&pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: n.host, DataAddr: n.host + ":1", Cpus: cpus, KeepsTags: true, Wraps: map[string]string{secretNames[0]: "1", secretNames[1]: "1"}}}}}, func() {
 			n.start()
 			hosts++
 		})
@@ -49,8 +49,8 @@ func (w *world) boot() {
 		return
 	}
 	make := &pb.CreateVolume{Name: volumeName, SizeBytes: volumeBytes, Replicas: uint32(w.shape.replicas), ChunkBytes: chunkBytes}
-	if w.secrets != nil {
-		make.WrappedBy = secretName
+	if w.secrets != nil && !w.secrets.beginsPlain() {
+		make.WrappedBy = secretNames[0]
 	}
 	b.do(&pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: make}}, func() { ready = true })
 	if !w.runUntil(time.Minute, func() bool { return ready }) {

@@ -32,10 +32,15 @@ type written struct {
 }
 
 const (
-	secretName  = "sim" // of the key that wraps the volume's
 	headerWait  = 30 * time.Second
 	unlockPause = 200 * ms
 )
+
+// secretNames are the keys that may wrap the volume's.
+var secretNames = [...]string{"sim", "other"}
+
+// beginsPlain reports whether the volume is encrypted by its first rekey.
+func (s *secrets) beginsPlain() bool { return s.w.cfg.Seed%12 == 11 }
 
 func newSecrets(w *world) *secrets {
 	return &secrets{w: w, rng: rand.New(rand.NewPCG(w.cfg.Seed, 4)), pads: map[[16]byte]written{}}
@@ -48,6 +53,7 @@ func (a *attachment) unlock(wrappedBy string) {
 		return
 	}
 	o := a.opener()
+	o.Plain = state.VolumeByID(w.meta.kv, uint64(a.id)).GetWasPlain()
 	row := o.NewRow(ids.MakeVersion(ids.Epoch(a.epoch), 0))
 	w.spawn(a.g.later, func() {
 		for !a.dead && a.e.State() != volume.Ended {
@@ -62,6 +68,7 @@ func (a *attachment) unlock(wrappedBy string) {
 			if status.Of(err) == status.Fenced && !a.dead && a.e.State() != volume.Ended {
 				w.violate("P4", "epoch %d has two writers: %v", a.epoch, err)
 			}
+			a.step(&volume.Locked{Why: err.Error(), NoRoom: status.Of(err) == status.NoSpace})
 			if !w.sleep(unlockPause) {
 				return
 			}
@@ -71,7 +78,11 @@ func (a *attachment) unlock(wrappedBy string) {
 
 func (a *attachment) openKeys(o *cipher.Opener, wrappedBy string, row *cipher.Row) (_ *volume.Keys, err error) {
 	keys := &volume.Keys{Origins: map[ids.VolumeID]*cipher.Ring{}}
-	for _, s := range a.e.Sealed() {
+	o.Readable = func(own *cipher.Ring) {
+		a.checkNamed(own)
+		a.step(&volume.Keys{Own: own, Origins: keys.Origins, Pending: true})
+	}
+	for _, s := range slices.Backward(a.e.Sealed()) {
 		if s.Origin == 0 {
 			keys.Own, err = o.Own(s.Volume, wrappedBy, row)
 		} else {
@@ -92,38 +103,6 @@ func (a *attachment) opener() *cipher.Opener {
 	}}
 }
 
-// rekeys gives the volume a new key now and then, as chunk/gateway does.
-func (s *secrets) rekeys() {
-	s.w.after(time.Duration(2000+s.rng.IntN(20_000))*ms, func() {
-		if s.w.load.over() {
-			return
-		}
-		s.rekeys()
-		if a := s.w.boss.serving(); a != nil && a.g.pausedUntil <= s.w.now {
-			s.w.spawn(a.g.later, a.rekey)
-		}
-	})
-}
-
-func (a *attachment) rekey() {
-	if a.rekeying {
-		return
-	}
-	a.rekeying = true
-	defer func() { a.rekeying = false }()
-	w, o, from := a.g.w, a.opener(), a.e.Ahead()
-	ring, err := o.Renew(a.id, secretName, o.NewRow(from))
-	if err != nil || a.dead || !a.e.Renew(ring, from) {
-		return
-	}
-	a.ring = ring.Clone()
-	w.note(a.g.name, "rekeyed", from.String, uint64(from))
-	w.stats.Rekeyed++
-	for _, win := range windows {
-		a.step(&volume.Submit{Ops: []*volume.Op{{Kind: volume.OpRenew, Off: win.first * ids.BlockSize, Len: win.count * ids.BlockSize, User: func(status.Kind) {}}}})
-	}
-}
-
 // simHeader has an engine read and write headers while the world goes on.
 type simHeader struct{ a *attachment }
 
@@ -140,14 +119,35 @@ func (h simHeader) WriteHeader(off uint64, b []byte) error {
 func (h simHeader) do(op *volume.Op, off uint64) error {
 	a, k := h.a, status.Unavailable
 	op.Header, op.Off, op.Len = true, uint64(ids.HeaderChunk)*chunkBytes+off, uint64(len(op.Data))
-	a.g.w.await(headerWait, func(answer func()) {
+	h.wait(func(done func()) {
 		op.User = func(got status.Kind) {
 			k = got
-			a.g.later(0, answer)
+			done()
 		}
 		a.step(&volume.Submit{Ops: []*volume.Op{op}})
 	})
 	return status.New(k, "the header cannot be read or written")
+}
+
+// over reports whether the attachment, or the run, has ended.
+func (h simHeader) over() bool {
+	return h.a.dead || h.a.e.State() == volume.Ended || h.a.g.w.running.over
+}
+
+// wait begins something, and has the running process wait until that is done or all is over.
+func (h simHeader) wait(begin func(done func())) {
+	var wake func()
+	for done := false; !done && !h.over(); {
+		h.a.g.w.await(headerWait, func(answer func()) {
+			first := wake == nil
+			if wake = answer; first {
+				begin(func() {
+					done = true
+					h.a.g.later(0, wake)
+				})
+			}
+		})
+	}
 }
 
 // simVault turns bytes around, slowly, and not always.
@@ -157,7 +157,7 @@ type simVault struct{ w *world }
 func (v simVault) Wrap(name string, key []byte) ([]byte, error) { return v.Unwrap(name, key) }
 
 // Unwrap implements cipher.Vault.
-func (v simVault) Unwrap(_ string, b []byte) ([]byte, error) {
+func (v simVault) Unwrap(name string, b []byte) ([]byte, error) {
 	if r := v.w.secrets.rng; r.IntN(4) == 0 {
 		v.w.sleep(time.Duration(r.IntN(300)) * ms)
 		if r.IntN(4) == 0 {
@@ -166,7 +166,7 @@ func (v simVault) Unwrap(_ string, b []byte) ([]byte, error) {
 	}
 	b = slices.Clone(b)
 	for i := range b {
-		b[i] ^= 0x5a
+		b[i] ^= name[0]
 	}
 	return b, nil
 }
@@ -179,6 +179,9 @@ func (s *secrets) leaves(a *attachment, q *wire.Request) {
 		return
 	}
 	if q.Tags == nil {
+		if !a.e.Encrypts() || q.Version < a.clearBelow {
+			return
+		}
 		if c := state.ChunkAt(s.w.meta.kv, uint64(q.Volume), uint32(ids.HeaderChunk)); c == nil || c.Id != uint64(q.Chunk) {
 			s.w.violate("encryption", "blocks %d+%d of chunk %d of volume %d leave in clear", q.Block, q.Count, q.Chunk, q.Volume)
 		}

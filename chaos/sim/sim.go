@@ -18,6 +18,7 @@
 //	meta.go      the metadata service: one log, leaders that come and go
 //	gc.go        stores forget what chunk/gc says
 //	full.go      stores without room
+//	rekey.go     new keys, also interrupted ones: header, writer and metadata agree
 //	secrets.go   encrypted volumes: no key is used twice for one nonce
 //	session.go   its client: numbers, retries, unknown outcomes
 //	control.go   the operator: somebody has the volume attached, always
@@ -87,6 +88,7 @@ type Stats struct {
 	Shown                                 int // answers of snapshots
 	Backups, Resized, TailOps             int // lists of what differs; sizes changed; operations on what came by that
 	Sealed, Rekeyed                       int // blocks that left encrypted, again and again; new keys of the volume
+	RekeysCut                             int // rekeys that were interrupted on purpose
 	Virtual                               time.Duration
 	Faults                                map[Kind]int
 	Pairs                                 map[[2]Kind]int // a fault that began while another was not over

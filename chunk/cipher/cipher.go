@@ -47,6 +47,7 @@ type Ring struct {
 	plain  ids.Version       // blocks below it may be plain
 	rows   []Row             // by rising From
 	aeads  []cipher.AEAD     // of each row; nil: not made yet
+	by     []string          // see WrappedBy
 	at     int               // the row that was used last
 
 	nonce [12]byte
@@ -56,7 +57,7 @@ type Ring struct {
 
 // NewRing returns the ring of a volume whose keys are open. The rows may be in any order.
 func NewRing(volume ids.VolumeID, h *Header, keys map[uint32][]byte) (*Ring, error) {
-	r := &Ring{volume: volume, keys: keys, plain: h.PlainBelow}
+	r := &Ring{volume: volume, keys: keys, plain: h.PlainBelow, by: h.WrappedBy()}
 	for _, row := range h.Rows {
 		if err := r.Add(row); err != nil {
 			return nil, err
@@ -88,7 +89,19 @@ func (r *Ring) Add(row Row) error {
 
 // Clone returns a ring with the same keys, for somebody else.
 func (r *Ring) Clone() *Ring {
-	return &Ring{volume: r.volume, keys: r.keys, plain: r.plain, rows: slices.Clone(r.rows), aeads: make([]cipher.AEAD, len(r.rows))}
+	return &Ring{volume: r.volume, keys: r.keys, plain: r.plain, by: r.by, rows: slices.Clone(r.rows), aeads: make([]cipher.AEAD, len(r.rows))}
+}
+
+// WrappedBy is Header.WrappedBy of the header that the ring was made of.
+func (r *Ring) WrappedBy() []string { return r.by }
+
+// KeyFrom is the version from which the newest key is in use. Older blocks have an older key,
+// or none.
+func (r *Ring) KeyFrom() (from ids.Version) {
+	for i := len(r.rows) - 1; i >= 0 && r.rows[i].Key == r.rows[len(r.rows)-1].Key; i-- {
+		from = r.rows[i].From
+	}
+	return from
 }
 
 // aead returns the cipher of a version; nil if no writer of it is known.
@@ -105,14 +118,18 @@ func (r *Ring) aead(v ids.Version) cipher.AEAD {
 		}
 		r.at = i - 1
 	}
-	row := &r.rows[r.at]
-	if row.From.Epoch() != v.Epoch() {
+	return r.aeadOf(r.at, v)
+}
+
+// aeadOf returns the cipher of row i; nil unless that is a row of the version's epoch.
+func (r *Ring) aeadOf(i int, v ids.Version) cipher.AEAD {
+	if i < 0 || r.rows[i].From.Epoch() != v.Epoch() {
 		return nil
 	}
-	if r.aeads[r.at] == nil {
-		r.aeads[r.at] = row.aead(r.volume, r.keys[row.Key])
+	if r.aeads[i] == nil {
+		r.aeads[i] = r.rows[i].aead(r.volume, r.keys[r.rows[i].Key])
 	}
-	return r.aeads[r.at]
+	return r.aeads[i]
 }
 
 // aead derives a writer's key.
@@ -178,8 +195,14 @@ func (r *Ring) Open(c ids.ChunkID, at ids.Block, v ids.Version, tag *wire.Tag, b
 	}
 	copy(r.buf[copy(r.buf[:], b[:ids.BlockSize]):], tag[:])
 	r.name(c, at, v)
-	_, err := a.Open(b[:0], r.nonce[:], r.buf[:], r.about[:])
-	return err == nil
+	// After an interrupted rekey, an older program went on with an earlier row of its epoch.
+	for i := r.at; a != nil; a = r.aeadOf(i, v) {
+		if _, err := a.Open(b[:0], r.nonce[:], r.buf[:], r.about[:]); err == nil {
+			return true
+		}
+		i--
+	}
+	return false
 }
 
 // Knows reports whether the writer of a version has a row.

@@ -2,6 +2,7 @@ package cipher
 
 import (
 	"cmp"
+	"slices"
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
@@ -12,7 +13,9 @@ import (
 //
 //  1. The header is read.
 //  2. The vault opens the keys in it. A new volume has none: its first writer makes one.
-//  3. This writer's row is added, and made durable. Only then may anything be encrypted.
+//     From here on the volume can be read.
+//  3. Damaged or outdated blocks of the header are rewritten. This writer's row is added,
+//     and made durable. Only then may anything be encrypted.
 //
 // It may be tried again after any error, with the same row.
 
@@ -36,6 +39,10 @@ type Opener struct {
 	Random func([]byte)
 	Bytes  uint64 // room for a header: the size of a chunk
 	Plain  bool   // the volume was not encrypted from the beginning
+
+	// Readable is called by Own, before it writes, with a ring that lacks the writer's row; may
+	// be nil.
+	Readable func(*Ring)
 }
 
 // NewRow draws the row of a writer from a version on.
@@ -48,21 +55,26 @@ func (o *Opener) NewRow(from ids.Version) *Row {
 // Own returns the ring of the volume itself, with row in it. wrappedBy names the key that
 // wraps those of a new volume.
 func (o *Opener) Own(volume ids.VolumeID, wrappedBy string, row *Row) (*Ring, error) {
-	h, err := o.read(0)
-	if err == nil && h == nil {
-		h, err = o.make(wrappedBy, row)
-	}
+	s, err := o.open(volume)
 	if err != nil {
 		return nil, err
 	}
-	keys, err := o.unwrap(h)
-	if err != nil {
-		return nil, err
+	if len(s.header.Keys) == 0 { // nothing was ever written to it, or all of it is plain
+		if o.Plain {
+			s.header.PlainBelow = row.From
+		}
+		if err := s.addKey(wrappedBy); err != nil {
+			return nil, err
+		}
 	}
-	if err := o.add(h, row); err != nil {
-		return nil, err
+	if o.Readable != nil {
+		ring, err := s.ring()
+		if err != nil {
+			return nil, err
+		}
+		o.Readable(ring)
 	}
-	return NewRing(volume, h, keys)
+	return s.commit(row)
 }
 
 // Origin returns the ring of what the volume is a clone of. One that was not encrypted when
@@ -79,7 +91,7 @@ func (o *Opener) Origin(volume ids.VolumeID, origin int) (*Ring, error) {
 	if err != nil {
 		return nil, err
 	}
-	return NewRing(volume, h, keys)
+	return (&session{volume: volume, header: h, keys: keys}).ring()
 }
 
 // unwrap opens the keys of a header. One that is wrapped in several ways needs one of them.
@@ -100,66 +112,101 @@ func (o *Opener) unwrap(h *Header) (map[uint32][]byte, error) {
 			return nil, refused
 		}
 	}
-	return keys, nil
+	return keys, h.unchain(keys)
 }
 
-// make gives a new volume its first key. Nothing was ever written to it, or all of it is
-// plain: whoever encrypts has added his row before.
-func (o *Opener) make(wrappedBy string, row *Row) (*Header, error) {
-	h := &Header{Version: HeaderVersion}
-	if o.Plain {
-		h.PlainBelow = row.From
+// Look returns the header of the volume itself as it is, with its keys wrapped; nil: there is
+// none.
+func (o *Opener) Look() (*Header, error) { return o.read(0) }
+
+// read reads a header; nil: there is none.
+func (o *Opener) read(origin int) (*Header, error) { return o.blocks(origin).header() }
+
+// session is the volume's own header with its keys open, while its writer changes it.
+type session struct {
+	opener *Opener
+	volume ids.VolumeID
+	blocks *blocks
+	header *Header
+	keys   map[uint32][]byte
+}
+
+// open reads and opens the volume's own header. One that does not exist has no keys.
+func (o *Opener) open(volume ids.VolumeID) (_ *session, err error) {
+	s := &session{opener: o, volume: volume, blocks: o.blocks(0)}
+	if s.header, err = s.blocks.header(); err != nil {
+		return nil, err
 	}
-	return h, o.addKey(h, map[uint32][]byte{}, wrappedBy)
+	if s.header == nil {
+		s.header = &Header{Version: 1}
+	}
+	s.keys, err = o.unwrap(s.header)
+	return s, err
 }
 
-// addKey draws one more key for a header, and has all of them wrapped by the same.
-func (o *Opener) addKey(h *Header, keys map[uint32][]byte, wrappedBy string) error {
-	n := h.Last() + 1
-	keys[n] = make([]byte, KeyBytes)
-	o.Random(keys[n])
+func (s *session) ring() (*Ring, error) {
+	r, err := NewRing(s.volume, s.header, s.keys)
+	if err == nil && r.plain.Counter() > 0 {
+		// After an interrupted rekey, an older program went on in clear until its epoch ended.
+		r.plain = ids.MakeVersion(r.plain.Epoch(), ids.MaxCounter)
+	}
+	return r, err
+}
+
+// addKey draws one more key, and has all of them wrapped by the key of one name. It writes
+// nothing.
+func (s *session) addKey(wrappedBy string) error {
+	h, n := s.header, s.header.Last()+1
+	s.keys[n] = make([]byte, KeyBytes)
+	s.opener.Random(s.keys[n])
 	h.Keys = nil
-	for i := uint32(1); i <= n; i++ {
-		wrapped, err := o.Vault.Wrap(wrappedBy, keys[i])
+	for i := n; i > 0; i-- {
+		wrapped, err := s.opener.Vault.Wrap(wrappedBy, s.keys[i])
 		if err != nil {
 			return err
 		}
-		h.Keys = append(h.Keys, Wrapped{Number: i, By: wrappedBy, Data: wrapped})
+		h.Keys = slices.Insert(h.Keys, 0, Wrapped{Number: i, By: wrappedBy, Data: wrapped})
+		if _, err := h.EncodeKeys(); err != nil && i == n {
+			return err
+		} else if err != nil || h.Version == chained {
+			h.chain(s.keys)
+			break
+		}
 	}
-	b, err := h.EncodeKeys()
-	if err != nil {
-		return err
-	}
-	return o.Access.WriteHeader(0, b)
+	return nil
 }
 
-// Renew gives a volume that its writer serves a new key, which counts from the row's version
-// on, and returns the ring with it. A plain volume is encrypted from there on.
-func (o *Opener) Renew(volume ids.VolumeID, wrappedBy string, row *Row) (*Ring, error) {
-	h, err := o.read(0)
+// commit writes the header with a writer's row in it, and returns the ring. After an error it
+// may be called again with the same row.
+func (s *session) commit(row *Row) (*Ring, error) {
+	h := s.header
+	if err := s.add(row); err != nil {
+		return nil, err
+	}
+	keys, err := h.EncodeKeys()
 	if err != nil {
 		return nil, err
 	}
-	if h == nil {
-		h = &Header{Version: HeaderVersion, PlainBelow: row.From}
+	if !s.blocks.has(0, keys) { // links, then keys, then the row
+		if err := s.blocks.putRows(h.table[:len(h.table)-1]); err != nil {
+			return nil, err
+		}
 	}
-	keys, err := o.unwrap(h)
-	if err != nil {
+	if err := s.blocks.putKeys(keys); err != nil {
 		return nil, err
 	}
-	if err := o.addKey(h, keys, wrappedBy); err != nil {
+	h.spare = nil
+	if err := s.blocks.putRows(h.table); err != nil {
 		return nil, err
 	}
-	if err := o.add(h, row); err != nil {
-		return nil, err
-	}
-	return NewRing(volume, h, keys)
+	return s.ring()
 }
 
-// add writes down what a writer's key comes from.
-func (o *Opener) add(h *Header, row *Row) error {
+// add enters a writer's row, for the newest key.
+func (s *session) add(row *Row) error {
+	h := s.header
 	for _, r := range h.Rows {
-		if r.From == row.From && r.Salt == row.Salt { // written by an earlier try
+		if r.From == row.From && r.Salt == row.Salt { // added by an earlier try
 			row.Key = r.Key
 			return nil
 		}
@@ -167,49 +214,18 @@ func (o *Opener) add(h *Header, row *Row) error {
 			return status.Errorf(status.Fenced, "another writer has written at epoch %d", r.From.Epoch())
 		}
 	}
-	row.Key = h.Last()
-	off := rowAt(len(h.Rows))
-	if off+rowBytes > o.Bytes {
-		return status.Errorf(status.TooBig, "it was attached %d times, and its header has no room for more: copy it to a new volume", len(h.Rows))
+	if err := s.checkRoom(); err != nil {
+		return err
 	}
-	h.Rows = append(h.Rows, *row)
-	return o.Access.WriteHeader(off, encodeRow(row))
+	row.Key = h.Last()
+	h.Rows, h.table = append(h.Rows, *row), append(h.table, *row)
+	return nil
 }
 
-// Look returns the header of the volume itself as it is, with its keys wrapped; nil: there is
-// none.
-func (o *Opener) Look() (*Header, error) { return o.read(0) }
-
-// readBytes is how much of the rows is read at a time.
-const readBytes = 64 << 10
-
-// read reads a header; nil: there is none.
-func (o *Opener) read(origin int) (h *Header, err error) {
-	for i := range KeyBlocks { // the second is for when nobody has the first
-		b := make([]byte, ids.BlockSize)
-		if err = o.Access.ReadHeader(origin, uint64(i*ids.BlockSize), b); err == nil {
-			h, err = DecodeKeys(b)
-		}
-		if err == nil {
-			break
-		}
+// checkRoom refuses a header that cannot take another row.
+func (s *session) checkRoom() error {
+	if rowAt(len(s.header.table))+rowBytes > s.opener.Bytes {
+		return status.Errorf(status.TooBig, "it was attached %d times, and its header has no room for more: copy it to a new volume", len(s.header.Rows))
 	}
-	if err != nil || h == nil {
-		return nil, err
-	}
-	more := true
-	for off := uint64(KeyBlocks * ids.BlockSize); more && off < o.Bytes; off += readBytes {
-		b := make([]byte, min(readBytes, o.Bytes-off))
-		if err := o.Access.ReadHeader(origin, off, b); err != nil {
-			return nil, err
-		}
-		for ; more && len(b) > 0; b = b[ids.BlockSize:] {
-			var rows []Row
-			if rows, more, err = decodeRows(b[:ids.BlockSize]); err != nil {
-				return nil, err
-			}
-			h.Rows = append(h.Rows, rows...)
-		}
-	}
-	return h, nil
+	return nil
 }

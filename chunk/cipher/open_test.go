@@ -20,8 +20,10 @@ type headers struct {
 }
 
 func (h *headers) ReadHeader(_ int, off uint64, b []byte) error {
-	if h.lost[off] {
-		return status.New(status.IO, "no good copy")
+	for at := range h.lost {
+		if at >= off && at < off+uint64(len(b)) {
+			return status.New(status.IO, "no good copy")
+		}
 	}
 	copy(b, h.b[off:])
 	return nil
@@ -32,6 +34,7 @@ func (h *headers) WriteHeader(off uint64, b []byte) error {
 		return errors.New("the power went")
 	}
 	h.left--
+	delete(h.lost, off)
 	copy(h.b[off:], b)
 	return nil
 }
@@ -75,7 +78,7 @@ func TestEachEpochAddsItsRow(t *testing.T) {
 		h.left = int(e) % 3 // it dies, or tries again
 		if _, err := o.Own(1, "k", row); err != nil && int(e) <= most {
 			h.left = -1
-			if e%2 == 0 {
+			if at := rowAt(int(e) - 1); e%2 == 0 && !bytes.Equal(h.b[at:at+rowBytes], encodeRow(row)) { // else its epoch is taken
 				row = o.NewRow(ids.MakeVersion(e, 0))
 			}
 		}
@@ -121,7 +124,7 @@ func TestHeadersThatCannotBeRead(t *testing.T) {
 		t.Errorf("with one of two copies: %v", err)
 	}
 	before := bytes.Clone(h.b)
-	h.lost[ids.BlockSize] = true
+	h.lost[0], h.lost[ids.BlockSize] = true, true
 	if _, err := o.Own(1, "k", o.NewRow(ids.MakeVersion(3, 0))); status.Of(err) != status.IO {
 		t.Errorf("without both: %v", err)
 	}
@@ -134,8 +137,9 @@ func TestHeadersThatCannotBeRead(t *testing.T) {
 		t.Error("the header has changed")
 	}
 	h.away, h.b[KeyBlocks*ids.BlockSize+20] = false, h.b[KeyBlocks*ids.BlockSize+20]+1
+	h.b[len(h.b)/2+KeyBlocks*ids.BlockSize+20]++
 	if _, err := o.Origin(1, 1); status.Of(err) != status.Corrupt {
-		t.Errorf("with a damaged row: %v", err)
+		t.Errorf("with a row that is damaged in both copies: %v", err)
 	}
 	fresh, _ := newOpener(64 << 10)
 	if r, err := fresh.Origin(1, 1); err != nil || !r.Open(1, 1, ids.MakeVersion(5, 5), &wire.Tag{}, make([]byte, ids.BlockSize)) || r.Open(1, 1, 5, &wire.Tag{1}, make([]byte, ids.BlockSize)) {

@@ -3,12 +3,14 @@ package gateway
 import (
 	"context"
 	"crypto/rand"
+	"slices"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/cipher"
 	"github.com/cairnstore/cairn/chunk/vault"
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -58,10 +60,9 @@ const (
 	unlockMost  = 10 * time.Second
 )
 
-// unlock brings the engine its keys. It ends with the volume.
-func (v *Volume) unlock() {
+// untilEnded returns a context that ends with the volume's epoch.
+func (v *Volume) untilEnded() (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(v.ctx)
-	defer cancel()
 	go func() {
 		select {
 		case <-v.ended:
@@ -69,13 +70,29 @@ func (v *Volume) unlock() {
 		}
 		cancel()
 	}()
+	return ctx, cancel
+}
+
+// unlock brings the engine its keys. It ends with the volume. vol is what the metadata said at
+// the attach.
+func (v *Volume) unlock(vol *pb.Volume) {
+	ctx, cancel := v.untilEnded()
+	defer cancel()
 	o := v.opener(ctx)
+	v.mu.Lock()
+	unrecorded := vol.WrappedBy != "" && !vol.WasPlain && v.engine.NeverEncrypted()
+	v.mu.Unlock()
+	o.Plain = vol.WasPlain || unrecorded
 	row := o.NewRow(ids.MakeVersion(v.epoch, 0))
-	for pause := unlockRetry; ctx.Err() == nil; pause = min(2*pause, unlockMost) {
-		keys, err := v.openKeys(o, row)
+	for pause, told := unlockRetry, ""; ctx.Err() == nil; pause = min(2*pause, unlockMost) {
+		keys, err := v.openKeys(o, vol.WrappedBy, row)
 		switch {
 		case err == nil:
 			v.step(keys)
+			if keys.Own != nil && (unrecorded || !slices.Equal(keys.Own.WrappedBy(), append([]string{vol.WrappedBy}, vol.OtherKeys...))) {
+				v.keys.differs.Store(true)
+				v.reconcileKeys(vol)
+			}
 			return
 		case ctx.Err() != nil:
 			return
@@ -85,11 +102,17 @@ func (v *Volume) unlock() {
 			return
 		}
 		err = status.Errorf(status.Of(err), "volume %s cannot be opened: %w", v.name, err)
-		v.g.log.Warn("encrypted volume not opened", "volume", v.name, "err", err)
-		v.step(&volume.Locked{Why: err.Error()})
-		if v.locked.err == nil {
+		v.step(&volume.Locked{Why: err.Error(), NoRoom: status.Of(err) == status.NoSpace || status.Of(err) == status.TooBig})
+		if err.Error() != told {
+			v.g.log.Warn("encrypted volume not opened for writing", "volume", v.name, "err", err)
+		}
+		if told = err.Error(); v.refused() == nil { // it serves, and writes work soon after a trim
+			pause = unlockRetry
+		} else if v.locked.err == nil {
 			v.locked.err = err
 			close(v.locked.refused)
+			v.keys.differs.Store(true) // it may need a key that the metadata does not name
+			v.reconcileKeys(vol)
 		}
 		select {
 		case <-time.After(pause):
@@ -99,20 +122,21 @@ func (v *Volume) unlock() {
 }
 
 func (v *Volume) opener(ctx context.Context) *cipher.Opener {
-	return &cipher.Opener{Access: header{v, ctx}, Vault: opened{v.g.cfg.Vault, ctx}, Bytes: v.chunkBytes, Plain: v.wasPlain,
+	return &cipher.Opener{Access: header{v, ctx}, Vault: opened{v.g.cfg.Vault, ctx}, Bytes: v.chunkBytes,
 		Random: func(b []byte) { _, _ = rand.Read(b) }} // it never fails
 }
 
-// openKeys opens the headers of the volume and of all it reads through.
-func (v *Volume) openKeys(o *cipher.Opener, row *cipher.Row) (*volume.Keys, error) {
+// openKeys opens the headers of all that the volume reads through, and then its own.
+func (v *Volume) openKeys(o *cipher.Opener, wrappedBy string, row *cipher.Row) (*volume.Keys, error) {
 	v.mu.Lock()
 	sealed := v.engine.Sealed()
 	v.mu.Unlock()
 	keys := &volume.Keys{Origins: map[ids.VolumeID]*cipher.Ring{}}
-	for _, s := range sealed {
+	o.Readable = func(own *cipher.Ring) { v.step(&volume.Keys{Own: own, Origins: keys.Origins, Pending: true}) }
+	for _, s := range slices.Backward(sealed) {
 		var err error
 		if s.Origin == 0 {
-			keys.Own, err = o.Own(s.Volume, v.wrappedBy, row)
+			keys.Own, err = o.Own(s.Volume, wrappedBy, row)
 		} else {
 			keys.Origins[s.Volume], err = o.Origin(s.Volume, s.Origin)
 		}

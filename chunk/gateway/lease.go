@@ -97,6 +97,9 @@ func (g *Gateway) renew() (lease time.Duration, err error) {
 	for _, name := range rep.Part {
 		g.part(name)
 	}
+	for _, name := range rep.Rekey {
+		g.resumeRekey(name)
+	}
 	g.detachIdle()
 	if g.cfg.OnRenewed != nil {
 		g.cfg.OnRenewed(rep)
@@ -114,6 +117,7 @@ func (g *Gateway) renew() (lease time.Duration, err error) {
 			if v.missedCut(pv) {
 				behind = append(behind, v)
 			}
+			v.reconcileKeys(pv)
 			if pv.Parting && !pv.Maintenance {
 				g.part(v.name)
 			}

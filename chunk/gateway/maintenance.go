@@ -76,6 +76,7 @@ func (g *Gateway) repair(name string) error {
 		v.step(&volume.Hints{Moves: hints.Wishes})
 	}
 	g.log.Info("repairing a volume that is not attached", "volume", name, "epoch", v.epoch)
+	v.verifyKeys(ctx)
 	for ctx.Err() == nil {
 		select {
 		case <-v.ended: // somebody has attached it

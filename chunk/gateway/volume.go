@@ -29,9 +29,7 @@ type Volume struct {
 	epoch ids.Epoch
 
 	chunkBytes uint64
-	wrappedBy  string // name of the key that wraps its own; "": it is not encrypted
-	wasPlain   bool   // when it was written to first
-	clone      bool   // it reads through an origin
+	clone      bool // it reads through an origin
 	outside    outside
 	heat       placement.Meter
 	troubled   troubled
@@ -43,7 +41,7 @@ type Volume struct {
 	wg     sync.WaitGroup
 
 	shrinking sync.Mutex // held by the one shrink there may be
-	rekeying  sync.Mutex // held by the one that changes the header: two would lose each other's key
+	keys      keyWork
 	locked    locked
 	holding
 
@@ -70,7 +68,7 @@ type Volume struct {
 }
 
 func newVolume(g *Gateway, vol *pb.Volume, cfg volume.Config, snapshot string, grants *granted) (*Volume, error) {
-	v := &Volume{g: g, name: vol.Name, id: ids.VolumeID(vol.Id), epoch: ids.Epoch(vol.Epoch), chunkBytes: vol.ChunkBytes, wrappedBy: vol.WrappedBy, wasPlain: vol.WasPlain, ended: make(chan struct{}),
+	v := &Volume{g: g, name: vol.Name, id: ids.VolumeID(vol.Id), epoch: ids.Epoch(vol.Epoch), chunkBytes: vol.ChunkBytes, ended: make(chan struct{}),
 		clone: vol.Origin != nil, outside: outside{client: vol.Client, began: linux.SinceBoot(), told: vol.Unleased},
 		freezes: map[*volume.Freeze]chan volume.FreezeNews{}, snapshot: snapshot, grants: grants, holding: holding{noted: vol.Borrowed}}
 	v.outside.unleased.Store(vol.Client != "")
@@ -94,7 +92,7 @@ func newVolume(g *Gateway, vol *pb.Volume, cfg volume.Config, snapshot string, g
 	v.perform(a)
 	if sealed {
 		v.locked.refused = make(chan struct{})
-		v.wg.Go(v.unlock)
+		v.wg.Go(func() { v.unlock(vol) })
 	}
 	return v, nil
 }
@@ -282,14 +280,11 @@ func (v *Volume) callMeta(c *volume.MetaCall) {
 // refresh brings the volume as metadata knows it, with its map if chunks were
 // cut out of it.
 func (v *Volume) refresh(ctx context.Context) error {
-	rep, err := v.g.cfg.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volume{Volume: fmt.Sprintf("id:%d", v.id)}})
+	vol, err := v.recorded(ctx)
 	if err != nil {
 		return err
 	}
-	if len(rep.Volumes) != 1 {
-		return status.Errorf(status.NotFound, "metadata does not know volume %s any more", v.name)
-	}
-	news := &volume.Refresh{Volume: rep.Volumes[0]}
+	news := &volume.Refresh{Volume: vol}
 	v.mu.Lock()
 	cut := news.Volume.Cuts != v.engine.Cuts()
 	v.mu.Unlock()

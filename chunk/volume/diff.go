@@ -54,6 +54,7 @@ type List struct {
 	Index  ids.ChunkIndex
 	Layers []ids.LayerID // any of these
 	Chain  []ids.LayerID // what a read looks through, newest first: decides what is zero
+	Below  ids.Version   // only blocks of older versions; 0: all
 	User   any           // the shell's
 }
 
@@ -152,6 +153,9 @@ func (l *listing) take(es []wire.Entry) {
 
 func (l *listing) runs() (out []BlockRun) {
 	for _, b := range slices.Sorted(maps.Keys(l.entries)) {
+		if l.ev.Below != 0 && l.entries[b].Version >= l.ev.Below {
+			continue
+		}
 		zero := l.entries[b].Kind == wire.EntryZero
 		if k := len(out); k > 0 && out[k-1].First+ids.Block(out[k-1].Count) == b && out[k-1].Zero == zero {
 			out[k-1].Count++

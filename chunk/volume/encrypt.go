@@ -15,7 +15,8 @@ import (
 //     and only those on the header go on (Op.Header).
 //  2. The shell reads the header, has the keys in it opened, adds the row of this epoch,
 //     flushes, and brings the rings (Keys). Those of origins are read through the layers
-//     that a clone, or a view of a snapshot, shows.
+//     that a clone, or a view of a snapshot, shows. If there is no room for the row, the
+//     volume serves without it: everything works but writes of data, which end with NoSpace.
 //  3. A write is encrypted once, when it gets its version. The ciphertext is the job's until
 //     the last answer, so that whoever is sent the write later gets the same bytes: two
 //     contents under one nonce would give both away.
@@ -35,6 +36,9 @@ type crypt struct {
 	ring    *cipher.Ring                  // of the volume's own blocks; nil: they are plain, or it is locked
 	origins map[ids.VolumeID]*cipher.Ring // of what it reads through
 	unnamed bool                          // blocks are encrypted that are plain by the metadata
+	pending *Keys                         // that lack this epoch's row, while it is being written
+	noRow   bool                          // it serves with those
+	renewAt ids.Version                   // a new key may count from here on, and no data is written there until it is known; 0: none
 	free    []*ciphertext                 // ≤ freeTexts
 }
 
@@ -53,10 +57,14 @@ const (
 type Keys struct {
 	Own     *cipher.Ring // nil: its own blocks are plain
 	Origins map[ids.VolumeID]*cipher.Ring
+	Pending bool // Own lacks the row of this epoch: they are used only if there is no room for that
 }
 
 // Locked says why Keys do not come; they may yet.
-type Locked struct{ Why string }
+type Locked struct {
+	Why    string
+	NoRoom bool // the row of this epoch cannot be written
+}
 
 func (*Keys) event()   {}
 func (*Locked) event() {}
@@ -73,32 +81,114 @@ func (e *Engine) needsKeys() bool {
 
 // unlock lets clients' operations go on.
 func (e *Engine) unlock(k *Keys) {
+	if k.Pending {
+		e.crypt.pending = k
+		return
+	}
 	e.crypt.ring, e.crypt.origins, e.crypt.locked, e.crypt.why = k.Own, k.Origins, false, ""
+	e.crypt.pending, e.crypt.noRow = nil, false
 	if e.state == Serving {
 		e.admitAll(e.waiting.takeAll())
 	}
 }
 
+// keysRefused notes why the keys have not come.
+func (e *Engine) keysRefused(ev *Locked) {
+	if e.crypt.why = ev.Why; ev.NoRoom {
+		e.serveWithoutRow()
+	}
+}
+
+// serveWithoutRow unlocks a volume whose header has no room for this epoch's row. Reads need
+// none, and trims make room.
+func (e *Engine) serveWithoutRow() {
+	k := e.crypt.pending
+	if k == nil || !e.crypt.locked {
+		return
+	}
+	e.crypt.ring, e.crypt.origins, e.crypt.locked, e.crypt.noRow = k.Own, k.Origins, false, true
+	if e.state == Serving {
+		e.admitAll(e.waiting.takeAll())
+	}
+}
+
+// hasKey reports whether the header says how a job is to be written at the next version. If
+// not, the job ends, or is issued again later.
+func (e *Engine) hasKey(j *job) bool {
+	switch {
+	case !e.crypt.noRow && e.crypt.renewAt == 0 || j.zero() || j.op.Header:
+		return true
+	case e.crypt.noRow:
+		e.finish(j, status.NoSpace)
+		return false
+	case ids.MakeVersion(e.epoch, e.counter+1) >= e.crypt.renewAt:
+		e.full.unsent = append(e.full.unsent, j)
+		return false
+	}
+	return true
+}
+
 // Locked reports whether an engine needs keys, and has none.
 func (e *Engine) Locked() bool { return e.crypt.locked }
 
-// renewAhead is how many writes may begin until a new key is in the header: more than a
-// volume does in a minute.
-const renewAhead = 1 << 26
+// renewAhead is how many writes may begin while a new key is written to the header. Further
+// ones wait for it.
+const renewAhead = 1 << 16
 
-// Ahead is a version that no write has for a while: from there on a new key can count.
-func (e *Engine) Ahead() ids.Version { return ids.MakeVersion(e.epoch, e.counter+renewAhead) }
+// MayRenew says why the volume cannot get a new key now; nil: it can.
+func (e *Engine) MayRenew() error {
+	switch {
+	case e.crypt.unnamed:
+		return status.New(status.Conflict, WhyUnnamed)
+	case e.State() != Serving:
+		return status.Errorf(status.Unavailable, "it is %s: try again", e.State())
+	case e.crypt.noRow:
+		return status.New(status.NoSpace, "there is no room to write its header: free some space first")
+	case e.counter >= ids.MaxCounter-2*renewAhead:
+		return status.New(status.Unavailable, "the versions of its epoch are used up: attach it again")
+	case slices.ContainsFunc(e.replicas, func(r *replica) bool { return r.required() && !r.tags }):
+		return status.New(status.Unavailable, "one of its stores has not answered yet, or "+noTags)
+	}
+	return nil
+}
+
+// Ahead reserves a version from which a new key can count. Until Renew or CancelRenew, no data
+// is written at that version or above: whatever reaches the header meanwhile stays true.
+func (e *Engine) Ahead() ids.Version {
+	if e.crypt.renewAt == 0 {
+		e.crypt.renewAt = ids.MakeVersion(e.epoch, min(e.counter+renewAhead, ids.MaxCounter))
+	}
+	return e.crypt.renewAt
+}
+
+// CancelRenew gives up the version that Ahead has reserved. Nothing in the header may name it.
+func (e *Engine) CancelRenew() { e.crypt.renewAt = 0 }
 
 // Renew has what is written from now on encrypted with the key that a ring has from a
-// version on, which Ahead has given. The volume may have been plain. false: it cannot be, or
-// it is too late.
+// version on, which Ahead has reserved. The volume may have been plain. false: the epoch has
+// ended, and the next writer finds the key in the header.
 func (e *Engine) Renew(ring *cipher.Ring, from ids.Version) bool {
-	if e.state != Serving || e.crypt.locked || ids.MakeVersion(e.epoch, e.counter) >= from ||
-		slices.ContainsFunc(e.replicas, func(r *replica) bool { return r.required() && !r.tags }) {
-		return false
+	must(from == e.crypt.renewAt, "a new key is to count from a version that was not reserved")
+	e.crypt.on, e.crypt.ring, e.crypt.renewAt, e.counter = true, ring, 0, max(e.counter, from.Counter()-1)
+	return e.state != Ended
+}
+
+// Encrypts reports whether this engine treats the volume as encrypted.
+func (e *Engine) Encrypts() bool { return e.crypt.on }
+
+// KeyFrom is the version from which the newest key is in use; 0: the volume is plain, or cannot
+// be written yet.
+func (e *Engine) KeyFrom() ids.Version {
+	if e.crypt.ring == nil || e.crypt.noRow {
+		return 0
 	}
-	e.crypt.on, e.crypt.ring, e.counter = true, ring, from.Counter()-1
-	return true
+	return e.crypt.ring.KeyFrom()
+}
+
+// NeverEncrypted reports whether the volume has chunks and no header, so that all its data is
+// plain whatever the metadata says.
+func (e *Engine) NeverEncrypted() bool {
+	return e.chunks.at(ids.HeaderChunk) == nil && len(e.Chunks()) > 0
 }
 
 // Oldest is the version of the oldest write in flight, or ids.MaxVersion.
@@ -208,6 +298,14 @@ func tagged(es []wire.Entry) bool {
 func (e *Engine) keepsTags(r *replica, sealed *wire.Reply) bool {
 	r.tags = sealed.Flags&wire.FlagTags != 0
 	return r.tags || !e.crypt.on
+}
+
+// layersOf says which layers a read looks through.
+func (e *Engine) layersOf(op *Op) (head ids.LayerID, chain []ids.LayerID) {
+	if op.Frozen {
+		return op.Layer, chainOf(e.layers.all, op.Layer)
+	}
+	return e.layers.top, e.layers.chain
 }
 
 // viewHeader reads the header of an origin, which shows nothing of the next one.

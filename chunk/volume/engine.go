@@ -303,7 +303,7 @@ func (e *Engine) Step(now time.Duration, ev Event, out *Out) {
 	case *Keys:
 		e.unlock(ev)
 	case *Locked:
-		e.crypt.why = ev.Why
+		e.keysRefused(ev)
 	case *Freeze:
 		e.beginFreeze(ev)
 	case *Release:

@@ -3,6 +3,7 @@ package volume
 import (
 	"time"
 
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
@@ -36,6 +37,10 @@ type Op struct {
 	// volume itself or, to be read, of its Origin-th origin.
 	Header bool
 	Origin int
+	// Frozen makes a read of the volume's own header show it as of Layer, a snapshot. It ends
+	// with NotFound if the snapshot has gone, or its layers have changed meanwhile.
+	Frozen bool
+	Layer  ids.LayerID
 	Off    uint64 // bytes
 	Len    uint64 // bytes
 	Data   []byte // Write: payload. Read: Len bytes to fill

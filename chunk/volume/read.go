@@ -82,7 +82,8 @@ func (e *Engine) sendRead(rd *read) {
 		}
 		return
 	}
-	rd.req = wire.Request{Kind: wire.Read, Chunk: rd.c.id, Layer: e.layers.top, Chain: e.layers.chain, Block: rd.first, Count: rd.count}
+	head, chain := e.layersOf(rd.op)
+	rd.req = wire.Request{Kind: wire.Read, Chunk: rd.c.id, Layer: head, Chain: chain, Block: rd.first, Count: rd.count}
 	if rd.states() {
 		rd.req.Flags = wire.FlagEntries | wire.FlagNoData
 	} else if !best.local || rd.bad != 0 || len(e.origins) > 0 || e.encrypted(rd.c) {
@@ -146,6 +147,10 @@ func (e *Engine) readReply(r *replica, rd *read, pos int, rep *wire.Reply) {
 			return
 		}
 	case status.NotFound:
+		if rd.op.Frozen {
+			e.readDone(rd, nil, k)
+			return
+		}
 		if e.layersMoved(rd) {
 			return
 		}

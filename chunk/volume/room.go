@@ -91,7 +91,7 @@ func (e *Engine) findRoom(j *job) bool {
 		e.call(r, q, func(rep *wire.Reply) {
 			// One that cannot say, because its connection went or its layers have moved,
 			// is sent the write: it is taken.
-			if rep.Status == status.OK && r.space.room > e.needs(top, rep.Entries) {
+			if rep.Status == status.OK && r.space.room > e.needs(j, top, rep.Entries) {
 				s.lacking = append(s.lacking, r)
 			}
 			if s.left--; s.left == 0 && e.state != Ended {
@@ -102,9 +102,14 @@ func (e *Engine) findRoom(j *job) bool {
 	return false
 }
 
-// needs says what room a store must have to take a write of blocks that it has so.
-func (e *Engine) needs(top ids.LayerID, es []wire.Entry) wire.Room {
+// needs says what room a store must have to take a write of blocks that it has so. The
+// few blocks of a header come out of the reserve for writes under way: overwriting an
+// encrypted volume depends on them.
+func (e *Engine) needs(j *job, top ids.LayerID, es []wire.Entry) wire.Room {
 	need := wire.RoomInPlace
+	if j.op.Header {
+		return need
+	}
 	for i := range es {
 		switch {
 		case es[i].Kind == wire.EntryHole || es[i].Kind == wire.EntryZero:
@@ -165,7 +170,7 @@ func (e *Engine) crowded(r *replica) bool {
 
 // fullState holds the writes that wait for room. Bounded by the operations in flight.
 type fullState struct {
-	unsent []*job        // for the exclusion of a store that alone has none
+	unsent []*job        // for the exclusion of a store that alone has none, or for a new key
 	jobs   []*job        // sent to a store that had none
 	at     time.Duration // they were sent last
 }
@@ -223,6 +228,9 @@ func (e *Engine) retryFull() {
 		e.issue(j)
 	}
 	for _, j := range slices.Clone(e.full.jobs) {
+		if j.op.Header && e.now-j.startedAt >= 2*spacePatience {
+			e.serveWithoutRow()
+		}
 		if lacking := j.need &^ j.have; e.now-j.startedAt >= spacePatience && lacking != 0 && lacking&(lacking-1) == 0 {
 			r := j.c.replicas[bits.TrailingZeros16(lacking)]
 			if r.sealed && j.sent&lacking == 0 && e.mayExclude([]*replica{r}) {

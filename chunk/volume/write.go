@@ -197,7 +197,7 @@ func (e *Engine) issue(j *job) {
 		e.end("the epoch's versions are used up; attach again")
 		return
 	}
-	if !e.findRoom(j) {
+	if !e.hasKey(j) || !e.findRoom(j) {
 		return
 	}
 	j.merging = false

@@ -23,6 +23,7 @@ type maintenance struct {
 type asking struct {
 	host string
 	at   time.Duration
+	keys bool // it was only asked to verify keys, or to finish a rekey
 }
 
 // has reports whether a host was asked to repair a volume, and not long ago.
@@ -39,12 +40,13 @@ const (
 	maintainAgain  = 30 * time.Second
 )
 
-// find names volumes for a host to repair, and clones to copy from another tenant's. held
+// find names volumes for a host to repair or to verify the keys of, clones to copy from another
+// tenant's, and rekeys to finish. held
 // says whether a maintenance session's epoch is alive, hinted whether placement wants
 // anything of a volume.
-func (m *maintenance) find(kv state.KV, host string, now time.Duration, held func(*pb.Volume) bool, hinted func(uint64) bool) (repair, part []string) {
+func (m *maintenance) find(kv state.KV, host string, now time.Duration, held func(*pb.Volume) bool, hinted func(uint64) bool) (repair, part, rekey []string) {
 	if state.TakesNothing(state.HostByName(kv, host)) {
-		return nil, nil
+		return nil, nil, nil
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -60,21 +62,29 @@ func (m *maintenance) find(kv state.KV, host string, now time.Duration, held fun
 		last, ok := m.asked[v.Id]
 		idle := v.HolderSession == "" || v.Maintenance && !held(v)
 		parts := v.Parting && state.MayOpen(kv, v, host)
+		open := idle && v.DeletedUnixNs == 0
+		repairs := open && hasGood(v, host) && (state.NeedsMaintenance(kv, v) || hinted(v.Id))
+		verifies := open && v.KeysUnverified && v.RestoredUnixNs == 0 && hasGood(v, host)
+		rekeys := open && v.Rekeying && v.RestoredUnixNs == 0 && state.MayOpen(kv, v, host)
 		switch {
-		case !idle || v.DeletedUnixNs > 0 || !parts && (!hasGood(v, host) || !state.NeedsMaintenance(kv, v) && !hinted(v.Id)):
-			if ok && now-last.at >= maintainAgain {
+		case !open || !parts && !repairs && !verifies && !rekeys:
+			if ok && (now-last.at >= maintainAgain || last.keys && !v.KeysUnverified && !v.Rekeying) {
 				delete(m.asked, v.Id)
 			}
-		case len(repair)+len(part) < maintainAsked && (!ok || now-last.at >= maintainAgain):
-			m.asked[v.Id] = asking{host, now}
-			if parts { // whoever copies it has it to write, and repairs it too
+		case len(repair)+len(part)+len(rekey) < maintainAsked && (!ok || now-last.at >= maintainAgain):
+			ask := asking{host: host, at: now}
+			switch {
+			case parts: // whoever copies it has it to write, and repairs it too
 				part = append(part, v.Name)
-			} else {
-				repair = append(repair, v.Name)
+			case rekeys && !(repairs && last.keys): // they take turns: either may be stuck
+				rekey, ask.keys = append(rekey, v.Name), true
+			default:
+				repair, ask.keys = append(repair, v.Name), !repairs
 			}
+			m.asked[v.Id] = ask
 		}
 	}
-	return repair, part
+	return repair, part, rekey
 }
 
 // hasGood reports whether a host has a member that is in sync.

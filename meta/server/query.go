@@ -215,7 +215,7 @@ func (t *term) answer(kv state.KV, req *pb.QueryRequest, rep *pb.QueryReply) (ro
 		if v == nil {
 			return nil, state.NoVolume(q.Volume)
 		}
-		rep.Volumes = []*pb.Volume{state.Leaving(kv, v)}
+		rep.Volumes = []*pb.Volume{state.WithOriginKeys(kv, state.Leaving(kv, v))}
 		switch {
 		case req.WithRuns:
 			rows = append(rows, state.RunRows(v.Id))

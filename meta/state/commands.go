@@ -125,6 +125,14 @@ func (a *apply) doVolume(cmd *pb.Command) (*pb.Result, error) {
 		return a.moveChunks(op.MoveChunks)
 	case *pb.Command_SetReplicas:
 		return a.setReplicas(op.SetReplicas)
+	case *pb.Command_BeginRekey:
+		if FormatOf(a.kv) >= keysFormat { // until then it is unknown, as to an older node
+			return a.beginRekey(op.BeginRekey)
+		}
+	case *pb.Command_RecordKeys:
+		if FormatOf(a.kv) >= keysFormat {
+			return a.recordKeys(op.RecordKeys)
+		}
 	case *pb.Command_HandOver:
 		return a.handOver(op.HandOver)
 	case *pb.Command_LendVolume:

@@ -67,18 +67,7 @@ func (a *apply) checkOpens(v *pb.Volume, host string, repair bool) error {
 }
 
 // keysOf names the keys that a reader of a volume needs, those of its origins too.
-func keysOf(kv KV, v *pb.Volume) (names []string) {
-	add := func(v *pb.Volume) {
-		if k := v.GetWrappedBy(); k != "" && !slices.Contains(names, k) {
-			names = append(names, k)
-		}
-	}
-	add(v)
-	for _, o := range ancestors(kv, v) {
-		add(VolumeByID(kv, o.VolumeId))
-	}
-	return names
-}
+func keysOf(kv KV, v *pb.Volume) []string { return union(ownKeys(v), originKeys(kv, v)...) }
 
 // KeysOfDisks names the keys that a VM's host needs, in order.
 func KeysOfDisks(kv KV, vm *pb.VM) (names []string) {

@@ -149,7 +149,11 @@ func (a *apply) followsHosts(name, recorded string) bool {
 
 // keyInUse reports whether a volume, deleted or not, needs a key of a name. O(volumes).
 func keyInUse(kv KV, name string) bool {
-	return slices.ContainsFunc(all[pb.Volume](kv, key(tVolume), nil, 0), func(v *pb.Volume) bool { return slices.Contains(keysOf(kv, v), name) })
+	return slices.ContainsFunc(all[pb.Volume](kv, key(tVolume), nil, 0), func(v *pb.Volume) bool {
+		return slices.Contains(keysOf(kv, v), name) || slices.ContainsFunc(v.Layers, func(l *pb.Layer) bool {
+			return l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && slices.Contains(l.Keys, name)
+		})
+	})
 }
 
 // markWrongKeys brings Host.WrongKeys of all hosts up to date.

@@ -51,6 +51,8 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 		}
 	}
 	switch cmd.Op.(type) {
+	case *pb.Command_BeginRekey, *pb.Command_RecordKeys:
+		return keysFormat
 	case *pb.Command_RecoverVolume, *pb.Command_MarkStores, *pb.Command_BeginEpoch, *pb.Command_LoseHost, *pb.Command_NameWitnesses, *pb.Command_LoseWitnesses:
 		return 6
 	case *pb.Command_Housekeeping:
@@ -112,6 +114,9 @@ func (a *apply) raiseFormat(to uint32) {
 		}
 		if now < fingerprintFormat && to >= fingerprintFormat {
 			a.migrateFingerprints()
+		}
+		if now < keysFormat && to >= keysFormat {
+			a.doubtAllKeys()
 		}
 		a.kv.Set(formatKey, put64(uint64(to)))
 		a.event("state version %d is in use: a metadata node whose program knows only %d starts no more", to, now)

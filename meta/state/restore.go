@@ -157,6 +157,7 @@ func (a *apply) trustVolume(op *pb.TrustVolume) (*pb.Result, error) {
 			return nil, err
 		}
 		a.skipLayers(v)
+		a.doubtKeys(v)
 		a.event("volume %s: vouched for after a restore of the metadata", v.Name)
 	}
 	v.RestoredUnixNs, v.Recovered = 0, nil

@@ -17,11 +17,12 @@ type Looker interface {
 // Rows is a run of rows for one field of a pb.QueryReply, taken from the state piece
 // by piece: a table may have many more than fit into memory, or into one message.
 type Rows struct {
-	prefix []byte
-	field  protowire.Number
-	keep   func(row []byte) bool // nil: all
-	origin *pb.OriginState       // the rows are its chunks; nil: they stand by themselves
-	tenant string                // only its volumes and VMs; "": all
+	prefix   []byte
+	field    protowire.Number
+	keep     func(row []byte) bool          // nil: all
+	complete func(kv KV, row []byte) []byte // adds what only answers have; nil: nothing
+	origin   *pb.OriginState                // the rows are its chunks; nil: they stand by themselves
+	tenant   string                         // only its volumes and VMs; "": all
 
 	assess func(KV, *pb.Volume) *pb.VolumeHealth // adds to each row of a volume; nil: nothing
 
@@ -53,10 +54,16 @@ const rowsLooked = 16_384
 // VolumeRows are the volumes that are there, or else the deleted ones; holder "": of
 // any host.
 func VolumeRows(deleted bool, holder string) *Rows {
+	var v *pb.Volume // of the row that was looked at last
 	return &Rows{prefix: key(tVolume), field: rowVolumes, keep: func(row []byte) bool {
-		v := &pb.Volume{}
+		v = &pb.Volume{}
 		decode(row, v)
 		return v.DeletedUnixNs > 0 == deleted && (holder == "" || v.HolderHost == holder)
+	}, complete: func(kv KV, row []byte) []byte {
+		if v.Origin == nil {
+			return row
+		}
+		return encode(WithOriginKeys(kv, v))
 	}}
 }
 
@@ -145,6 +152,9 @@ func (r *Rows) Next(kv KV, out []byte, most int) (_ []byte, more bool) {
 			into = r.run.add(into, row)
 		} else if row == nil { // not theirs
 		} else if r.keep == nil || r.keep(row) {
+			if r.complete != nil {
+				row = r.complete(kv, row)
+			}
 			into = protowire.AppendBytes(protowire.AppendTag(into, field, protowire.BytesType), r.assessed(kv, row))
 		}
 		return true

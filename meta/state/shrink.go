@@ -103,6 +103,9 @@ func (a *apply) undoShrink(op *pb.UndoShrink) (*pb.Result, error) {
 	if err := a.checkMore(old, v); err != nil {
 		return nil, err
 	}
+	if v.WasPlain { // a rekey does not reach what is cut off
+		a.doubtKeys(v)
+	}
 	v.Revision++
 	put(a.kv, key(tVolume, v.Id), v)
 	a.event("volume %s has its %s again", v.Name, ids.FormatSize(v.SizeBytes))

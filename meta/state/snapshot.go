@@ -72,6 +72,7 @@ func (a *apply) prepareSnapshot(op *pb.PrepareSnapshot) (*pb.Result, error) {
 	if err := a.growLayer(v, op.Current); err != nil {
 		return nil, err
 	}
+	a.keysPrepared(v)
 	put(a.kv, key(tVolume, v.Id), v)
 	return &pb.Result{Volume: v}, nil
 }
@@ -106,6 +107,7 @@ func (a *apply) nameSnapshots(op *pb.NameSnapshots) (*pb.Result, error) {
 		l.State, l.Name, l.CreatedUnixNs, l.SizeBytes = pb.LayerState_LAYER_STATE_SNAPSHOT, op.Name, a.now, c.SizeBytes
 		l.OverCut = FormatOf(a.kv) >= 6 && (v.ShrunkFrom > 0 || v.SizeBytes > c.SizeBytes) // it may just have been undone
 		a.markMembers(v, c.Marks)
+		a.keysNamed(v, l)
 		res.Volumes, names = append(res.Volumes, v), append(names, v.Name)
 	}
 	for _, v := range res.Volumes {
@@ -185,6 +187,7 @@ func (a *apply) rollbackVolume(op *pb.RollbackVolume) (*pb.Result, error) {
 		return nil, err
 	}
 	giveUpOpen(v)
+	a.keysRolledBack(v, l)
 	v.SizeBytes = l.SizeBytes
 	v.Revision++ // sizes of one revision only grow
 	put(a.kv, key(tVolume, v.Id), v)

@@ -67,12 +67,9 @@ func (a *apply) updateVolume(op *pb.UpdateVolume) (*pb.Result, error) {
 		}
 	}
 	if op.WrappedBy != "" {
-		if err := a.checkKeeps(op.WrappedBy); err != nil {
+		if err := a.rewrap(v, op.WrappedBy); err != nil {
 			return nil, err
 		}
-		v.WasPlain = v.WasPlain || v.WrappedBy == "" && v.ChunkCount > 0
-		v.WrappedBy = op.WrappedBy
-		a.event("volume %s: encrypted with a new key, which key %s wraps", v.Name, v.WrappedBy)
 	}
 	v.Tags = tags
 	if op.Qos != nil {

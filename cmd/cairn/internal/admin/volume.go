@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -9,7 +8,6 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/store"
-	"github.com/cairnstore/cairn/chunk/vault"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	metaclient "github.com/cairnstore/cairn/meta/client"
@@ -141,24 +139,6 @@ func (s *Session) Shrink(ctx context.Context, v *pb.Volume, r *pb.ShrinkVolumeRe
 	return err
 }
 
-// Rekey has a volume's gateway encrypt it anew. Metadata hears of the key first: it may
-// only go where that is.
-func (s *Session) Rekey(ctx context.Context, name, key string) error {
-	v, err := s.Meta.Volume(ctx, name)
-	if err != nil {
-		return err
-	}
-	key = cmp.Or(key, v.WrappedBy, vault.Default)
-	if key != v.WrappedBy {
-		if err := s.Do(ctx, &pb.Command{Op: &pb.Command_UpdateVolume{UpdateVolume: &pb.UpdateVolume{Volume: name, WrappedBy: key}}}); err != nil {
-			return err
-		}
-	}
-	return s.WhileAttached(ctx, name, func(host string) error {
-		return metaclient.TellHost(ctx, s.Meta, host, pb.HostControlClient.RekeyVolume, &pb.RekeyRequest{Volume: name, WrappedBy: key})
-	})
-}
-
 // partedTries bounds how often it is tried to remove a clone that a host copies.
 const partedTries = 10
 
@@ -181,7 +161,7 @@ func (s *Session) Remove(ctx context.Context, name string, keep time.Duration, f
 			res, err = s.Meta.Do(ctx, op)
 		}
 	}
-	for try := 1; v.Parting && status.Of(err) == status.Held && try < partedTries; try++ { // a host copies it, and may just have begun, or ended
+	for try := 1; (v.Parting || v.Rekeying) && status.Of(err) == status.Held && try < partedTries; try++ { // a host copies it, and may just have begun, or ended
 		var now *pb.Volume
 		if now, err = s.Meta.Volume(ctx, name); err == nil && now.Borrowed {
 			err = s.DetachBy(ctx, name, false) // refused if a command works on it too

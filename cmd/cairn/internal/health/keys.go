@@ -15,8 +15,8 @@ import (
 func keyHealth(w *Cluster) (out []Finding) {
 	used := map[string][]string{}
 	for _, v := range w.Volumes {
-		if v.Key != "" {
-			used[v.Key] = append(used[v.Key], v.Name)
+		for _, k := range v.Keys {
+			used[k.Name] = append(used[k.Name], v.Name)
 		}
 	}
 	names := slices.Collect(maps.Keys(used))
@@ -38,7 +38,7 @@ func keyHealth(w *Cluster) (out []Finding) {
 			out = append(out, f)
 		}
 	}
-	return out
+	return append(out, encryptionHealth(w)...)
 }
 
 // keyFindings compares the keys that the hosts have under one name.

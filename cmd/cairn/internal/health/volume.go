@@ -78,6 +78,12 @@ type Volume struct {
 	Shrunk   uint64            `json:"shrunkFromBytes,omitempty"`
 	UndoTill string            `json:"undoUntil,omitempty"`
 
+	Keys           []KeyUse `json:"requiredKeys,omitempty"`         // every wrapping key that it, its snapshots or its origins need
+	KeysUnverified bool     `json:"keysUnverified,omitempty"`       // Keys is yet to be compared with the headers
+	Rekeying       bool     `json:"rekeying,omitempty"`             // a rekey has not rewritten every block yet
+	PartlyPlain    bool     `json:"partlyUnencrypted,omitempty"`    // it has a key, and blocks from before that
+	PlainSnapshots []string `json:"unencryptedSnapshots,omitempty"` // of an encrypted volume
+
 	Recovered *Recovered `json:"recovered,omitempty"` // until `cairn volume trust`
 
 	lost    uint64   `json:"-"`                // chunks without a copy in sync, as its gateway says
@@ -91,7 +97,8 @@ type Volume struct {
 }
 
 func (w *Volume) Admin(v *pb.Volume) {
-	w.Tenant, w.Tags, w.Thick, w.Shrunk, w.Key, w.Closed = v.Tenant, v.Tags, v.Thick, v.ShrunkFrom, v.WrappedBy, v.RestoredUnixNs > 0
+	w.Tenant, w.Tags, w.Thick, w.Shrunk, w.Closed = v.Tenant, v.Tags, v.Thick, v.ShrunkFrom, v.RestoredUnixNs > 0
+	w.noteKeys(v)
 	w.Client, w.Unleased = v.Client, v.Unleased
 	w.Health, w.HealthReason, w.assessed = v.Health.GetState(), v.Health.GetReason(), v.Health
 	if q := v.Qos; q != nil {
@@ -123,7 +130,7 @@ func (w *Volume) AdminRows() (rows [][]string) {
 		rows = append(rows, []string{"space", "set aside (thick)"})
 	}
 	if w.Key != "" {
-		rows = append(rows, []string{"encrypted", "with a key that key " + w.Key + " wraps"})
+		rows = append(rows, []string{"encrypted", w.encryptionText()})
 	}
 	if q := w.Qos; q != nil {
 		rows = append(rows, []string{"bounds", fmt.Sprintf("at most %d IOPS, %s/s, with bursts of %v; at least %d IOPS, %s/s (0: none)", q.IOPS, ids.FormatSize(q.Bandwidth), burstOf(q), q.MinIOPS, ids.FormatSize(q.MinBandwidth))})

@@ -92,6 +92,11 @@ func (c *control) FlattenVolume(ctx context.Context, r *pb.VolumeRef) (*pb.HostR
 	return reply(c.h.gw.Flatten(ctx, r.Volume)), nil
 }
 
+// RotateVolumeKey implements pb.HostControlServer.
+func (c *control) RotateVolumeKey(ctx context.Context, r *pb.RekeyRequest) (*pb.HostReply, error) {
+	return c.RekeyVolume(ctx, r)
+}
+
 // RekeyVolume implements pb.HostControlServer.
 func (c *control) RekeyVolume(ctx context.Context, r *pb.RekeyRequest) (*pb.HostReply, error) {
 	return reply(c.h.gw.Rekey(ctx, r.Volume, r.WrappedBy)), nil

@@ -1,0 +1,107 @@
+package health
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// KeyUse is a wrapping key that a volume needs.
+type KeyUse struct {
+	Name      string   `json:"name"`
+	Volume    bool     `json:"volume,omitempty"`    // for its own current data
+	Origin    bool     `json:"origin,omitempty"`    // for what a clone reads from its origins
+	Snapshots []string `json:"snapshots,omitempty"` // for these
+}
+
+// noteKeys lists every key that a volume, its snapshots and its origins need.
+func (w *Volume) noteKeys(v *pb.Volume) {
+	w.Key, w.Rekeying, w.PartlyPlain, w.KeysUnverified = v.WrappedBy, v.Rekeying, v.PartlyPlain, v.KeysUnverified
+	w.Keys, w.PlainSnapshots = nil, nil
+	use := func(name string) *KeyUse {
+		i := slices.IndexFunc(w.Keys, func(k KeyUse) bool { return k.Name == name })
+		if i < 0 {
+			i, w.Keys = len(w.Keys), append(w.Keys, KeyUse{Name: name})
+		}
+		return &w.Keys[i]
+	}
+	if v.WrappedBy != "" {
+		for _, name := range append([]string{v.WrappedBy}, v.OtherKeys...) {
+			use(name).Volume = true
+		}
+	}
+	for _, name := range v.OriginKeys {
+		use(name).Origin = true
+	}
+	for _, l := range v.Layers {
+		if l.State != pb.LayerState_LAYER_STATE_SNAPSHOT {
+			continue
+		}
+		for _, name := range l.Keys {
+			k := use(name)
+			k.Snapshots = append(k.Snapshots, l.Name)
+		}
+		if len(l.Keys) == 0 && v.WasPlain && !v.KeysUnverified {
+			w.PlainSnapshots = append(w.PlainSnapshots, l.Name)
+		}
+	}
+}
+
+// encryptionText is what `show` says of an encrypted volume.
+func (w *Volume) encryptionText() string {
+	parts := []string{"with a key that key " + w.Key + " wraps"}
+	switch {
+	case w.PartlyPlain && w.Rekeying:
+		parts[0] = "partly, " + parts[0] + "; older blocks are being encrypted"
+	case w.PartlyPlain:
+		parts[0] = fmt.Sprintf("partly, %s; `cairn volume rekey %s` encrypts the older blocks", parts[0], w.Name)
+	case w.Rekeying:
+		parts = append(parts, "a rekey is in progress")
+	}
+	for _, k := range w.Keys {
+		if k.Name != w.Key {
+			parts = append(parts, fmt.Sprintf("also needs key %s (%s)", k.Name, k.users()))
+		}
+	}
+	if len(w.PlainSnapshots) > 0 {
+		parts = append(parts, "unencrypted snapshots: "+units.Some(w.PlainSnapshots))
+	}
+	if w.KeysUnverified {
+		parts = append(parts, "these names are not verified yet: do not retire any key")
+	}
+	return strings.Join(parts, "; ")
+}
+
+func (k *KeyUse) users() string {
+	var by []string
+	if k.Volume {
+		by = append(by, "until its rekey is complete")
+	}
+	if k.Origin {
+		by = append(by, "for its origin")
+	}
+	if len(k.Snapshots) > 0 {
+		by = append(by, "for snapshots: "+units.Some(k.Snapshots))
+	}
+	return strings.Join(by, ", ")
+}
+
+// encryptionHealth finds volumes with blocks that do not have their newest key.
+func encryptionHealth(w *Cluster) (out []Finding) {
+	for _, v := range w.Volumes {
+		switch {
+		case v.Rekeying:
+			out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("the rekey of volume %s is not complete", v.Name),
+				Means: "some of its blocks still have an older key, or none",
+				Next:  fmt.Sprintf("it continues automatically; if it does not finish, `cairn volume rekey %s` reports why", v.Name)})
+		case v.PartlyPlain:
+			out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("volume %s is only partly encrypted", v.Name),
+				Means: "blocks from before its encryption are stored in clear",
+				Next:  fmt.Sprintf("`cairn volume rekey %s` encrypts them", v.Name)})
+		}
+	}
+	return out
+}
