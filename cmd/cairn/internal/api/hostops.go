@@ -9,6 +9,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // JoinToken lets one new host in, within a day.
@@ -44,7 +45,7 @@ var hostOps = []op{
 		func(ctx context.Context, s *admin.Session, in away) (none, error) {
 			span, err := units.ParseSpan(in.For)
 			if err != nil {
-				return none{}, err
+				return none{}, status.Errorf(status.Invalid, "for: %w", err)
 			}
 			return none{}, s.AwayHost(ctx, in.Name, span, in.KeepVMs)
 		}),

@@ -25,6 +25,7 @@ func TestAMisspeltDryRunIsRefused(t *testing.T) {
 		b.want(400, "DELETE", "/volumes/db?"+query, nil, nil)
 	}
 	b.want(400, "POST", "/volumes/db/rename?dryRun=true", json.RawMessage(`{"name": "other"}`), nil)
+	b.want(400, "POST", "/hosts/host-1/maintenance", json.RawMessage(`{"for": "long"}`), nil)
 	b.want(400, "POST", "/logout?only=command", nil, nil)
 	b.want(200, "DELETE", "/volumes/db?only=command&keep=1h", nil, nil)
 	b.want(200, "GET", "/volumes/db?nocache=1", nil, nil)

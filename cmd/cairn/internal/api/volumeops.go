@@ -179,7 +179,7 @@ func remove(ctx context.Context, s *admin.Session, in removal) (none, error) {
 	if in.Keep != "" {
 		var err error
 		if keep, err = units.ParseSpan(in.Keep); err != nil {
-			return none{}, err
+			return none{}, status.Errorf(status.Invalid, "keep: %w", err)
 		}
 	}
 	return none{}, s.Remove(ctx, in.Name, keep, in.Force)
