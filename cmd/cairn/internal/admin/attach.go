@@ -129,7 +129,7 @@ func (s *Session) Attach(ctx context.Context, name, host string, takeover, force
 		}
 	}
 	rep, err := metaclient.OnHost(ctx, s.Meta, host, pb.HostControlClient.AttachVolume, &pb.AttachVolumeRequest{Volume: name, Takeover: takeover, Force: force})
-	return rep.GetUri(), host, err
+	return rep.GetUri(), host, holderSilent(err, v, host)
 }
 
 // HostDevice has a host make a volume that it serves a block device of its machine.

@@ -51,7 +51,7 @@ func (s *Session) borrow(ctx context.Context, name string) (*loan, error) {
 		}
 		l, err := s.borrowFrom(ctx, host, name)
 		if status.Of(err) != status.Held || ctx.Err() != nil { // else somebody has just attached it on another host
-			return l, err
+			return l, holderSilent(err, v, host)
 		}
 	}
 }

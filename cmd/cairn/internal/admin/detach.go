@@ -171,6 +171,14 @@ func (s *Session) HostLost(ctx context.Context, host, volume string, force bool)
 	}
 }
 
+// holderSilent adds the way out to the error of a call that only v's holder can serve.
+func holderSilent(err error, v *pb.Volume, asked string) error {
+	if asked != v.HolderHost || status.Of(err) != status.Unavailable {
+		return err
+	}
+	return fmt.Errorf("%w; if that host is lost, run `cairn volume detach %s` first", err, v.Name)
+}
+
 // forceDetach ends v's epoch in the metadata and fences its holder, without the help of the
 // host named lost.
 func (s *Session) forceDetach(ctx context.Context, v *pb.Volume, lost string) error {

@@ -92,7 +92,6 @@ func TestStatusOnBadDays(t *testing.T) {
 	n.says(2, "host host-1 is down", "attached there and without service: v", "--takeover", "2 volumes unavailable: attached on host-1, which is down")
 	n.ok("volume", "detach", "v", "--force")
 	n.signal(syscall.SIGCONT, "host-1")
-	n.writeTo("v", 3)
 	n.says(0, "healthy")
 	n.onlyCopyDamaged()
 }

@@ -91,7 +91,7 @@ func volumeRemove(c *command.Cluster) *cobra.Command {
 	}
 	units.SpanVar(cmd.Flags(), &keep, "keep", command.Keep, "for how long it can be had back, as 12h or 7d")
 	cmd.Flags().BoolVar(&now, "now", false, "at once and for good")
-	cmd.Flags().BoolVar(&force, "force", false, "although a client reads one of its snapshots")
+	cmd.Flags().BoolVar(&force, "force", false, "although a client reads one of its snapshots, or it is attached on a lost host")
 	return cmd
 }
 
