@@ -314,7 +314,7 @@ func (c *cluster) close() error {
 
 // environment keeps the user's own clusters and credentials away from the round.
 func (c *cluster) environment() []string {
-	return []string{"PATH=" + os.Getenv("PATH"), "HOME=" + c.dir, "TMPDIR=" + c.dir, "CAIRN_META=" + strings.Join(c.metaAddresses(), ",")}
+	return []string{"PATH=" + os.Getenv("PATH"), "GOMAXPROCS=" + os.Getenv("GOMAXPROCS"), "HOME=" + c.dir, "TMPDIR=" + c.dir, "CAIRN_META=" + strings.Join(c.metaAddresses(), ",")}
 }
 
 // commandWait bounds one command.

@@ -24,8 +24,8 @@ type command struct {
 	busy     bool // a guest may use the first volume meanwhile
 	unlisted bool // only the volume's contents tell whether it took effect
 
-	scratch string       // a file that is removed before the command runs
-	first   func() error // prepares its input
+	scratch string       // a file that is removed before the command runs, with what a killed export has left
+	first   func() error // makes that file, if it is the command's input
 
 	// then is a further check after status 0. It gets the command's standard output.
 	then func(ctx context.Context, out string) error
@@ -120,7 +120,10 @@ func (r *round) attempt(ctx context.Context, c *command, plan *Interrupt) (res r
 }
 
 func (c *command) prepare() error {
-	if err := os.RemoveAll(c.scratch); err != nil || c.first == nil {
+	if c.scratch == "" {
+		return nil
+	}
+	if err := errors.Join(os.RemoveAll(c.scratch), os.RemoveAll(c.scratch+".part")); err != nil || c.first == nil {
 		return err
 	}
 	return c.first()

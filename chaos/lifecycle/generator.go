@@ -13,6 +13,7 @@ const (
 	maxVolumes   = 4
 	maxSnapshots = 3
 	maxBackups   = 4
+	maxEvents    = 2 // of each kind: a machine event takes as long as fifty commands
 )
 
 // A generator draws the steps of one round from a seed, and from the state that they lead to.
@@ -28,15 +29,16 @@ type generator struct {
 	replicas  []string
 	interrupt float64 // the share of commands that is interrupted
 	names     int
+	events    map[string]int
 	queue     []Step
 }
 
 // essential operations are in every round.
-var essential = []string{"create", "attach", "detach", "rm", "verify"}
+var essential = []string{"create", "attach", "detach", "rm", "undelete", "verify"}
 
 func newGenerator(r *round, seed, number uint64) (*generator, Shape) {
-	g := &generator{round: r, rng: rand.New(rand.NewPCG(seed, number))}
-	shape := pick(g.rng, []Shape{{4, 3, 2, "1G"}, {4, 3, 1, "1G"}, {4, 1, 1, "1G"}, {3, 3, 2, "1G"}, {3, 1, 1, smallStore}, {3, 1, 1, "1G"}, {1, 1, 2, "1G"}})
+	g := &generator{round: r, events: map[string]int{}, rng: rand.New(rand.NewPCG(seed, number))}
+	shape := pick(g.rng, []Shape{{4, 1, 2, "1G"}, {4, 1, 1, "1G"}, {4, 1, 1, "1G"}, {3, 1, 2, "1G"}, {3, 1, 1, smallStore}, {3, 1, 1, "1G"}, {1, 1, 2, "1G"}})
 	g.keys = pick(g.rng, [][]string{{noKey}, {defaultKey, secondKey}, {noKey, defaultKey, secondKey}, {noKey, defaultKey, secondKey}})
 	g.replicas = pick(g.rng, [][]string{{"3"}, {"2", "3"}, {"1", "2", "3"}, {"1", "2", "3"}})
 	if shape.Hosts == 1 {
@@ -51,11 +53,14 @@ func newGenerator(r *round, seed, number uint64) (*generator, Shape) {
 	for _, op := range operations {
 		chance := share
 		if op.event != nil && !op.takesVolume() {
-			chance = 0.16
+			chance = 0.13
 		}
 		if op.weight > 0 && g.rng.Float64() < chance {
 			chosen = append(chosen, op.name)
 		}
+	}
+	if shape.Hosts >= 3 && (slices.Contains(chosen, "replace-meta") || g.chance(0.1)) { // three nodes cost much CPU time when idle
+		shape.Metas, chosen = 3, append(chosen, g.oneOf("meta-backup", "readdress"))
 	}
 	g.enabled = withPartners(chosen)
 	return g, shape
@@ -80,7 +85,7 @@ func withPartners(chosen []string) (enabled []*operation) {
 func (g *generator) next() Step {
 	for len(g.queue) == 0 {
 		op := g.operation()
-		if args := op.draw(g); args != nil {
+		if args := op.draw(g); args != nil && g.affords(op) {
 			g.prepare(op, args)
 			g.queue = append(g.queue, Step{op.name, args, g.interruption(op)})
 		}
@@ -90,8 +95,17 @@ func (g *generator) next() Step {
 	return step
 }
 
+// affords counts a machine event against its limit. Those that end an earlier one have none.
+func (g *generator) affords(op *operation) bool {
+	if op.event == nil || op.takesVolume() || op.after != "" {
+		return true
+	}
+	g.events[op.name]++
+	return g.events[op.name] <= maxEvents
+}
+
 func (g *generator) operation() *operation {
-	if len(g.model.volumes) == 0 && g.down == nil && !g.full {
+	if len(g.model.volumes) == 0 && !g.impaired() {
 		return operationNamed("create")
 	}
 	total := 0
@@ -163,10 +177,15 @@ func (g *generator) newVolume() string {
 
 // volume returns a usable volume that has a property, or "".
 func (g *generator) volume(has func(id string, v *volume) bool) string {
-	return g.oneOf(slices.DeleteFunc(sortedKeys(g.model.volumes), func(id string) bool {
+	return g.among(func(id string) bool {
 		v := g.usable(id)
-		return v == nil || has != nil && !has(id, v)
-	})...)
+		return v != nil && (has == nil || has(id, v))
+	})
+}
+
+// among returns any volume of the model that fits, or "".
+func (g *generator) among(fits func(id string) bool) string {
+	return g.oneOf(slices.DeleteFunc(sortedKeys(g.model.volumes), func(id string) bool { return !fits(id) })...)
 }
 
 // snapshot returns a usable volume and one of its snapshots, or "".

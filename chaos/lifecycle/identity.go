@@ -23,8 +23,10 @@ func identityEvents() []*operation {
 		{name: "reinstall", args: []argument{argHost}, commands: []string{"host token", "volume recover"}, weight: 2, event: reinstall, draw: quietHost},
 		{name: "new-cluster", args: []argument{argHost}, weight: 2, event: newCluster, draw: quietHost},
 		{name: "clone-machine", args: []argument{argHost}, weight: 2, event: cloneMachine, draw: quietHost},
-		{name: "lose-host", args: []argument{argHost}, commands: []string{"host rm"}, weight: 2, event: loseHost,
-			draw: func(g *generator) []string { return when(len(g.hosts) > 3, quietHost(g)) }},
+		{name: "lose-host", args: []argument{argHost, "detach|ban"}, commands: []string{"host rm", "host ban"}, weight: 2, event: loseHost,
+			draw: func(g *generator) []string {
+				return when(len(g.hosts) > 3 && !g.impaired(), all(g.anyHost(), g.oneOf("detach", "detach", "ban")))
+			}},
 		{name: "replace-disk", args: []argument{argHost, "new-path|same-path"}, commands: []string{"store rm", "store format"}, weight: 2, event: replaceDisk,
 			draw: func(g *generator) []string {
 				return when(!g.impaired() && (len(g.hosts) > 3 || len(g.hosts[0].disks) > 1), all(g.anyHost(), g.oneOf("new-path", "same-path")))
@@ -287,8 +289,13 @@ func loseHost(ctx context.Context, r *round, a []string) error {
 	}
 	r.machinesChanged()
 	r.forget(d)
+	if a[1] == "ban" {
+		if _, err := r.insist(ctx, "host", "ban", d.name); err != nil {
+			return err
+		}
+	}
 	for _, v := range r.byAge() {
-		if v.HolderHost == d.name && v.DeletedUnixNs == 0 {
+		if a[1] == "detach" && v.HolderHost == d.name && v.DeletedUnixNs == 0 {
 			if _, err := r.insist(ctx, "volume", "detach", v.Name, "--force"); err != nil {
 				return err
 			}

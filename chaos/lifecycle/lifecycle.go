@@ -81,6 +81,7 @@ func Run(ctx context.Context, cfg Config) (_ *Report, err error) {
 type run struct {
 	Config
 	dir string
+	looksFor rule // of the failure that is being shrunk
 
 	mu      sync.Mutex // guards the rest
 	rounds  int        // begun
@@ -113,7 +114,7 @@ type played struct {
 func (run *run) play(ctx context.Context, job, number, steps int, script *Script) *played {
 	var log strings.Builder
 	began := time.Now()
-	r := &round{cluster: &cluster{program: run.Program, dir: filepath.Join(run.dir, fmt.Sprint(job)), subnet: job + 1}, patience: run.Patience, coverage: newCoverage()}
+	r := &round{cluster: &cluster{program: run.Program, dir: filepath.Join(run.dir, fmt.Sprint(job)), subnet: job + 1}, patience: run.Patience, looksFor: run.looksFor, coverage: newCoverage()}
 	r.trace = func(format string, args ...any) {
 		fmt.Fprintf(&log, "%s %6.2fs  %s\n", time.Now().UTC().Format("15:04:05.000"), time.Since(began).Seconds(), fmt.Sprintf(format, args...))
 	}
@@ -172,6 +173,9 @@ func (run *run) record(report *Report, p *played, planned int) {
 	report.Rounds++
 	if p.err == nil {
 		fmt.Fprintf(run.Progress, "round %d: %d steps, passed\n", p.number, p.coverage.steps)
+		if run.Script != nil || run.Round > 0 {
+			fmt.Fprint(run.Progress, p.log)
+		}
 		return
 	}
 	f := &Failure{Round: p.number, Rule: string(ruleOf(p.err)), Why: p.err.Error(), Script: p.script.String(), Log: p.log, script: p.script}
@@ -196,6 +200,7 @@ func (run *run) shrinkAll(ctx context.Context, failures []*Failure) {
 			continue
 		}
 		before := len(f.script.Steps)
+		run.looksFor = rule(f.Rule)
 		shrink(f.script.Steps, run.Jobs, func() bool { return ctx.Err() == nil }, func(candidates [][]Step) []Step {
 			p := run.firstFailing(ctx, f, candidates)
 			if p == nil {

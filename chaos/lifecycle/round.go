@@ -47,6 +47,7 @@ var errSkipped = errors.New("skipped")
 type round struct {
 	*cluster
 	patience time.Duration // for anything that has to happen by itself
+	looksFor rule // while a failure is shrunk: the rule that it breaks
 	coverage *coverage
 	trace    func(format string, args ...any)
 
@@ -133,7 +134,7 @@ func (r *round) end(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := r.checkRecovered(ctx); err != nil {
+	if err := r.checkRecovered(ctx); err != nil || r.looksFor == data || r.looksFor == settings {
 		return err
 	}
 	if err := r.discard(ctx, sortedKeys(r.volumes)...); err != nil {

@@ -9,7 +9,7 @@ import (
 // volumeOperations make, attach, resize and remove volumes.
 func volumeOperations() []*operation {
 	deleted := func(g *generator) []string {
-		return all(g.oneOf(slices.DeleteFunc(sortedKeys(g.model.volumes), func(id string) bool { return !g.model.volumes[id].deleted })...))
+		return all(g.among(func(id string) bool { return g.model.volumes[id].deleted }))
 	}
 	shrunk := func(g *generator) []string {
 		return all(g.volume(func(_ string, v *volume) bool { return v.shrunkFrom > 0 }))
@@ -19,10 +19,12 @@ func volumeOperations() []*operation {
 		{name: "create", args: []argument{argNew, argSize, argCopies, argKey}, commands: []string{"volume create"}, weight: 6, calls: 3, plan: planCreate,
 			draw: func(g *generator) []string { return all(g.newVolume(), g.size(), g.oneOf(g.replicas...), g.key()) }},
 		{name: "attach", args: []argument{argVolume, argHost}, commands: []string{"volume attach"}, weight: 5, calls: 7, plan: planAttach,
-			draw: func(g *generator) []string { return all(g.oneOf(sortedKeys(g.model.volumes)...), g.host()) }},
+			draw: func(g *generator) []string { 
+				return all(g.among(func(id string) bool { return g.reachable(id) != nil }), g.host())
+			}},
 		{name: "detach", args: []argument{argVolume, "flush|force"}, commands: []string{"volume detach"}, weight: 3, calls: 4, plan: planDetach,
 			draw: func(g *generator) []string {
-				return all(g.oneOf(sortedKeys(g.model.volumes)...), g.oneOf("flush", "force"))
+				return all(g.among(func(id string) bool { return g.holder(id) != "" }), g.oneOf("flush", "force"))
 			}},
 		{name: "verify", args: []argument{argVolume, argHost}, weight: 3, event: verifyEvent,
 			draw: func(g *generator) []string { return all(g.volume(nil), g.host()) }},
