@@ -168,7 +168,6 @@ func (c *cluster) newDisk(d *daemon) string {
 func (d *daemon) keyFile(name string) string { return filepath.Join(d.dir, "keys", name) }
 func (d *daemon) configFile() string         { return filepath.Join(d.dir, d.kind+".toml") }
 func (d *daemon) logFile() string            { return filepath.Join(d.dir, "log") }
-func (d *daemon) rulesFile() string          { return filepath.Join(d.dir, "disk-rules") }
 func (d *daemon) systemDisk() string         { return filepath.Join(d.dir, "lib") }
 func (d *daemon) stateDir() string           { return filepath.Join(d.systemDisk(), d.kind) }
 
@@ -216,7 +215,7 @@ func (c *cluster) start(daemons ...*daemon) error {
 			return err
 		}
 		cmd := exec.Command(c.program, d.kind, "run", "--config", d.configFile())
-		cmd.Env, cmd.Stdout, cmd.Stderr = append(c.environment(), "CAIRN_DISK_RULES=@"+d.rulesFile()), log, log
+		cmd.Env, cmd.Stdout, cmd.Stderr = c.environment(), log, log
 		if err := errors.Join(cmd.Start(), log.Close()); err != nil {
 			return err
 		}

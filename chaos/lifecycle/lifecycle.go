@@ -80,7 +80,7 @@ func Run(ctx context.Context, cfg Config) (_ *Report, err error) {
 
 type run struct {
 	Config
-	dir string
+	dir      string
 	looksFor rule // of the failure that is being shrunk
 
 	mu      sync.Mutex // guards the rest

@@ -3,16 +3,10 @@ package lifecycle
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
 	"syscall"
-	"time"
-
-	nbdclient "github.com/cairnstore/cairn/nbd/client"
-	"github.com/cairnstore/cairn/proto/linux"
-	"github.com/cairnstore/cairn/proto/status"
 )
 
 // machineEvents are outages and reboots.
@@ -43,7 +37,7 @@ func machineEvents() []*operation {
 		}},
 		{name: "unfill", weight: 3, after: "fill", draw: func(g *generator) []string { return when(g.full, all()) },
 			event: func(ctx context.Context, r *round, _ []string) error { return r.unfill(ctx) }},
-		{name: "failed-sync", args: []argument{argHost}, weight: 2, event: failedSync, draw: quietHost},
+		{name: "failed-sync", args: []argument{argHost}, commands: []string{"store verify"}, weight: 2, event: failedSync, draw: quietHost},
 	}
 }
 
@@ -74,13 +68,8 @@ func (r *round) subject(ctx context.Context, name string) (*daemon, error) {
 // resume follows a machine event: guests go on with their volumes, all replicas return to sync,
 // and no setting has changed.
 func (r *round) resume(ctx context.Context) error {
-	if err := r.observe(ctx); err != nil {
+	if err := inOrder(ctx, r.observe, r.allGuestsWrite); err != nil {
 		return err
-	}
-	for _, id := range sortedKeys(r.model.volumes) {
-		if err := r.guestWrites(ctx, id, int(r.stamps)); err != nil && !errors.Is(err, errSkipped) {
-			return err
-		}
 	}
 	if !r.full { // a replica that has no room stays behind
 		if err := r.settle(ctx); err != nil {
@@ -88,6 +77,15 @@ func (r *round) resume(ctx context.Context) error {
 		}
 	}
 	return r.conclude(ctx, &command{}, "a machine event", []effect{nil})
+}
+
+func (r *round) allGuestsWrite(ctx context.Context) error {
+	for _, id := range sortedKeys(r.model.volumes) {
+		if err := r.guestWrites(ctx, id, int(r.stamps)); err != nil && !errors.Is(err, errSkipped) {
+			return err
+		}
+	}
+	return nil
 }
 
 func signalFor(how string) syscall.Signal {
@@ -280,108 +278,4 @@ func (r *round) expendable(ctx context.Context, d *daemon) error {
 		return errSkipped
 	}
 	return err
-}
-
-// Stores of smallStore are quick to fill, with the volume filler.
-const (
-	smallStore = "320M"
-	filler     = "filler"
-)
-
-// fill writes over snapshots of one volume until the stores have no space left, reserves included.
-func fill(ctx context.Context, r *round, _ []string) error {
-	if r.full || r.storeSize != smallStore || len(r.hosts) != 3 || len(r.hosts[0].disks) != 1 {
-		return errSkipped
-	}
-	if err := inOrder(ctx, r.repair, r.returnToService); err != nil {
-		return err
-	}
-	host := r.hosts[0].name
-	for _, args := range [][]string{{"volume", "create", filler, "--size", "64M", "--replicas", "3"}, {"volume", "attach", filler, "--host", host}} {
-		if _, err := r.insist(ctx, args...); err != nil {
-			return err
-		}
-	}
-	block := make([]byte, 1<<20)
-	_, _ = rand.NewChaCha8([32]byte{}).Read(block) // it never fails
-	for n := 0; !r.full; n++ {
-		if err := r.fillOnce(ctx, host, block); err != nil {
-			return err
-		}
-		if _, err := r.cairn(ctx, nil, "volume", "snapshot", "create", filler); err != nil {
-			return err
-		}
-		if n > 20 {
-			return violated(space, "stores of %s have taken 20 times 64 MiB", smallStore)
-		}
-	}
-	return r.observe(ctx)
-}
-
-func (r *round) fillOnce(ctx context.Context, host string, block []byte) error {
-	return r.asGuest(ctx, host, filler, func(disk *nbdclient.Patient) error {
-		for offset := int64(0); offset < chunkBytes && !r.full; offset += int64(len(block)) {
-			_, err := disk.WriteAt(block, offset)
-			if r.full = errors.Is(err, status.NoSpace); err != nil && !r.full {
-				return violated(data, "a write that fills the stores fails: %v", err)
-			}
-		}
-		return nil
-	})
-}
-
-func (r *round) unfill(ctx context.Context) error {
-	if !r.full {
-		return errSkipped
-	}
-	if err := r.discard(ctx, filler); err != nil {
-		return err
-	}
-	err := r.eventually(ctx, func() error {
-		if err := r.observe(ctx); err != nil {
-			return final(err)
-		}
-		for _, h := range r.hostStates {
-			if room := h.Stores[0].Usage.GetRoomBytes(); room < chunkBytes {
-				return violated(space, "the volume that filled the stores is removed, and %s has only %d bytes free", h.Host.Name, room)
-			}
-		}
-		return nil
-	})
-	if r.full = false; err != nil {
-		return err
-	}
-	return r.resume(ctx)
-}
-
-// failedSync lets one sync of a host's stores fail while guests write, and restarts the host.
-func failedSync(ctx context.Context, r *round, a []string) error {
-	d, err := r.subject(ctx, a[0])
-	if err != nil {
-		return err
-	}
-	if err := r.expendable(ctx, d); err != nil {
-		return err
-	}
-	if err := os.WriteFile(d.rulesFile(), []byte("sync #1 fails EIO\n"), 0o600); err != nil {
-		return err
-	}
-	for range 8 { // the host looks at its rules a few times a second
-		for _, id := range sortedKeys(r.model.volumes) {
-			if err := r.guestWrites(ctx, id, int(r.stamps)); err != nil && !errors.Is(err, errSkipped) {
-				return err
-			}
-		}
-		if err := linux.Sleep(ctx, 100*time.Millisecond); err != nil {
-			return err
-		}
-	}
-	stop(syscall.SIGKILL, d)
-	if err := errors.Join(os.Remove(d.rulesFile()), r.start(d)); err != nil {
-		return err
-	}
-	if err := r.resume(ctx); err != nil {
-		return err
-	}
-	return r.verifyAll(ctx, d.name)
 }

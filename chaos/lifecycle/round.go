@@ -47,7 +47,7 @@ var errSkipped = errors.New("skipped")
 type round struct {
 	*cluster
 	patience time.Duration // for anything that has to happen by itself
-	looksFor rule // while a failure is shrunk: the rule that it breaks
+	looksFor rule          // while a failure is shrunk: the rule that it breaks
 	coverage *coverage
 	trace    func(format string, args ...any)
 

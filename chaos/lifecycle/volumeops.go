@@ -19,7 +19,7 @@ func volumeOperations() []*operation {
 		{name: "create", args: []argument{argNew, argSize, argCopies, argKey}, commands: []string{"volume create"}, weight: 6, calls: 3, plan: planCreate,
 			draw: func(g *generator) []string { return all(g.newVolume(), g.size(), g.oneOf(g.replicas...), g.key()) }},
 		{name: "attach", args: []argument{argVolume, argHost}, commands: []string{"volume attach"}, weight: 5, calls: 7, plan: planAttach,
-			draw: func(g *generator) []string { 
+			draw: func(g *generator) []string {
 				return all(g.among(func(id string) bool { return g.reachable(id) != nil }), g.host())
 			}},
 		{name: "detach", args: []argument{argVolume, "flush|force"}, commands: []string{"volume detach"}, weight: 3, calls: 4, plan: planDetach,

@@ -38,7 +38,6 @@ var notInLifecycle = map[string][]string{
 	"they run Argon2id for a second; chunk/backup interrupts them at every operation":   {"repo encrypt", "repo passphrase"},
 	"it writes /etc/cairn and starts systemd's units; rounds join hosts by a token":     {"host join"},
 	"it declares another key file to be the right one, and rounds have only right ones": {"key adopt"},
-	"it is `store scrub` without a limit on its pace, or reads a stopped store's file":  {"store verify"},
 }
 
 // A new command must join the lifecycle test, or be listed above.
