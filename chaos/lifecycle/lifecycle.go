@@ -46,7 +46,7 @@ type Config struct {
 	Jobs     int           // rounds at the same time, 1 to MaxJobs
 	Patience time.Duration // for anything that has to happen by itself
 	Shrink   time.Duration // the time for shrinking failures
-	Progress io.Writer     // gets a line for each round
+	Progress io.Writer     // gets a line for each round; for each step, if there is only one round
 }
 
 // Run plays all rounds, also after one has failed, and then shrinks the failures. An error means
@@ -113,10 +113,13 @@ type played struct {
 // play plays a script, or so many drawn steps, on a new cluster.
 func (run *run) play(ctx context.Context, job, number, steps int, script *Script) *played {
 	var log strings.Builder
-	began := time.Now()
+	began, trace := time.Now(), io.Writer(&log)
+	if (run.Script != nil || run.Round > 0) && run.looksFor == "" {
+		trace = io.MultiWriter(&log, run.Progress)
+	}
 	r := &round{cluster: &cluster{program: run.Program, dir: filepath.Join(run.dir, fmt.Sprint(job)), subnet: job + 1}, patience: run.Patience, looksFor: run.looksFor, coverage: newCoverage()}
 	r.trace = func(format string, args ...any) {
-		fmt.Fprintf(&log, "%s %6.2fs  %s\n", time.Now().UTC().Format("15:04:05.000"), time.Since(began).Seconds(), fmt.Sprintf(format, args...))
+		fmt.Fprintf(trace, "%s %6.2fs  %s\n", time.Now().UTC().Format("15:04:05.000"), time.Since(began).Seconds(), fmt.Sprintf(format, args...))
 	}
 	g, shape := newGenerator(r, run.Seed, uint64(number))
 	p := &played{number: number, script: Script{Shape: shape}, coverage: r.coverage}
@@ -173,9 +176,6 @@ func (run *run) record(report *Report, p *played, planned int) {
 	report.Rounds++
 	if p.err == nil {
 		fmt.Fprintf(run.Progress, "round %d: %d steps, passed\n", p.number, p.coverage.steps)
-		if run.Script != nil || run.Round > 0 {
-			fmt.Fprint(run.Progress, p.log)
-		}
 		return
 	}
 	f := &Failure{Round: p.number, Rule: string(ruleOf(p.err)), Why: p.err.Error(), Script: p.script.String(), Log: p.log, script: p.script}
