@@ -224,6 +224,11 @@ func (w *walk) gaveUp(cause error) error {
 	if w.last != nil {
 		return &status.Error{Kind: status.Unavailable, Text: "the metadata service gives no answer: " + w.last.Error(), Err: cause}
 	}
+	for _, addr := range w.c.addrs() {
+		if why := w.c.keys.Mismatch(addr); why != nil {
+			return &status.Error{Kind: status.Unavailable, Text: "metadata node " + addr + " cannot be used: " + why.Error() + "; it may belong to another cluster", Err: cause}
+		}
+	}
 	if w.slow != "" {
 		return &status.Error{Kind: status.Unavailable, Text: "metadata node " + w.slow + " did not answer in time: it may hang, or be unreachable", Err: cause}
 	}
@@ -335,5 +340,5 @@ func (c *Client) node(ctx context.Context, addr string) *pb.NodeReply {
 			return rep
 		}
 	}
-	return &pb.NodeReply{Addr: addr, State: unreachable}
+	return &pb.NodeReply{Addr: addr, State: unreachable, Detail: errText(c.keys.Mismatch(addr))}
 }

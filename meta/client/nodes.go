@@ -144,7 +144,7 @@ func (c *Client) members(ctx context.Context, nodes []*pb.NodeReply) []*pb.NodeR
 	for i, n := range c.each(ctx, addrs) {
 		if n.State == unreachable || n.Id != missing[i].Id {
 			n = missing[i]
-			n.State = unreachable
+			n.State, n.Detail = unreachable, errText(c.keys.Mismatch(n.Addr))
 		}
 		n.Role = missing[i].Role
 		nodes = append(nodes, n)

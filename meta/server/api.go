@@ -29,6 +29,7 @@ const (
 func (s *Server) Do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 	who := keyring.Caller(ctx)
 	cmd.Who, cmd.Owner = access.Who(who, cmd.Who), access.Owner(who)
+	keyring.NoteClaim(ctx, cmd.Who)
 	if access.TenantOf(who) != "" {
 		access.AliasesOf(s.cfg.Keys.Trust()).Show(cmd)
 	}
@@ -83,6 +84,11 @@ func (s *Server) do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 	}
 	if cmd.GetChangeTrust() != nil && s.cfg.Keys != nil {
 		if err := s.trustFirst(); err != nil {
+			return nil, err
+		}
+	}
+	if cmd.GetMakeToken() != nil && s.cfg.Keys.Trust() != nil {
+		if err := s.trustBeforeTokens(); err != nil {
 			return nil, err
 		}
 	}

@@ -53,7 +53,10 @@ func (s *Server) addNode(ctx context.Context, req *pb.AddNodeRequest) error {
 	}
 	rep := s.askNode(ctx, req.ApiAddr)
 	if rep == nil {
-		return status.Errorf(status.NotFound, "no metadata node answers at %s: start it there with `join = true` in its configuration first; nothing was changed", req.ApiAddr)
+		if why := s.cfg.Keys.Mismatch(req.ApiAddr); why != nil {
+			return status.Errorf(status.Permission, "the metadata node at %s cannot be added: %w. Put a token of `cairn meta token` (with --for NAME, if it reuses a name) into its configuration as join_token, and restart it; nothing was changed", req.ApiAddr, why)
+		}
+		return status.Errorf(status.NotFound, "no metadata node answers at %s: start it there first, with `join = true` and a join_token of `cairn meta token` in its configuration; nothing was changed", req.ApiAddr)
 	}
 	p := Peer{ID: rep.Id, RaftAddr: rep.RaftAddr, APIAddr: req.ApiAddr}
 	servers := s.servers()

@@ -67,5 +67,8 @@ func (s *Server) node() *pb.NodeReply {
 	if rep.Role == "none" && rep.LastIndex == 0 {
 		rep.State, rep.Detail = "waiting", "to be added with `cairn meta add`"
 	}
+	if s.removed.Load() {
+		rep.State, rep.Role, rep.Detail = "removed", "none", s.errRemoved().Error()
+	}
 	return rep
 }

@@ -11,6 +11,9 @@ import (
 
 // notLeader is the error of every call that only a leader can answer.
 func (s *Server) notLeader() error {
+	if s.removed.Load() {
+		return s.errRemoved()
+	}
 	r := s.raft.Load()
 	if r == nil {
 		return status.Errorf(status.Unavailable, "metadata node %s is starting: it waits for its peers", s.cfg.ID)

@@ -124,6 +124,9 @@ func (s *Server) nodes(ctx context.Context) []*pb.NodeReply {
 			out[i] = s.node()
 		case out[i] == nil:
 			out[i] = &pb.NodeReply{Id: p.ID, Name: nameOf(p.ID), Addr: p.APIAddr, RaftAddr: p.RaftAddr, State: "unreachable", HeardUnixNs: s.heard(p.ID)}
+			if why := s.cfg.Keys.Mismatch(p.APIAddr); why != nil {
+				out[i].Detail = why.Error()
+			}
 		}
 		out[i].Role = role(servers, p.ID)
 	}
@@ -156,9 +159,14 @@ func (s *Server) missing(ctx context.Context) string {
 	}
 	var silent []string
 	for i, r := range s.askAll(ctx, ps) {
-		if r == nil {
-			silent = append(silent, fmt.Sprintf("%s (%s)", nameOf(ps[i].ID), ps[i].APIAddr))
+		if r != nil {
+			continue
 		}
+		where := ps[i].APIAddr
+		if why := s.cfg.Keys.Mismatch(where); why != nil {
+			where += ": " + why.Error()
+		}
+		silent = append(silent, fmt.Sprintf("%s (%s)", nameOf(ps[i].ID), where))
 	}
 	return strings.Join(silent, ", ")
 }

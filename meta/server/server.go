@@ -70,6 +70,7 @@ type Server struct {
 	quorumLatency      atomic.Int64 // write latency of the peers that a commit needs
 	slowestPeer        atomic.Int64 // the highest write latency of a peer
 	unreachable        unreachable
+	removed            atomic.Bool  // from the cluster (removed.go)
 	watches            atomic.Int64 // streams of Watch
 	votersChanged      atomic.Int64 // when this node, as leader, last changed who votes, by CLOCK_BOOTTIME
 	backups, longReads atOnce
@@ -151,6 +152,7 @@ func begin(cfg Config) (_ *Server, err error) {
 	}
 	s.serve()
 	s.wg.Go(s.watchMembers)
+	s.wg.Go(s.watchRemoval)
 	switch rec := s.dir.record(); {
 	case !rec.Joined && len(s.others()) > 0:
 		s.wg.Go(s.enter)

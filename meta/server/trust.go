@@ -100,6 +100,20 @@ func (s *Server) trustFirst() error {
 	return s.propose(do)
 }
 
+// trustBeforeTokens puts a new cluster's list into the state before its first join token. From
+// that token on, a host that the state's list does not name needs one.
+func (s *Server) trustBeforeTokens() error {
+	var listed bool
+	look := func(kv state.KV) { listed = state.TrustOf(kv) != nil }
+	if err := s.fsm.read(look); err != nil || listed {
+		return err
+	}
+	if err := cmp.Or(s.raiseFormat(), s.trustFirst(), s.fsm.read(look)); err != nil || listed {
+		return err
+	}
+	return status.Errorf(status.Unavailable, "the cluster has just begun, and not all of its metadata nodes have started: retry")
+}
+
 // newestTrust takes over the highest list that a node has which answers. After a restore
 // that is not the backup's, and perhaps not this node's: who was removed since stays out.
 func (s *Server) newestTrust() error {

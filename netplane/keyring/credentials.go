@@ -26,17 +26,19 @@ type authInfo struct {
 	credentials.CommonAuthInfo
 	r    *Ring
 	peer Peer
+	conn *accepted // of a server; nil: a local socket
 }
 
 // AuthType implements credentials.AuthInfo.
 func (authInfo) AuthType() string { return "cairn" }
 
 // ClientHandshake implements credentials.TransportCredentials.
-func (g *grpcCredentials) ClientHandshake(ctx context.Context, _ string, c net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (g *grpcCredentials) ClientHandshake(ctx context.Context, addr string, c net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	key := g.r.Key() // before the handshake: a later one is not to be taken for refused
 	c, err := g.r.Dial(ctx, c, g.name)
+	g.r.noteHandshake(addr, err)
 	if _, is := c.(*tls.Conn); is && g.name == AnyMeta {
-		c = &toNode{c, g.r, Key(key)}
+		c = &toNode{c, g.r, Key(key), addr}
 	}
 	return c, authInfo{}, err
 }
@@ -47,7 +49,8 @@ func (g *grpcCredentials) ServerHandshake(c net.Conn) (net.Conn, credentials.Aut
 		return g.beside.handshake(g.r, c)
 	}
 	c, p, err := g.r.Accept(c)
-	return c, authInfo{r: g.r, peer: p}, err
+	conn, _ := c.(*accepted)
+	return c, authInfo{r: g.r, peer: p, conn: conn}, err
 }
 
 // Info implements credentials.TransportCredentials.
@@ -70,6 +73,13 @@ func Caller(ctx context.Context) Peer {
 		return a.r.now(a.peer)
 	}
 	return Peer{Anybody: true} // of a server without these credentials
+}
+
+// NoteClaim remembers, for Plain, the name that a caller without a key has given.
+func NoteClaim(ctx context.Context, name string) {
+	if a, ok := authOf(ctx); ok && a.conn != nil && a.peer.Key == (Key{}) && name != "" {
+		a.conn.claimed.Store(&name)
+	}
 }
 
 func authOf(ctx context.Context) (a authInfo, ok bool) {

@@ -55,13 +55,14 @@ type Ring struct {
 
 	shutOut atomic.Pointer[Key] // its own, which a metadata node has refused
 
-	mu        sync.Mutex // guards what follows, and the writing of list
-	conns     map[*accepted]struct{}
-	strangers []*accepted          // the last that came with an unknown key, oldest first; ≤ maxStrangers
-	refusals  []refusal            // the last ones, oldest first; ≤ maxRefusals
-	paced     map[string]time.Time // by a name of the list: when its last call was due
-	gates     map[string]*gate     // by address
-	entering  int                  // handshakes under way or waiting
+	mu         sync.Mutex // guards what follows, and the writing of list
+	conns      map[*accepted]struct{}
+	strangers  []*accepted          // the last that came with an unknown key, oldest first; ≤ maxStrangers
+	refusals   []refusal            // the last ones, oldest first; ≤ maxRefusals
+	paced      map[string]time.Time // by a name of the list: when its last call was due
+	gates      map[string]*gate     // by address
+	mismatches map[string]mismatch  // by the address dialled; ≤ maxMismatches
+	entering   int                  // handshakes under way or waiting
 }
 
 // list is a pb.Trust that does not change any more.
@@ -117,7 +118,7 @@ func Open(dir string) (*Ring, error) {
 }
 
 func newRing(dir string) *Ring {
-	return &Ring{dir: dir, conns: map[*accepted]struct{}{}, gates: map[string]*gate{}, paced: map[string]time.Time{}}
+	return &Ring{dir: dir, conns: map[*accepted]struct{}{}, gates: map[string]*gate{}, paced: map[string]time.Time{}, mismatches: map[string]mismatch{}}
 }
 
 // open reads a folder that has a key.
@@ -300,6 +301,11 @@ func (r *Ring) turn(t *pb.Trust) time.Duration {
 	return reconnectAfter
 }
 
+// ReconnectTime is how long after a list with Reconnect the last machine ends its connections.
+func ReconnectTime(t *pb.Trust) time.Duration {
+	return reconnectAfter + time.Duration(len(t.Keys))*reconnectPause
+}
+
 // hangUp ends connections.
 func (r *Ring) hangUp(of func(*accepted) bool) {
 	r.mu.Lock()
@@ -311,7 +317,8 @@ func (r *Ring) hangUp(of func(*accepted) bool) {
 	}
 }
 
-// Plain lists the addresses of open connections that brought no key.
+// Plain lists the open connections that brought no key: each one's address and, after a space,
+// the name that it has claimed, if any.
 func (r *Ring) Plain() (from []string) {
 	if r == nil {
 		return nil
@@ -320,7 +327,11 @@ func (r *Ring) Plain() (from []string) {
 	defer r.mu.Unlock()
 	for c := range r.conns {
 		if c.peer.Key == (Key{}) {
-			from = append(from, c.RemoteAddr().String())
+			entry := c.RemoteAddr().String()
+			if name := c.claimed.Load(); name != nil {
+				entry += " " + *name
+			}
+			from = append(from, entry)
 		}
 	}
 	return from
@@ -400,6 +411,8 @@ type accepted struct {
 	r    *Ring
 	peer Peer
 	free bool // nobody asked it for grants
+
+	claimed atomic.Pointer[string] // who a caller without a key has said it is
 
 	// Of its one reader:
 	stranger bool // its key was unknown when that was last looked at

@@ -76,8 +76,9 @@ const badCertificate tls.AlertError = 42
 // toNode is a connection to a metadata node, opened with a key.
 type toNode struct {
 	net.Conn
-	r   *Ring
-	key Key
+	r    *Ring
+	key  Key
+	addr string // as it was dialled
 }
 
 // Read implements net.Conn.
@@ -85,6 +86,7 @@ func (c *toNode) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if op, is := errors.AsType[*net.OpError](err); is && op.Op == "remote error" && op.Err.Error() == badCertificate.Error() { // Go hides its type
 		c.r.shutOut.Store(&c.key)
+		c.r.noteHandshake(c.addr, ErrRefusedHere)
 	}
 	return n, err
 }

@@ -3,7 +3,6 @@ package admin
 import (
 	"context"
 	"crypto/sha256"
-	"fmt"
 	"strings"
 	"time"
 
@@ -102,25 +101,6 @@ func JoinPortable(ctx context.Context, t *pb.Ticket) (string, error) {
 	return word, err
 }
 
-// Secure changes how the cluster takes connections: accept or require. A cluster that
-// asked nobody for a key gets its list with the first.
-func (s *Session) Secure(ctx context.Context, mode string, reconnect bool) (*pb.Trust, error) {
-	if mode == keyring.Require && !reconnect {
-		if err := s.allShowKeys(ctx); err != nil {
-			return nil, err
-		}
-	}
-	err := s.Do(ctx, &pb.Command{Op: &pb.Command_ChangeTrust{ChangeTrust: &pb.ChangeTrust{Mode: mode, Reconnect: reconnect}}})
-	if err != nil {
-		return nil, err
-	}
-	t, _, err := s.Trust(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return t, s.awaitTrust(ctx, t.Number)
-}
-
 // heardWait is for hosts to hear of a new list of keys, which comes with a heartbeat.
 const heardWait = 10 * time.Second
 
@@ -146,46 +126,6 @@ func (s *Session) awaitTrust(ctx context.Context, number uint64) error {
 		}
 	}
 	return nil
-}
-
-// allShowKeys refuses while somebody is connected without a key: he would be cut off.
-func (s *Session) allShowKeys(ctx context.Context) error {
-	trust, nodes, err := s.Trust(ctx)
-	if err != nil {
-		return err
-	}
-	if trust == nil {
-		return status.Errorf(status.Held, "nobody has a key yet: `cairn secure` gives every machine its place first, and cuts nobody off")
-	}
-	hosts, err := s.Meta.Hosts(ctx)
-	if err != nil {
-		return err
-	}
-	var plain []string
-	add := func(at string, from []string) {
-		for _, f := range from {
-			plain = append(plain, fmt.Sprintf("%s to %s", f, at))
-		}
-	}
-	for _, n := range nodes {
-		add(n.Name, n.Plain)
-	}
-	for _, h := range hosts {
-		rep, err := metaclient.CallHost(ctx, s.Meta, h.Host, pb.HostControlClient.HostStatus, &pb.HostStatusRequest{})
-		if err != nil {
-			return err
-		}
-		add(h.Host.Name, rep.Plain)
-	}
-	if len(plain) == 0 {
-		return nil
-	}
-	const most = 5
-	more := ""
-	if n := len(plain) - most; n > 0 {
-		plain, more = plain[:most], fmt.Sprintf(" and %d more", n)
-	}
-	return status.Errorf(status.Held, "somebody is still connected without a key, and would be cut off: %s%s. `cairn secure --reconnect` has machines connect anew; people and programs elsewhere need `cairn login`", strings.Join(plain, ", "), more)
 }
 
 // User is a person with a key, as `cairn user ls -o json` shows one.

@@ -73,7 +73,7 @@ func (s *Session) cluster(ctx context.Context, heard *hearing) (*health.Cluster,
 	rep, err := s.Meta.Query(ctx, AssessedVolumes())
 	if err != nil {
 		w.Meta = <-nodes
-		w.Find(health.NoMetadata(err))
+		w.Find(health.WithoutMetadata(w.Meta, err))
 		return w, err
 	}
 	w.Cluster, w.ClusterID = rep.ClusterId, rep.ClusterUuid

@@ -22,6 +22,9 @@ import (
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
+// secureWait bounds `cairn secure`: machines reconnect one after the other, a second apart.
+const secureWait = time.Hour
+
 func secureCommand(c *command.Cluster) *cobra.Command {
 	var require, accept, reconnect bool
 	cmd := &cobra.Command{
@@ -35,16 +38,17 @@ release gets there in two steps, while it works:
   cairn secure --require    nobody gets in without a key any more
 
 The first step trusts the network a last time: it prints what each machine's key begins
-with, to be compared with "cairn host show" there. The second is refused while somebody is
-connected without a key, and names him; --reconnect has machines connect anew.`,
-		Example: "  cairn secure\n  cairn secure --reconnect\n  cairn secure --require",
+with, to be compared with "cairn host show" there. The second has the cluster's machines
+reconnect with their keys, one after the other, and waits for that. It is refused while a user
+or program is connected without a key, and names them.`,
+		Example: "  cairn secure\n  cairn secure --require",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			mode := keyring.Accept
 			if require {
 				mode = keyring.Require
 			}
-			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
+			return c.With(cmd.Context(), secureWait, func(ctx context.Context, s *admin.Session) error {
 				t, err := s.Secure(ctx, mode, reconnect)
 				if err != nil {
 					return err
@@ -66,7 +70,7 @@ connected without a key, and names him; --reconnect has machines connect anew.`,
 	}
 	cmd.Flags().BoolVar(&require, "require", false, "let nobody in without a key")
 	cmd.Flags().BoolVar(&accept, "accept", false, "let those without a key in again")
-	cmd.Flags().BoolVar(&reconnect, "reconnect", false, "end connections without a key, one machine after the other: they are opened anew")
+	cmd.Flags().BoolVar(&reconnect, "reconnect", false, "end connections without a key, one machine after the other, and wait until they are gone")
 	cmd.MarkFlagsMutuallyExclusive("require", "accept")
 	return cmd
 }

@@ -33,8 +33,8 @@ func metaAddCommand(c *command.Cluster) *cobra.Command {
 		Use:   "add --api HOST:PORT",
 		Short: "Add the metadata node that waits at an address",
 		Long: `Add the metadata node that waits at an address. It was started with an empty
-directory and "join = true" in its configuration; it becomes a voter once it has
-everything. An odd number of nodes is best: 1, 3 or 5.
+directory, and with "join = true" and a join_token of "cairn meta token" in its
+configuration; it becomes a voter once it has everything. An odd number of nodes is best: 1, 3 or 5.
 
 With --replace a dead node goes once the new one has everything. Asked again
 after an interruption, the same command goes on.

@@ -12,7 +12,9 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/netplane/keyring"
+	"github.com/cairnstore/cairn/proto/pb"
 )
 
 // Whoever reaches a socket of a new cluster gets nothing from it: neither without a key, nor
@@ -134,12 +136,20 @@ func TestSecuredWhileItWorks(t *testing.T) {
 	if out := m.ok("secure"); strings.Count(out, "host/") != 3 || strings.Count(out, "meta/") != 3 {
 		t.Fatalf("cairn secure: %s", out)
 	}
-	m.fails("would be cut off", "secure", "--require") // machines are connected since before
-	m.ok("secure", "--reconnect")
-	var last result
-	t.Cleanup(func() { t.Logf("cairn secure --require: %s", last.err) })
-	until(t, "everybody shows a key", func() bool { last = m.cairn("secure", "--require"); return last.status == 0 })
-	var all []socket // these daemons serve metrics too
+	withoutList, err := keyring.Open(t.TempDir()) // so it connects in clear
+	if err != nil {
+		t.Fatal(err)
+	}
+	keyless := metaclient.New(metaclient.Config{Addrs: strings.Split(m.addrs(), ","), Who: "ann@laptop", Keys: withoutList})
+	if _, err := keyless.Do(t.Context(), &pb.Command{Op: &pb.Command_Note{Note: &pb.Note{What: "hello"}}}); err != nil {
+		t.Fatal(err)
+	}
+	m.fails("would be cut off: ann@laptop (", "secure", "--require")
+	if err := keyless.Close(); err != nil {
+		t.Fatal(err)
+	}
+	m.ok("secure", "--require") // the machines are connected since before, without keys
+	var all []socket            // these daemons serve metrics too
 	for _, name := range []string{"meta-1", "host-1"} {
 		for _, addr := range listening(t, m.run[name].Process.Pid) {
 			all = append(all, socket{addr: addr, raft: strings.HasSuffix(addr, m.port[":7101"]), http: strings.HasSuffix(addr, m.port[":7103"])})

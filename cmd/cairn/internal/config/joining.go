@@ -27,9 +27,13 @@ func foundsAndJoins(name, firstKeys, token string) bool {
 
 const foundsAndJoinsText = "first_keys founds a new cluster and join_token joins an existing one, so they cannot both be set: "
 
-// checkJoining refuses first_keys next to join_token, unless the host is a member already.
+// checkJoining refuses first_keys next to join_token, unless the host is a member already, and a
+// join_token for a host that has run in a cluster of its own.
 func (c *Host) checkJoining() error {
-	member := c.Known() && CheckHostName(c.Dir, c.Name) == nil && !c.hasOtherIdentity()
+	if c.Known() && c.hasOtherIdentity() {
+		return fmt.Errorf("join_token is from another cluster than the one-machine cluster in %s: run `cairn host join TOKEN`, which sets that cluster aside", c.Dir)
+	}
+	member := c.Known() && CheckHostName(c.Dir, c.Name) == nil
 	if foundsAndJoins(keyring.HostName(c.Name), c.FirstKeys, c.JoinToken) && !member {
 		return errors.New(foundsAndJoinsText + "run `cairn host join TOKEN`, which replaces this file, or delete the first_keys line and use the cluster's volume.key")
 	}
@@ -39,7 +43,7 @@ func (c *Host) checkJoining() error {
 // hasOtherIdentity reports whether the host's key is from another cluster than its join token.
 func (c *Host) hasOtherIdentity() bool {
 	t, err := keyring.ReadTicket(c.JoinToken)
-	if err != nil {
+	if err != nil || t.Name != keyring.AnyHost {
 		return false
 	}
 	list := keyring.ListIn(cmp.Or(c.Identity, IdentityDir(c.Dir, c.Name)))

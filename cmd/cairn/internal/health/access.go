@@ -22,6 +22,9 @@ func accessHealth(w *Cluster) (out []Finding) {
 	for _, m := range w.Meta {
 		if why, wayOut := w.keyTrouble("meta", m.Name, m.Addr); m.State == "unreachable" && why != "" {
 			out = append(out, Finding{Severity: Warning, What: fmt.Sprintf("metadata node %s is not let in: %s", m.Name, why), Next: wayOut})
+		} else if m.State == "unreachable" && m.Detail != "" {
+			out = append(out, Finding{Severity: Warning, What: fmt.Sprintf("metadata node %s is not let in: %s", m.Name, m.Detail),
+				Next: fmt.Sprintf("if it has lost its key, put a token of `cairn meta token --for %s` into its configuration as join_token", m.Name)})
 		}
 	}
 	return out
@@ -48,4 +51,14 @@ func (w *Cluster) keyTrouble(kind, name, addrs string) (why, wayOut string) {
 		return "somebody at its address has no key", "if it has lost its own, " + wayOut
 	}
 	return "", ""
+}
+
+// WithoutMetadata explains why no metadata node has answered a query.
+func WithoutMetadata(nodes []MetaNode, err error) Finding {
+	for _, m := range nodes {
+		if what, next, _ := strings.Cut(m.Detail, ": "); m.State == "removed" {
+			return Finding{Severity: Critical, What: what, Means: "the state of the cluster cannot be seen through this node", Next: next}
+		}
+	}
+	return NoMetadata(err)
 }
