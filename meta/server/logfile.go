@@ -2,16 +2,19 @@ package server
 
 import (
 	"errors"
-	"fmt"
 	"log/slog"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"go.etcd.io/bbolt"
 	"golang.org/x/sys/unix"
+
+	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // logFile is bbolt's file with raft's log and vote, kept without holes.
@@ -23,6 +26,10 @@ import (
 // 1.1. So holes are filled with zeros before bbolt comes to them, in the
 // background. It changes no byte that can be read: a crash at any point leaves
 // the same file, with fewer holes.
+//
+// After a failed sync the page cache may show a transaction that is not on the disk, and bbolt
+// reads through that cache. Raft would then acknowledge entries, or repeat a vote, that a
+// reboot takes back. So a failed sync stops the node, and every opening drops the file's pages.
 type logFile struct {
 	*raftboltdb.BoltStore
 	log *slog.Logger
@@ -30,6 +37,10 @@ type logFile struct {
 	write sync.Mutex // held while bbolt writes, or a hole is filled: what was a hole a moment ago still is
 	file  *os.File   // the same file
 	size  int64      // when last looked at; guarded by write
+
+	sync   func() error          // of file, which hears of every failed write-back, bbolt's too
+	failed atomic.Pointer[error] // the sync that failed; nothing is written from then on
+	fatal  func(error)           // stops the node; set before the first write
 
 	grown chan struct{} // it is longer; room for one
 	stop  chan struct{}
@@ -42,6 +53,9 @@ var (
 )
 
 func openLogFile(name string, log *slog.Logger) (*logFile, error) {
+	if err := linux.Reload(name); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return nil, err
+	}
 	bolt, err := raftboltdb.New(raftboltdb.Options{Path: name, BoltOptions: &bbolt.Options{Timeout: time.Second}})
 	if err != nil {
 		return nil, err
@@ -51,6 +65,7 @@ func openLogFile(name string, log *slog.Logger) (*logFile, error) {
 		return nil, errors.Join(err, bolt.Close())
 	}
 	f := &logFile{BoltStore: bolt, log: log, file: file, grown: make(chan struct{}, 1), stop: make(chan struct{})}
+	f.sync, f.fatal = func() error { return unix.Fdatasync(int(file.Fd())) }, func(error) {}
 	f.grown <- struct{}{}
 	f.wg.Go(f.keepFull)
 	return f, nil
@@ -67,7 +82,16 @@ func (f *logFile) Close() error {
 func (f *logFile) writing(do func() error) error {
 	f.write.Lock()
 	defer f.write.Unlock()
-	err := do()
+	var err error
+	if f.err() == nil {
+		if err = do(); err != nil { // most errors leave the file as it was: a full file system, for example
+			f.checkSync()
+		}
+	}
+	if failed := f.err(); failed != nil {
+		f.fatal(failed)
+		return failed
+	}
 	if st, e := f.file.Stat(); e == nil && st.Size() != f.size {
 		f.size = st.Size()
 		select {
@@ -76,6 +100,30 @@ func (f *logFile) writing(do func() error) error {
 		}
 	}
 	return err
+}
+
+// checkSync syncs the file, and remembers a failure.
+func (f *logFile) checkSync() {
+	if err := f.sync(); err != nil {
+		err = status.Errorf(status.IO, "the metadata log %s could not be synced (%w): check its disk, then start the node again", f.file.Name(), err)
+		f.failed.Store(&err)
+	}
+}
+
+// err is the failed sync, if there was one.
+func (f *logFile) err() error {
+	if err := f.failed.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// Get implements raft.StableStore.
+func (f *logFile) Get(key []byte) ([]byte, error) {
+	if err := f.err(); err != nil {
+		return nil, err
+	}
+	return f.BoltStore.Get(key)
 }
 
 // StoreLog implements raft.LogStore.
@@ -136,10 +184,8 @@ func (f *logFile) fill(zeros []byte) (full bool, err error) {
 	if full || err != nil {
 		return full, err
 	}
-	if err := unix.Fdatasync(int(f.file.Fd())); err != nil {
-		return false, fmt.Errorf("syncing %s: %w", f.file.Name(), err)
-	}
-	return false, nil
+	f.checkSync()
+	return false, f.err()
 }
 
 func (f *logFile) fillUnsynced(zeros []byte) (full bool, err error) {

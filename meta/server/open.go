@@ -11,6 +11,7 @@ import (
 	bolterrors "go.etcd.io/bbolt/errors"
 
 	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -147,6 +148,7 @@ func (s *Server) openLog() (whole, bad uint64, err error) {
 	case err != nil:
 		return 0, 0, fmt.Errorf("opening the metadata log %s: %w", name, err)
 	}
+	s.bolt.fatal = s.fail
 	s.logs = &checksummedLog{LogStore: s.bolt}
 	s.vote = checksummedVote{s.bolt}
 	whole, bad, err = s.logs.check()
@@ -169,6 +171,11 @@ func (s *Server) soundSnapshots(whole uint64) ([]*raft.SnapshotMeta, error) {
 	all, err := s.snaps.FileSnapshotStore.List()
 	if err != nil {
 		return nil, fmt.Errorf("listing the metadata snapshots: %w", err)
+	}
+	if len(all) > 0 { // the last process may have ended before it synced the newest one's name
+		if err := linux.SyncName(filepath.Join(s.snaps.dir, all[0].ID)); err != nil {
+			return nil, fmt.Errorf("syncing the metadata snapshots: %w", err)
+		}
 	}
 	var sound []*raft.SnapshotMeta
 	for _, m := range all {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -34,10 +35,11 @@ func (s *checksummedSnaps) sum(id string) (string, error) {
 }
 
 // sound compares a snapshot's description with its checksum. Crash points: one
-// without the file was cut off between the two, and is as raft left it.
+// without the file was cut off between the two, and is as raft left it. So is one whose
+// file is empty: older releases did not sync it.
 func (s *checksummedSnaps) sound(id string) error {
 	want, err := os.ReadFile(filepath.Join(s.dir, id, "sum"))
-	if errors.Is(err, os.ErrNotExist) {
+	if errors.Is(err, os.ErrNotExist) || err == nil && len(want) == 0 {
 		return nil
 	}
 	if err != nil {
@@ -131,5 +133,5 @@ func (k *checksummedSink) Close() error {
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(filepath.Join(k.s.dir, k.ID(), "sum"), []byte(sum), 0o600)
+	return linux.Replace(filepath.Join(k.s.dir, k.ID(), "sum"), []byte(sum))
 }
