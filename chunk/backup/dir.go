@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -25,7 +26,12 @@ const tempDir = ".tmp"
 const tempStale = 24 * time.Hour
 
 // Dir is a Bucket in a directory, perhaps of a mounted disk or share.
-type Dir struct{ path string }
+type Dir struct {
+	path     string
+	writing  bool                    // it was opened to take backups
+	syncName func(path string) error // linux.SyncName
+	synced   sync.Map                // the directories whose old entries are durable; a few hundred
+}
 
 var _ Bucket = (*Dir)(nil)
 
@@ -42,7 +48,7 @@ func OpenDir(path string, create bool) (*Dir, error) {
 	} else if !st.IsDir() {
 		return nil, status.Errorf(status.Invalid, "%s is not a directory", path)
 	}
-	d := &Dir{path}
+	d := &Dir{path: path, writing: create, syncName: linux.SyncName}
 	if create {
 		return d, d.clear()
 	}
@@ -114,7 +120,28 @@ func (d *Dir) Put(_ context.Context, name string, data []byte) (err error) {
 	if err != nil {
 		return fmt.Errorf("cannot write the backup: %w", errors.Join(err, os.Remove(f.Name())))
 	}
-	return linux.SyncName(at)
+	if err := d.syncName(at); err != nil {
+		d.synced.Delete(filepath.Dir(at))
+		return fmt.Errorf("cannot write the backup: %w", err)
+	}
+	return d.syncPath(filepath.Dir(filepath.FromSlash(name)))
+}
+
+// syncPath makes a name in the repository durable, with all directories that lead to it. A
+// process that was killed, or whose sync failed, leaves names that only the kernel's cache has.
+// Each directory is synced once.
+func (d *Dir) syncPath(name string) error {
+	for ; name != filepath.Dir(name); name = filepath.Dir(name) {
+		at := filepath.Join(d.path, name)
+		if _, done := d.synced.Load(filepath.Dir(at)); done {
+			continue
+		}
+		if err := d.syncName(at); err != nil {
+			return fmt.Errorf("cannot sync the backups: %w", err)
+		}
+		d.synced.Store(filepath.Dir(at), true)
+	}
+	return nil
 }
 
 // makeDirs makes directories that survive a power loss.
@@ -140,11 +167,15 @@ func (d *Dir) Get(_ context.Context, name string) ([]byte, error) {
 	return b, err
 }
 
-// Has implements Bucket.
+// Has implements Bucket. A backup relies on the objects that it finds, so their names are
+// made durable.
 func (d *Dir) Has(_ context.Context, name string) (bool, error) {
 	_, err := os.Stat(filepath.Join(d.path, filepath.FromSlash(name)))
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
+	}
+	if err == nil && d.writing {
+		err = d.syncPath(filepath.FromSlash(name))
 	}
 	return err == nil, err
 }

@@ -290,7 +290,11 @@ func NewFile(path string) error {
 		return fmt.Errorf("cannot make a key file: %w", err)
 	}
 	_, err = f.Write(NewKey())
-	return errors.Join(err, f.Sync(), f.Close(), linux.SyncName(path))
+	if err = errors.Join(err, f.Sync(), f.Close(), linux.SyncName(path)); err != nil {
+		// The page cache would go on showing a key that is on no disk.
+		return errors.Join(fmt.Errorf("cannot write the key file: %w", err), os.Remove(path))
+	}
+	return nil
 }
 
 // newAEAD returns the cipher of a file's key.
