@@ -14,6 +14,7 @@ import (
 	"io"
 	"os"
 	"slices"
+	"sync"
 
 	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -47,7 +48,9 @@ var le = binary.LittleEndian
 
 // record is one store's record, open for writing.
 type record struct {
-	f    *os.File
+	f *os.File
+
+	mu   sync.Mutex // guards the fields below, and writes to f
 	seq  uint64
 	seen sighting
 	had  bool
@@ -112,6 +115,31 @@ func (r *record) judge(now sighting) string {
 // save records what is seen now. durable makes it survive a power loss; without
 // that an older record may be found then, which demands less.
 func (r *record) save(s sighting, durable bool) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.write(s, durable)
+}
+
+// advance records how far the log of the opening that was saved last has come since.
+func (r *record) advance(p store.Position) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	s := r.seen
+	if s.Opening != p.Opening || p.Written <= s.Written {
+		return nil
+	}
+	s.Written = p.Written
+	return r.write(s, false)
+}
+
+// last is what was saved last.
+func (r *record) last() sighting {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.seen
+}
+
+func (r *record) write(s sighting, durable bool) error {
 	if len(s.boot) > maxBoot {
 		return status.Errorf(status.Invalid, "a boot id of %d bytes: at most %d are possible", len(s.boot), maxBoot)
 	}

@@ -121,7 +121,8 @@ func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 		return nil, err
 	}
 	open := func() { // what is there must be readable, if that takes the last segment of the file system
-		s.Store, err = store.Open(store.Config{Disk: s.disk, Cluster: cfg.Cluster, BootID: cfg.Boot, Pages: s.pages, Run: rand.Uint64() | 1})
+		s.Store, err = store.Open(store.Config{Disk: s.disk, Cluster: cfg.Cluster, BootID: cfg.Boot, Pages: s.pages, Run: rand.Uint64() | 1,
+			SyncFailed: s.record.advance})
 	}
 	if open(); s.kind == thinFile && status.Of(err) == status.NoSpace {
 		f.Leave(0)
@@ -180,7 +181,7 @@ func (s *Store) Step(now time.Duration) error {
 		s.saved = time.Now()
 	}
 	seen := s.seen()
-	if seen != s.record.seen {
+	if seen != s.record.last() {
 		s.moved = now
 	}
 	return errors.Join(s.record.save(seen, durable), s.stepScrub())

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/cairnstore/cairn/chunk/disk"
@@ -119,6 +120,11 @@ func (s *Store) startSync(out *outbox) {
 
 // synced ends the sync that covers everything up to target.
 func (s *Store) synced(target uint64, err error) {
+	if err != nil && s.cfg.SyncFailed != nil {
+		if noted := s.cfg.SyncFailed(s.Position()); noted != nil {
+			err = fmt.Errorf("%w (and %w)", err, noted)
+		}
+	}
 	var out outbox
 	s.mu.Lock()
 	s.syncing = false

@@ -38,6 +38,11 @@ type Config struct {
 	Pages      Pages  // nil: the whole index stays in memory, and there are no checkpoints
 	Run        uint64 // a random name for the run that begins, if one does; 0: metadata is not told of this opening
 
+	// SyncFailed, if set, is called when a sync of the log has failed, before any request hears
+	// of that. The disk may have lost the end of the log, and only a record elsewhere can tell
+	// the next opening how long it was.
+	SyncFailed func(Position) error
+
 	CheckpointBytes int64 // a checkpoint after so many bytes of log; 0: 512 MiB
 }
 
