@@ -41,6 +41,7 @@ func TestChaos(t *testing.T) {
 		}
 	}
 	cfg := storm.Config{Scenario: sc, Seed: seed, For: time.Duration(seconds) * time.Second, Faults: t.Output(), Talk: t.Output()}
+	cfg.Logs = func(text string) error { t.Log(text); return nil }
 	if dir := os.Getenv("CAIRN_CHAOS_KEEP"); dir != "" {
 		cfg.History = filepath.Join(dir, "history-"+strconv.Itoa(os.Getpid())+".json")
 	}

@@ -39,6 +39,22 @@ func many(n int) string {
 	return s
 }
 
+// count writes a number with its noun.
+func count(n int, noun string) string {
+	if n != 1 {
+		noun += "s"
+	}
+	return many(n) + " " + noun
+}
+
+// LongestOutage is the longest time from a lost connection to the next answer; "": none was lost.
+func (r *Report) LongestOutage() string {
+	if _, ms := r.Longest(); ms > 0 {
+		return milliseconds(ms)
+	}
+	return ""
+}
+
 func milliseconds(ms float64) string {
 	switch {
 	case ms >= 1000:

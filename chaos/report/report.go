@@ -5,6 +5,7 @@
 package report
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -39,20 +40,37 @@ type Report struct {
 	Seed       uint64    `json:"seed"`
 	Began      time.Time `json:"began"`
 	RanSeconds float64   `json:"ranSeconds"`
-	Verdict    Verdict   `json:"verdict"`
-	Why        string    `json:"why"`               // in one sentence
-	Trouble    string    `json:"trouble,omitempty"` // why the run could not go on
-	Replay     string    `json:"replay"`
-	Operations int       `json:"operations"` // answered
-	Faults     int       `json:"faults"`     // that had an effect
-	PowerCuts  int       `json:"powerCuts"`  // of all hosts at once
+	// AttackSeconds is the part of RanSeconds from each round's first fault to the end of its last.
+	AttackSeconds float64 `json:"attackSeconds"`
+	Verdict       Verdict `json:"verdict"`
+	Why           string  `json:"why"`               // in one sentence
+	Trouble       string  `json:"trouble,omitempty"` // why the run could not go on
+	Replay        string  `json:"replay"`
+	Operations    int     `json:"operations"` // answered
+	Faults        int     `json:"faults"`     // that had an effect
+	PowerCuts     int     `json:"powerCuts"`  // of all hosts at once
 	// Transactions is how many a guest's databases have acknowledged.
 	Transactions int          `json:"transactions,omitempty"`
+	Fill         *Fill        `json:"fill,omitempty"` // nil: no round tried to fill the stores
 	Guarantees   []*Guarantee `json:"guarantees"`
 	Rounds       []*Round     `json:"rounds"`
 
 	NeedOperations int `json:"needOperations"`
 	NeedFaults     int `json:"needFaults"`
+}
+
+// Fill is what came of trying to fill the stores.
+type Fill struct {
+	Full    int `json:"full"`    // how often they were filled until a write was refused
+	Refused int `json:"refused"` // writes, for lack of space
+}
+
+// String says it in words.
+func (f *Fill) String() string {
+	if f.Refused == 0 {
+		return "no store became full and no write was refused"
+	}
+	return fmt.Sprintf("the stores were filled %s, with %s refused for lack of space", count(f.Full, "time"), count(f.Refused, "write"))
 }
 
 // Guarantee is what became of one guarantee.
@@ -80,6 +98,8 @@ type Round struct {
 	History    string  `json:"history,omitempty"` // file with what the clients saw
 	LongestMs  float64 `json:"longestMs"`         // that an operation took
 	OutageMs   float64 `json:"outageMs"`          // the longest from a lost connection to the next answer
+
+	Fill *Fill `json:"fill,omitempty"` // nil: it did not try to fill the stores
 
 	// Of later rounds only: a run of hours keeps these of the first and the last ones, and
 	// of those that failed.
@@ -132,10 +152,52 @@ func (r *Report) Add(x *Round) {
 	r.Operations += x.Operations
 	r.Faults += x.Faults
 	r.RanSeconds += float64(x.LengthMs) / 1000
+	r.AttackSeconds += float64(x.attackMs()) / 1000
+	if x.Fill != nil {
+		r.Fill = cmp.Or(r.Fill, &Fill{})
+		r.Fill.Full += x.Fill.Full
+		r.Fill.Refused += x.Fill.Refused
+	}
 	if i := len(r.Rounds) - keepRounds - 1; i >= keepRounds && r.Rounds[i].Failure == "" {
 		old := r.Rounds[i]
 		old.Slots, old.Events, old.Stalls = nil, nil, nil
 	}
+}
+
+// attackMs is the time from the first fault that had an effect to the end of the last one.
+func (x *Round) attackMs() int64 {
+	first, last := x.LengthMs, int64(0)
+	for _, e := range x.Events {
+		if e.Note == "" {
+			first, last = min(first, e.AtMs), max(last, e.AtMs+e.ForMs)
+		}
+	}
+	return max(min(last, x.LengthMs)-first, 0)
+}
+
+// Longest returns the longest request and the longest outage of all rounds.
+func (r *Report) Longest() (requestMs, outageMs float64) {
+	for _, x := range r.Rounds {
+		requestMs, outageMs = max(requestMs, x.LongestMs), max(outageMs, x.OutageMs)
+	}
+	return requestMs, outageMs
+}
+
+// Coverage names the guarantees that were kept and those that were not tested. It is for a
+// report that has been judged.
+func (r *Report) Coverage() string {
+	ids := map[Verdict][]string{}
+	for _, p := range r.Guarantees {
+		ids[p.Verdict] = append(ids[p.Verdict], p.ID)
+	}
+	text := fmt.Sprintf("%d of %d guarantees tested and kept", len(ids[Passed]), len(r.Guarantees))
+	if len(ids[Passed]) > 0 {
+		text += " (" + strings.Join(ids[Passed], ", ") + ")"
+	}
+	if len(ids[Void]) > 0 {
+		text += "; not tested: " + strings.Join(ids[Void], ", ")
+	}
+	return text
 }
 
 // Guarantee is the guarantee with this id; nil if the run has none.
@@ -176,7 +238,10 @@ func (r *Report) Judge() {
 	case len(untested) > 0:
 		r.Verdict, r.Why = Void, fmt.Sprintf("nothing put %s to the test: let it run for longer, or give the scenario what does", strings.Join(untested, ", "))
 	default:
-		r.Verdict, r.Why = Passed, fmt.Sprintf("%s operations and %s faults, and every guarantee was kept", many(r.Operations), many(r.Faults))
+		r.Verdict, r.Why = Passed, fmt.Sprintf("%s and %s; %s", count(r.Operations, "operation"), count(r.Faults, "fault"), r.Coverage())
+		if r.Fill != nil {
+			r.Why += "; " + r.Fill.String()
+		}
 	}
 }
 

@@ -27,7 +27,7 @@ func TestVerdicts(t *testing.T) {
 		want   Verdict
 		says   string
 	}{
-		"well":          {func(r *Report) { r.Guarantee("P1").Tested = 3 }, Passed, "every guarantee was kept"},
+		"well":          {func(r *Report) { r.Guarantee("P1").Tested = 3 }, Passed, "1 of 2 guarantees tested and kept (P1); not tested: P9"},
 		"untested":      {func(*Report) {}, Void, "nothing put P1 to the test"},
 		"few":           {func(r *Report) { r.Guarantee("P1").Tested, r.NeedOperations = 3, 21 }, Void, "20 operations"},
 		"hardly broken": {func(r *Report) { r.Guarantee("P1").Tested, r.NeedFaults = 3, 3 }, Void, "2 faults"},
@@ -41,6 +41,28 @@ func TestVerdicts(t *testing.T) {
 			t.Errorf("%s: %s: %s, %v", name, r.Verdict, r.Why, r.Err())
 		}
 	}
+}
+
+// The page tells the time with faults from the time under load, and says what filling the stores
+// has achieved.
+func TestAReportSaysOnlyWhatTheRunShowed(t *testing.T) {
+	r := sample() // one fault of no length, and one without effect
+	r.Guarantee("P1").Tested = 1
+	r.Add(&Round{Number: 2, LengthMs: 195_000, OutageMs: 9100, Fill: &Fill{},
+		Events: []Event{{AtMs: 10_000}, {AtMs: 49_000, ForMs: 3000}, {AtMs: 100_000, Note: "the host is down"}}})
+	says := func(texts ...string) {
+		t.Helper()
+		r.Judge()
+		page, err := r.HTML()
+		for _, text := range texts {
+			if !bytes.Contains(page, []byte(text)) {
+				t.Errorf("the page does not say %q: %v", text, err)
+			}
+		}
+	}
+	says("time under load</dt><dd>3m19s", "last fault</dt><dd>42s", "longest outage</dt><dd>9.1 s", "no store became full and no write was refused")
+	r.Add(&Round{Number: 3, LengthMs: 5000, Fill: &Fill{Full: 1, Refused: 7}, Events: []Event{{AtMs: 4000, ForMs: 60_000}}})
+	says("last fault</dt><dd>43s", "filled 1 time, with 7 writes refused")
 }
 
 // All forms come of one record, whatever texts are in it; the JSON form is read back.

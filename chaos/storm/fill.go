@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"sync/atomic"
 
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/proto/status"
@@ -31,13 +32,17 @@ func (p *play) fill(ctx context.Context) error {
 		for full := false; !full && l.err == nil && ctx.Err() == nil; {
 			name := fmt.Sprintf("fill-%d-%d-%d", p.x.Number, n, len(names))
 			l.volume("create", name, "--size", fmt.Sprint(fillBytes), "--replicas", fmt.Sprint(p.cfg.Scenario.Copies))
-			if full = l.pour(name); len(names) == 0 && !full {
+			refused := l.pour(name)
+			p.filled.Refused += refused
+			if full = refused > 0; full {
+				p.filled.Full++
+			} else if len(names) == 0 {
 				l.volume("snapshot", "create", name, "--name", "full")
 			}
 			names = append(names, name)
 		}
 		if len(names) > 1 {
-			l.pour(names[0])
+			p.filled.Refused += l.pour(names[0])
 		}
 		for _, name := range names {
 			l.volume("detach", name, "--force")
@@ -50,8 +55,9 @@ func (p *play) fill(ctx context.Context) error {
 	return nil
 }
 
-// pour writes all of a volume, and reports whether some of that was refused.
-func (l *life) pour(name string) (full bool) {
+// pour writes all of a volume, and returns how many writes were refused.
+func (l *life) pour(name string) int {
+	var refused atomic.Int64
 	data := bytes.Repeat([]byte(name), fillRequest/len(name)+1)[:fillRequest]
 	var places []int64
 	for off := int64(0); off < fillBytes; off += fillRequest {
@@ -59,19 +65,19 @@ func (l *life) pour(name string) (full bool) {
 	}
 	l.use(name, func(d check.Device) error {
 		for some := range slices.Chunk(places, fillWriters) {
-			refused := make([]bool, len(places))
 			err := together.Do(some, func(off int64) error {
 				_, err := d.WriteAt(data, off)
-				if refused[off/fillRequest] = isFull(err); isFull(err) {
+				if isFull(err) {
+					refused.Add(1)
 					return nil
 				}
 				return err
 			})
-			if full = full || slices.Contains(refused, true); err != nil {
+			if err != nil {
 				return fmt.Errorf("writes are neither done nor refused: %w", err)
 			}
 		}
 		return nil
 	})
-	return full
+	return int(refused.Load())
 }

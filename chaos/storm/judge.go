@@ -167,7 +167,11 @@ func (p *play) credit(hosts int) {
 	add("P9", len(p.fleet), "VMs that were moved, stopped and started; no machine stayed where it did not belong")
 	add("P5", hosts, "copies read from end to end, and compared")
 	add("P6", sum(fault.Flip, fault.Forget, fault.Misplace, fault.Fail), "disks that lied or failed; all stores verified since")
-	add("P7", p.x.Faults, "faults under which no client saw an error")
+	if _, fills := p.sc.Has("fill"); fills || p.rep.Fill != nil {
+		add("P7", p.x.Faults, "faults under which no client saw an error, other than for lack of space")
+	} else {
+		add("P7", p.x.Faults, "faults under which no client saw an error")
+	}
 	p.rep.PowerCuts += p.clients.cuts
 	if p.teller != nil {
 		add("P2", p.teller.restarts, "losses of power or of a guest's host; all that was flushed was there")
@@ -195,9 +199,17 @@ func (s *storm) mend(ctx context.Context) error {
 
 // Sum is the run in one line.
 func Sum(r *report.Report) string {
-	longest, lost := 0.0, 0
+	lost := 0
 	for _, x := range r.Rounds {
-		longest, lost = max(longest, x.LongestMs), lost+x.LostConns
+		lost += x.LostConns
 	}
-	return fmt.Sprintf("%d faults, %d requests answered, the slowest after %.1f s, %d connections lost", r.Faults, r.Operations, longest/1000, lost)
+	request, outage := r.Longest()
+	line := fmt.Sprintf("%d faults, %d requests answered, the slowest after %.1f s, %d connections lost", r.Faults, r.Operations, request/1000, lost)
+	if outage > 0 {
+		line += fmt.Sprintf(", longest outage %.1f s", outage/1000)
+	}
+	if r.Fill != nil {
+		line += "; " + r.Fill.String()
+	}
+	return line + "; " + r.Coverage()
 }

@@ -2,6 +2,7 @@ package storm
 
 import (
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -42,6 +43,22 @@ func (r *rig) logsNow() logs {
 		}
 	}
 	return at
+}
+
+// keptLogBytes bounds what is kept of each log after a failure.
+const keptLogBytes = 1 << 20
+
+// handLogs gives the end of every daemon's log to keep, as one text.
+func (r *rig) handLogs(keep func(string) error) error {
+	var text strings.Builder
+	for _, name := range slices.Sorted(maps.Keys(r.logsNow())) {
+		all, err := os.ReadFile(name)
+		if err != nil {
+			return err
+		}
+		fmt.Fprintf(&text, "--- %s\n%s\n", filepath.Base(name), all[max(len(all)-keptLogBytes, 0):])
+	}
+	return keep(text.String())
 }
 
 // judge looks at what was added since.

@@ -84,6 +84,7 @@ type play struct {
 	fleet   []string // the VMs of the load vms
 
 	zeroed atomic.Int64 // cold blocks
+	filled report.Fill  // by the load fill, which alone writes it until the attack is over
 	looked int          // copies, each on its own disk
 	probed atomic.Int64 // epochs of the load protocol that went through
 
@@ -277,6 +278,10 @@ func (p *play) account() {
 	for _, k := range st.Kinds {
 		p.x.Operations += k.Count
 		p.x.Kinds = append(p.x.Kinds, report.Answer{Kind: k.Kind, Answered: k.Count, Unknown: k.Unknown})
+		p.filled.Refused += k.Refused
+	}
+	if _, ok := p.sc.Has("fill"); ok {
+		p.x.Fill = &p.filled
 	}
 }
 

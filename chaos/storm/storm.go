@@ -53,18 +53,19 @@ type Config struct {
 	Bin      string // the cairn binary; "": the environment's CAIRN_BIN
 	Other    string // another build of it, for upgrades
 	Scenario *scenario.Scenario
-	Seed     uint64         // decides what the scenario leaves open, and the load
-	For      time.Duration  // under attack, in all; 0: one round of each scenario
-	Round    int            // play this round alone, as a longer run would; 0: from the first on
-	Rate     int            // block operations a second; 0: as the scenario says
-	Dir      string         // of a run that may be continued, and then is; "": none
-	Remote   *remote.Config // the machines of a cluster that runs; nil: the run starts its own
-	Faults   io.Writer      // gets each fault as a line of a script, which repeats them
-	Talk     io.Writer      // gets the cluster's logs when the run fails
-	History  string         // file for what the clients saw, when that is impossible
-	Guest    guest.Image    // for scenarios with a guest
-	Subject  string         // what the report calls this build
-	Replay   string         // the command that does the same again, without --for and --round
+	Seed     uint64                  // decides what the scenario leaves open, and the load
+	For      time.Duration           // under load, in all; 0: one round of each scenario
+	Round    int                     // play this round alone, as a longer run would; 0: from the first on
+	Rate     int                     // block operations a second; 0: as the scenario says
+	Dir      string                  // of a run that may be continued, and then is; "": none
+	Remote   *remote.Config          // the machines of a cluster that runs; nil: the run starts its own
+	Faults   io.Writer               // gets each fault as a line of a script, which repeats them
+	Talk     io.Writer               // gets remarks for the user
+	Logs     func(text string) error // gets the daemons' logs when the run fails
+	History  string                  // file for what the clients saw, when that is impossible
+	Guest    guest.Image             // for scenarios with a guest
+	Subject  string                  // what the report calls this build
+	Replay   string                  // the command that does the same again, without --for and --round
 }
 
 // storm is a run.
@@ -229,7 +230,7 @@ func (s *storm) end(ctx context.Context, failure error) (err error) {
 	failed := (s.rep.Verdict == report.Failed || failure != nil) && ctx.Err() == nil
 	switch {
 	case s.rig.far == nil && failed:
-		fmt.Fprintln(s.cfg.Talk, s.rig.Tail())
+		err = s.rig.handLogs(s.cfg.Logs)
 	case s.rig.far == nil:
 	case s.rep.Verdict == report.Failed && s.rep.Trouble == "":
 		fmt.Fprintf(s.cfg.Talk, "the volume %s stays, to be looked at\n", s.rig.volume())

@@ -44,7 +44,7 @@ be gone. A report is written as by "cairn chaos run".`,
 			if err != nil {
 				return err
 			}
-			return showReport(r, name, "")
+			return showReport(r, name)
 		},
 	}
 	f := cmd.Flags()

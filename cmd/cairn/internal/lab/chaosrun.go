@@ -106,7 +106,7 @@ func chaosRunCommand() *cobra.Command {
 	f := cmd.Flags()
 	f.StringVar(&script, "script", "", "file with the faults, as FILE")
 	f.Uint64Var(&cfg.Seed, "seed", 1, "decides what the scenario leaves open, and what is read and written")
-	units.SpanVar(f, &cfg.For, "for", time.Minute, "time under attack, in rounds; not given: one round of each scenario")
+	units.SpanVar(f, &cfg.For, "for", time.Minute, "time under load, in rounds; not given: one round of each scenario")
 	f.IntVar(&cfg.Round, "round", 0, "play only this round of a longer run, with the same faults")
 	f.IntVar(&cfg.Rate, "rate", 0, "block operations a second, instead of the scenario's")
 	f.StringVar(&cfg.History, "out", "cairn-chaos.json", "file for what the clients saw, when that is impossible")
@@ -184,18 +184,32 @@ func runStorm(ctx context.Context, cfg storm.Config, name string) (err error) {
 	}
 	cfg.Subject = "cairn " + build.Version()
 	cfg.Faults, cfg.Talk = os.Stdout, os.Stderr
+	if cfg.Dir != "" {
+		name = filepath.Join(cfg.Dir, "report")
+	}
+	cfg.Logs = func(text string) error { return saveLogs(name, text) }
 	r, err := storm.Run(ctx, cfg)
 	if err != nil {
 		return err
 	}
-	return showReport(r, name, cfg.Dir)
+	return showReport(r, name)
+}
+
+// saveLogs writes the daemons' logs of a failed run next to its report.
+func saveLogs(name, text string) error {
+	if name == "" {
+		fmt.Fprintln(os.Stderr, "the daemons' logs are not kept without --report")
+		return nil
+	}
+	if err := os.WriteFile(name+".log", []byte(text), 0o600); err != nil {
+		return fmt.Errorf("the daemons' logs cannot be saved: %w", err)
+	}
+	fmt.Fprintf(os.Stderr, "the daemons' logs are in %s.log\n", name)
+	return nil
 }
 
 // showReport writes the report and says how the run came out.
-func showReport(r *report.Report, name, dir string) error {
-	if dir != "" {
-		name = filepath.Join(dir, "report")
-	}
+func showReport(r *report.Report, name string) error {
 	if name != "" {
 		if err := r.Write(name); err != nil {
 			return err
