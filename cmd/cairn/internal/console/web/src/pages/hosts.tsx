@@ -18,14 +18,12 @@ function NewHost({ token }: { token: string }) {
   return (
     <Section title="On the new machine">
       <ol class="steps">
+        <li>Install the same package as on the other hosts.</li>
         <li>
-          Install the same package as on the others, and write a configuration: <Command text="cairn config sample host.toml --to /etc/cairn/host.toml" />
+          Run this command as root, within a day. It writes the configuration and starts the host: <Command text={`cairn host join ${token}`} />
         </li>
         <li>
-          Give it its own <code>name</code> and addresses, the <code>cluster</code> and <code>meta</code> of another host's file, and this line, which is good for a day: <Command text={`join_token = "${token}"`} />
-        </li>
-        <li>
-          Look it over, and start it: <Command text="cairn config check --here /etc/cairn/host.toml && systemctl enable --now cairn-host" />
+          If the command asks for it, copy the cluster's encryption key from another host: <Command text="scp -p root@HOST:/etc/cairn/volume.key /etc/cairn/volume.key" />
         </li>
       </ol>
       <p>It appears below by itself.</p>
