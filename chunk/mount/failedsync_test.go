@@ -11,14 +11,6 @@ import (
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
-type replyChannel chan *wire.Reply
-
-func (c replyChannel) Replies(rs []*wire.Reply) {
-	for _, r := range rs {
-		c <- r
-	}
-}
-
 // The process ends right after a failed sync, before any step, and the page cache drops the
 // writes that the sync lost. The log looks whole, so the record has to tell.
 func TestTheRecordNoticesWritesThatAFailedSyncLost(t *testing.T) {
@@ -34,7 +26,7 @@ func TestTheRecordNoticesWritesThatAFailedSyncLost(t *testing.T) {
 	rules, err := disk.ParseRules("sync fails EIO")
 	must(t, err)
 	s.disk.(*disk.Faulty).SetRules(rules)
-	in := make(replyChannel, 1)
+	in := make(sink, 1)
 	s.Submit([]*wire.Request{{Kind: wire.Zero, Volume: 1, Chunk: 1, Count: 1, Version: ids.MakeVersion(1, 1)}}, in)
 	must(t, (<-in).Err())
 	s.Submit([]*wire.Request{{Kind: wire.Flush, Volume: 1}}, in)

@@ -359,7 +359,9 @@ func TestCompactorsComeAndGo(t *testing.T) {
 func TestAPreparedStoreOpensWithoutReplay(t *testing.T) {
 	dir := t.TempDir()
 	cfg := Config{Path: filepath.Join(dir, "store"), SizeBytes: 256 << 20, Thin: true, Cluster: "c", Boot: "b", Dir: dir, Number: 1}
-	s, err := Open(cfg)
+	id := ids.NewStoreID()
+	must(t, Create(cfg, id))
+	s, err := Open(cfg, id)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -376,7 +378,7 @@ func TestAPreparedStoreOpensWithoutReplay(t *testing.T) {
 	if err := s.Close(); err != nil || tables != 1 || len(s.pages.tables()) != 1 {
 		t.Fatalf("%d tables before Close, %d after it: %v", tables, len(s.pages.tables()), err)
 	}
-	if s, err = Open(cfg); err != nil {
+	if s, err = Open(cfg, id); err != nil {
 		t.Fatal(err)
 	}
 	if u := s.Usage(); u.ReplayedBytes > 1<<20 || u.LiveBytes != 16<<20 {

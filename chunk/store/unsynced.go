@@ -28,7 +28,7 @@ type unsynced struct {
 }
 
 // persistUnsynced lists those batches, and makes sure that the opening's sync covers them. So it
-// does for the superblocks and the runs, which have no marks.
+// does for the blocks before the log, such as the superblocks, which have no marks.
 func (s *Store) persistUnsynced(c *course) error {
 	durable := uint64(0)
 	for i, u := range slices.Backward(c.uses) {
@@ -47,7 +47,7 @@ func (s *Store) persistUnsynced(c *course) error {
 	c.unsynced = slices.DeleteFunc(c.unsynced, func(b unsynced) bool { return b.lsn <= durable })
 	slices.SortFunc(c.unsynced, func(a, b unsynced) int { return cmp.Compare(a.lsn, b.lsn) })
 
-	extents := []disk.Extent{{Len: offset(runsBlock + 2)}}
+	extents := []disk.Extent{{Len: offset(logStart)}}
 	for _, b := range c.unsynced {
 		e := disk.Extent{Off: offset(s.base(b.seg) + b.at), Len: offset(b.blocks)}
 		if last := &extents[len(extents)-1]; last.Off+last.Len == e.Off {
