@@ -73,6 +73,7 @@ func Findings(w *Cluster, now time.Time) (out []Finding) {
 	w.rooms = map[string]room{}
 	defer func() { w.rooms = nil }()
 	out = append(out, metaHealth(w)...)
+	out = append(out, metaNodeHealth(w)...)
 	out = append(out, clockHealth(w)...)
 	out = append(out, programHealth(w)...)
 	out = append(out, keyHealth(w)...)

@@ -235,6 +235,8 @@ type MetaNode struct {
 	Heard     string `json:"lastHeard,omitempty"` // of an unreachable one, by the leader
 	ClockMs   int64  `json:"clockMs"`             // ahead of this machine's
 	Program   string `json:"program"`             // the commit it was built from; empty: it does not say
+	Dir       string `json:"dir,omitempty"`
+	WriteMs   uint32 `json:"writeLatencyMs"` // of its log; 0: not known, or below a millisecond
 
 	Refused []string   `json:"-"` // whom it has refused lately: names, or IP addresses
 	Work    []*pb.Work `json:"-"`

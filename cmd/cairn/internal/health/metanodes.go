@@ -1,0 +1,26 @@
+package health
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/cairnstore/cairn/meta/server"
+)
+
+// metaNodeHealth finds the metadata nodes that answer but are slow or do not take part.
+func metaNodeHealth(w *Cluster) (out []Finding) {
+	for _, m := range w.Meta {
+		if latency := time.Duration(m.WriteMs) * time.Millisecond; latency >= server.SlowWrite {
+			out = append(out, Finding{Severity: Warning,
+				What:  fmt.Sprintf("metadata node %s has a slow disk: a write to %s takes %v", m.Name, m.Dir, latency.Round(100*time.Millisecond)),
+				Means: "if a majority of the nodes has slow disks, commands and first writes to new chunks are slow",
+				Next:  "check that disk and its other users; give the metadata a disk of its own, preferably an SSD"})
+		}
+		if m.State == "restored" {
+			out = append(out, Finding{Severity: Warning,
+				What:  fmt.Sprintf("metadata node %s was restored from a backup and has not joined the cluster", m.Name),
+				Means: "it does not vote", Next: m.Detail})
+		}
+	}
+	return out
+}
