@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -21,7 +23,8 @@ const inventoryVersion = 1
 type Inventory struct {
 	Version     int              `json:"version"`
 	ClusterUUID string           `json:"clusterId,omitempty"`
-	Paths       map[string]Entry `json:"paths"` // relative if inside the directory, which may be moved
+	FormerUUID  string           `json:"formerClusterId,omitempty"` // before the cluster was restored from a backup without an id
+	Paths       map[string]Entry `json:"paths"`                     // relative if inside the directory, which may be moved
 
 	dir   string
 	saved []byte
@@ -90,7 +93,24 @@ func (v *Inventory) key(path string) string {
 // Get returns what is remembered of a path.
 func (v *Inventory) Get(path string) Entry { return v.Paths[v.key(path)] }
 
-// Set changes it, in memory.
+// lastStore returns the store that was at a path, also under another name of it; "": none.
+func (v *Inventory) lastStore(path string) string {
+	if id := v.Get(path).Store; id != "" {
+		return id
+	}
+	for _, other := range slices.Sorted(maps.Keys(v.Paths)) {
+		id := v.Paths[other].Store
+		if !filepath.IsAbs(other) {
+			other = filepath.Join(v.dir, other)
+		}
+		if id != "" && SameDisk(path, other) {
+			return id
+		}
+	}
+	return ""
+}
+
+// Set changes what is remembered of a path, in memory.
 func (v *Inventory) Set(path string, e Entry) {
 	if v.Paths[v.key(path)] = e; e == (Entry{}) {
 		delete(v.Paths, v.key(path))
@@ -133,7 +153,7 @@ func FormatCommand(host, path string, erase bool) string {
 // the metadata. After nil, the disk holds a store, or the host has never had one there.
 func (v *Inventory) Check(host, cluster, path string, d Disk) error {
 	const renamed = "check whether the disks have changed names (those in /dev/disk/by-id do not)"
-	had := v.Get(path).Store
+	had := v.lastStore(path)
 	had = had[:min(8, len(had))]
 	replace := "if the disk was replaced, run " + FormatCommand(host, path, false) + "; if it was removed, take it out of the configuration"
 	switch {

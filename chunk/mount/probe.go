@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 
 	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -134,6 +135,26 @@ func probeDevice(f *os.File) (Disk, error) {
 		}
 	}
 	return d, nil
+}
+
+// SameDisk reports whether two paths lead to one file or device.
+func SameDisk(a, b string) bool { return diskName(a) == diskName(b) }
+
+// diskName is the same for all names of a file or device, also of a file that does not exist yet.
+func diskName(path string) string {
+	fi, err := os.Stat(path)
+	if err != nil {
+		dir, err := filepath.EvalSymlinks(filepath.Dir(path))
+		if err != nil {
+			return filepath.Clean(path)
+		}
+		return filepath.Join(dir, filepath.Base(path))
+	}
+	st := fi.Sys().(*syscall.Stat_t)
+	if fi.Mode().Type() == os.ModeDevice {
+		return fmt.Sprint("device ", st.Rdev)
+	}
+	return fmt.Sprint("file ", st.Dev, " ", st.Ino)
 }
 
 // edges are the offsets of a device's first and last edgeBytes.

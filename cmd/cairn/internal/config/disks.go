@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"syscall"
 
 	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -66,34 +65,18 @@ func (c *Host) DiskProblems() (out []string) {
 // sameDisk refuses a path that leads to the same file or device as an earlier one.
 func sameDisk(path string, earlier []Store) error {
 	for _, o := range earlier {
-		if diskName(path) == diskName(o.Path) {
+		if mount.SameDisk(path, o.Path) {
 			return status.Errorf(status.Conflict, "it is the same disk as %s: remove one of the two from the configuration", o.Path)
 		}
 	}
 	return nil
 }
 
-// diskName is the same for all names of a file or device, also of a file that does not exist yet.
-func diskName(path string) string {
-	fi, err := os.Stat(path)
-	if err != nil {
-		dir, err := filepath.EvalSymlinks(filepath.Dir(path))
-		if err != nil {
-			return filepath.Clean(path)
-		}
-		return filepath.Join(dir, filepath.Base(path))
-	}
-	st := fi.Sys().(*syscall.Stat_t)
-	if fi.Mode().Type() == os.ModeDevice {
-		return fmt.Sprint("device ", st.Rdev)
-	}
-	return fmt.Sprint("file ", st.Dev, " ", st.Ino)
-}
-
 // roomFor says why a store file could not be created, and takes its size from left.
 func roomFor(s Store, left map[uint64]uint64) error {
 	size := cmp.Or(s.SizeBytes, DefaultStoreSize)
-	if !s.Thin {
+	err := mount.CanCreate(s.Path, size, s.Thin)
+	if !s.Thin && status.Of(err) != status.Unsupported {
 		dir, disk, free := diskOf(s.Path)
 		if _, ok := left[disk]; ok {
 			free = left[disk]
@@ -102,7 +85,7 @@ func roomFor(s Store, left map[uint64]uint64) error {
 			return status.Errorf(status.NoSpace, "it is to have %s, and %s has %s free for it: give it a smaller size, or a larger disk", ids.FormatSize(size), dir, ids.FormatSize(free))
 		}
 	}
-	return mount.CanCreate(s.Path, size, s.Thin)
+	return err
 }
 
 // directoryFor refuses a store file whose directory is missing, unless the host creates that

@@ -67,7 +67,9 @@ func (h *Host) viewCluster(ctx context.Context) (*clusterView, error) {
 	if c.uuid == "" {
 		return c, nil
 	}
-	h.disks.inventory.ClusterUUID = c.uuid
+	if v := h.disks.inventory; v.ClusterUUID != c.uuid {
+		v.FormerUUID, v.ClusterUUID = v.ClusterUUID, c.uuid
+	}
 	h.saveInventory()
 	h.uuid.Store(&c.uuid)
 	return c, nil
@@ -147,17 +149,19 @@ func (h *Host) mayCreate(c *clusterView, d *hostDisk) error {
 
 // admit refuses a store of another cluster, and one that a running host has.
 func (h *Host) admit(c *clusterView, d *hostDisk) error {
-	l := d.found.Label
+	l, v := d.found.Label, h.disks.inventory // which viewCluster has found to be this cluster's
 	st := c.stores[l.ID]
 	switch {
 	case d.duplicate != nil:
 		return d.duplicate
 	case st != nil && st.Store.Host != h.cfg.Name:
 		return h.takeOver(c, d, st)
-	case st != nil, l.ClusterUUID != "" && l.ClusterUUID == c.uuid, l.ClusterUUID == "" && h.disks.inventory.Created(l.ID):
+	case st != nil, l.ClusterUUID == "" && v.Created(l.ID):
 		return nil
 	case l.ClusterUUID == "":
 		return mount.Foreign(h.cfg.Name, d.cfg.Path, fmt.Sprintf("store %s has no cluster id and the metadata does not know it, so it may belong to another cluster named %s", l.ID.Short(), l.Cluster))
+	case l.ClusterUUID == v.ClusterUUID, l.ClusterUUID == v.FormerUUID:
+		return nil
 	}
 	return mount.Foreign(h.cfg.Name, d.cfg.Path, fmt.Sprintf("store %s belongs to another cluster named %s, with id %s", l.ID.Short(), l.Cluster, l.ClusterUUID))
 }

@@ -9,9 +9,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/metanode"
 	"github.com/cairnstore/cairn/meta/server"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -124,20 +126,25 @@ func TestLostMetadataStartsNoNewCluster(t *testing.T) {
 }
 
 // A backup from before state version 7 has no id, so the restored cluster gets another one
-// than its hosts have. It still knows their stores.
+// than its hosts have. It takes their stores, also one that joined after the backup.
 func TestAClusterWithANewIDKeepsItsStores(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	disk := s.path("disk")
-	cfg := s.config("host-1", 1, disk)
-	h := s.host(cfg)
+	disk, later := s.path("disk"), s.path("later")
+	h := s.host(s.config("host-1", 1, disk))
 	uuid := s.labelled(disk)
-	s.must(h.disks.with(t.Context(), func() error {
-		h.disks.inventory.ClusterUUID = "earlier"
-		return errors.Join(h.disks.inventory.Save(), h.inUse.all()[0].SetClusterUUID("earlier"))
-	}))
 	s.must(h.Close())
-	if h = s.host(cfg); len(h.inUse.all()) != 1 || s.labelled(disk) != uuid {
+	cfg := s.config("host-1", 1, disk, later)
+	inventory, err := cfg.Inventory()
+	s.must(err)
+	inventory.ClusterUUID = "earlier"
+	s.must(errors.Join(inventory.Save(), mount.Create(mount.Config{Path: later, SizeBytes: 32 << 20, Thin: true, Cluster: cfg.Cluster}, ids.NewStoreID())))
+	for i, path := range cfg.StorePaths() {
+		st, err := mount.Open(mount.Config{Path: path, Thin: true, Boot: "earlier", Dir: cfg.Dir, Number: i + 1}, s.probe(path).Label.ID)
+		s.must(err)
+		s.must(errors.Join(st.SetClusterUUID("earlier"), st.Close()))
+	}
+	if h = s.host(cfg); len(h.inUse.all()) != 2 || s.labelled(disk) != uuid || s.labelled(later) != uuid {
 		t.Errorf("the store has the id %s, not %s; %s", s.labelled(disk), uuid, s.problems("host-1"))
 	}
 }
