@@ -102,7 +102,10 @@ func (t *Term) PlaceVolume(kv state.KV, name string, here func(*pb.Host) bool, n
 			}
 		}
 	}
-	for _, names := range [][]string{near, up} {
+	withKeys := func(names []string) []string {
+		return slices.DeleteFunc(slices.Clone(names), func(host string) bool { return !state.MayOpen(kv, v, host) })
+	}
+	for _, names := range [][]string{withKeys(near), withKeys(up), near, up} {
 		for _, m := range v.Members {
 			if m.InSync && slices.Contains(names, m.Host) {
 				return m.Host, nil

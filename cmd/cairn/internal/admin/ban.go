@@ -46,7 +46,7 @@ func (s *Session) Ban(ctx context.Context, host string) error {
 			continue
 		}
 		v.HolderHost = ""
-		to, err := hostFor(v, up, nil, true)
+		to, err := hostFor(v, withKeys(up, hosts, v), nil, true)
 		if err == nil {
 			_, err = metaclient.OnHost(ctx, s.Meta, to, pb.HostControlClient.AttachVolume, &pb.AttachVolumeRequest{Volume: v.Name, Takeover: true, Force: true})
 		}

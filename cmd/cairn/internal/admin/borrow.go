@@ -34,18 +34,19 @@ type loan struct {
 	end       func() // gives it back; must be called, and may be again
 }
 
-// borrow has a volume served where it is attached, else where it fits best.
-func (s *Session) borrow(ctx context.Context, name string) (*loan, error) {
+// borrow has a volume served where it is attached, else where it fits best: on a host that
+// also has these keys.
+func (s *Session) borrow(ctx context.Context, name string, keys ...string) (*loan, error) {
 	for ; ; linux.Sleep(ctx, borrowAgain) {
-		base, _ := ids.ParseName(name)
+		base, snapshot := ids.ParseName(name)
 		v, err := s.Meta.Volume(ctx, base)
 		if err != nil {
 			return nil, err
 		}
 		if base != name {
-			v.HolderHost = "" // any host shows a snapshot
+			asSnapshot(v, snapshot)
 		}
-		host, err := s.chooseHost(ctx, v, false)
+		host, err := s.chooseHost(ctx, v, false, keys...)
 		if err != nil {
 			return nil, err
 		}
@@ -134,9 +135,10 @@ func (s *Session) borrowByAttaching(ctx context.Context, name string) (*loan, er
 
 // WhileAttached runs f with the host that serves a volume meanwhile. When somebody
 // attaches it on another host before f is done, f is run again there.
-func (s *Session) WhileAttached(ctx context.Context, name string, f func(host string) error) error {
+// keys are wrapping keys that f needs there.
+func (s *Session) WhileAttached(ctx context.Context, name string, f func(host string) error, keys ...string) error {
 	for {
-		l, err := s.borrow(ctx, name)
+		l, err := s.borrow(ctx, name, keys...)
 		if err != nil {
 			return err
 		}

@@ -24,7 +24,7 @@ func (s *Session) Rekey(ctx context.Context, name, key string) error {
 			return s.rekeyDuringUpgrade(ctx, v, host, r)
 		}
 		return err
-	})
+	}, r.WrappedBy)
 }
 
 // rekeyDuringUpgrade is for a host, or a state version, with which the gateway cannot tell the

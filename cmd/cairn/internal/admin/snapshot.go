@@ -240,7 +240,7 @@ func (s *Session) Reclaim(ctx context.Context, name string, wait bool) error {
 
 // openSnapshot has a host show VOLUME@SNAPSHOT; fresh: it did not before.
 func (s *Session) openSnapshot(ctx context.Context, name, host string) (uri, on string, fresh bool, err error) {
-	base, _, err := WantSnapshot(name)
+	base, snapshot, err := WantSnapshot(name)
 	if err != nil {
 		return "", "", false, err
 	}
@@ -249,7 +249,7 @@ func (s *Session) openSnapshot(ctx context.Context, name, host string) (uri, on 
 		return "", "", false, err
 	}
 	if host == "" {
-		v.HolderHost = "" // any host shows a snapshot
+		asSnapshot(v, snapshot)
 		if host, err = s.chooseHost(ctx, v, false); err != nil {
 			return "", "", false, err
 		}

@@ -80,8 +80,38 @@ func hostFor(v *pb.Volume, up, here []string, takeover bool) (string, error) {
 	return "", status.Errorf(status.Unavailable, "no host is up: `cairn host ls` shows since when")
 }
 
-// chooseHost is hostFor of this moment.
-func (s *Session) chooseHost(ctx context.Context, v *pb.Volume, takeover bool) (string, error) {
+// withKeys narrows hosts to those that have every key a volume needs, and more. The volume's
+// holder stays among them, and all do if none has the keys: its refusal names what is missing.
+func withKeys(up []string, hosts []*pb.HostState, v *pb.Volume, more ...string) []string {
+	need := slices.Concat([]string{v.WrappedBy}, v.OtherKeys, v.OriginKeys, more)
+	var able []string
+	for _, h := range hosts {
+		lacks := slices.ContainsFunc(need, func(k string) bool {
+			return k != "" && (h.Host.Wraps[k] == "" || slices.Contains(h.Host.WrongKeys, k))
+		})
+		if !lacks || h.Host.Name == v.HolderHost && !v.Maintenance {
+			able = append(able, h.Host.Name)
+		}
+	}
+	if able = among(up, able); len(able) > 0 {
+		return able
+	}
+	return up
+}
+
+// asSnapshot changes a volume into what matters for placing a view of its snapshot: any host with
+// the snapshot's keys shows it.
+func asSnapshot(v *pb.Volume, snapshot string) {
+	v.HolderHost = ""
+	for _, l := range v.Layers {
+		if l.Name == snapshot && len(l.Keys) > 0 {
+			v.WrappedBy, v.OtherKeys = l.Keys[0], l.Keys[1:]
+		}
+	}
+}
+
+// chooseHost is hostFor of this moment. keys are needed in addition to the volume's.
+func (s *Session) chooseHost(ctx context.Context, v *pb.Volume, takeover bool, keys ...string) (string, error) {
 	if s.Meta.ForTenant() {
 		return s.Meta.PlaceVolume(ctx, v.Name)
 	}
@@ -89,7 +119,7 @@ func (s *Session) chooseHost(ctx context.Context, v *pb.Volume, takeover bool) (
 	if err != nil {
 		return "", err
 	}
-	return hostFor(v, inService(hosts), hostsHere(ctx, hosts), takeover)
+	return hostFor(v, withKeys(inService(hosts), hosts, v, keys...), hostsHere(ctx, hosts), takeover)
 }
 
 // Elsewhere says that what is attached on a host is of no use on this machine, and

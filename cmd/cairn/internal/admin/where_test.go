@@ -45,3 +45,32 @@ func TestHostsHere(t *testing.T) {
 		t.Errorf("here are %q", here)
 	}
 }
+
+func TestAVolumeGoesToAHostWithItsKeys(t *testing.T) {
+	var hosts []*pb.HostState
+	for name, keys := range map[string]string{"a": "old", "b": "new", "c": "old new"} {
+		h := &pb.Host{Name: name, Wraps: map[string]string{}}
+		for _, k := range strings.Fields(keys) {
+			h.Wraps[k] = "1"
+		}
+		hosts = append(hosts, &pb.HostState{Host: h})
+	}
+	view := &pb.Volume{WrappedBy: "new", HolderHost: "b", Layers: []*pb.Layer{{Name: "s", Keys: []string{"old"}}}}
+	asSnapshot(view, "s")
+	for what, c := range map[string]struct {
+		v          *pb.Volume
+		more, want string
+	}{
+		"a plain volume":           {&pb.Volume{}, "", "a b c"},
+		"an encrypted one":         {&pb.Volume{WrappedBy: "new"}, "", "b c"},
+		"a clone":                  {&pb.Volume{WrappedBy: "new", OriginKeys: []string{"old"}}, "", "c"},
+		"a snapshot":               {view, "", "a c"},
+		"a rekey":                  {&pb.Volume{WrappedBy: "old"}, "new", "c"},
+		"a rekey of one in use":    {&pb.Volume{WrappedBy: "old", HolderHost: "a"}, "new", "a c"},
+		"a key that is on no host": {&pb.Volume{WrappedBy: "lost"}, "", "a b c"},
+	} {
+		if got := strings.Join(withKeys([]string{"a", "b", "c"}, hosts, c.v, c.more), " "); got != c.want {
+			t.Errorf("%s may go to %q instead of %q", what, got, c.want)
+		}
+	}
+}

@@ -99,7 +99,9 @@ func volumeRekey(c *command.Cluster) *cobra.Command {
 		Use: "rekey NAME", Short: "Encrypt a volume with a new key, also a plain one", Args: cobra.ExactArgs(1),
 		Long: `Encrypt a volume with a new key, also a plain one. It may be in use. What is written from now
 on has the new key; everything else is written again, which takes up as much space again where
-snapshots show it too. Snapshots stay as they are, and need the keys they were taken with.`,
+snapshots show it too. Snapshots stay as they are, and need the keys they were taken with:
+` + "`cairn volume show`" + ` lists them. If this command is interrupted, the rekey either has not
+begun or finishes in the background.`,
 		Example: "  cairn volume rekey db\n  cairn volume rekey db --encrypt=acme   # wrapped by another [[key]] from now on",
 		RunE: c.Run(admin.ReclaimWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			return s.Rekey(ctx, args[0], key)

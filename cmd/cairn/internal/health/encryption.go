@@ -66,6 +66,9 @@ func (w *Volume) encryptionText() string {
 			parts = append(parts, fmt.Sprintf("also needs key %s (%s)", k.Name, k.users()))
 		}
 	}
+	if w.Origin != nil && !slices.ContainsFunc(w.Keys, func(k KeyUse) bool { return k.Origin }) {
+		parts = append(parts, "what it reads from its origin is unencrypted until it is flattened")
+	}
 	if len(w.PlainSnapshots) > 0 {
 		parts = append(parts, "unencrypted snapshots: "+units.Some(w.PlainSnapshots))
 	}

@@ -15,8 +15,13 @@ import (
 func keyHealth(w *Cluster) (out []Finding) {
 	used := map[string][]string{}
 	for _, v := range w.Volumes {
+		if v.Key != "" {
+			used[v.Key] = append(used[v.Key], v.Name)
+		}
 		for _, k := range v.Keys {
-			used[k.Name] = append(used[k.Name], v.Name)
+			if k.Name != v.Key {
+				used[k.Name] = append(used[k.Name], v.Name)
+			}
 		}
 	}
 	names := slices.Collect(maps.Keys(used))

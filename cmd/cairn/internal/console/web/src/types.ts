@@ -16,6 +16,7 @@ export interface BIRD {
 export interface Backup {
   base?: string;
   chunks: number;
+  clusterId?: string;
   complete: boolean;
   created: string;
   id: string;
@@ -63,6 +64,7 @@ export interface ChunkWish {
 
 export interface Cluster {
   cluster: string;
+  clusterId?: string;
   evidence: Finding[];
   hosts: Host[];
   meta: MetaNode[];
@@ -79,6 +81,14 @@ export interface Counts {
   healthy: number;
   logicalBytes: number;
   unavailable: number;
+}
+
+export interface DiskProblem {
+  path: string;
+  remedy: string;
+  since: string;
+  store?: string;
+  why: string;
 }
 
 export interface Event {
@@ -114,6 +124,7 @@ export interface Host {
   controlAddr: string;
   cpus: number;
   dataAddr: string;
+  diskProblems?: DiskProblem[];
   drained: boolean;
   keyTroubles?: KeyTrouble[];
   keys?: Record<string, string>;
@@ -142,6 +153,7 @@ export interface HostDetail {
   copies: HostCopy[];
   cpus: number;
   dataAddr: string;
+  diskProblems?: DiskProblem[];
   drained: boolean;
   keyTroubles?: KeyTrouble[];
   keys?: Record<string, string>;
@@ -194,6 +206,13 @@ export interface KeyTrouble {
   key: string;
   since: string;
   why: string;
+}
+
+export interface KeyUse {
+  name: string;
+  origin?: boolean;
+  snapshots?: string[];
+  volume?: boolean;
 }
 
 export interface Leg {
@@ -606,16 +625,20 @@ export interface Volume {
   health?: string;
   healthReason?: string;
   id: number;
+  keysUnverified?: boolean;
   layersToMerge: number;
   maxWriteStallUs: number;
   members: Member[];
   name: string;
   origin?: Origin;
+  partlyUnencrypted?: boolean;
   purgeAt?: string;
   qos?: QoS;
   recovered?: Recovered;
+  rekeying?: boolean;
   replicas: number;
   replicasWanted?: number;
+  requiredKeys?: KeyUse[];
   revision: number;
   shrunkFromBytes?: number;
   sizeBytes: number;
@@ -625,6 +648,7 @@ export interface Volume {
   tenant?: string;
   thick: boolean;
   undoUntil?: string;
+  unencryptedSnapshots?: string[];
   unleased?: boolean;
   uri?: string;
 }
