@@ -10,9 +10,11 @@ import (
 )
 
 // restored is the cluster that begins with a backup of c.
-func (c *cluster) restored(random uint64) *cluster {
+func (c *cluster) restored(random uint64) *cluster { return c.restoredAt(random, 1) }
+
+func (c *cluster) restoredAt(random uint64, made int64) *cluster {
 	n := &cluster{t: c.t, kv: NewMem()}
-	r := &Restorer{MadeUnixNs: 1}
+	r := &Restorer{MadeUnixNs: made}
 	c.kv.Scan(nil, nil, func(k, v []byte) bool {
 		if k, v = r.Pair(bytes.Clone(k), bytes.Clone(v)); k != nil {
 			n.kv.Set(k, v)

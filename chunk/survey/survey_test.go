@@ -1,0 +1,195 @@
+package survey
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+const backupEpoch = 5
+
+// restored is a volume of one chunk (id 1) on the first two of three stores, whose layers are a
+// chain of these snapshots and a top.
+func restored(snapshots ...string) *Input {
+	v := &pb.Volume{Name: "v", SizeBytes: 2 << 20, ChunkBytes: 1 << 20, Replicas: 2, Top: uint32(len(snapshots)), LastLayer: uint32(len(snapshots))}
+	for i, name := range append(snapshots, "") {
+		l := &pb.Layer{Id: uint32(i), HasParent: i > 0, Parent: uint32(max(i-1, 0)), Name: name, State: pb.LayerState_LAYER_STATE_SNAPSHOT}
+		if name == "" {
+			l.State = pb.LayerState_LAYER_STATE_OPEN
+		}
+		v.Layers = append(v.Layers, l)
+	}
+	in := &Input{Volume: v, BackupEpoch: backupEpoch, Chunks: []*pb.Chunk{{Id: 1}}}
+	for i := range byte(3) {
+		st := &Store{ID: ids.StoreID{i}, Host: fmt.Sprint("host-", i), Domain: fmt.Sprint(i)}
+		if in.Stores = append(in.Stores, st); i < 2 {
+			st.Has = &pb.StoreSurvey{Durable: version(backupEpoch)}
+			v.Members = append(v.Members, &pb.Member{Store: st.ID[:], InSync: true})
+			in.Chunks[0].Stores = append(in.Chunks[0].Stores, st.ID[:])
+		}
+	}
+	return in
+}
+
+func version(e ids.Epoch) uint64 { return uint64(ids.MakeVersion(e, 1)) }
+
+// written is a layer with entries of these epochs.
+func written(id uint32, oldest, newest ids.Epoch) *pb.LayerSurvey {
+	return &pb.LayerSurvey{Id: id, Entries: 10, Digest: version(newest) + uint64(id), Oldest: version(oldest), Newest: version(newest)}
+}
+
+func (in *Input) holds(store int, chunk uint64, layers ...*pb.LayerSurvey) *pb.ChunkSurvey {
+	st, c := in.Stores[store], &pb.ChunkSurvey{Id: chunk, Layers: layers}
+	if st.Has == nil {
+		st.Has = &pb.StoreSurvey{Durable: version(backupEpoch)}
+	}
+	st.Has.Chunks = append(st.Has.Chunks, c)
+	return c
+}
+
+// both gives chunk 1 to both members.
+func (in *Input) both(layers ...*pb.LayerSurvey) *Input {
+	in.holds(0, 1, layers...)
+	in.holds(1, 1, layers...)
+	return in
+}
+
+// told gives the first store a list of layers without their parents.
+func (in *Input) told(layers ...uint32) *Input {
+	list := &pb.VolumeLayers{Last: layers[len(layers)-1]}
+	for _, id := range layers {
+		list.Layers = append(list.Layers, &pb.LayerRef{Id: id})
+	}
+	in.Stores[0].Has.Layers = list
+	return in
+}
+
+func (in *Input) with(change func(*Input)) *Input {
+	change(in)
+	return in
+}
+
+// outcome is the refusal, or the result in short: layers as id<parent:name, chunks as
+// index=id@stores, and the stores in sync that have something.
+func outcome(in *Input) string {
+	res, err := Reconcile(*in)
+	if err != nil {
+		return err.Error()
+	}
+	var out []string
+	for _, l := range res.Found.Layers {
+		text := fmt.Sprint(l.Id)
+		if l.HasParent {
+			text += fmt.Sprint("<", l.Parent)
+		}
+		out = append(out, text+":"+map[pb.LayerState]string{pb.LayerState_LAYER_STATE_OPEN: "top", pb.LayerState_LAYER_STATE_DELETED: "deleted"}[l.State]+l.Name)
+	}
+	for _, c := range res.Found.Chunks {
+		text := fmt.Sprintf("%d=%d@", c.Index, c.Id)
+		for _, s := range c.Stores {
+			text += fmt.Sprint(s[0])
+		}
+		out = append(out, text)
+	}
+	text := "sync:"
+	for _, s := range res.Found.InSync {
+		if in.Stores[s[0]].Has != nil {
+			text += fmt.Sprint(s[0])
+		}
+	}
+	if out = append(out, text); res.Found.SizeBytes != in.Volume.SizeBytes {
+		out = append(out, ids.FormatSize(res.Found.SizeBytes))
+	}
+	return strings.Join(out, " ")
+}
+
+type example struct {
+	name string
+	in   *Input
+	want string // the whole result, or a part of the refusal
+}
+
+func check(t *testing.T, examples []example) {
+	t.Helper()
+	for _, e := range examples {
+		if got := outcome(e.in); got != e.want && !(strings.Contains(got, "stays closed") && strings.Contains(got, e.want)) {
+			t.Errorf("%s:\n got %s\nwant %s", e.name, got, e.want)
+		}
+	}
+}
+
+// Stores of 978e5665 list layers without their parents.
+func TestLayersAreFoundOrRefused(t *testing.T) {
+	doubtful := func() *Input {
+		return restored("a", "b").both(written(0, 1, 1), written(1, 2, 2), written(4, 8, 8)).told(0, 1, 4)
+	}
+	check(t, []example{
+		{"nothing changed", restored("a").both(written(0, 1, 1)).told(0, 1), "sync:01"},
+		{"a snapshot that no list has yet", restored().both(written(0, 1, 1), written(1, 7, 7)), "0:recovered-0 1<0:top sync:01"},
+		{"two snapshots", restored("a").both(written(3, 9, 9)).told(0, 1, 2, 3), "0:a 1<0:recovered-1 2<1:recovered-2 3<2:top sync:01"},
+		{"a snapshot merged away", restored("a").both(written(1, 1, 6)).told(1, 2), "1:recovered-1 2<1:top sync:01"},
+		{"a snapshot being merged", restored("a").both(written(1, 1, 6)).told(0, 1).with(func(in *Input) { in.Stores[0].Has.Layers.Layers[0].Into = 1 }), "0:deleted 1<0:top sync:01"},
+		{"a rollback to the only snapshot", restored("a").both(written(1, 5, 5), written(2, 6, 6)).told(0, 2), "0:a 2<0:top sync:01"},
+		{"merges that kept data of the backup's time", restored("a", "b").both(written(1, 2, 2), written(4, 4, 8)).told(0, 1, 4), "0:a 1<0:b 4<1:top sync:01"},
+		{"one epoch wrote both", restored("a").both(written(1, 6, 7), written(4, 7, 8)).told(0, 1, 4), "0:a 1<0:recovered-1 4<1:top sync:01"},
+		{"merges, or a rollback", doubtful(), "--parent 4=1 if it went on from snapshot b, or --parent 4=0 if it was rolled back to snapshot a"},
+		{"a top that may have been dropped", restored("a").both(written(1, 5, 5), written(2, 6, 6)).told(0, 1), "--parent 2=1"},
+		{"the administrator knows", doubtful().with(func(in *Input) { in.Parents = map[uint32]uint32{4: 0} }), "0:a 1<0:b 4<0:top sync:01"},
+		{"the administrator is wrong", doubtful().with(func(in *Input) { in.Parents = map[uint32]uint32{4: 2} }), "cannot be the parent"},
+		{"a newer store knows", doubtful().with(func(in *Input) { in.Stores[0].Has.Layers.Layers[2].ParentDistance = 4 }), "0:a 1<0:b 4<0:top sync:01"},
+	})
+}
+
+func TestChunksAreFoundOrRefused(t *testing.T) {
+	data := written(0, 5, 6)
+	part := &pb.LayerSurvey{Entries: 3, Digest: 1, Oldest: data.Oldest, Newest: data.Newest}
+	later := func(index *uint32) *Input {
+		return restored().both(data).with(func(in *Input) { in.holds(2, 9, data).Index = index })
+	}
+	one, far := uint32(1), uint32(3)
+	flat := func(in *Input) { in.OriginGone = true }
+	force := func(in *Input) { in.Force = true }
+	silent := func(in *Input) { in.Stores[1].Silent, in.Stores[1].Has = true, nil }
+	check(t, []example{
+		{"allocated since", later(&one), "1=9@2 sync:012"},
+		{"allocated beyond the end", later(&far), "3=9@2 sync:012 " + ids.FormatSize(4<<20)},
+		{"allocated by an older version", later(nil), "sync:012"},
+		{"flattened by an older version", later(nil).with(flat), "it was flattened"},
+		{"cut off before the backup", later(&one).with(func(in *Input) { in.Volume.CutUpto = 9 }), "sync:012"},
+		{"moved", restored().with(func(in *Input) { in.holds(0, 1, data); in.holds(1, 1); in.holds(2, 1, data) }), "0=1@02 sync:012"},
+		{"a move has begun", restored().with(func(in *Input) { in.holds(0, 1, data); in.holds(1, 1); in.holds(2, 1, part) }), "0=1@0 sync:012"},
+		{"dropped everywhere", restored().both(), "is on no store"},
+		{"dropped everywhere, by force", restored().both().with(force), "0=1@ sync:01"},
+		{"emptied by a rollback", restored("a").told(0, 2), "0:a 2<0:top sync:01"},
+		{"a member is silent", restored().both(data).with(silent), "host-1"},
+		{"a member is silent, by force", restored().both(data).with(silent).with(force), "sync:0"},
+		{"all members are silent", restored().with(silent).with(force).with(func(in *Input) { in.Stores[0].Silent, in.Stores[0].Has = true, nil }), "none of its replicas"},
+	})
+	gone := restored().with(func(in *Input) { in.Stores[0].Has, in.Stores[1].Has = nil, nil })
+	if _, err := Reconcile(*gone); !errors.Is(err, status.NotFound) {
+		t.Errorf("a volume that no store knows: %v", err)
+	}
+}
+
+func TestOutdatedReplicasAreOutOfSync(t *testing.T) {
+	differ := func(durable ids.Epoch) *Input {
+		return restored().with(func(in *Input) {
+			in.holds(0, 1, written(0, 5, 5))
+			in.holds(1, 1, written(0, 5, 7))
+			in.Stores[1].Has.Durable = version(durable)
+		})
+	}
+	wasOut := func(in *Input) { in.Volume.Members[1].InSync = false }
+	check(t, []example{
+		{"writes in flight", differ(backupEpoch), "sync:01"},
+		{"one fell out of sync", differ(7), "sync:1"},
+		{"one is still out", differ(backupEpoch).with(wasOut), "sync:0"},
+		{"one has joined, and the other fell out", differ(7).with(wasOut), "sync:1"},
+		{"the newer one may be damaged", differ(7).with(wasOut).with(func(in *Input) { in.Stores[1].Incarnation++ }), "sync:"},
+	})
+}
