@@ -46,6 +46,8 @@ import (
 //   - An old copy of a disk (OldCopy) is a lost one, for whoever recognises it: it
 //     comes under the same conditions. One that was killed and is put back as it was
 //     after its last mark is not recognised, and nothing here says that it is.
+//   - The metadata is not restored (MetaRestore) where disks rot, where there are VMs, or
+//     where the volume is resized: the backup has its own VMs and its own size.
 type Kind string
 
 // The faults.
@@ -94,6 +96,9 @@ const (
 	Undelete    Kind = "undelete"     // a clone is deleted, and had back
 	Backup      Kind = "backup"       // what differs between two snapshots is told
 	Resize      Kind = "resize"       // the volume grows, shrinks, or has back what was cut off
+
+	GroupSnapshot Kind = "group-snapshot" // of the volume and a clone, at one moment
+	MetaRestore   Kind = "meta-restore"   // the metadata is backed up, and restored from that when the load is over
 )
 
 type weight struct {
@@ -122,7 +127,7 @@ func Kinds() []Kind {
 	for _, x := range slices.Concat(weights, operations, upkeep) {
 		ks = append(ks, x.kind)
 	}
-	return ks
+	return append(ks, GroupSnapshot, MetaRestore)
 }
 
 // Fault is one planned fault. What its numbers mean depends on Kind.
@@ -251,6 +256,13 @@ func drawFaults(r *rand.Rand, s shape, steps int) []Fault {
 	for range steps * s.cuts / 1500 {
 		plan = append(plan, Fault{At: 1 + r.IntN(steps), Kind: drawKind(r, upkeep), For: time.Duration(r.IntN(3000)) * time.Millisecond, Arg: r.Uint64N(1 << 40)})
 	}
+	for range steps * s.cuts / 5000 {
+		plan = append(plan, Fault{At: 1 + r.IntN(steps), Kind: GroupSnapshot, Arg: r.Uint64N(1 << 40)})
+	}
+	if !s.rot && !s.vms && r.IntN(3) == 0 {
+		plan = slices.DeleteFunc(plan, func(f Fault) bool { return f.Kind == Resize })
+		plan = append(plan, Fault{At: r.IntN(steps), Kind: MetaRestore}, Fault{At: r.IntN(steps), Kind: MetaRestore})
+	}
 	slices.SortStableFunc(plan, func(a, b Fault) int { return a.At - b.At })
 	return plan
 }
@@ -277,7 +289,7 @@ func (s shape) takesOut(k Kind) bool {
 	switch k {
 	case KillGate, PauseGate:
 		return s.local
-	case Reset, SlowNet, LeaderFalls, CutMeta, Echo, Takeover, Handover, FullDisk, Drain, Copies, HandOver, Snapshot, Look, Remove, RollBack, Clone, Use, Drop, Hint, Undelete, Backup, Resize:
+	case Reset, SlowNet, LeaderFalls, CutMeta, Echo, Takeover, Handover, FullDisk, Drain, Copies, HandOver, Snapshot, Look, Remove, RollBack, Clone, Use, Drop, Hint, Undelete, Backup, Resize, GroupSnapshot, MetaRestore:
 		return false
 	}
 	return !isRot(k)

@@ -572,7 +572,7 @@ func (c *checker) differ(want, got []map[ids.Block]wire.Entry, upto ids.Version)
 // followers applies the log to another copy of the state machine, in batches as
 // a follower does: all copies are equal.
 func (c *checker) followers() {
-	kv := state.NewMem()
+	kv := c.w.meta.base.Clone()
 	log := c.w.meta.log
 	for len(log) > 0 {
 		n := min(1+c.w.rng.IntN(7), len(log))

@@ -268,12 +268,16 @@ func (s *cloneSession) end() {
 
 // clone makes a clone of a snapshot that is known whole.
 func (b *controller) clone(s *snapshot) {
-	w := b.w
 	b.taken++
-	c := newClone(w, fmt.Sprintf("c%d", b.taken), s)
+	b.cloneOf(volumeName, s.name, newClone(b.w, fmt.Sprintf("c%d", b.taken), s))
+}
+
+// cloneOf makes c a clone of a volume's snapshot.
+func (b *controller) cloneOf(of, snapshot string, c *clone) {
+	w := b.w
 	w.clones = append(w.clones, c)
-	w.note("operator", "clone", func() string { return c.name + " of " + s.name })
-	b.ask(&pb.Command{Op: &pb.Command_CloneVolume{CloneVolume: &pb.CloneVolume{Volume: volumeName, Snapshot: s.name, Name: c.name}}}, func(err error) {
+	w.note("operator", "clone", func() string { return c.name + " of " + snapshot })
+	b.ask(&pb.Command{Op: &pb.Command_CloneVolume{CloneVolume: &pb.CloneVolume{Volume: of, Snapshot: snapshot, Name: c.name}}}, func(err error) {
 		if err != nil {
 			c.gone = true
 			return

@@ -146,7 +146,9 @@ func (in *injector) fair(f Fault) bool {
 	case f.Kind == Clone:
 		s := in.chosen(f)
 		return s != nil && s.seen == len(s.shows) && !in.w.shape.rot && len(in.w.livingClones()) < maxClones
-	case f.Kind == Use || f.Kind == Drop || f.Kind == Undelete:
+	case f.Kind == MetaRestore:
+		return !in.w.shape.rot && in.w.vms == nil && !slices.ContainsFunc(in.plan, func(f Fault) bool { return f.Kind == Resize })
+	case f.Kind == Use || f.Kind == Drop || f.Kind == Undelete || f.Kind == GroupSnapshot:
 		return in.clone(f) != nil
 	case f.Kind == Look || f.Kind == Remove || f.Kind == RollBack:
 		return in.chosen(f) != nil
@@ -237,6 +239,10 @@ func (in *injector) operate(f Fault, n *node) bool {
 	switch f.Kind {
 	case Snapshot:
 		w.boss.snapshot()
+	case GroupSnapshot:
+		w.boss.group(in.clone(f))
+	case MetaRestore:
+		w.meta.backUp()
 	case Look:
 		w.boss.show(in.chosen(f))
 	case Remove:

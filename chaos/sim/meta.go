@@ -25,6 +25,8 @@ type meta struct {
 	w       *world
 	kv      *state.Mem
 	log     []*pb.Command // committed; for the followers that check it at the end
+	base    *state.Mem    // the state before the log
+	backups []*state.Mem  // of earlier moments, for MetaRestore
 	placer  leader.Placer
 	leader  *term // nil: none
 	terms   int
@@ -60,7 +62,7 @@ type proposal struct {
 }
 
 func newMeta(w *world) *meta {
-	m := &meta{w: w, kv: state.NewMem(), placer: driver.New()}
+	m := &meta{w: w, kv: state.NewMem(), base: state.NewMem(), placer: driver.New()}
 	m.apply(&pb.Command{Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Audit: true, Format: state.Format}}})
 	m.elect()
 	return m

@@ -24,6 +24,8 @@
 //	control.go   the operator: somebody has the volume attached, always
 //	tail.go      the volume's end, which comes and goes
 //	backup.go    what a backup copies, held against what there is
+//	group.go     snapshots of two volumes at one moment
+//	restore.go   the metadata is restored from a backup
 //	vms.go       VMs, and what must hold of them
 //	vmhost.go    a host's part in them: the keeper, and machines
 //	process.go   product code that waits
@@ -89,6 +91,7 @@ type Stats struct {
 	Backups, Resized, TailOps             int // lists of what differs; sizes changed; operations on what came by that
 	Sealed, Rekeyed                       int // blocks that left encrypted, again and again; new keys of the volume
 	RekeysCut                             int // rekeys that were interrupted on purpose
+	Groups, Restores                      int // snapshots of two volumes; restores of the metadata
 	Virtual                               time.Duration
 	Faults                                map[Kind]int
 	Pairs                                 map[[2]Kind]int // a fault that began while another was not over
@@ -131,6 +134,7 @@ func (w *world) play() {
 	if w.vms != nil {
 		w.vms.loseHost()
 	}
+	w.restoreMetadata()
 	w.lastCut()
 	w.finish()
 }

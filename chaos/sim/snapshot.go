@@ -353,16 +353,17 @@ func (b *controller) cut(a *attachment, name string, prepared *pb.Volume) {
 	inv := w.tick()
 	ev := &volume.Freeze{Volume: prepared, Until: a.g.now() + cutWait}
 	var s *snapshot
+	var marks []*pb.ReplicaMark
 	a.cuts[ev] = func(n volume.FreezeNews) {
 		switch n.State {
 		case volume.FreezeHeld:
 			s = w.check.cutHeld(inv, n)
-			s.name = name
+			s.name, marks = name, n.Marks
 			w.note(a.g.name, "cut", func() string { return fmt.Sprintf("layer %d for %s, between %d and %d", n.Layer, name, s.inv, s.cut) }, uint64(n.Layer))
 			a.g.later(w.span(0, 20*ms), func() { a.step(&volume.Release{Freeze: ev}) })
 		case volume.FreezeReleased:
 			w.check.wanted = append(w.check.wanted, s)
-			cuts := []*pb.Cut{{VolumeId: uint64(a.id), Layer: s.layer, SizeBytes: s.size}}
+			cuts := []*pb.Cut{{VolumeId: uint64(a.id), Layer: s.layer, SizeBytes: s.size, Marks: marks}}
 			b.ask(&pb.Command{Op: &pb.Command_NameSnapshots{NameSnapshots: &pb.NameSnapshots{Name: name, Cuts: cuts}}}, func(err error) {
 				b.cutOver(a)
 				if err != nil {
@@ -391,6 +392,9 @@ func (a *attachment) settle(vain, then func()) {
 		} else {
 			vain()
 		}
+	}
+	if o.over { // there was nothing to flush
+		o.then(o.status)
 	}
 }
 

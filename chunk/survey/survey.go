@@ -3,7 +3,7 @@
 //
 // Duty: its layers and their parents, where its chunks are, and which replicas are in sync.
 // The stores win over the backup, which only contributes names and settings. What the
-// evidence does not decide is refused, not guessed. Layer: F2. It asks no store and commits
+// evidence does not decide is refused, not guessed. Layer: F2. It reaches no store and commits
 // nothing: `cairn volume trust` and the simulator do.
 package survey
 

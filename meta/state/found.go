@@ -75,7 +75,6 @@ func (a *apply) takeFound(v *pb.Volume, f *pb.FoundVolume) error {
 		v.WasPlain = v.WasPlain || v.WrappedBy == ""
 		v.WrappedBy = f.WrappedBy
 	}
-	v.KeysUnverified = v.WrappedBy != ""
 	v.Revision++
 	return nil
 }

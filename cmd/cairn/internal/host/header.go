@@ -1,11 +1,12 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"fmt"
-	"slices"
+	"math"
 
-	"github.com/cairnstore/cairn/chunk/cipher"
+	"github.com/cairnstore/cairn/chunk/survey"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -61,86 +62,17 @@ func (h *Host) findHeader(ctx context.Context, name string) (best *pb.Header, er
 	return best, nil
 }
 
-// lookForHeader reads the first block of each chunk that metadata does not name as data.
-func lookForHeader(ctx context.Context, s *hostStore, v *pb.Volume, named map[ids.ChunkID]bool) (best *pb.Header, err error) {
-	id := ids.VolumeID(v.Id)
-	if !s.Holds(id) {
-		return nil, nil
-	}
-	list, err := askStore(ctx, s, &wire.Request{Kind: wire.List, Flags: wire.FlagFrozen, Volume: id})
-	if err != nil {
+// lookForHeader returns the newest header on one store.
+func lookForHeader(ctx context.Context, s *hostStore, v *pb.Volume, named map[ids.ChunkID]bool) (*pb.Header, error) {
+	has, err := s.Survey(ids.VolumeID(v.Id), math.MaxUint64) // its layers, and no chunks
+	if err != nil || has == nil {
 		return nil, err
 	}
-	if len(list.Digests) >= wire.MaxGenerations {
-		return nil, status.Errorf(status.TooBig, "it has more than %d chunks of volume %s", wire.MaxGenerations/2, v.Name)
+	h, err := survey.FindHeader(v, named, has.Layers, func(q *wire.Request) (*wire.Reply, error) { return askStore(ctx, s, q) })
+	if id := s.ID(); h != nil {
+		h.Stores = [][]byte{id[:]}
 	}
-	for i := 0; i < len(list.Digests); i += 2 {
-		c := ids.ChunkID(list.Digests[i])
-		if named[c] {
-			continue
-		}
-		chain, err := layersOfStart(ctx, s, id, c)
-		if err != nil {
-			return nil, err
-		}
-		if len(chain) == 0 {
-			continue
-		}
-		o := cipher.Opener{Bytes: v.ChunkBytes, Access: storedHeader{ctx, s, wire.Request{Volume: id, Chunk: c, Layer: chain[0], Chain: chain[1:]}}}
-		h, err := o.Look()
-		if err != nil || h == nil || len(h.Keys) == 0 || len(h.Rows) == 0 { // it is a guest's data
-			continue
-		}
-		if from := uint64(h.Rows[len(h.Rows)-1].From); from > best.GetVersion() {
-			store := s.ID()
-			best = &pb.Header{ChunkId: uint64(c), Stores: [][]byte{store[:]}, WrappedBy: h.Keys[len(h.Keys)-1].By, Version: from}
-		}
-	}
-	return best, ctx.Err()
-}
-
-// layersOfStart lists the layers that have one of a chunk's first blocks, the newest first. The
-// layers of the backup would not do: they may have been merged or dropped since.
-func layersOfStart(ctx context.Context, s *hostStore, v ids.VolumeID, c ids.ChunkID) (layers []ids.LayerID, err error) {
-	rep, err := askStore(ctx, s, &wire.Request{Kind: wire.List, Flags: wire.FlagFrozen, Volume: v, Chunk: c, Count: wire.DigestBlocks})
-	if err != nil {
-		return nil, err
-	}
-	for _, e := range slices.Backward(rep.Entries) {
-		layers = append(layers, e.Layer)
-	}
-	return slices.Compact(layers), nil
-}
-
-// storedHeader reads a chunk of one store as if it were a header.
-type storedHeader struct {
-	ctx context.Context
-	s   *hostStore
-	at  wire.Request
-}
-
-var _ cipher.Access = storedHeader{}
-
-// ReadHeader implements cipher.Access.
-func (x storedHeader) ReadHeader(_ int, off uint64, b []byte) error {
-	q := x.at
-	q.Kind, q.Flags, q.Block, q.Count = wire.Read, wire.FlagFrozen|wire.FlagEntries|wire.FlagRaw, ids.Block(off/ids.BlockSize), uint32(len(b)/ids.BlockSize)
-	rep, err := askStore(x.ctx, x.s, &q)
-	if err != nil {
-		return err
-	}
-	for _, e := range rep.Entries {
-		if e.Tag != (wire.Tag{}) {
-			return status.Errorf(status.Invalid, "chunk %d is encrypted: it is no header", q.Chunk)
-		}
-	}
-	copy(b, rep.Data)
-	return nil
-}
-
-// WriteHeader implements cipher.Access.
-func (storedHeader) WriteHeader(uint64, []byte) error {
-	return status.Errorf(status.Permission, "a header that is looked for is not written to")
+	return h, cmp.Or(err, ctx.Err())
 }
 
 // askStore has a store of this host answer one request.
