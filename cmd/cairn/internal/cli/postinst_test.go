@@ -38,7 +38,7 @@ test ! -e /etc/cairn/host.toml
 // Installing the package again keeps the key, does not replace a missing one, and does not
 // configure a machine of a larger cluster as a cluster of its own.
 func TestReinstallingThePackageKeepsTheKey(t *testing.T) {
-	root := dir(t)
+	root := t.TempDir()
 	if err := os.Symlink(bin(t), filepath.Join(root, "cairn")); err != nil {
 		t.Fatal(err)
 	}

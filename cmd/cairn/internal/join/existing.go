@@ -61,7 +61,8 @@ func (m *Machine) inspect(ctx context.Context, h *config.NewHost, t *pb.Ticket) 
 	if m.Systemctl == nil && isLocked(host.Dir) {
 		return nil, status.Errorf(status.Held, "a host process uses %s: stop it, then retry", host.Dir)
 	}
-	if hostIsOwn && host.Known() {
+	failedStart := !host.Known() && !returns && exists(filepath.Join(host.Dir, "lock"))
+	if hostIsOwn && host.Known() || failedStart {
 		old.paths = append(old.paths, host.Dir)
 	}
 	if alone {

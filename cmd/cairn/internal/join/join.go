@@ -130,7 +130,7 @@ func (m *Machine) complete(h *config.NewHost, t *pb.Ticket) (err error) {
 			return status.Errorf(status.Unavailable, "this machine has no route to metadata node %s: check the network, or give --address (%w)", t.Doors[0].Addr, err)
 		}
 	}
-	h.Dir, h.Cluster, h.Meta = m.hostDir(), "unknown", []string{t.Doors[0].Addr} // enroll learns the last two
+	h.Dir, h.Cluster, h.Meta = m.hostDir(), "the cluster to join", []string{t.Doors[0].Addr} // enroll learns the last two
 	if h.Store, err = filepath.Abs(cmp.Or(h.Store, filepath.Join(h.Dir, "store-1"))); err != nil {
 		return err
 	}
@@ -138,7 +138,14 @@ func (m *Machine) complete(h *config.NewHost, t *pb.Ticket) (err error) {
 	if err != nil {
 		return status.Errorf(status.Invalid, "cannot configure the host: %w", err)
 	}
-	cfg.Dir = m.stagingDir() // inspect looks at the real one
+	// Check the host in an empty directory: inspect decides about what the real one holds.
+	cfg.Dir = unusedName(h.Dir)
+	if rel, err := filepath.Rel(h.Dir, h.Store); err == nil && filepath.IsLocal(rel) {
+		cfg.Stores[0].Path = filepath.Join(cfg.Dir, rel)
+	}
+	if returning != "" {
+		cfg.Stores = nil // its disk may hold its old store
+	}
 	if problems := cfg.Here(); len(problems) > 0 {
 		return status.Errorf(status.Conflict, "this machine cannot run the host: %s", strings.Join(problems, "; "))
 	}
