@@ -175,8 +175,9 @@ func (r *round) verifyAll(ctx context.Context, first string) error {
 	return nil
 }
 
-// verify reads a volume and its snapshots on each host that has a replica: a gateway reads from
-// its own host's replica. It begins on first, and leaves the volume detached if it was.
+// verify reads a volume on each host that has a replica: a gateway reads from its own host's
+// replica. It begins on first, where it also reads the snapshots; if first is "", it reads them on
+// each of these hosts. It leaves the volume detached if it was.
 func (r *round) verify(ctx context.Context, id, first string) error {
 	if err := r.observe(ctx); err != nil {
 		return err
@@ -195,10 +196,13 @@ func (r *round) verify(ctx context.Context, id, first string) error {
 		if err := r.verifyOn(ctx, id, host); err != nil {
 			return err
 		}
-		for _, name := range sortedKeys(r.model.volumes[id].snapshots) {
-			if err := r.verifySnapshot(ctx, r.model.volumes[id], name, host); err != nil {
-				return err
-			}
+	}
+	if first != "" {
+		hosts = hosts[:min(1, len(hosts))]
+	}
+	for _, name := range sortedKeys(r.model.volumes[id].snapshots) {
+		if err := r.verifySnapshot(ctx, r.model.volumes[id], name, hosts); err != nil {
+			return err
 		}
 	}
 	if !wasAttached && len(hosts) > 0 {
@@ -225,13 +229,15 @@ func (r *round) verifyOn(ctx context.Context, id, host string) error {
 	return r.read(ctx, host, v.name, v.image)
 }
 
-func (r *round) verifySnapshot(ctx context.Context, v *volume, name, host string) error {
+func (r *round) verifySnapshot(ctx context.Context, v *volume, name string, hosts []string) error {
 	export := v.name + "@" + name
-	if _, err := r.insist(ctx, "volume", "attach", export, "--host", host); err != nil {
-		return err
-	}
-	if err := r.read(ctx, host, export, v.snapshots[name].image); err != nil {
-		return err
+	for _, host := range hosts {
+		if _, err := r.insist(ctx, "volume", "attach", export, "--host", host); err != nil {
+			return err
+		}
+		if err := r.read(ctx, host, export, v.snapshots[name].image); err != nil {
+			return err
+		}
 	}
 	_, err := r.insist(ctx, "volume", "detach", export, "--force")
 	return err

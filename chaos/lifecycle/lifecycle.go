@@ -6,7 +6,7 @@
 // disks under load: chaos/storm does.
 //
 // A run consists of rounds. Each round starts a new cluster from configuration files, takes about
-// a hundred steps, verifies all data on every replica, removes it, and waits for the space.
+// 200 steps, verifies all data on every replica, removes it, and waits for the space.
 package lifecycle
 
 import (
@@ -32,7 +32,7 @@ const (
 
 // Bounds of a run.
 const (
-	RoundSteps = 100
+	RoundSteps = 200
 	MaxJobs    = 64
 )
 
@@ -96,7 +96,9 @@ func (run *run) nextRound() (number, steps int) {
 	if run.rounds > 0 && (run.Round > 0 || run.Script != nil) || run.claimed >= run.Steps {
 		return 0, 0
 	}
-	steps = min(RoundSteps, run.Steps)
+	if steps = min(RoundSteps, run.Steps); run.Round > 0 {
+		steps = RoundSteps
+	}
 	run.rounds, run.claimed = run.rounds+1, run.claimed+steps
 	return max(run.Round, run.rounds), steps
 }
