@@ -189,7 +189,7 @@ func (r *replication) miss(why string, planned bool) {
 
 // minInSync is how many in-sync replicas of n a gateway keeps: it excludes no replica
 // below that, and its writes wait (MinInSync of chunk/volume).
-func minInSync(n int) int { return (n + 1) / 2 }
+func minInSync(n int) int { return (min(n, 5) + 1) / 2 }
 
 // replication counts a volume's replicas, chunk by chunk. unreachable are stores that its
 // gateway does not reach, whatever their own hosts report.

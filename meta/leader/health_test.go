@@ -242,6 +242,19 @@ func TestFreshAttachIsHealthyBeforeItsFirstHeartbeat(t *testing.T) {
 	r.expect("unavailable")
 }
 
+// A host that had a volume earlier may still report why that attachment ended.
+func TestTroubleOfAnEarlierAttachmentIsIgnored(t *testing.T) {
+	r := newHealthRig(t)
+	r.create(&pb.CreateVolume{Replicas: 3}, "abc")
+	r.detach()
+	r.report(&pb.VolumeTrouble{NotServing: "fenced"})
+	r.elect("next")
+	r.now -= 9 * time.Second // the attach falls into the leader's first lease
+	r.pass()
+	r.do(&pb.Command{Op: &pb.Command_Attach{Attach: &pb.Attach{Volume: "v", Host: "a", Session: "gateway"}}})
+	r.expect("healthy")
+}
+
 func TestNewLeaderDoesNotGuessHealth(t *testing.T) {
 	r := newHealthRig(t)
 	r.create(&pb.CreateVolume{Replicas: 3}, "abc")

@@ -19,7 +19,11 @@ type beat struct {
 	at    time.Duration
 	usage map[string]*pb.StoreUsage // by the 16 bytes of the store's id
 	audit string                    // as RenewRequest.audit_end
+	attachments
+}
 
+// attachments is what a heartbeat says of the volumes that are attached on its host.
+type attachments struct {
 	session  string                       // of the host's gateway
 	held     map[uint64]bool              // volumes whose leases were renewed
 	troubles map[uint64]*pb.VolumeTrouble // by volume
@@ -31,7 +35,7 @@ type beat struct {
 // term leases.grant decides.
 func (t *Term) Renew(req *pb.RenewRequest, now time.Duration) (*pb.RenewReply, error) {
 	rep := &pb.RenewReply{LeaseMs: uint32(t.cfg.Lease.Milliseconds())}
-	known, held := false, map[uint64]bool{}
+	known, held, troubles := false, map[uint64]bool{}, map[uint64]*pb.VolumeTrouble{}
 	err := t.cfg.State.Read(func(kv state.KV) {
 		if known = state.HostByName(kv, req.Host) != nil; !known {
 			return
@@ -39,6 +43,11 @@ func (t *Term) Renew(req *pb.RenewRequest, now time.Duration) (*pb.RenewReply, e
 		t.renewLeases(kv, req, rep, now)
 		for _, v := range rep.Volumes {
 			held[v.Id] = true
+		}
+		for _, trouble := range req.Troubles { // one about an earlier attachment must not count for the next
+			if state.VolumeByID(kv, trouble.VolumeId).GetHolderHost() == req.Host {
+				troubles[trouble.VolumeId] = trouble
+			}
 		}
 		rep.Maintain, rep.Part, rep.Rekey = t.maintenance.find(kv, req.Host, now, func(v *pb.Volume) bool { return t.leases.held(v, now) > 0 }, t.relocations.wanted)
 		if state.FormatOf(kv) >= 2 { // or plans that follow them are refused
@@ -54,7 +63,7 @@ func (t *Term) Renew(req *pb.RenewRequest, now time.Duration) (*pb.RenewReply, e
 	if !known {
 		return nil, status.Errorf(status.NotFound, "host %q is not registered: register it before it renews leases", req.Host)
 	}
-	t.hear(req, held, now)
+	t.hear(req, attachments{req.Session, held, troubles}, now)
 	t.hearHeat(req.Heat, held, now)
 	return rep, nil
 }
@@ -84,11 +93,8 @@ func holds(kv state.KV, req *pb.RenewRequest, l *pb.Lease) *pb.Volume {
 }
 
 // hear notes a heartbeat of a registered host.
-func (t *Term) hear(req *pb.RenewRequest, held map[uint64]bool, now time.Duration) {
-	b := &beat{at: now, usage: map[string]*pb.StoreUsage{}, audit: req.AuditEnd, session: req.Session, held: held, troubles: map[uint64]*pb.VolumeTrouble{}}
-	for _, trouble := range req.Troubles {
-		b.troubles[trouble.VolumeId] = trouble
-	}
+func (t *Term) hear(req *pb.RenewRequest, attached attachments, now time.Duration) {
+	b := &beat{at: now, usage: map[string]*pb.StoreUsage{}, audit: req.AuditEnd, attachments: attached}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, u := range req.Usage {

@@ -20,8 +20,9 @@ func hostMaintenanceCommand(c *command.Cluster) *cobra.Command {
 		Short: "Take a host down for a while: its VMs move, its copies wait for it",
 		Long: `Announce that a host goes down for a while and comes back: for an upgrade, a reboot, a
 new fan. Until then it gets nothing new, no copy that it misses is made elsewhere, and it is
-no warning that it is down. Its VMs move to other hosts; with --keep-vms they stay, and start
-there again. What is attached by hand stays: the command names it.
+no warning that it is down, or that the metadata node on its machine is. Its VMs move to other
+hosts; with --keep-vms they stay, and start there again. What is attached by hand stays: the
+command names it. A lost quorum and unavailable volumes are still critical.
 
 It ends by itself after --for, with --end, or with "cairn host resume". To take a host down for
 good, or to empty its disks, drain it.`,

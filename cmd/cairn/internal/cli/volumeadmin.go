@@ -330,7 +330,7 @@ func dfCommand(c *command.Cluster) *cobra.Command {
 func printPool(p *admin.Pool) error {
 	line := func(name string, n uint64, what string) []string { return []string{name, ids.FormatSize(n), what} }
 	rows := [][]string{
-		line("capacity", p.Capacity, "of the stores in service"),
+		line("capacity", p.Capacity, "of the stores that are in service and up"),
 		line("  live", p.Live, "blocks that can be read, all copies"),
 		line("    of volumes", p.OfVolumes, ""),
 		line("    of deleted volumes", p.OfDeleted, "comes back when they are purged"),
