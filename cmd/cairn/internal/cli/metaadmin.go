@@ -161,8 +161,8 @@ on every one of them with the same backup and its own configuration, then start
 them. The members are those in the backup, and they elect a leader once a majority
 of them has been restored.
 
-Volumes come back closed: "cairn volume trust" opens each, once you are
-sure that little enough was done to it since the backup.`,
+Volumes come back closed: "cairn volume trust --all" finds on the stores what has
+changed since the backup, and opens them.`,
 		Example: "  cairn meta restore /backup/cairn.meta --config /etc/cairn/meta.toml\n  cairn meta restore /backup/cairn.meta --check",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -497,7 +497,7 @@ type awayStore struct {
 func closedHealth(v Volume) (out []Finding, hopeless bool) {
 	if v.Closed {
 		out = append(out, Finding{Severity: Warning, What: fmt.Sprintf("volume %s came out of a metadata backup and is closed", v.Name), Means: "it cannot be attached",
-			Next: "`cairn volume trust " + v.Name + "` once you are sure of it"})
+			Next: "`cairn volume trust " + v.Name + "`, or --all, once all hosts are up"})
 	}
 	more, hopeless := LeftHealth(v)
 	return append(out, more...), hopeless
