@@ -92,14 +92,7 @@ func (g *Gateway) renew() (lease time.Duration, err error) {
 		v.tellForged()
 		v.tellStale()
 	}
-	g.keepHints(rep.Wishes)
-	g.maintain(rep.Maintain)
-	for _, name := range rep.Part {
-		g.part(name)
-	}
-	for _, name := range rep.Rekey {
-		g.resumeRekey(name)
-	}
+	g.takeWork(rep)
 	g.detachIdle()
 	if g.cfg.OnRenewed != nil {
 		g.cfg.OnRenewed(rep)
@@ -147,6 +140,18 @@ func (g *Gateway) renew() (lease time.Duration, err error) {
 		}
 	}
 	return lease, nil
+}
+
+// takeWork begins what the metadata leader asks of this host for detached volumes.
+func (g *Gateway) takeWork(rep *pb.RenewReply) {
+	g.keepHints(rep.Wishes)
+	g.maintain(rep.Maintain)
+	for _, name := range rep.Part {
+		g.part(name)
+	}
+	for _, name := range rep.Rekey {
+		g.resumeRekey(name)
+	}
 }
 
 // extend lets the engine answer reads for as long as metadata's lease and the host's guard
