@@ -114,3 +114,16 @@ func (k *kubernetes) classOfAClone(t *testing.T) {
 		t.Errorf("the clone is of tenant %q, with key %q and limits %+v", v.Tenant, v.Key, v.Qos)
 	}
 }
+
+// deletedHandle: the handle of a volume that an administrator has removed does not reach the
+// next volume of that name.
+func (k *kubernetes) deletedHandle(t *testing.T) {
+	name := prefix + hashed("reused")
+	old := k.claim(t, "reused", nil, nil)
+	k.cairn(t, "volume", "rm", name)
+	k.claim(t, "reused", nil, nil)
+	if _, err := csi.NewControllerClient(k.conn).DeleteVolume(t.Context(), &csi.DeleteVolumeRequest{VolumeId: old}); err != nil {
+		t.Fatal(err)
+	}
+	k.cairn(t, "volume", "show", name)
+}

@@ -69,6 +69,7 @@ func TestSanityOfController(t *testing.T) {
 	k := &kubernetes{c, conn}
 	t.Run("changed blocks", k.changedBlocks)
 	t.Run("class of a clone", k.classOfAClone)
+	t.Run("handle of a deleted volume", k.deletedHandle)
 }
 
 // serve runs the program until the test ends, and returns when it listens.
