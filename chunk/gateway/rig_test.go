@@ -100,7 +100,7 @@ func (r *rig) start(names ...string) {
 		keys = append(keys, r.keys[name])
 	}
 	p := &process{memMeta: r.meta, store: s, dead: make(chan struct{})}
-	p.g = withoutHeartbeat(Config{Host: "h1", Meta: p, Alone: true, Vault: vault.New(keys), Local: map[ids.StoreID]client.Submitter{rigStore: p}, Log: slog.New(slog.DiscardHandler)})
+	p.g = withoutHeartbeat(Config{Host: "h1", Meta: p, Alone: true, Vault: vault.New(keys), Local: func(id ids.StoreID) client.Submitter { return map[ids.StoreID]client.Submitter{rigStore: p}[id] }, Log: slog.New(slog.DiscardHandler)})
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() {
