@@ -11,7 +11,7 @@ import (
 // A run that fails says in a few lines what broke and where the daemons' logs are.
 func TestAFailedChaosRunWritesTheLogsToAFile(t *testing.T) {
 	script := filepath.Join(t.TempDir(), "faults.txt")
-	if err := os.WriteFile(script, []byte("hosts 1\nmetas 1\npatience 200ms\nat 300ms pause host-1 2s\n"), 0o600); err != nil {
+	if err := os.WriteFile(script, []byte("hosts 1\nmetas 1\npatience 1s\nat 300ms pause host-1 3s\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	r, _ := chaos(t, script)
