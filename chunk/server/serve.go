@@ -247,7 +247,11 @@ func (c *conn) take(q *wire.Request) error {
 	}
 	st := (*c.s.stores.Load())[q.Store]
 	if st == nil {
-		c.out.Replies(&wire.Reply{Kind: q.Kind, ID: q.ID, Status: status.NotFound,
+		k := status.NotFound
+		if q.Kind == wire.Read && q.Flags&wire.FlagFrozen != 0 { // to such a reader NotFound says that the layer is gone
+			k = status.Unavailable
+		}
+		c.out.Replies(&wire.Reply{Kind: q.Kind, ID: q.ID, Status: k,
 			Detail: fmt.Sprintf("this chunk server has no store %s: the volume's map is old, or a disk is missing", q.Store)})
 		return c.room()
 	}

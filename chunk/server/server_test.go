@@ -577,3 +577,13 @@ func TestCloseWithRequestsOutstanding(t *testing.T) {
 		t.Fatalf("the listener is open: %v", err)
 	}
 }
+
+// A reader of frozen layers can tell a store that is not open from a layer that is gone.
+func TestAFrozenReadOfAMissingStoreIsUnavailable(t *testing.T) {
+	_, addr, _ := start(t, Config{Stores: []Store{newHeldStore()}})
+	r := greeted(t, addr)
+	r.send(&wire.Request{Kind: wire.Read, Flags: wire.FlagFrozen, Store: ids.NewStoreID(), Volume: 1, Chunk: 1, Count: 1})
+	if rep := r.reply(); rep.Status != status.Unavailable {
+		t.Fatalf("got %+v", rep)
+	}
+}

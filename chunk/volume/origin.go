@@ -3,6 +3,7 @@ package volume
 import (
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -87,6 +88,9 @@ type view struct {
 
 // maxLooks bounds how often a view asks metadata where its layers are.
 const maxLooks = 5
+
+// absentRetry is how long a source whose store does not serve is left alone.
+const absentRetry = 500 * time.Millisecond
 
 // takeOrigins enters what a clone reads through, nearest first, and confirms the
 // generations of copies that were told of before call was asked; nil: nobody asked.
@@ -394,7 +398,7 @@ func (e *Engine) ask(i ids.ChunkIndex, o *origin, oc *originChunk, v *view) {
 	for _, s := range oc.sources {
 		switch {
 		case v.bad[s.r.store]:
-		case !s.r.up:
+		case !s.r.up || e.now < s.r.absentUntil:
 			left = true
 		case best == nil || !best.r.local && (s.r.local || s.r.busy < best.r.busy):
 			best = s
@@ -488,6 +492,11 @@ func (e *Engine) viewReply(i ids.ChunkIndex, o *origin, s *source, gen uint64, v
 		e.startView(i, rest)
 		return
 	case k == status.Unavailable && rep.Incarnation == 0 && !s.r.up: // the connection went
+	case rep.Status == status.Unavailable || rep.Status == status.IO || rep.Status == status.Shutdown:
+		// The store is not open, or has stopped. The data may be intact, so the view waits as
+		// it does for a host that is down.
+		s.r.absentUntil = e.now + absentRetry
+		e.lookAgain() // it may have been replaced
 	default:
 		if v.bad == nil {
 			v.bad = map[ids.StoreID]bool{}

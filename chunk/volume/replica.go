@@ -22,6 +22,7 @@ type replica struct {
 	local       bool // on this gateway's host
 
 	foreign      bool                    // gone, or never a member: an origin's store, to be read from only
+	absentUntil  time.Duration           // of an origin: its host answers, but the store is not open or has stopped; not asked before
 	attestedOver map[ids.VolumeID]uint64 // of an origin: the connection over which it was asked for generations
 	inSync       bool                    // as committed at e.revision
 	up           bool                    // connection gen is ready
