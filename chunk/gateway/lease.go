@@ -103,19 +103,7 @@ func (g *Gateway) renew() (lease time.Duration, err error) {
 			g.fenced(v, "metadata has given the volume to another writer")
 		}
 	}
-	var behind []*Volume
-	for _, pv := range rep.Volumes {
-		if v := byID[ids.VolumeID(pv.Id)]; v != nil {
-			v.step(&volume.Refresh{Volume: pv})
-			if v.missedCut(pv) {
-				behind = append(behind, v)
-			}
-			v.reconcileKeys(pv)
-			if pv.Parting && !pv.Maintenance {
-				g.part(v.name)
-			}
-		}
-	}
+	behind := g.takeNews(rep.Volumes, byID)
 	for _, x := range rep.Grants {
 		if v := byID[ids.VolumeID(x.VolumeId)]; v != nil && uint32(v.epoch) == x.Epoch {
 			v.grants.mayWrite(x)
@@ -140,6 +128,24 @@ func (g *Gateway) renew() (lease time.Duration, err error) {
 		}
 	}
 	return lease, nil
+}
+
+// takeNews brings the volumes held here what the metadata says of them. It returns those that
+// have to read their chunk map again.
+func (g *Gateway) takeNews(news []*pb.Volume, byID map[ids.VolumeID]*Volume) (behind []*Volume) {
+	for _, pv := range news {
+		if v := byID[ids.VolumeID(pv.Id)]; v != nil {
+			v.step(&volume.Refresh{Volume: pv})
+			if v.missedCut(pv) {
+				behind = append(behind, v)
+			}
+			v.reconcileKeys(pv)
+			if pv.Parting && !pv.Maintenance {
+				g.part(v.name)
+			}
+		}
+	}
+	return behind
 }
 
 // takeWork begins what the metadata leader asks of this host for detached volumes.
