@@ -13,7 +13,7 @@ const (
 	maxVolumes   = 4
 	maxSnapshots = 3
 	maxBackups   = 4
-	maxEvents    = 2 // of each kind: a machine event takes as long as fifty commands
+	maxEvents    = 6 // in all: a machine event takes as long as fifty commands
 )
 
 // A generator draws the steps of one round from a seed, and from the state that they lead to.
@@ -29,7 +29,7 @@ type generator struct {
 	replicas  []string
 	interrupt float64 // the share of commands that is interrupted
 	names     int
-	events    map[string]int
+	events    int
 	queue     []Step
 }
 
@@ -37,7 +37,7 @@ type generator struct {
 var essential = []string{"create", "attach", "detach", "rm", "undelete", "verify"}
 
 func newGenerator(r *round, seed, number uint64) (*generator, Shape) {
-	g := &generator{round: r, events: map[string]int{}, rng: rand.New(rand.NewPCG(seed, number))}
+	g := &generator{round: r, rng: rand.New(rand.NewPCG(seed, number))}
 	shape := pick(g.rng, []Shape{{4, 1, 2, "1G"}, {4, 1, 1, "1G"}, {4, 1, 1, "1G"}, {3, 1, 2, "1G"}, {3, 1, 1, smallStore}, {3, 1, 1, "1G"}, {1, 1, 2, "1G"}})
 	g.keys = pick(g.rng, [][]string{{noKey}, {defaultKey, secondKey}, {noKey, defaultKey, secondKey}, {noKey, defaultKey, secondKey}})
 	g.replicas = pick(g.rng, [][]string{{"3"}, {"2", "3"}, {"1", "2", "3"}, {"1", "2", "3"}})
@@ -50,14 +50,17 @@ func newGenerator(r *round, seed, number uint64) (*generator, Shape) {
 	if shape.StoreSize == smallStore {
 		chosen = append(chosen, "fill")
 	}
+	var events []string
 	for _, op := range operations {
-		chance := share
-		if op.event != nil && !op.takesVolume() {
-			chance = 0.13
-		}
-		if op.weight > 0 && g.rng.Float64() < chance {
+		switch {
+		case op.beginsEvent() && op.name != "fill":
+			events = append(events, op.name)
+		case op.plan != nil && g.chance(share):
 			chosen = append(chosen, op.name)
 		}
+	}
+	for range pick(g.rng, []int{1, 1, 2, 3, 4}) {
+		chosen = append(chosen, pick(g.rng, events))
 	}
 	if shape.Hosts >= 3 && (slices.Contains(chosen, "replace-meta") || g.chance(0.1)) { // three nodes cost much CPU time when idle
 		shape.Metas, chosen = 3, append(chosen, g.oneOf("meta-backup", "readdress"))
@@ -95,13 +98,12 @@ func (g *generator) next() Step {
 	return step
 }
 
-// affords counts a machine event against its limit. Those that end an earlier one have none.
+// affords counts a machine event against the round's limit.
 func (g *generator) affords(op *operation) bool {
-	if op.event == nil || op.takesVolume() || op.after != "" {
-		return true
+	if op.beginsEvent() {
+		g.events++
 	}
-	g.events[op.name]++
-	return g.events[op.name] <= maxEvents
+	return !op.beginsEvent() || g.events <= maxEvents
 }
 
 func (g *generator) operation() *operation {

@@ -81,6 +81,11 @@ func (op *operation) makesVolume() bool { return slices.Contains(op.args, argNew
 // takesVolume reports whether the operation acts on a volume that exists.
 func (op *operation) takesVolume() bool { return slices.Contains(op.args, argVolume) }
 
+// beginsEvent reports whether the operation is a machine event, and not the end of an earlier one.
+func (op *operation) beginsEvent() bool {
+	return op.event != nil && !op.takesVolume() && op.after == ""
+}
+
 // An argument is a word of a step: one of the kinds below, or a choice such as "now|later".
 type argument string
 
