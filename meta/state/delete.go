@@ -10,9 +10,9 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// A deleted volume keeps its id, its chunks and its copies, which are repaired
-// like any others, but has no name, until its time is over or somebody purges
-// it. Then its chunks go, a bounded number with each Housekeeping, and at last
+// A deleted volume keeps its id, its chunks and its replicas, but has no name and
+// is not repaired, until its time is over or it is purged.
+// Then its chunks go, a bounded number with each Housekeeping, and at last
 // the volume itself; stores learn that by asking which ids are gone.
 
 const (
