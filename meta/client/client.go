@@ -221,6 +221,13 @@ func errShutOut(listed string) error {
 
 // gaveUp is the error of a question nobody answered before ctx ended.
 func (w *walk) gaveUp(cause error) error {
+	if errors.Is(cause, context.Canceled) {
+		text := "the command was interrupted"
+		if w.last != nil {
+			text += " while the metadata service gave no answer: " + w.last.Error()
+		}
+		return &status.Error{Kind: status.Unavailable, Text: text, Err: cause}
+	}
 	if w.last != nil {
 		return &status.Error{Kind: status.Unavailable, Text: "the metadata service gives no answer: " + w.last.Error(), Err: cause}
 	}

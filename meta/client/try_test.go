@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -68,6 +69,15 @@ func TestAddingFailsIfTheAddressIsNotChanged(t *testing.T) {
 	addr := serve(t, &slowNode{self: &pb.NodeReply{Id: "meta-3"}})
 	ctx, c := clientOf(t, addr)
 	if _, err := c.AddNode(ctx, addr); status.Of(err) != status.Unsupported {
+		t.Fatal(err)
+	}
+}
+
+func TestAnInterruptedCallBlamesNoNode(t *testing.T) {
+	ctx, c := clientOf(t, serve(t, &slowNode{}))
+	ctx, cancel := context.WithCancel(ctx)
+	cancel()
+	if _, err := c.Renew(ctx, &pb.RenewRequest{}); err == nil || !strings.Contains(err.Error(), "interrupted") {
 		t.Fatal(err)
 	}
 }

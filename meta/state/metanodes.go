@@ -29,7 +29,7 @@ func (t *MemberTraces) Pair(k, v []byte) {
 		list := &pb.Trust{}
 		decode(v, list)
 		for _, id := range list.Keys {
-			if name, is := strings.CutPrefix(id.Name, MetaKind); is {
+			if name, is := strings.CutPrefix(id.Name, MetaKind); is && id.RemovedUnixNs == 0 {
 				t.Names = append(t.Names, name)
 			}
 		}
