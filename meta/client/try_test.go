@@ -74,7 +74,7 @@ func TestAddingFailsIfTheAddressIsNotChanged(t *testing.T) {
 }
 
 func TestAnInterruptedCallBlamesNoNode(t *testing.T) {
-	ctx, c := clientOf(t, serve(t, &slowNode{}))
+	ctx, c := clientOf(t, "127.0.0.1:1")
 	ctx, cancel := context.WithCancel(ctx)
 	cancel()
 	if _, err := c.Renew(ctx, &pb.RenewRequest{}); err == nil || !strings.Contains(err.Error(), "interrupted") {

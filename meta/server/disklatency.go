@@ -8,6 +8,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/cairnstore/cairn/meta/leader"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -21,9 +22,6 @@ import (
 //   - resigns as leader if a majority with much faster disks can take over.
 
 const (
-	// SlowWrite is the latency of a log write, two syncs, from which a disk counts as slow.
-	SlowWrite = 500 * time.Millisecond
-
 	stuckWrite    = 3 * time.Second // a single write that takes this long counts too
 	fasterBy      = 4               // how much faster the disks of a leader's successors must be
 	writesPerWait = 8               // an election is six writes in a row
@@ -164,7 +162,7 @@ func (s *Server) watchDisk() {
 // not. It goes by three writes, by when the followers have measured the two that they report.
 func (s *Server) hasFasterSuccessors() bool {
 	own := s.disk.latency(3)
-	if own < SlowWrite {
+	if own < state.SlowWrite {
 		return false
 	}
 	all, majority := peerLatencies(s.askAll(s.ctx, s.others())), len(voters(s.servers()))/2+1
@@ -173,7 +171,7 @@ func (s *Server) hasFasterSuccessors() bool {
 
 // remeasure follows a slow write with others until they show whether the disk is slow.
 func (s *Server) remeasure(*leader.Term, time.Duration) error {
-	if s.disk.completed(1) < SlowWrite || s.disk.completed(3) >= SlowWrite {
+	if s.disk.completed(1) < state.SlowWrite || s.disk.completed(3) >= state.SlowWrite {
 		return nil
 	}
 	return s.propose(&pb.Housekeeping{Audit: true})
@@ -181,5 +179,5 @@ func (s *Server) remeasure(*leader.Term, time.Duration) error {
 
 // anySlowDisk reports whether a node's disk was slow at its last writes.
 func (s *Server) anySlowDisk() bool {
-	return max(s.disk.completed(2), time.Duration(s.slowestPeer.Load())) >= SlowWrite
+	return max(s.disk.completed(2), time.Duration(s.slowestPeer.Load())) >= state.SlowWrite
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -34,7 +35,7 @@ func slowTrio(t *testing.T) (*trio, *[3]atomic.Int64) {
 func reportsSlowDisk(t *testing.T, s *Server) {
 	t.Helper()
 	until(t, func() string {
-		if n := s.node(); int64(n.WriteMs) < SlowWrite.Milliseconds() || n.Dir != s.cfg.Dir {
+		if n := s.node(); int64(n.WriteMs) < state.SlowWrite.Milliseconds() || n.Dir != s.cfg.Dir {
 			return fmt.Sprintf("%s reports %d ms for %q", n.Name, n.WriteMs, n.Dir)
 		}
 		return ""
@@ -58,7 +59,7 @@ func TestALeaderWithASlowDiskResigns(t *testing.T) {
 	t.Parallel()
 	tr, delays := slowTrio(t)
 	slow := tr.leader()
-	delays[slow].Store(int64(SlowWrite))
+	delays[slow].Store(int64(state.SlowWrite))
 	must(t, tr.ctx(), tr.client(), create("v"))
 	until(t, func() string {
 		if tr.leader() == slow {

@@ -5,9 +5,14 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/cairnstore/cairn/proto/pb"
 )
+
+// SlowWrite is the latency of a log write, two syncs, from which a metadata node's disk
+// counts as slow.
+const SlowWrite = 500 * time.Millisecond
 
 // MemberTraces collects what a state reveals about the metadata nodes of its cluster. The
 // membership itself is in raft's configuration, which older backups do not contain.

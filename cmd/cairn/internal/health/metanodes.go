@@ -4,13 +4,13 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/cairnstore/cairn/meta/server"
+	"github.com/cairnstore/cairn/meta/state"
 )
 
 // metaNodeHealth finds the metadata nodes that answer but are slow or do not take part.
 func metaNodeHealth(w *Cluster) (out []Finding) {
 	for _, m := range w.Meta {
-		if latency := time.Duration(m.WriteMs) * time.Millisecond; latency >= server.SlowWrite {
+		if latency := time.Duration(m.WriteMs) * time.Millisecond; latency >= state.SlowWrite {
 			out = append(out, Finding{Severity: Warning,
 				What:  fmt.Sprintf("metadata node %s has a slow disk: a write to %s takes %v", m.Name, m.Dir, latency.Round(100*time.Millisecond)),
 				Means: "if a majority of the nodes has slow disks, commands and first writes to new chunks are slow",
