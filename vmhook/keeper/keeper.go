@@ -202,10 +202,14 @@ func (k *Keeper) Rebooted(ctx context.Context, name string) error {
 		return status.Errorf(status.Unavailable, "VM %s is not started again yet, as metadata does not say whether it is still here: %w", name, err)
 	}
 	vm := rep.Vms[0]
-	if vm.Host != k.cfg.Host || vm.Desired != "running" || vm.GetQueue().GetStep() != "" {
+	queue := &pb.VMQueue{Step: state.StepStarting, Reason: "host " + k.cfg.Host + " was restarted"}
+	switch step := vm.GetQueue().GetStep(); {
+	case vm.Host != k.cfg.Host || vm.Desired != "running" || step != "" && step != state.StepStarting:
 		return nil
+	case step == state.StepStarting: // the last process's report that it runs may still arrive: a new revision refuses it
+		queue = vm.Queue
 	}
-	if !k.bind(ctx, vm, vm.Host, "running", &pb.VMQueue{Step: state.StepStarting, Reason: "host " + k.cfg.Host + " was restarted"}) {
+	if !k.bind(ctx, vm, vm.Host, "running", queue) {
 		return status.Errorf(status.Unavailable, "that VM %s is to start again is not noted", name)
 	}
 	return nil

@@ -333,6 +333,19 @@ func TestKeeperStartsAgainAfterARestart(t *testing.T) {
 	h.check("b", "other", "running", "", "")
 }
 
+// The report of the process before the restart, that a VM has started, arrives late. The VM
+// must not count as running without a machine.
+func TestALateReportOfAStartIsRefusedAfterARestart(t *testing.T) {
+	h := newHouse(t)
+	k := h.keeper(time.UnixMilli(0))
+	before := h.put("a", 1, "me", false, &pb.VMQueue{Step: state.StepStarting})
+	if err := k.Rebooted(context.Background(), "a"); err != nil {
+		t.Fatal(err)
+	}
+	k.bind(context.Background(), before, "me", "running", &pb.VMQueue{})
+	h.check("a", "me", "running", state.StepStarting, "")
+}
+
 // lostDisks is a house whose volumes another host has had meanwhile.
 type lostDisks struct{ *house }
 
