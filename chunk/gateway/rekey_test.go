@@ -28,8 +28,8 @@ func TestAnInterruptedRekeyCompletesOrRollsBack(t *testing.T) {
 	for _, first := range []string{"", "old"} {
 		for _, how := range []string{"Ctrl-C", "power cut", "lost reply"} {
 			for step, reached := int32(1), true; reached; step++ {
+				reached = false // also if the subtest fails, or is not run
 				t.Run(fmt.Sprintf("key %q, %s at step %d", first, how, step), func(t *testing.T) {
-					reached = false
 					reached = interruptRekey(newRig(t, first, state.Format), how, step)
 				})
 			}
