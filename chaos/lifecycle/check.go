@@ -3,6 +3,7 @@ package lifecycle
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -80,6 +81,11 @@ func (r *round) settle(ctx context.Context) error {
 		}
 		return nil
 	})
+}
+
+// awaitHost waits until a host is up with all its stores.
+func (r *round) awaitHost(ctx context.Context, d *daemon) error {
+	return r.eventually(ctx, func() error { return errors.Join(r.observe(ctx), r.checkHost(d, len(d.disks))) })
 }
 
 // checkHost wants a host to have reported since its process started, with so many working stores.

@@ -46,7 +46,7 @@ func fill(ctx context.Context, r *round, _ []string) error {
 			return violated(space, "stores of %s have taken 20 times 64 MiB", smallStore)
 		}
 	}
-	return r.observe(ctx)
+	return r.verifyAll(ctx, host)
 }
 
 func (r *round) fillOnce(ctx context.Context, host string, block []byte) error {

@@ -118,7 +118,7 @@ func reinstall(ctx context.Context, r *round, a []string) error {
 	if err := errors.Join(os.RemoveAll(d.systemDisk()), r.start(d)); err != nil {
 		return err
 	}
-	if err := r.eventually(ctx, func() error { return errors.Join(r.observe(ctx), r.checkHost(d, len(d.disks))) }); err != nil {
+	if err := r.awaitHost(ctx, d); err != nil {
 		return err
 	}
 	for _, v := range r.byAge() {

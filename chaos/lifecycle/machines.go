@@ -3,6 +3,7 @@ package lifecycle
 import (
 	"context"
 	"errors"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -32,16 +33,22 @@ func machineEvents() []*operation {
 			draw: func(g *generator) []string {
 				return when(g.image != nil && !g.impaired(), all(g.oneOf("one", "all", "all")))
 			}},
-		{name: "fill", weight: 3, event: fill, draw: func(g *generator) []string {
-			return when(g.storeSize == smallStore && !g.impaired() && !g.restored, all())
+		{name: "fill", weight: 1, event: fill, draw: func(g *generator) []string {
+			return when(g.storeSize == smallStore && !g.impaired() && !g.restored && g.events < 2, all())
 		}},
-		{name: "unfill", weight: 3, after: "fill", draw: func(g *generator) []string { return when(g.full, all()) },
+		{name: "unfill", weight: 2, after: "fill", draw: func(g *generator) []string { return when(g.full, all()) },
 			event: func(ctx context.Context, r *round, _ []string) error { return r.unfill(ctx) }},
 		{name: "failed-sync", args: []argument{argHost}, commands: []string{"store verify"}, weight: 2, event: failedSync, draw: quietHost},
 	}
 }
 
-func (g *generator) anyHost() string { return pick(g.rng, g.hosts).name }
+// anyHost prefers a host on which a volume is attached.
+func (g *generator) anyHost() string {
+	if on := g.holder(g.among(func(id string) bool { return g.holder(id) != "" })); on != "" && g.chance(0.6) {
+		return on
+	}
+	return pick(g.rng, g.hosts).name
+}
 
 // quietHost draws the arguments of an event that takes any host of a cluster without faults.
 func quietHost(g *generator) []string { return when(!g.impaired(), all(g.anyHost())) }
@@ -142,7 +149,7 @@ func reboot(ctx context.Context, r *round, a []string) error {
 	if d == nil || d.kind != "host" || r.down != nil {
 		return errSkipped
 	}
-	machine := r.onMachine(d.machine)
+	machine, before := r.onMachine(d.machine), r.incarnations(d)
 	stop(signalFor(a[1]), machine...)
 	if len(d.disks) == 2 && a[2] == "reordered" {
 		slices.Reverse(d.disks)
@@ -156,7 +163,22 @@ func reboot(ctx context.Context, r *round, a []string) error {
 	if err := r.start(machine...); err != nil {
 		return err
 	}
+	if err := r.awaitHost(ctx, d); err != nil {
+		return err
+	}
+	if after := r.incarnations(d); !maps.Equal(before, after) {
+		return violated(identity, "after a reboot, the stores of %s count as other ones or as older copies: %v became %v", d.name, before, after)
+	}
 	return r.resume(ctx)
+}
+
+// incarnations returns that of each store of a host. It rises when a store may have lost data.
+func (r *round) incarnations(d *daemon) map[string]uint64 {
+	byID := map[string]uint64{}
+	for _, s := range r.hostState(d.name).GetStores() {
+		byID[storeID(s.Store)[:8]] = s.Store.Incarnation
+	}
+	return byID
 }
 
 func powerCut(ctx context.Context, r *round, _ []string) error {

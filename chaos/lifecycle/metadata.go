@@ -81,7 +81,7 @@ func restoreMetadata(ctx context.Context, r *round, _ []string) error {
 		return err
 	}
 	for _, d := range r.hosts {
-		if err := r.eventually(ctx, func() error { return errors.Join(r.observe(ctx), r.checkHost(d, len(d.disks))) }); err != nil {
+		if err := r.awaitHost(ctx, d); err != nil {
 			return err
 		}
 	}
