@@ -282,6 +282,26 @@ func wholeLife(t *testing.T, d *tracer, seed uint64) (p *player, models []model,
 	return p, []model{p.m}, err
 }
 
+// failedLabelCalls fails the read of a label, and the read and the write of a cluster id. It
+// returns their places.
+func failedLabelCalls(t *testing.T) []string {
+	d := &tracer{Mem: formatMem(t), pages: newMemPages(), fail: 1}
+	if _, err := ReadLabel(d); status.Of(err) != status.IO {
+		t.Fatalf("a label that cannot be read: %v", err)
+	}
+	sites := []string{d.failed}
+	for call, want := range []status.Kind{status.OK, status.IO} { // an id that cannot be read is written
+		d := &tracer{Mem: formatMem(t), pages: newMemPages()}
+		s := open(t, d, testBoot)
+		d.fail = d.n + 1 + call
+		if err := s.SetClusterUUID("uuid"); status.Of(err) != want {
+			t.Fatalf("%s failed, and setting the cluster id ends with %v", d.failed, err)
+		}
+		sites = append(sites, d.failed)
+	}
+	return sites
+}
+
 // Every place that does I/O has had it failed, several times each. A write, a
 // sync, an allocation or a discard that fails stops the store for good: nothing
 // more is written or synced, nothing more is answered OK. Whatever failed, what
@@ -314,6 +334,9 @@ func TestEveryIOHasFailed(t *testing.T) {
 		failed[d.failed]++
 	}
 	failed[failedPeek(t)]++
+	for _, site := range failedLabelCalls(t) {
+		failed[site]++
+	}
 	all := ioSites(t)
 	var missing []string
 	for _, s := range all {
