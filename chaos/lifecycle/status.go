@@ -95,7 +95,7 @@ func (r *round) admits(ctx context.Context, judge func() (verdict, error)) error
 		}
 		listed, err := r.healthOfVolumes(ctx)
 		for name, want := range least.volumes {
-			if got := listed[name]; got != "" && slices.Index(healths, got) < slices.Index(healths, want) {
+			if got, ok := listed[name]; ok && slices.Index(healths, got) < slices.Index(healths, want) {
 				return violated(truth, "%s, and `volume ls` calls %s %s instead of %s", least.because, name, got, want)
 			}
 		}
@@ -103,19 +103,26 @@ func (r *round) admits(ctx context.Context, judge func() (verdict, error)) error
 	})
 }
 
-// healthOfVolumes returns the state that `volume ls` gives each volume; "" if the program has none.
+// healthOfVolumes returns the state that `volume ls` gives each volume.
 func (r *round) healthOfVolumes(ctx context.Context) (map[string]string, error) {
 	out, err := r.must(ctx, "volume", "ls", "-o", "json")
 	if err != nil {
 		return nil, err
 	}
-	var volumes []struct{ Name, Health string }
+	var volumes []struct{ Name, Health, State string }
 	if err := json.Unmarshal([]byte(out), &volumes); err != nil {
 		return nil, fmt.Errorf("`volume ls -o json`: %w", err)
 	}
 	listed := map[string]string{}
 	for _, v := range volumes {
-		listed[v.Name] = v.Health
+		switch {
+		case v.Health != "":
+			listed[v.Name] = v.Health
+		case strings.Contains(v.State, "degraded"): // releases without "health" say it there
+			listed[v.Name] = "degraded"
+		default:
+			listed[v.Name] = "healthy"
+		}
 	}
 	return listed, nil
 }
@@ -135,7 +142,7 @@ func (r *round) checkRecovered(ctx context.Context) error {
 		}
 		listed, err := r.healthOfVolumes(ctx)
 		for name, health := range listed {
-			if health != "" && health != "healthy" && r.roomFor(int(r.volumes[name].GetReplicas())) {
+			if health != "healthy" && r.roomFor(int(r.volumes[name].GetReplicas())) {
 				return violated(truth, "all machines work, and %s stays %s: %s", name, health, res.out)
 			}
 		}
