@@ -262,6 +262,7 @@ export interface MetaNode {
   applied: number;
   clockMs: number;
   detail?: string;
+  dir?: string;
   freeBytes: number;
   id: string;
   lastHeard?: string;
@@ -275,6 +276,7 @@ export interface MetaNode {
   stateVersionInUse: number;
   stateVersionKnown: number;
   term: number;
+  writeLatencyMs: number;
 }
 
 export interface Migration {
