@@ -37,7 +37,7 @@ func FormatOf(kv KV) uint32 { return max(1, uint32(u64(kv.Get(formatKey)))) }
 // NeedsFormat returns the version from which on all of cmd means something.
 func NeedsFormat(cmd *pb.Command) uint32 {
 	if cmd.GetTrustVolume().GetFound() != nil {
-		return foundFormat
+		return FoundFormat
 	}
 	if cmd.GetAttach().GetRecover() || len(cmd.GetHousekeeping().GetMarks()) > 0 || cmd.GetNote().GetNoticed() != nil {
 		return 6

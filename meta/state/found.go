@@ -17,15 +17,15 @@ import (
 // Nothing of it is deleted then, and its layers do not change. When it is trusted, what the
 // stores have (chunk/survey) replaces what the backup said.
 
-// foundFormat is the state version from which on that holds.
-const foundFormat = 7
+// FoundFormat is the state version from which on that holds.
+const FoundFormat = 7
 
 // postponeBy is how far a deadline of a closed volume is moved each time it is reached.
 const postponeBy = int64(24 * time.Hour)
 
 // checkOpen refuses to change or to build on the layers of a closed volume.
 func (a *apply) checkOpen(v *pb.Volume) error {
-	if FormatOf(a.kv) < foundFormat {
+	if FormatOf(a.kv) < FoundFormat {
 		return nil
 	}
 	return checkTrusted(v)
@@ -34,7 +34,7 @@ func (a *apply) checkOpen(v *pb.Volume) error {
 // postpone moves a deadline that was still running when the backup was made: the deletion or
 // the shrink may have been undone since. It reports whether it did.
 func (a *apply) postpone(v *pb.Volume, due []byte) bool {
-	if v.GetRestoredUnixNs() == 0 || FormatOf(a.kv) < foundFormat {
+	if v.GetRestoredUnixNs() == 0 || FormatOf(a.kv) < FoundFormat {
 		return false
 	}
 	at, later := int64(u64(due[1:])), a.now+postponeBy

@@ -69,7 +69,7 @@ func TestLayersOfAClosedVolumeComeFromItsStores(t *testing.T) {
 	late := c.trust("v", &pb.FoundVolume{})
 	late.GetTrustVolume().Found.Revision--
 	c.rejected(late, status.Conflict)
-	if NeedsFormat(late) != foundFormat {
+	if NeedsFormat(late) != FoundFormat {
 		t.Error("nodes that would ignore a survey are sent one")
 	}
 	chunk := &pb.Chunk{Index: 1, Id: 1 << 50, Stores: c.chunk().Stores}
@@ -105,5 +105,17 @@ func TestAStoreIsHeldAgainstTheMarksOfItsReplicas(t *testing.T) {
 		if reached, missed := member(c.volume("reached"), storeID(0)), member(c.volume("missed"), storeID(0)); !reached.InSync || missed.InSync == out {
 			t.Errorf("state version %d: members %v and %v", format, reached, missed)
 		}
+	}
+}
+
+// A leader of 978e5665 logs a survey without knowing the field. Newer nodes must compute its state.
+func TestASurveyIsIgnoredBeforeItsStateVersion(t *testing.T) {
+	c := newCluster(t)
+	c.raise(FoundFormat - 1)
+	size := c.filled("v", 1).SizeBytes
+	c = c.restored(7)
+	revision := c.volume("v").Revision
+	if v := c.ok(c.trust("v", &pb.FoundVolume{SizeBytes: 2 * size})).Volume; v.SizeBytes != size || v.Revision != revision || v.RestoredUnixNs != 0 {
+		t.Errorf("after the trust: %v", v)
 	}
 }

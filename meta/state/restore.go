@@ -148,7 +148,7 @@ func (a *apply) trustVolume(op *pb.TrustVolume) (*pb.Result, error) {
 		a.event("volume %s: what its recovery of %s may have lost is accepted: %s", v.Name, stamp(v.Recovered.UnixNs), v.Recovered.Loss)
 	}
 	if v.RestoredUnixNs > 0 {
-		if op.Found != nil {
+		if op.Found != nil && FormatOf(a.kv) >= FoundFormat { // an older leader logs it, and ignores it
 			err = a.takeFound(v, op.Found)
 		} else {
 			err = a.takeHeader(v, op.Header)

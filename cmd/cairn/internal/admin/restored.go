@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -30,7 +31,8 @@ type Truster struct {
 	Force   bool              // accept the loss of what cannot be reached or placed
 	Parents map[uint32]uint32 // of layers of the volume that Trust is given, where its stores do not tell
 
-	silent sync.Map // ids.StoreID
+	silent   sync.Map // ids.StoreID
+	upgraded bool     // the metadata is known to take surveys
 }
 
 // TrustVolume is Truster.Trust for one volume.
@@ -77,7 +79,9 @@ func (t *Truster) open(ctx context.Context, id uint64, parents map[uint32]uint32
 		if err != nil {
 			return err
 		}
-		err = t.commit(ctx, &pb.TrustVolume{Volume: v.Name, Found: res.Found})
+		if err = t.checkUpgraded(ctx, v); err == nil {
+			err = t.commit(ctx, &pb.TrustVolume{Volume: v.Name, Found: res.Found})
+		}
 		if status.Of(err) == status.Unsupported && len(res.Notes)+len(res.Found.Layers)+len(res.Found.Chunks) == 0 { // the backup is right
 			err = t.commit(ctx, &pb.TrustVolume{Volume: v.Name})
 		}
@@ -86,10 +90,40 @@ func (t *Truster) open(ctx context.Context, id uint64, parents map[uint32]uint32
 				continue
 			}
 		}
-		for i := 0; err == nil && i < len(res.Notes); i++ {
-			t.Session.Say("volume %s: %s", v.Name, res.Notes[i])
+		if err == nil {
+			t.report(v, res)
 		}
 		return err
+	}
+}
+
+// checkUpgraded returns status.Unsupported until the metadata takes surveys. An older leader
+// would ignore one and open the volume, and the stores would then delete its newer layers.
+func (t *Truster) checkUpgraded(ctx context.Context, v *pb.Volume) error {
+	if t.upgraded {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, surveyPatience)
+	defer cancel()
+	nodes, err := t.Session.Meta.Members(ctx)
+	if err != nil {
+		return err
+	}
+	if t.upgraded = slices.ContainsFunc(nodes, func(n *pb.NodeReply) bool { return n.FormatInUse >= state.FoundFormat }); !t.upgraded {
+		return status.Errorf(status.Unsupported, "volume %s stays closed: it has changed since the backup, and recording that needs state version %d: upgrade and start every metadata node (`cairn meta ls` shows their versions)", v.Name, state.FoundFormat)
+	}
+	return nil
+}
+
+// report prints how a volume that was opened differs from the backup. The stores do not show
+// whether a shrink was undone, so a pending one is pointed out.
+func (t *Truster) report(v *pb.Volume, res *survey.Result) {
+	for _, note := range res.Notes {
+		t.Session.Say("volume %s: %s", v.Name, note)
+	}
+	if v.ShrunkFrom > 0 && res.Found.SizeBytes <= v.SizeBytes {
+		t.Session.Say("warning: volume %s has a pending shrink from %s, which will delete the data beyond %s: if it was undone after the backup, run `cairn volume undo-shrink %s` now",
+			v.Name, ids.FormatSize(v.ShrunkFrom), ids.FormatSize(v.SizeBytes), v.Name)
 	}
 }
 
