@@ -62,8 +62,8 @@ func LoadInventory(dir string, paths []string) (*Inventory, error) {
 	return v, nil
 }
 
-// derive fills in a directory that an older program has used: a store that is on none of the
-// paths now was at the position that its record has.
+// derive fills in a directory that an older program has used: a store with a record is where it
+// is found, or else was at the position that its record has.
 func (v *Inventory) derive(paths []string) error {
 	all, err := sightings(v.dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -71,8 +71,15 @@ func (v *Inventory) derive(paths []string) error {
 	}
 	present := map[ids.StoreID]bool{}
 	for _, path := range paths {
-		if d, err := Probe(path); err == nil { // the host reports the others
-			present[d.Label.ID] = true
+		d, err := Probe(path)
+		if err != nil {
+			continue // the host reports it
+		}
+		for _, s := range all {
+			if s.store == d.Label.ID {
+				present[s.store] = true
+				v.Set(path, Entry{Store: s.store.String()})
+			}
 		}
 	}
 	for i, path := range paths {

@@ -3,13 +3,16 @@ package mount
 import (
 	"bytes"
 	"compress/gzip"
+	"errors"
 	"io"
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/cairnstore/cairn/chunk/store"
+	"github.com/cairnstore/cairn/proto/ids"
 )
 
 // The inventory and the beginning of its first store, as version 1 of both wrote them.
@@ -26,6 +29,45 @@ func TestStoredIdentitiesAreRead(t *testing.T) {
 	must(t, err)
 	if l.Cluster != "garage" || l.ClusterUUID == "" || l.ClusterUUID != v.ClusterUUID || l.ID.String() != v.Get("/srv/a").Store {
 		t.Errorf("the store is %+v, and the inventory %+v", l, v)
+	}
+}
+
+// The first start after an upgrade may end before it registers a store. The next one knows the
+// store's path all the same, and creates nothing there if the disk is not mounted.
+func TestAnUpgradeRemembersTheStoresThatArePresent(t *testing.T) {
+	dir, id := t.TempDir(), ids.NewStoreID()
+	path := filepath.Join(dir, "store")
+	must(t, Create(Config{Path: path, SizeBytes: 32 << 20, Thin: true, Cluster: "c"}, id))
+	must(t, os.WriteFile(filepath.Join(dir, "seen-1"), encode(1, sighting{store: id}), 0o600))
+	v, err := LoadInventory(dir, []string{path})
+	must(t, err)
+	if v.Check("h", "c", path, Disk{Content: NoFile}) == nil {
+		t.Error("a new store may be created at the path of the old one")
+	}
+}
+
+// One bad sector behind the superblocks costs neither the store nor its cluster's id.
+func TestALabelIsReadAroundABadSector(t *testing.T) {
+	path, id := filepath.Join(t.TempDir(), "store"), ids.NewStoreID()
+	cfg := Config{Path: path, SizeBytes: 32 << 20, Thin: true, Cluster: "c", Boot: "boot", Dir: t.TempDir(), Number: 1}
+	must(t, Create(cfg, id))
+	s, err := Open(cfg, id)
+	must(t, err)
+	must(t, errors.Join(s.SetClusterUUID("own"), s.Close()))
+	content, err := os.ReadFile(path)
+	must(t, err)
+	for bad := int64(2 * 4096); bad < store.LabelBytes; bad += 4096 {
+		head, err := store.ReadHead(func(b []byte, off int64) error {
+			if off <= bad && bad < off+int64(len(b)) {
+				return syscall.EIO
+			}
+			copy(b, content[off:])
+			return nil
+		})
+		must(t, err)
+		if l, err := store.DecodeLabel(head); err != nil || l.ID != id || l.ClusterUUID != "own" {
+			t.Errorf("with a bad sector at %d: %+v, %v", bad, l, err)
+		}
 	}
 }
 

@@ -73,9 +73,14 @@ func Probe(path string) (d Disk, err error) {
 		return d, err
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
-	head := make([]byte, store.LabelBytes)
-	if _, err := f.ReadAt(head, 0); err != nil && !errors.Is(err, io.EOF) {
-		return d, status.Errorf(status.IO, "read the superblock: %w", err)
+	head, err := store.ReadHead(func(b []byte, off int64) error {
+		if _, err := f.ReadAt(b, off); !errors.Is(err, io.EOF) {
+			return err
+		}
+		return nil
+	})
+	if err != nil {
+		return d, err
 	}
 	switch d.Label, err = store.DecodeLabel(head); {
 	case err == nil:

@@ -56,11 +56,26 @@ func DecodeLabel(head []byte) (Label, error) {
 
 // ReadLabel is DecodeLabel for an open disk.
 func ReadLabel(d disk.Disk) (Label, error) {
-	head := make([]byte, LabelBytes)
-	if err := disk.ReadAt(d, head[:min(LabelBytes, d.Size())], 0); err != nil {
-		return Label{}, status.Errorf(status.IO, "read the superblock: %w", err)
+	head, err := ReadHead(func(b []byte, off int64) error { return disk.ReadAt(d, b, off) })
+	if err != nil {
+		return Label{}, err
 	}
 	return DecodeLabel(head)
+}
+
+// ReadHead reads what DecodeLabel needs. Only the superblocks must be readable: a bad sector
+// behind them does not keep a store from opening, and counts as a missing copy of the id.
+func ReadHead(readAt func(b []byte, off int64) error) ([]byte, error) {
+	head := make([]byte, LabelBytes)
+	if err := readAt(head[:2*blockBytes], 0); err != nil {
+		return nil, status.Errorf(status.IO, "read the superblock: %w", err)
+	}
+	for off := int64(uuidBlock * blockBytes); off < LabelBytes; off += blockBytes {
+		if b := head[off : off+blockBytes]; readAt(b, off) != nil {
+			clear(b)
+		}
+	}
+	return head, nil
 }
 
 func encodeUUID(uuid string, mark uint64) []byte {
