@@ -54,7 +54,9 @@ func CheckDir(cfg Config) error {
 	}
 	_, err = os.Stat(filepath.Join(cfg.Dir, "node.json"))
 	if errors.Is(err, fs.ErrNotExist) && len(cfg.Peers) == 1 && !cfg.Join {
-		return cfg.metadataGone()
+		if _, err := os.Stat(cfg.MembersFile); err != nil { // with it, there are added nodes to ask
+			return cfg.metadataGone()
+		}
 	}
 	found, _, err := readClusterFile(filepath.Join(cfg.Dir, ClusterFileName))
 	if found != "" && want != "" && found != want {

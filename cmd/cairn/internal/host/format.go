@@ -63,6 +63,9 @@ func (h *Host) format(ctx context.Context, d *hostDisk, erase bool) error {
 			return err
 		}
 		h.log.Warn("erased a disk", "path", d.cfg.Path, "held", refusal)
+		if err := h.cloneMarker(d.found.Label.ID.Short()).remove(); err != nil {
+			return err
+		}
 	}
 	if err := h.create(d, path); err != nil {
 		return err

@@ -2,6 +2,7 @@ package host
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -171,6 +172,12 @@ func (h *Host) admit(c *clusterView, d *hostDisk) error {
 // next reboot.
 func (h *Host) takeOver(c *clusterView, d *hostDisk, st *pb.StoreState) error {
 	other, id := c.hosts[st.Store.Host], d.found.Label.ID.Short()
+	marker := h.cloneMarker(id)
+	if marked, err := marker.exists(); err != nil {
+		return err
+	} else if marked {
+		return h.copyRefusal(d, other.Host.Name, marker)
+	}
 	if other.LastSeenMs >= 0 && (st.Usage == nil || strings.HasPrefix(st.Usage.State, "failed")) {
 		return nil // its last heartbeat was without this store
 	}
@@ -183,24 +190,45 @@ func (h *Host) takeOver(c *clusterView, d *hostDisk, st *pb.StoreState) error {
 	case undecided:
 		return mount.Refuse(status.Unavailable, fmt.Sprintf("store %s was in use on host %s a moment ago", id, other.Host.Name), "it moves here in a few seconds unless that host still runs")
 	}
-	d.duplicate = mount.Refuse(status.Conflict, fmt.Sprintf("store %s is in use on host %s, which is running, so this disk is a copy", id, other.Host.Name),
-		fmt.Sprintf("to destroy the copy and create a new store, run %s; to move the store here, stop %s and restart this host", mount.FormatCommand(h.cfg.Name, d.cfg.Path, true), other.Host.Name))
+	d.duplicate = errors.Join(h.copyRefusal(d, other.Host.Name, marker), marker.create())
 	return d.duplicate
+}
+
+// copyRefusal explains a store that is on two hosts. If this host has served it, its disk may
+// be the original, and the other one a clone that started while this host was down.
+func (h *Host) copyRefusal(d *hostDisk, other string, marker cloneMarker) error {
+	id := d.found.Label.ID
+	why := fmt.Sprintf("store %s was in use on host %s at the same time, so ", id.Short(), other)
+	erase, move := "run "+mount.FormatCommand(h.cfg.Name, d.cfg.Path, true), fmt.Sprintf("stop %s, delete %s and restart this host", other, marker)
+	if h.disks.inventory.Get(d.cfg.Path).Store == id.String() {
+		return mount.Refuse(status.Conflict, why+"one disk is a copy, and this host had the store first",
+			"this disk may hold data that the other lacks: to use it, "+move+"; if the store was moved on purpose, "+erase)
+	}
+	return mount.Refuse(status.Conflict, why+"this disk is a copy", "to destroy the copy and create a new store, "+erase+"; to move the store here, "+move)
 }
 
 // claimName refuses the name of a host that runs at other addresses. At the same addresses
 // there cannot be two, so an ordinary restart does not wait.
 func (h *Host) claimName(ctx context.Context, c *clusterView) (_ *clusterView, err error) {
+	marker := h.cloneMarker("host")
+	marked, err := marker.exists()
+	if err != nil {
+		return nil, err
+	}
 	for began := time.Now(); ; {
 		old := c.hosts[h.cfg.Name]
 		if old == nil || old.Host.DataAddr == h.cfg.Data && old.Host.ControlAddr == h.cfg.Control {
-			return c, nil
+			return c, marker.remove()
+		}
+		refusal := status.Errorf(status.Conflict, "host %s was already running at %s when this machine started under its name: give this machine its own name, dir and join_token (`cairn host token`); to move %[1]s here, stop it there and delete %[3]s", h.cfg.Name, old.Host.ControlAddr, marker)
+		if marked {
+			return nil, refusal
 		}
 		switch livenessOf(old, c.asked.Sub(began)) {
 		case gone:
 			return c, nil
 		case alive:
-			return nil, status.Errorf(status.Conflict, "host %s is already running at %s: give this machine its own name, dir and join_token (`cairn host token`); to move %[1]s here, stop it there first", h.cfg.Name, old.Host.ControlAddr)
+			return nil, errors.Join(refusal, marker.create())
 		}
 		if err := linux.Sleep(ctx, livenessPoll); err != nil {
 			return nil, err

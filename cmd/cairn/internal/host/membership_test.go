@@ -11,6 +11,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/metanode"
 	"github.com/cairnstore/cairn/meta/server"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -18,8 +19,8 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// A clone gets neither the name nor the store of a running host. Once that has stopped, its
-// disk can be moved.
+// A clone gets neither the name nor the store of a running host, nor when it restarts while
+// that host is down, until the administrator says that it is a move.
 func TestACloneTakesNothingFromARunningHost(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -36,16 +37,31 @@ func TestACloneTakesNothingFromARunningHost(t *testing.T) {
 
 	renamed := s.config("host-2", 2, cloned)
 	clone := s.host(renamed)
-	_, err := s.tryHost(s.config("host-1", 3, s.path("m3", "disk")))
-	s.refused(err, status.Conflict, "host-1 is already running at "+cfg.Control)
+	twin := s.config("host-1", 3, s.path("m3", "disk"))
+	_, err := s.tryHost(twin)
+	s.refused(err, status.Conflict, "host-1 was already running at "+cfg.Control)
 	eventually(t, "the copy is refused", func() bool { return strings.Contains(s.problems("host-2"), "in use on host host-1") })
 	if hs, err := s.admin.Host(t.Context(), "host-1"); err != nil || hs.Host.DataAddr != cfg.Data || len(hs.Stores) != 1 {
 		t.Fatalf("the original is now %v: %v", hs, err)
 	}
 
 	s.must(errors.Join(clone.Close(), original.Close()))
+	nameMarker, storeMarker := filepath.Join(twin.Dir, "clone-of-host"), filepath.Join(renamed.Dir, "clone-of-"+s.probe(cloned).Label.ID.Short())
+	_, err = s.tryHost(twin)
+	s.refused(err, status.Conflict, nameMarker)
+	clone = s.host(renamed)
+	s.says(s.problems("host-2"), "this disk is a copy", storeMarker)
+
+	s.must(errors.Join(clone.Close(), os.Remove(nameMarker), os.Remove(storeMarker)))
+	s.must(s.host(twin).Close())
 	s.host(renamed)
 	eventually(t, "the store has moved", func() bool { return s.problems("host-2") == "" })
+	eventually(t, "its new host sends heartbeats", func() bool {
+		hs, err := s.admin.Host(t.Context(), "host-2")
+		return err == nil && len(hs.Stores) == 1 && hs.Stores[0].Usage != nil
+	})
+	s.host(cfg)
+	eventually(t, "the original is not called the copy", func() bool { return strings.Contains(s.problems("host-1"), "this host had the store first") })
 }
 
 func TestLiveness(t *testing.T) {
@@ -123,6 +139,17 @@ func TestLostMetadataStartsNoNewCluster(t *testing.T) {
 	if h = s.host(cfg); h.clusterUUID() != uuid || len(h.inUse.all()) != 1 {
 		t.Errorf("after the restore the cluster's id is %q, not %s; %s", h.clusterUUID(), uuid, s.problems("host-1"))
 	}
+}
+
+// The first node of a cluster that has grown lists only itself. Without its directory it may
+// still start, and gets the metadata from the members that were added.
+func TestTheFirstNodeOfAGrownClusterMayLoseItsDirectory(t *testing.T) {
+	dir := t.TempDir()
+	s := &site{t: t, meta: &config.MetaNode{ID: "meta-1", Dir: filepath.Join(dir, "meta"), Identity: dir, Peers: []config.Peer{{ID: "meta-1"}}}}
+	s.must(os.WriteFile(filepath.Join(dir, "cluster-id"), []byte("id\n"), 0o600))
+	s.refused(server.CheckDir(metanode.ServerConfig(s.meta)), status.Corrupt, "was part of a cluster")
+	s.must(os.WriteFile(filepath.Join(dir, "members.json"), []byte("[]\n"), 0o600))
+	s.must(server.CheckDir(metanode.ServerConfig(s.meta)))
 }
 
 // A backup from before state version 7 has no id, so the restored cluster gets another one

@@ -138,7 +138,7 @@ func (m *Node) open() (*server.Server, error) {
 	}
 	sc := ServerConfig(m.Cfg)
 	sc.RaftListener, sc.APIListener, sc.Placer, sc.Log, sc.Keys, sc.Audit = raftL, apiL, driver.New(), m.log, m.keys, m.audit
-	sc.Work, sc.MembersFile = m.work, filepath.Join(m.keys.Dir(), "members.json")
+	sc.Work, sc.MembersFile = m.work, filepath.Join(m.keys.Dir(), membersFile)
 	for _, listen := range []func(string) (net.Listener, error){m.keys.ListenLocal, keyring.ListenOperators} {
 		if l, err := listen(m.Cfg.API); err != nil {
 			m.log.Warn("programs of this machine need a key", "err", err)
@@ -211,10 +211,13 @@ func (m *Node) Close() error {
 	return errors.Join(err, m.self.Close(), m.metrics.Close(), m.audit.Close())
 }
 
+// membersFile is the name of server.Config.MembersFile, which is kept with the node's keys.
+const membersFile = "members.json"
+
 // ServerConfig is the node without what runs it.
 func ServerConfig(c *config.MetaNode) server.Config {
 	sc := server.Config{ID: c.ID, Cluster: c.Cluster, Dir: c.Dir, Join: c.Join, Timeout: time.Duration(c.TimeoutMs) * time.Millisecond, Program: build.Program()}
-	sc.ClusterFile = filepath.Join(c.IdentityDir(), server.ClusterFileName)
+	sc.ClusterFile, sc.MembersFile = filepath.Join(c.IdentityDir(), server.ClusterFileName), filepath.Join(c.IdentityDir(), membersFile)
 	for _, p := range c.Peers {
 		sc.Peers = append(sc.Peers, server.Peer{ID: p.ID, RaftAddr: p.Raft, APIAddr: p.API})
 	}
