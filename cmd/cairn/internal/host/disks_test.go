@@ -272,6 +272,7 @@ func TestStoresAreKnownByTheirIDs(t *testing.T) {
 	a, b, c := s.path("a"), s.path("b"), s.path("c")
 	h := s.host(s.config("host-1", 1, a, b))
 	s.write("host-1")
+	s.must(h.gw.Detach(t.Context(), "v", false)) // a host cannot flush it while its store is left out
 	s.must(errors.Join(h.Close(), os.Rename(a, c), os.Rename(b, a), os.Rename(c, b)))
 	for _, paths := range [][]string{{a, b}, {b}, {c, a, b}} {
 		h = s.host(s.config("host-1", 1, paths...))
