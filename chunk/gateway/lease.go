@@ -152,6 +152,9 @@ func (g *Gateway) takeNews(news []*pb.Volume, byID map[ids.VolumeID]*Volume) (be
 func (g *Gateway) takeWork(rep *pb.RenewReply) {
 	g.keepHints(rep.Wishes)
 	g.maintain(rep.Maintain)
+	for _, l := range rep.Unclaimed {
+		g.wg.Go(func() { g.finishHandOver(l) })
+	}
 	for _, name := range rep.Part {
 		g.part(name)
 	}

@@ -90,6 +90,27 @@ func (g *Gateway) reattach(ctx context.Context, held *pb.Volume) {
 	}()
 }
 
+// finishHandOver attaches a volume that was handed over to this gateway by a command that then
+// ended. If it fails, the leader names the volume again.
+func (g *Gateway) finishHandOver(l *pb.Lease) {
+	known := func(v *pb.Volume) bool { // it is being attached, or detached
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		old := g.volumes[v.Name]
+		return g.attaching[v.Name] != nil || old != nil && uint32(old.epoch) >= l.Epoch
+	}
+	ctx, cancel := context.WithTimeout(g.ctx, lendWait)
+	defer cancel()
+	v, _ := g.heldNow(ctx, l.VolumeId)
+	if v == nil || known(v) {
+		return
+	}
+	// Ask again: a detach that has ended since the first answer has been committed before this one.
+	if v, _ = g.heldNow(ctx, l.VolumeId); v.GetEpoch() == l.Epoch && v.HolderSession == g.session {
+		g.reattach(g.ctx, v)
+	}
+}
+
 // heldNow reads a volume from the metadata. It returns nil if this gateway is not to serve it.
 func (g *Gateway) heldNow(ctx context.Context, id uint64) (*pb.Volume, error) {
 	if g.ctx.Err() != nil {

@@ -50,6 +50,7 @@ func (t *Term) Renew(req *pb.RenewRequest, now time.Duration) (*pb.RenewReply, e
 			}
 		}
 		rep.Maintain, rep.Part, rep.Rekey = t.maintenance.find(kv, req.Host, now, func(v *pb.Volume) bool { return t.leases.held(v, now) > 0 }, t.relocations.wanted)
+		rep.Unclaimed = t.unclaimed.find(kv, req, held, t.cfg.Today(now))
 		if state.FormatOf(kv) >= 2 { // or plans that follow them are refused
 			rep.Wishes = t.relocations.hints(kv, held, rep.Maintain)
 		}

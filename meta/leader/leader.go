@@ -73,6 +73,7 @@ type Term struct {
 	leases      *leases
 	relocations relocations
 	maintenance maintenance
+	unclaimed   unclaimed
 	gifts       gifts
 	session     session
 	census      lastCensus

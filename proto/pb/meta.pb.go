@@ -8886,6 +8886,7 @@ type RenewReply struct {
 	Grants         []*Grant               `protobuf:"bytes,230,rep,name=grants,proto3" json:"grants,omitempty"`                                         // for ungranted leases
 	Rekey          []string               `protobuf:"bytes,710,rep,name=rekey,proto3" json:"rekey,omitempty"`                                           // detached volumes whose rekey this host is asked to finish (Volume.rekeying)
 	Part           []string               `protobuf:"bytes,290,rep,name=part,proto3" json:"part,omitempty"`                                             // detached clones that this host is asked to copy (Volume.parting)
+	Unclaimed      []*Lease               `protobuf:"bytes,780,rep,name=unclaimed,proto3" json:"unclaimed,omitempty"`                                   // epochs that were given to this host, and that it has not attached
 	Located        []*Member              `protobuf:"bytes,750,rep,name=located,proto3" json:"located,omitempty"`                                       // store, host and data_addr of the lost stores
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -9043,6 +9044,13 @@ func (x *RenewReply) GetRekey() []string {
 func (x *RenewReply) GetPart() []string {
 	if x != nil {
 		return x.Part
+	}
+	return nil
+}
+
+func (x *RenewReply) GetUnclaimed() []*Lease {
+	if x != nil {
+		return x.Unclaimed
 	}
 	return nil
 }
@@ -10972,7 +10980,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\taudit_end\x18\xa2\x02 \x01(\tR\bauditEnd\x124\n" +
 	"\btroubles\x18\xf8\x05 \x03(\v2\x17.cairn.v1.VolumeTroubleR\btroubles\x12 \n" +
 	"\vlost_stores\x18\xee\x05 \x03(\fR\n" +
-	"lostStores\"\xf2\x04\n" +
+	"lostStores\"\xa2\x05\n" +
 	"\n" +
 	"RenewReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
@@ -10993,7 +11001,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05trust\x18\xc8\x01 \x01(\v2\x0f.cairn.v1.TrustR\x05trust\x12(\n" +
 	"\x06grants\x18\xe6\x01 \x03(\v2\x0f.cairn.v1.GrantR\x06grants\x12\x15\n" +
 	"\x05rekey\x18\xc6\x05 \x03(\tR\x05rekey\x12\x13\n" +
-	"\x04part\x18\xa2\x02 \x03(\tR\x04part\x12+\n" +
+	"\x04part\x18\xa2\x02 \x03(\tR\x04part\x12.\n" +
+	"\tunclaimed\x18\x8c\x06 \x03(\v2\x0f.cairn.v1.LeaseR\tunclaimed\x12+\n" +
 	"\alocated\x18\xee\x05 \x03(\v2\x10.cairn.v1.MemberR\alocated\"k\n" +
 	"\vNodeRequest\x12\x1b\n" +
 	"\tterm_only\x18\x01 \x01(\bR\btermOnly\x12\x15\n" +
@@ -11447,40 +11456,41 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	146, // 163: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
 	137, // 164: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
 	138, // 165: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	5,   // 166: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	98,  // 167: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	98,  // 168: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	99,  // 169: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	103, // 170: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	101, // 171: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	98,  // 172: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	20,  // 173: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	80,  // 174: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	80,  // 175: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	95,  // 176: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	97,  // 177: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	100, // 178: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	104, // 179: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	105, // 180: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	147, // 181: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	148, // 182: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	107, // 183: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	78,  // 184: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	85,  // 185: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	87,  // 186: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	96,  // 187: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	98,  // 188: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	102, // 189: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	106, // 190: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	106, // 191: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	149, // 192: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	150, // 193: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	108, // 194: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	184, // [184:195] is the sub-list for method output_type
-	173, // [173:184] is the sub-list for method input_type
-	173, // [173:173] is the sub-list for extension type_name
-	173, // [173:173] is the sub-list for extension extendee
-	0,   // [0:173] is the sub-list for field type_name
+	93,  // 166: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	5,   // 167: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	98,  // 168: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	98,  // 169: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	99,  // 170: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	103, // 171: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	101, // 172: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	98,  // 173: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	20,  // 174: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	80,  // 175: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	80,  // 176: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	95,  // 177: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	97,  // 178: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	100, // 179: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	104, // 180: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	105, // 181: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	147, // 182: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	148, // 183: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	107, // 184: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	78,  // 185: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	85,  // 186: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	87,  // 187: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	96,  // 188: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	98,  // 189: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	102, // 190: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	106, // 191: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	106, // 192: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	149, // 193: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	150, // 194: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	108, // 195: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	185, // [185:196] is the sub-list for method output_type
+	174, // [174:185] is the sub-list for method input_type
+	174, // [174:174] is the sub-list for extension type_name
+	174, // [174:174] is the sub-list for extension extendee
+	0,   // [0:174] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }

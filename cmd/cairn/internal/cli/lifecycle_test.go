@@ -133,3 +133,19 @@ func TestLifecycleRefusesBadInput(t *testing.T) {
 		}
 	}
 }
+
+// Scripts with which the lifecycle test has found a fault.
+func TestLifecycleScripts(t *testing.T) {
+	scripts, err := filepath.Glob("testdata/lifecycle/*.txt")
+	if err != nil || len(scripts) == 0 {
+		t.Fatalf("%d scripts: %v", len(scripts), err)
+	}
+	for _, script := range scripts {
+		t.Run(filepath.Base(script), func(t *testing.T) {
+			t.Parallel()
+			if status, _, log := lifecycleRun(t, "--script", script, "--shrink", "0", "--patience", "3m"); status != exitOK {
+				t.Errorf("status %d\n%s", status, log)
+			}
+		})
+	}
+}
