@@ -111,7 +111,8 @@ func (s *Server) survey() (complete bool) {
 	return complete
 }
 
-// search looks for a silent member at every other address that this node has heard of.
+// search looks for a silent member at every other address that this node has heard of. It does
+// not follow one into a restored copy of the cluster: the next survey would end this node.
 func (s *Server) search(p Peer, replies []*pb.NodeReply) *pb.NodeReply {
 	s.book.mu.Lock()
 	addrs := []string{s.book.announced[p.ID], s.addrs[raft.ServerID(nameOf(p.ID))].APIAddr}
@@ -131,7 +132,7 @@ func (s *Server) search(p Peer, replies []*pb.NodeReply) *pb.NodeReply {
 	slices.Sort(addrs)
 	addrs = slices.DeleteFunc(slices.Compact(addrs), func(a string) bool { return a == "" || a == p.APIAddr })
 	for i, r := range s.askEach(s.ctx, addrs) {
-		if r.GetId() == p.ID && r.Cluster == s.cfg.Cluster && r.RaftAddr != "" {
+		if r.GetId() == p.ID && r.Cluster == s.cfg.Cluster && r.RaftAddr != "" && !s.supersedes(r) {
 			s.move(Peer{ID: p.ID, RaftAddr: r.RaftAddr, APIAddr: addrs[i]})
 			return r
 		}

@@ -220,6 +220,25 @@ func TestANodeFromBeforeARestoreStaysOut(t *testing.T) {
 	}
 }
 
+// A backup that is restored elsewhere for a test has the same node ids as the cluster in use.
+func TestASilentMemberIsNotFollowedIntoARestoredCopy(t *testing.T) {
+	t.Parallel()
+	st, rehearsal := newSite(t, 3, 3), newSite(t, 3, 3)
+	file := rehearsal.backup(true)
+	rehearsal.stopAll()
+	rehearsal.restore(file, 0, 1, 2)
+	rehearsal.oneCluster()
+	st.stop(2)
+	s, silent := st.nodes[0], st.peers[2]
+	s.book.mu.Lock()
+	s.book.announced[silent.ID] = rehearsal.peers[2].APIAddr
+	s.book.mu.Unlock()
+	s.survey()
+	if p, _ := s.member(raft.ServerID(silent.ID)); p != silent {
+		t.Errorf("%s is looked for at %s, in the restored copy", p.ID, p.APIAddr)
+	}
+}
+
 func TestNodesRestoredFromDifferentBackupsDoNotMix(t *testing.T) {
 	t.Parallel()
 	st := newSite(t, 3, 3)
