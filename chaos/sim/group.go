@@ -30,7 +30,7 @@ type part struct {
 	released bool
 }
 
-// group has somebody use a clone, and takes the snapshot once that is served.
+// group has a client use a clone, and takes the snapshot once that is served.
 func (b *controller) group(c *clone) {
 	b.use(c)
 	until := b.w.now + cutWait

@@ -74,7 +74,7 @@ func (m *maintenance) find(kv state.KV, host string, now time.Duration, held fun
 		case len(repair)+len(part)+len(rekey) < maintainAsked && (!ok || now-last.at >= maintainAgain):
 			ask := asking{host: host, at: now}
 			switch {
-			case parts: // whoever copies it has it to write, and repairs it too
+			case parts: // the host that copies it is its writer, and also repairs it
 				part = append(part, v.Name)
 			case rekeys && !(repairs && last.keys): // they take turns: either may be stuck
 				rekey, ask.keys = append(rekey, v.Name), true

@@ -9,7 +9,7 @@ import (
 
 // ListIn returns the list of keys in a machine's folder, or nil if none can be read there.
 func ListIn(dir string) *pb.Trust {
-	r, _ := open(dir) // whoever opens the folder for use reports the error
+	r, _ := open(dir) // the error is reported when the directory is opened for use
 	return r.Trust()
 }
 

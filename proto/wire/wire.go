@@ -142,7 +142,7 @@ const (
 	// Layers tells what layers of the volume there are: Layer is the highest id
 	// ever given, Entries name the layers that live (Layer; Kind = EntryZero: it
 	// is being merged into Block; Sum = its id less its parent's, or 0). Any other up
-	// to Layer is dropped, for good.
+	// to Layer is dropped permanently.
 	// Layers only ever go, so it may come from anybody, late and again: not fenced.
 	Layers Kind = 15
 	// Merge gives Chunk's entries of Layer to the layer it is being merged into,
