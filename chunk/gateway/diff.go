@@ -34,38 +34,31 @@ func (g *Gateway) Diff(ctx context.Context, name, from, to string, emit func([]*
 	}
 	type asked struct {
 		part
-		done chan volume.Listed // nil: an origin shows in it
+		listing *listing // nil: an origin shows in it
 	}
 	var under []asked
 	for len(under) > 0 || len(d.todo) > 0 {
 		for len(under) < diffDepth && len(d.todo) > 0 {
 			a := asked{part: d.todo[0]}
 			if d.todo = d.todo[1:]; !a.origin {
-				a.done = make(chan volume.Listed, 1)
-				v.step(&volume.List{Index: a.index, Layers: a.layers, Chain: d.chain, User: a.done})
+				a.listing = v.list(volume.List{Index: a.index, Layers: a.layers, Chain: d.chain})
 			}
 			under = append(under, a)
 		}
 		a := under[0]
 		under = under[1:]
 		begin := uint64(a.index) * v.chunkBytes
-		if a.done == nil {
+		if a.listing == nil {
 			d.add(a.begin, a.end, false)
 			continue
 		}
-		select {
-		case l := <-a.done:
-			if l.Status != status.OK {
-				return status.Errorf(l.Status, "what differs in volume %s from byte %d on cannot be told: %s", name, begin, l.Why)
-			}
-			for _, r := range l.Runs {
-				at := begin + uint64(r.First)*ids.BlockSize
-				d.add(max(at, a.begin), min(at+uint64(r.Count)*ids.BlockSize, a.end), r.Zero)
-			}
-		case <-v.ended:
-			return status.Errorf(status.Unavailable, "volume %s was let go meanwhile: ask again", name)
-		case <-ctx.Done():
-			return status.Errorf(status.Timeout, "what differs in volume %s cannot be told in time: %s", name, v.Info().Why)
+		l := a.listing.wait(ctx)
+		if l.Status != status.OK {
+			return status.Errorf(l.Status, "what differs in volume %s from byte %d on cannot be told: %s", name, begin, l.Why)
+		}
+		for _, r := range l.Runs {
+			at := begin + uint64(r.First)*ids.BlockSize
+			d.add(max(at, a.begin), min(at+uint64(r.Count)*ids.BlockSize, a.end), r.Zero)
 		}
 		if len(d.ranges) >= diffRanges { // the last one may still grow
 			n := len(d.ranges) - 1

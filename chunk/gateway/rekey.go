@@ -3,7 +3,6 @@ package gateway
 import (
 	"cmp"
 	"context"
-	"time"
 
 	"github.com/cairnstore/cairn/chunk/cipher"
 	"github.com/cairnstore/cairn/chunk/volume"
@@ -265,14 +264,10 @@ func (v *Volume) listOlder(ctx context.Context, i ids.ChunkIndex, than ids.Versi
 	all, top := v.engine.Layers()
 	v.mu.Unlock()
 	_, chain, _ := volume.Between(all, top, nil, top)
-	done := make(chan volume.Listed, 1)
-	v.step(&volume.List{Index: i, Layers: chain, Chain: chain, Below: than, User: done})
-	var l volume.Listed
-	select {
-	case l = <-done:
-	case <-time.After(detachWait):
-		l.Status, l.Why = status.Timeout, "its stores do not answer"
-	case <-ctx.Done():
+	limited, cancel := context.WithTimeout(ctx, detachWait)
+	defer cancel()
+	l := v.list(volume.List{Index: i, Layers: chain, Chain: chain, Below: than}).wait(limited)
+	if ctx.Err() != nil {
 		return nil, errDetached
 	}
 	if l.Status != status.OK {
