@@ -40,9 +40,12 @@ func (free) DetachVolume(context.Context, *pb.DetachVolumeRequest) (*pb.HostRepl
 	return &pb.HostReply{Status: uint32(status.NotFound), Detail: "it is not attached here"}, nil
 }
 
-// A volume that its host lets go by itself, between the look and the request, is
-// detached as was asked.
-func TestDetachOfWhatIsJustLetGo(t *testing.T) {
+func (free) RefreshVolume(context.Context, *pb.VolumeRef) (*pb.HostReply, error) {
+	return &pb.HostReply{Status: uint32(status.NotFound), Detail: "it is not attached here"}, nil
+}
+
+// withFreeHost returns a session with a cluster whose only host serves no volume.
+func withFreeHost(t *testing.T) (*Session, *meta) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -52,10 +55,24 @@ func TestDetachOfWhatIsJustLetGo(t *testing.T) {
 	pb.RegisterHostControlServer(srv, free{})
 	ended := make(chan error, 1)
 	go func() { ended <- srv.Serve(l) }()
-	defer func() { srv.Stop(); <-ended }()
+	t.Cleanup(func() { srv.Stop(); <-ended })
 	c := metaclient.New(metaclient.Config{Addrs: []string{m.addr}})
-	defer func() { _ = c.Close() }()
-	s := &Session{Meta: c, Say: t.Logf}
+	t.Cleanup(func() { _ = c.Close() })
+	return &Session{Meta: c, Say: t.Logf}, m
+}
+
+// A resize does not fail because a repair, which held the volume, has ended since.
+func TestResizeOfAVolumeThatIsJustDetached(t *testing.T) {
+	s, _ := withFreeHost(t)
+	if err := s.Refreshed(t.Context(), &pb.Volume{Name: "v", HolderHost: "host-1"}); err != nil {
+		t.Error(err)
+	}
+}
+
+// A volume that its host lets go by itself, between the look and the request, is
+// detached as was asked.
+func TestDetachOfWhatIsJustLetGo(t *testing.T) {
+	s, m := withFreeHost(t)
 	if err := s.detach(t.Context(), "v"); err != nil {
 		t.Errorf("let go meanwhile: %v", err)
 	}

@@ -121,6 +121,9 @@ func (s *Session) Refreshed(ctx context.Context, v *pb.Volume) error {
 	}
 	if err == nil {
 		err = metaclient.TellHost(ctx, s.Meta, v.HolderHost, pb.HostControlClient.RefreshVolume, &pb.VolumeRef{Volume: v.Name})
+		if status.Of(err) == status.NotFound {
+			return nil // a repair or a command has just detached it, or the attach is still under way
+		}
 	}
 	if err != nil {
 		return fmt.Errorf("volume %s has its new size, but its user on host %s does not see it yet: %w", v.Name, v.HolderHost, err)
