@@ -37,7 +37,7 @@ func commandsOf(t *testing.T, doc, section string) (blocks []string) {
 	return blocks
 }
 
-// dayOne are three machines: each has its own network, /etc and /var/lib, and a
+// dayOne are three machines: each has its own network, /etc, /run and /var/lib, and a
 // systemctl that starts what the units say. All of it ends with the script.
 const dayOne = `
 mount -t tmpfs run /run
@@ -73,6 +73,7 @@ for u in cairn-meta.service cairn-host.service cairn-guard.service; do # as the 
   cairn config sample $u > /etc/systemd/system/$u
 done
 mount --bind $ROOT/lib /var/lib
+mount -t tmpfs run /run # or the three guards would share one page of memory, and take it for their own
 ip link set lo up
 ip link set eth0 up
 ip addr add 10.0.0.$1/24 dev eth0
