@@ -209,7 +209,9 @@ func (p *process) Do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 	}
 	res, err := p.memMeta.Do(ctx, cmd)
 	if f.applied != nil && err == nil {
-		err = f.applied(cmd)
+		if err = f.applied(cmd); err == nil && ctx.Err() != nil { // as the real client reports it
+			return nil, status.New(status.Unknown, "interrupted before the reply")
+		}
 	}
 	return res, err
 }

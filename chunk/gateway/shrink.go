@@ -67,10 +67,15 @@ func (v *Volume) shrink(ctx context.Context, r ShrinkRequest) error {
 	}
 	cmd := &pb.Command{Op: &pb.Command_ShrinkVolume{ShrinkVolume: &pb.ShrinkVolume{
 		VolumeId: uint64(v.id), Epoch: uint32(v.epoch), SizeBytes: r.Bytes, DiscardTail: r.DiscardTail, KeepSeconds: r.KeepSeconds}}}
-	if err = cmp.Or(err, ctx.Err()); err == nil {
-		_, err = v.g.cfg.Meta.Do(ctx, cmd)
+	if err == nil {
+		_, err = v.recorded(ctx) // without a quorum, give up while that is still possible
 	}
-	if err != nil && !outcomeUnknown(err) {
+	if err = cmp.Or(err, ctx.Err()); err != nil {
+		v.step(&volume.Limit{})
+		return err
+	}
+	// An interrupted commit would have to be repeated, and the repetition could override an undo.
+	if _, err = v.g.cfg.Meta.Do(v.ctx, cmd); err != nil && !outcomeUnknown(err) {
 		v.step(&volume.Limit{})
 		return err
 	}

@@ -61,3 +61,27 @@ func TestAnInterruptedShrinkLeavesNoLimit(t *testing.T) {
 		})
 	}
 }
+
+// An interruption does not make the gateway commit a shrink twice, which would override an undo.
+func TestAnInterruptedShrinkDoesNotOverrideItsUndo(t *testing.T) {
+	r := newRig(t, "", state.Format)
+	v := r.attach()
+	ctx, interrupt := context.WithCancel(r.patience())
+	defer interrupt()
+	var undone atomic.Bool
+	r.inject(faults{applied: func(cmd *pb.Command) error {
+		if cmd.GetShrinkVolume() != nil && !undone.Swap(true) {
+			interrupt()
+			r.meta.ok(&pb.Command{Op: &pb.Command_UndoShrink{UndoShrink: &pb.UndoShrink{Volume: "v"}}})
+		}
+		return nil
+	}})
+	if err := r.g.Shrink(ctx, "v", ShrinkRequest{Bytes: 1 << 20, KeepSeconds: 3600}); err != nil && status.Of(err) != status.Unknown {
+		t.Fatal(err)
+	}
+	v.shrinking.Lock() // waits for the outcome
+	defer v.shrinking.Unlock()
+	if v.Size() != 2<<20 || r.volume().SizeBytes != 2<<20 {
+		t.Errorf("after the undo the gateway has size %d and the metadata %d", v.Size(), r.volume().SizeBytes)
+	}
+}
