@@ -54,10 +54,12 @@ func (r *Repo) checkNoStrayIndex(ctx context.Context, l Listing) error {
 		var err error
 		if s, ok := r.b.(*encryptedBucket); ok { // an index cannot be decrypted under another name
 			err = s.Bucket.List(ctx, s.stored(where), func(path string) error {
-				if name, own := s.plainPath(path); own && indexPath.MatchString(name) || isSystemFile(path) {
+				name, own := s.plainPath(path)
+				isIndex := own && indexPath.MatchString(name)
+				if isIndex && listed[strings.TrimPrefix(name, where)] || isSystemFile(path) {
 					return nil
 				}
-				if _, err := s.Bucket.Get(ctx, path); status.Of(err) == status.NotFound || onceEncrypted.MatchString(path) {
+				if _, err := s.Bucket.Get(ctx, path); status.Of(err) == status.NotFound || !isIndex && onceEncrypted.MatchString(path) {
 					return stray(path)
 				}
 				return nil

@@ -162,6 +162,7 @@ func TestAStrayIndexKeepsItsData(t *testing.T) {
 			return os.Rename(filepath.Dir(p), filepath.Dir(filepath.Dir(p))+"/"+strings.ToUpper(filepath.Base(filepath.Dir(p))))
 		},
 		"moved up":          func(p string) error { return os.Rename(p, filepath.Dir(filepath.Dir(p))+"/"+filepath.Base(p)) },
+		"link for an index": brokenLink,
 		"link for a folder": func(p string) error { return brokenLink(filepath.Dir(p)) },
 		"link for all":      func(p string) error { return brokenLink(filepath.Dir(filepath.Dir(p))) },
 	} {
