@@ -30,7 +30,7 @@ func (s *survey) findInSync(chunks []*chunk) {
 			recovering[st] = recovering[st] || len(current[c]) == 0
 		}
 	}
-	served := func(c *chunk) bool { return slices.ContainsFunc(current[c], func(st *Store) bool { return in[st] }) }
+	served := func(c *chunk) bool { return c.servedBy(current[c], in) }
 	for _, c := range chunks {
 		if !served(c) {
 			for _, st := range current[c] {
@@ -57,6 +57,16 @@ func (s *survey) findInSync(chunks []*chunk) {
 	if slices.ContainsFunc(chunks, func(c *chunk) bool { return len(c.stores) > 0 && !served(c) }) {
 		s.note("none of the replicas with its newest data is known to be intact, so it is unavailable: start all hosts, then run `cairn volume recover %s`", s.Volume.Name)
 	}
+}
+
+// servedBy reports whether the in-sync stores have all flushed writes of c. Where its current replicas
+// differ, that takes the one whose store has seen the latest flush.
+func (c *chunk) servedBy(current []*Store, inSync map[*Store]bool) bool {
+	return slices.ContainsFunc(current, func(st *Store) bool {
+		return inSync[st] && !slices.ContainsFunc(current, func(other *Store) bool {
+			return other.Has.GetDurable() > st.Has.GetDurable() && c.digestOn(other) != c.digestOn(st)
+		})
+	})
 }
 
 // mayBeInSync returns false for a member that was out of sync in the backup and has not resynced

@@ -33,7 +33,11 @@ func (r *replica) lastEpoch() ids.Epoch { return max(r.durable(), r.newest).Epoc
 // mostCompleteFirst orders replicas by their number of entries and, where that does not decide, by
 // their newest version.
 func mostCompleteFirst(a, b *replica) int {
-	return cmp.Or(cmp.Compare(b.entries, a.entries)+cmp.Compare(b.unmerged, a.unmerged), cmp.Compare(b.newest, a.newest), cmp.Compare(b.unmerged, a.unmerged))
+	entries, unmerged, newest := cmp.Compare(b.entries, a.entries), cmp.Compare(b.unmerged, a.unmerged), cmp.Compare(b.newest, a.newest)
+	if unmerged == 0 { // any further entries are ones that a merge drops
+		return cmp.Or(newest, entries)
+	}
+	return cmp.Or(entries+unmerged, newest, unmerged)
 }
 
 // outdatedBy reports whether o shows that r has missed writes, or holds some that were rolled back.
@@ -48,6 +52,8 @@ func (r *replica) outdatedBy(o *replica) bool {
 		return false
 	case o.newest == r.newest && missedFlush && o.newest > r.durable() && o.entries >= r.entries: // r was being resynced
 		return true
+	case o.newest == r.newest && o.newest.Epoch() > r.durable().Epoch() && o.newest.Epoch() <= o.durable().Epoch():
+		return true // the same, after an earlier epoch left r with writes that were rolled back
 	}
 	// A later epoch went on without r. An attach alone, which may have reached only o, does not show that.
 	return o.durable().Epoch() > r.lastEpoch() && (o.durable().Counter() > 0 || o.newest > r.durable())

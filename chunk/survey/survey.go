@@ -9,6 +9,7 @@ package survey
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/cairnstore/cairn/proto/ids"
@@ -69,6 +70,9 @@ func Reconcile(in Input) (*Result, error) {
 		return nil, err
 	}
 	s.findInSync(chunks)
+	if err := s.checkAllReplicasFound(chunks); err != nil {
+		return nil, err
+	}
 	s.recordChunks(chunks)
 	s.nameLayers()
 	if in.OriginGone {
@@ -104,23 +108,46 @@ func (s *survey) member(st *Store) *pb.Member {
 // other stores to hold all replicas of a newer chunk.
 func (s *survey) checkReached() error {
 	v := s.Volume
-	var silent []string
-	var known, member bool
-	for _, st := range s.Stores {
-		if known = known || st.Has != nil; st.Silent {
-			silent, member = append(silent, fmt.Sprintf("store %s on host %s", st.ID.Short(), st.Host)), member || s.member(st) != nil
-		}
-	}
-	names := strings.Join(silent, ", ")
+	silent := s.silentStores()
+	known := slices.ContainsFunc(s.Stores, func(st *Store) bool { return st.Has != nil })
+	member := slices.ContainsFunc(s.Stores, func(st *Store) bool { return st.Silent && s.member(st) != nil })
 	switch {
 	case member && !known:
-		return s.refuse("none of its replicas can be reached: there is no response from %s; start these hosts", names)
+		return s.refuse("none of its replicas can be reached: there is no response from %s; start these hosts", strings.Join(silent, ", "))
 	case s.Force:
 	case member || len(silent) >= int(v.Replicas):
-		return s.refuse("its newest data may be on a store that does not respond (%s); start or upgrade that host, or use "+
-			"--force to continue without that data", names)
+		return s.refuseForSilentStores()
 	case !known && (len(s.Chunks) > 0 || s.OriginGone):
 		return status.Errorf(status.NotFound, "volume %s stays closed: no store has its data, so it was removed after the backup, or moved to a host that has not started yet; start all hosts, or remove it with `cairn volume rm %s`", v.Name, v.Name)
 	}
 	return nil
+}
+
+// checkAllReplicasFound fails if a chunk lacks a current replica while some store is unreachable. The
+// replica may have moved there, and be the only one that received the last writes.
+func (s *survey) checkAllReplicasFound(chunks []*chunk) error {
+	if s.Force || len(s.silentStores()) == 0 {
+		return nil
+	}
+	for _, c := range chunks {
+		if len(c.replicas) > 0 && len(s.currentStores(c)) < int(s.Volume.Replicas) {
+			return s.refuseForSilentStores()
+		}
+	}
+	return nil
+}
+
+// silentStores describes the stores that did not respond.
+func (s *survey) silentStores() (names []string) {
+	for _, st := range s.Stores {
+		if st.Silent {
+			names = append(names, fmt.Sprintf("store %s on host %s", st.ID.Short(), st.Host))
+		}
+	}
+	return names
+}
+
+func (s *survey) refuseForSilentStores() error {
+	return s.refuse("its newest data may be on a store that does not respond (%s); start or upgrade that host, or use "+
+		"--force to continue without that data", strings.Join(s.silentStores(), ", "))
 }

@@ -155,6 +155,8 @@ func TestChunksAreFoundOrRefused(t *testing.T) {
 	flat := func(in *Input) { in.OriginGone = true }
 	force := func(in *Input) { in.Force = true }
 	silent := func(in *Input) { in.Stores[1].Silent, in.Stores[1].Has = true, nil }
+	otherSilent := func(in *Input) { in.Stores[2].Silent = true }
+	movedAway := func() *Input { return restored().with(func(in *Input) { in.holds(0, 1, data); in.holds(1, 1) }) }
 	check(t, []example{
 		{"allocated since", later(&one), "1=9@2 sync:012"},
 		{"allocated beyond the end", later(&far), "3=9@2 sync:012 " + ids.FormatSize(4<<20)},
@@ -168,6 +170,9 @@ func TestChunksAreFoundOrRefused(t *testing.T) {
 		{"emptied by a rollback", restored("a").told(0, 2), "0:a 2<0:top sync:01"},
 		{"a member is silent", restored().both(data).with(silent), "host-1"},
 		{"a member is silent, by force", restored().both(data).with(silent).with(force), "sync:0"},
+		{"another store is silent", restored().both(data).with(otherSilent), "sync:01"},
+		{"a replica has moved, perhaps to a silent store", movedAway().with(otherSilent), "host-2"},
+		{"the same, by force", movedAway().with(otherSilent).with(force), "0=1@0 sync:01"},
 		{"all members are silent", restored().with(silent).with(force).with(func(in *Input) { in.Stores[0].Silent, in.Stores[0].Has = true, nil }), "none of its replicas"},
 	})
 	gone := restored().with(func(in *Input) { in.Stores[0].Has, in.Stores[1].Has = nil, nil })
@@ -261,6 +266,8 @@ func TestTheReplicaWithAllFlushedWritesIsUsed(t *testing.T) {
 		{"a left the chunk, and an attach reached only it", held{5, 10, v(5, 100), v(7, 0)}, held{5, 10, v(6, 510), v(6, 500)}, "sync:1", "0=1@2 sync:012"},
 		{"a is an unfinished copy, and one flush ahead", held{2, 3, v(5, 100), v(5, 100)}, held{5, 10, v(5, 100), v(5, 90)}, "sync:1", "0=1@2 sync:012"},
 		{"a was being resynced", held{5, 10, v(5, 100), v(5, 20)}, held{5, 10, v(5, 100), v(5, 90)}, "sync:1", "0=1@2 sync:012"},
+		{"a was being resynced, and has writes that were rolled back", held{5, 18, v(6, 100), v(5, 20)}, held{5, 10, v(6, 100), v(6, 90)}, "sync:1", "neither store 02000000"},
+		{"a left the chunk before a merge and the last flush", held{5, 10, v(5, 80), v(5, 90)}, held{0, 10, v(5, 100), v(5, 90)}, "sync:1", "0=1@2 sync:012"},
 		{"a left the chunk, or b was being resynced", held{5, 10, v(5, 100), v(5, 100)}, held{5, 10, v(5, 103), v(5, 90)}, "sync:01", "0=1@2 sync:012"},
 		{"a disk has lost a write", held{5, 10, v(5, 100), v(5, 200)}, held{5, 10, v(5, 100), v(5, 200)}, "sync:01", "0=1@0 sync:012"},
 	} {
@@ -277,4 +284,19 @@ func TestTheReplicaWithAllFlushedWritesIsUsed(t *testing.T) {
 			check(t, []example{{fmt.Sprint(c.name, ", b on store ", b), in, want}})
 		}
 	}
+}
+
+// Store 0 was being resynced and lacks flushed writes in chunk 1, but has the last writes to both
+// chunks. It cannot serve chunk 1 alone, so store 1 stays in sync although it is behind in chunk 2.
+func TestAReplicaThatAnAttachNeedsStaysInSync(t *testing.T) {
+	in := restored()
+	in.Chunks = append(in.Chunks, &pb.Chunk{Index: 1, Id: 2, Stores: in.Chunks[0].Stores})
+	at := func(counter uint64) uint64 { return version(backupEpoch) - 1 + counter }
+	for st, c := range []struct{ durable, first, second uint64 }{{20, 105, 106}, {90, 90, 10}} {
+		for i, newest := range []uint64{c.first, c.second} {
+			in.holds(st, uint64(i+1), &pb.LayerSurvey{Entries: 10, Digest: newest, Oldest: version(1), Newest: at(newest)})
+		}
+		in.Stores[st].Has.Durable = at(c.durable)
+	}
+	check(t, []example{{"writes in flight during a resync", in, "1=2@0 sync:01"}})
 }
