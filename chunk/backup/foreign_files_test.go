@@ -180,6 +180,24 @@ func TestAStrayIndexKeepsItsData(t *testing.T) {
 	}
 }
 
+// An index behind a broken link is a damaged backup, so a restore does not get an older one.
+func TestAnIndexBehindABrokenLinkIsDamaged(t *testing.T) {
+	forBothFormats(t, func(t *testing.T, r *Repo, dir string) {
+		backUpText(t, r, "1", "one")
+		backUpText(t, r, "2", "two")
+		newest := fileOf(r, dir, "volumes/db/2")
+		if err := errors.Join(os.Remove(newest), os.Symlink("unmounted", newest)); err != nil {
+			t.Fatal(err)
+		}
+		if l, err := r.List(t.Context(), ""); err != nil || len(l.Complete) != 1 || len(l.Damaged) != 1 {
+			t.Errorf("listed %+v, %v", l, err)
+		}
+		if x, err := r.Find(t.Context(), "db"); status.Of(err) != status.Corrupt {
+			t.Errorf("found %+v, %v", x, err)
+		}
+	})
+}
+
 // Encryption deletes the unencrypted objects, so it must not overlook a backup.
 func TestConversionRefusesADamagedIndex(t *testing.T) {
 	b := newMemory()

@@ -12,7 +12,7 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// Damaged is a backup whose index fails its checksum. It cannot be restored. It affects no other backup,
+// Damaged is a backup whose index is unreadable. It cannot be restored. It affects no other backup,
 // except that no data is deleted until it is removed, because the objects that it needs are unknown.
 type Damaged struct {
 	Volume, ID string
@@ -35,7 +35,7 @@ func (r *Repo) scan(ctx context.Context, where, volume string) (intact []*Index,
 		return nil, nil, err
 	}
 	for _, n := range names {
-		x, err := r.getIndex(ctx, n)
+		x, err := r.getListedIndex(ctx, n)
 		switch path := strings.Split(n, "/"); status.Of(err) {
 		case status.OK:
 			if x.ID == path[2] { // not a copy or a link
@@ -52,6 +52,20 @@ func (r *Repo) scan(ctx context.Context, where, volume string) (intact []*Index,
 	}
 	slices.SortFunc(intact, ByCut)
 	return intact, damaged, nil
+}
+
+// getListedIndex reads an index that a listing named. One that is missing but still listed was not
+// removed meanwhile: it is a broken link, and counts as damaged.
+func (r *Repo) getListedIndex(ctx context.Context, name string) (*Index, error) {
+	x, err := r.getIndex(ctx, name)
+	if status.Of(err) != status.NotFound {
+		return x, err
+	}
+	still, listErr := r.names(ctx, name[:strings.LastIndex(name, "/")+1], func(n string) bool { return n == name })
+	if len(still) > 0 {
+		return nil, status.Errorf(status.Corrupt, "the index %s in %s is listed but cannot be read: if it is a link, make its target available", name, r.b)
+	}
+	return nil, cmp.Or(listErr, err)
 }
 
 // names returns the sorted names below prefix that keep accepts.

@@ -54,7 +54,7 @@ func (s BackupService) locked(ctx context.Context, repo *backup.Repo, names []st
 }
 
 // createLocked first completes an interrupted backup, so that its work is not repeated. That backup
-// lacks everything written since, so an incremental one follows it.
+// lacks everything written since, so a new one follows it.
 func (s BackupService) createLocked(ctx context.Context, repo *backup.Repo, r CreateBackup) error {
 	of, err := s.backupSources(ctx, repo, r.Volumes)
 	if err != nil {
@@ -67,7 +67,6 @@ func (s BackupService) createLocked(ctx context.Context, repo *backup.Repo, r Cr
 		if of, err = s.backupSources(ctx, repo, r.Volumes); err != nil {
 			return err
 		}
-		r.Full = r.Full && len(xs) < len(of) // the resumed ones have just been read in full
 	}
 	for _, o := range of {
 		if err := s.discardIncomplete(ctx, repo, o); err != nil {

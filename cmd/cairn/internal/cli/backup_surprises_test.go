@@ -61,7 +61,7 @@ func (n *localCluster) checkBackupAfterFailure(repo string) {
 		if err := errors.Join(os.RemoveAll(data+".away"), os.MkdirAll(data, 0o700), os.Rename(data, data+".away"), os.WriteFile(data, nil, 0o600)); err != nil {
 			n.t.Fatal(err)
 		}
-		n.fails("not a directory", "backup", "create", "db", repo)
+		n.fails("not a directory", append([]string{"backup", "create", "db", repo}, flags...)...)
 		if err := errors.Join(os.Remove(data), os.Rename(data+".away", data)); err != nil {
 			n.t.Fatal(err)
 		}
@@ -69,6 +69,9 @@ func (n *localCluster) checkBackupAfterFailure(repo string) {
 		name := n.ok(append([]string{"backup", "create", "db", repo}, flags...)...)
 		if !bytes.Equal(n.backupImage(repo, name), n.image("db")) {
 			n.t.Errorf("%v: backup %s lacks what was written before its command", flags, name)
+		}
+		if w := decodeJSON[admin.Backup](n.t, n.ok("backup", "show", repo, name, "-o", "json")); (w.Base == "") != (flags != nil) {
+			n.t.Errorf("with flags %q the backup has the base %q", flags, w.Base)
 		}
 		n.checkOnlySnapshot(name)
 	}

@@ -285,7 +285,7 @@ func verifyBackups(ctx context.Context, repo *backup.Repo, l backup.Listing, out
 		return err
 	}
 	if ranges > 0 {
-		return status.Errorf(status.Corrupt, "%s in %s cannot be restored; if the volume still exists, back it up with --full", units.Count(ranges, "range"), units.Count(len(xs), "backup"))
+		return status.Errorf(status.Corrupt, "%s in %s cannot be restored; if the volume still exists, delete the damaged objects and back it up with --full", units.Count(ranges, "range"), units.Count(len(xs), "backup"))
 	}
 	if len(l.Damaged) > 0 {
 		return status.Errorf(status.Corrupt, "%s cannot be restored because of a damaged index; the others are intact. Delete a damaged backup with `cairn backup rm %s %s`",
