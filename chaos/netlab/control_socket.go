@@ -47,6 +47,9 @@ func (l *Lab) Serve(ctx context.Context, c *Cluster) error {
 	}
 	stop := context.AfterFunc(ctx, func() { _ = s.Close() })
 	defer stop()
+	if l.cfg.Ready != nil {
+		l.cfg.Ready()
+	}
 	for {
 		conn, err := s.Accept()
 		if ctx.Err() != nil {

@@ -49,6 +49,7 @@ type Config struct {
 	MTU      int          // of all cables; 0: 1500
 	Bare     bool         // hosts get only links; the programs that run in them configure the rest
 	Log      *slog.Logger // nil: no log
+	Ready    func()       // if set, Serve calls it once other processes can connect
 }
 
 // Lab is a running fabric.

@@ -90,6 +90,9 @@ func labUpCommand(dir func() string) *cobra.Command {
 
 func labUp(ctx context.Context, cfg netlab.Config) (err error) {
 	began := time.Now()
+	cfg.Ready = func() {
+		fmt.Printf("the lab is ready: %s, %s in %s (%.1f s)\n", units.Count(cfg.Spines, "spine"), units.Count(cfg.Hosts, "host"), cfg.Dir, time.Since(began).Seconds())
+	}
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return fmt.Errorf("cannot create the lab's directory: %w", err)
 	}
@@ -119,7 +122,6 @@ func labUp(ctx context.Context, cfg netlab.Config) (err error) {
 	if _, err := l.Converged(wait); err != nil {
 		return err
 	}
-	fmt.Printf("the lab is ready: %s, %s in %s (%.1f s)\n", units.Count(cfg.Spines, "spine"), units.Count(cfg.Hosts, "host"), cfg.Dir, time.Since(began).Seconds())
 	if cluster == nil {
 		return l.Serve(ctx, nil)
 	}
