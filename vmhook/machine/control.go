@@ -141,12 +141,30 @@ func (m *Machine) Pause(ctx context.Context) error {
 	if !errors.Is(err, status.Unknown) || ctx.Err() != nil {
 		return err
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.state == "running" {
+	if !m.awaitStopEvent(ctx) {
 		return status.Errorf(status.Timeout, "VM %s does not pause: %w", m.spec.Name, err)
 	}
 	return nil
+}
+
+// awaitStopEvent reports whether the vCPUs have stopped. It waits for one query's timeout, because the
+// monitor handles no event while its own query is blocked.
+func (m *Machine) awaitStopEvent(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
+	for {
+		m.mu.Lock()
+		state, changed := m.state, m.changed
+		m.mu.Unlock()
+		if state != "running" {
+			return true
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return false
+		}
+	}
 }
 
 // Resume resumes a paused guest. QEMU refuses while an earlier request is still failing, so Resume

@@ -67,6 +67,7 @@ func (m *Machine) follow(c *qmp.Client) error {
 		case <-again.C:
 			m.trimLogs()
 			m.poll()
+			again.Reset(queryTimeout) // after a blocked query, events come before the next one
 		case <-m.ctx.Done():
 			err = m.ctx.Err()
 		}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cairnstore/cairn/vmhook/qmp"
@@ -66,4 +67,42 @@ func TestRefreshKeepsNewestState(t *testing.T) {
 		t.Errorf("the guest is taken to be %s", m.state)
 	}
 	_ = c.Close() // also closes the pipe
+}
+
+// QEMU answers nothing while it waits for a dead server. If the monitor sends its periodic query just
+// before the STOP event arrives, it handles the event only after that query has timed out.
+func TestPauseSeesAStopEventBehindABlockedQuery(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ours, theirs := net.Pipe()
+		go func() {
+			_, _ = fmt.Fprint(theirs, `{"QMP": {"version": {"qemu": {"micro": 22, "minor": 2, "major": 7}}, "capabilities": []}}`+"\r\n")
+			stopping := false
+			for in := json.NewDecoder(theirs); ; {
+				var r struct {
+					ID      uint64
+					Execute string
+				}
+				switch {
+				case in.Decode(&r) != nil:
+					return
+				case stopping:
+					_, _ = fmt.Fprint(theirs, `{"event": "STOP", "timestamp": {"seconds": 1}}`+"\r\n")
+				case r.Execute == "stop":
+					stopping = true
+				default:
+					_, _ = fmt.Fprintf(theirs, `{"return": {"status": "running"}, "id": %d}`+"\r\n", r.ID)
+				}
+			}
+		}()
+		c, err := qmp.New(t.Context(), ours)
+		if err != nil {
+			t.Fatal(err)
+		}
+		m := &Machine{ctx: t.Context(), files: filesOf(t.TempDir(), ""), changed: make(chan struct{}), heal: make(chan struct{}, 1), proc: &process{done: make(chan struct{})}}
+		go func() { _ = m.follow(c) }() // ends with the test
+		time.Sleep(queryTimeout - time.Millisecond)
+		if err := m.Pause(t.Context()); err != nil {
+			t.Error(err)
+		}
+	})
 }
