@@ -302,6 +302,7 @@ type Host struct {
 	Lost            uint64                 `protobuf:"varint,222,opt,name=lost,proto3" json:"lost,omitempty"`                                                                            // epochs up to this one have ended because the host was silent
 	KeepsTags       bool                   `protobuf:"varint,230,opt,name=keeps_tags,json=keepsTags,proto3" json:"keeps_tags,omitempty"`                                                 // its version can store and move encrypted blocks
 	Wraps           map[string]string      `protobuf:"bytes,231,rep,name=wraps,proto3" json:"wraps,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // fingerprints of its wrapping keys, by name
+	Features        []string               `protobuf:"bytes,800,rep,name=features,proto3" json:"features,omitempty"`                                                                     // what its version can do beyond the second release
 	WrongKeys       []string               `protobuf:"bytes,740,rep,name=wrong_keys,json=wrongKeys,proto3" json:"wrong_keys,omitempty"`                                                  // names in wraps whose fingerprint is not the cluster's; set by the state
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -445,6 +446,13 @@ func (x *Host) GetKeepsTags() bool {
 func (x *Host) GetWraps() map[string]string {
 	if x != nil {
 		return x.Wraps
+	}
+	return nil
+}
+
+func (x *Host) GetFeatures() []string {
+	if x != nil {
+		return x.Features
 	}
 	return nil
 }
@@ -775,6 +783,7 @@ type Volume struct {
 	Parting         bool                   `protobuf:"varint,290,opt,name=parting,proto3" json:"parting,omitempty"`                                       // a clone that reads with another tenant's key, and is being flattened
 	Client          string                 `protobuf:"bytes,300,opt,name=client,proto3" json:"client,omitempty"`                                          // the external client that has it open, through one gateway at a time; "" if none
 	Unleased        bool                   `protobuf:"varint,301,opt,name=unleased,proto3" json:"unleased,omitempty"`                                     // for an external client: the gateway confirms each read with the replicas, so a failover waits for no lease
+	Owner           string                 `protobuf:"bytes,800,opt,name=owner,proto3" json:"owner,omitempty"`                                            // "task:ID" while a task is creating it; it is removed unless that task completes
 	Health          *VolumeHealth          `protobuf:"bytes,760,opt,name=health,proto3" json:"health,omitempty"`                                          // only in replies to with_health; never stored
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -1144,6 +1153,13 @@ func (x *Volume) GetUnleased() bool {
 		return x.Unleased
 	}
 	return false
+}
+
+func (x *Volume) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
 }
 
 func (x *Volume) GetHealth() *VolumeHealth {
@@ -1701,8 +1717,10 @@ type VM struct {
 	MachineCpus        uint32 `protobuf:"varint,244,opt,name=machine_cpus,json=machineCpus,proto3" json:"machine_cpus,omitempty"`
 	MachineMemoryBytes uint64 `protobuf:"varint,245,opt,name=machine_memory_bytes,json=machineMemoryBytes,proto3" json:"machine_memory_bytes,omitempty"`
 	OverheadBytes      uint64 `protobuf:"varint,246,opt,name=overhead_bytes,json=overheadBytes,proto3" json:"overhead_bytes,omitempty"` // host memory that QEMU needs in addition to the guest's; recorded at each start
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// From state version 7 on:
+	Owner         string `protobuf:"bytes,800,opt,name=owner,proto3" json:"owner,omitempty"` // as in Volume
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VM) Reset() {
@@ -1901,6 +1919,13 @@ func (x *VM) GetOverheadBytes() uint64 {
 		return x.OverheadBytes
 	}
 	return 0
+}
+
+func (x *VM) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
 }
 
 type Event struct {
@@ -2217,6 +2242,7 @@ type Command struct {
 	ClockNs    int64                  `protobuf:"varint,130,opt,name=clock_ns,json=clockNs,proto3" json:"clock_ns,omitempty"`          // set by the leader: cluster time, which counts elapsed time (meta/state/clock.go)
 	Who        string                 `protobuf:"bytes,4,opt,name=who,proto3" json:"who,omitempty"`                                    // for the event log
 	Owner      string                 `protobuf:"bytes,280,opt,name=owner,proto3" json:"owner,omitempty"`                              // set by the leader: the session's owner; "" for a metadata node, or without authentication
+	Task       *TaskAttempt           `protobuf:"bytes,800,opt,name=task,proto3" json:"task,omitempty"`                                // set by a worker: the command acts with this task's rights
 	// Types that are valid to be assigned to Op:
 	//
 	//	*Command_OpenSession
@@ -2278,6 +2304,10 @@ type Command struct {
 	//	*Command_BeginRekey
 	//	*Command_RecordKeys
 	//	*Command_AdoptKey
+	//	*Command_CreateTask
+	//	*Command_UpdateTask
+	//	*Command_CancelTask
+	//	*Command_ResumeTasks
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2353,6 +2383,13 @@ func (x *Command) GetOwner() string {
 		return x.Owner
 	}
 	return ""
+}
+
+func (x *Command) GetTask() *TaskAttempt {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 func (x *Command) GetOp() isCommand_Op {
@@ -2893,6 +2930,42 @@ func (x *Command) GetAdoptKey() *AdoptKey {
 	return nil
 }
 
+func (x *Command) GetCreateTask() *CreateTask {
+	if x != nil {
+		if x, ok := x.Op.(*Command_CreateTask); ok {
+			return x.CreateTask
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetUpdateTask() *UpdateTask {
+	if x != nil {
+		if x, ok := x.Op.(*Command_UpdateTask); ok {
+			return x.UpdateTask
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetCancelTask() *CancelTask {
+	if x != nil {
+		if x, ok := x.Op.(*Command_CancelTask); ok {
+			return x.CancelTask
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetResumeTasks() *ResumeTasks {
+	if x != nil {
+		if x, ok := x.Op.(*Command_ResumeTasks); ok {
+			return x.ResumeTasks
+		}
+	}
+	return nil
+}
+
 type isCommand_Op interface {
 	isCommand_Op()
 }
@@ -3133,6 +3206,22 @@ type Command_AdoptKey struct {
 	AdoptKey *AdoptKey `protobuf:"bytes,740,opt,name=adopt_key,json=adoptKey,proto3,oneof"`
 }
 
+type Command_CreateTask struct {
+	CreateTask *CreateTask `protobuf:"bytes,801,opt,name=create_task,json=createTask,proto3,oneof"`
+}
+
+type Command_UpdateTask struct {
+	UpdateTask *UpdateTask `protobuf:"bytes,802,opt,name=update_task,json=updateTask,proto3,oneof"`
+}
+
+type Command_CancelTask struct {
+	CancelTask *CancelTask `protobuf:"bytes,803,opt,name=cancel_task,json=cancelTask,proto3,oneof"`
+}
+
+type Command_ResumeTasks struct {
+	ResumeTasks *ResumeTasks `protobuf:"bytes,804,opt,name=resume_tasks,json=resumeTasks,proto3,oneof"`
+}
+
 func (*Command_OpenSession) isCommand_Op() {}
 
 func (*Command_RegisterHost) isCommand_Op() {}
@@ -3250,6 +3339,14 @@ func (*Command_BeginRekey) isCommand_Op() {}
 func (*Command_RecordKeys) isCommand_Op() {}
 
 func (*Command_AdoptKey) isCommand_Op() {}
+
+func (*Command_CreateTask) isCommand_Op() {}
+
+func (*Command_UpdateTask) isCommand_Op() {}
+
+func (*Command_CancelTask) isCommand_Op() {}
+
+func (*Command_ResumeTasks) isCommand_Op() {}
 
 // LoseWitnesses declares witnesses permanently dead. A group in which they are the majority no
 // longer votes.
@@ -6989,6 +7086,7 @@ type Result struct {
 	MapApart      bool                   `protobuf:"varint,160,opt,name=map_apart,json=mapApart,proto3" json:"map_apart,omitempty"` // the chunk map is too large for this result, and must be fetched
 	Grant         *Grant                 `protobuf:"bytes,230,opt,name=grant,proto3" json:"grant,omitempty"`                        // attach: for other hosts' stores; not set without authentication
 	Epoch         uint64                 `protobuf:"varint,220,opt,name=epoch,proto3" json:"epoch,omitempty"`                       // begin_epoch
+	Task          *Task                  `protobuf:"bytes,800,opt,name=task,proto3" json:"task,omitempty"`                          // create_task, cancel_task
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7114,6 +7212,13 @@ func (x *Result) GetEpoch() uint64 {
 	return 0
 }
 
+func (x *Result) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
 type MemberResult struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
@@ -7195,7 +7300,9 @@ type QueryRequest struct {
 	//	*QueryRequest_Place
 	//	*QueryRequest_Give
 	//	*QueryRequest_Networks
+	//	*QueryRequest_Tasks
 	Q             isQueryRequest_Q `protobuf_oneof:"q"`
+	Task          *TaskAttempt     `protobuf:"bytes,800,opt,name=task,proto3" json:"task,omitempty"`                                  // as in Command
 	WithChunks    bool             `protobuf:"varint,20,opt,name=with_chunks,json=withChunks,proto3" json:"with_chunks,omitempty"`    // volume: its chunk map too
 	WithOrigins   bool             `protobuf:"varint,61,opt,name=with_origins,json=withOrigins,proto3" json:"with_origins,omitempty"` // volume: also the origins that its clone chain reads from
 	WithVolumes   bool             `protobuf:"varint,45,opt,name=with_volumes,json=withVolumes,proto3" json:"with_volumes,omitempty"` // tenants: also the volumes at the same point in time, deleted ones last
@@ -7401,6 +7508,22 @@ func (x *QueryRequest) GetNetworks() bool {
 	return false
 }
 
+func (x *QueryRequest) GetTasks() *TaskQuery {
+	if x != nil {
+		if x, ok := x.Q.(*QueryRequest_Tasks); ok {
+			return x.Tasks
+		}
+	}
+	return nil
+}
+
+func (x *QueryRequest) GetTask() *TaskAttempt {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
 func (x *QueryRequest) GetWithChunks() bool {
 	if x != nil {
 		return x.WithChunks
@@ -7550,6 +7673,10 @@ type QueryRequest_Networks struct {
 	Networks bool `protobuf:"varint,260,opt,name=networks,proto3,oneof"` // the networks of VMs' NICs
 }
 
+type QueryRequest_Tasks struct {
+	Tasks *TaskQuery `protobuf:"bytes,801,opt,name=tasks,proto3,oneof"`
+}
+
 func (*QueryRequest_Volume) isQueryRequest_Q() {}
 
 func (*QueryRequest_Volumes) isQueryRequest_Q() {}
@@ -7583,6 +7710,8 @@ func (*QueryRequest_Place) isQueryRequest_Q() {}
 func (*QueryRequest_Give) isQueryRequest_Q() {}
 
 func (*QueryRequest_Networks) isQueryRequest_Q() {}
+
+func (*QueryRequest_Tasks) isQueryRequest_Q() {}
 
 // GiveVolume authorizes a host to attach a volume, or serve VOLUME@SNAPSHOT, on behalf of the
 // caller, which then sends its request to that host. The leader remembers the authorization for a
@@ -7820,6 +7949,7 @@ type QueryReply struct {
 	Trust           *Trust                 `protobuf:"bytes,200,opt,name=trust,proto3" json:"trust,omitempty"`                       // if the caller's trust list is older
 	Grants          []*Grant               `protobuf:"bytes,230,rep,name=grants,proto3" json:"grants,omitempty"`                     // with_origins: for a host, covering the volume's origins and snapshots
 	Networks        []*Network             `protobuf:"bytes,260,rep,name=networks,proto3" json:"networks,omitempty"`
+	Tasks           []*Task                `protobuf:"bytes,800,rep,name=tasks,proto3" json:"tasks,omitempty"`
 	Witnesses       *Witnesses             `protobuf:"bytes,270,opt,name=witnesses,proto3" json:"witnesses,omitempty"`                                                                                                              // hosts
 	KeyFingerprints map[string]string      `protobuf:"bytes,740,rep,name=key_fingerprints,json=keyFingerprints,proto3" json:"key_fingerprints,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // hosts: of the cluster's encryption keys, by name; "": hosts disagree, and none was adopted
 	unknownFields   protoimpl.UnknownFields
@@ -8055,6 +8185,13 @@ func (x *QueryReply) GetGrants() []*Grant {
 func (x *QueryReply) GetNetworks() []*Network {
 	if x != nil {
 		return x.Networks
+	}
+	return nil
+}
+
+func (x *QueryReply) GetTasks() []*Task {
+	if x != nil {
+		return x.Tasks
 	}
 	return nil
 }
@@ -8753,6 +8890,7 @@ type RenewRequest struct {
 	Trust         uint64                 `protobuf:"varint,200,opt,name=trust,proto3" json:"trust,omitempty"`                            // the number of its trust list, plus one; 0 if it keeps none
 	AuditEnd      string                 `protobuf:"bytes,290,opt,name=audit_end,json=auditEnd,proto3" json:"audit_end,omitempty"`       // as AuditEnd.sha256, for the host's audit log
 	Troubles      []*VolumeTrouble       `protobuf:"bytes,760,rep,name=troubles,proto3" json:"troubles,omitempty"`                       // volumes of this host that it does not serve, or not with all replicas
+	Tasks         []*TaskAttempt         `protobuf:"bytes,800,rep,name=tasks,proto3" json:"tasks,omitempty"`                             // those that its worker is running
 	LostStores    [][]byte               `protobuf:"bytes,750,rep,name=lost_stores,json=lostStores,proto3" json:"lost_stores,omitempty"` // stores that its gateway cannot reach
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8865,6 +9003,13 @@ func (x *RenewRequest) GetTroubles() []*VolumeTrouble {
 	return nil
 }
 
+func (x *RenewRequest) GetTasks() []*TaskAttempt {
+	if x != nil {
+		return x.Tasks
+	}
+	return nil
+}
+
 func (x *RenewRequest) GetLostStores() [][]byte {
 	if x != nil {
 		return x.LostStores
@@ -8893,6 +9038,7 @@ type RenewReply struct {
 	Rekey          []string               `protobuf:"bytes,710,rep,name=rekey,proto3" json:"rekey,omitempty"`                                           // detached volumes whose rekey this host is asked to finish (Volume.rekeying)
 	Part           []string               `protobuf:"bytes,290,rep,name=part,proto3" json:"part,omitempty"`                                             // detached clones that this host is asked to flatten (Volume.parting)
 	Unclaimed      []*Lease               `protobuf:"bytes,780,rep,name=unclaimed,proto3" json:"unclaimed,omitempty"`                                   // epochs that were given to this host, and that it has not attached
+	Tasks          []*TaskAttempt         `protobuf:"bytes,800,rep,name=tasks,proto3" json:"tasks,omitempty"`                                           // all that this host is to run
 	Located        []*Member              `protobuf:"bytes,750,rep,name=located,proto3" json:"located,omitempty"`                                       // store, host and data_addr of the lost stores
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -9057,6 +9203,13 @@ func (x *RenewReply) GetPart() []string {
 func (x *RenewReply) GetUnclaimed() []*Lease {
 	if x != nil {
 		return x.Unclaimed
+	}
+	return nil
+}
+
+func (x *RenewReply) GetTasks() []*TaskAttempt {
+	if x != nil {
+		return x.Tasks
 	}
 	return nil
 }
@@ -9594,6 +9747,7 @@ type Change struct {
 	//	*Change_Event
 	//	*Change_Tenant
 	//	*Change_Waste
+	//	*Change_Task
 	What          isChange_What `protobuf_oneof:"what"`
 	Gone          bool          `protobuf:"varint,20,opt,name=gone,proto3" json:"gone,omitempty"` // it was removed
 	unknownFields protoimpl.UnknownFields
@@ -9700,6 +9854,15 @@ func (x *Change) GetWaste() []byte {
 	return nil
 }
 
+func (x *Change) GetTask() uint64 {
+	if x != nil {
+		if x, ok := x.What.(*Change_Task); ok {
+			return x.Task
+		}
+	}
+	return 0
+}
+
 func (x *Change) GetGone() bool {
 	if x != nil {
 		return x.Gone
@@ -9739,6 +9902,10 @@ type Change_Waste struct {
 	Waste []byte `protobuf:"bytes,7,opt,name=waste,proto3,oneof"` // a store's id: it has replicas to delete
 }
 
+type Change_Task struct {
+	Task uint64 `protobuf:"varint,800,opt,name=task,proto3,oneof"`
+}
+
 func (*Change_Volume) isChange_What() {}
 
 func (*Change_Host) isChange_What() {}
@@ -9752,6 +9919,8 @@ func (*Change_Event) isChange_What() {}
 func (*Change_Tenant) isChange_What() {}
 
 func (*Change_Waste) isChange_What() {}
+
+func (*Change_Task) isChange_What() {}
 
 // WatchReply is sent for every change, and every few seconds.
 type WatchReply struct {
@@ -10179,7 +10348,7 @@ var File_proto_pb_meta_proto protoreflect.FileDescriptor
 
 const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x14proto/pb/guard.proto\"\xb8\x01\n" +
+	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\"\xb8\x01\n" +
 	"\x05Store\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -10187,7 +10356,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x0ecapacity_bytes\x18\x04 \x01(\x04R\rcapacityBytes\x12\x18\n" +
 	"\aretired\x18\x05 \x01(\bR\aretired\x12\x12\n" +
 	"\x04life\x18Z \x01(\x04R\x04life\x12\x14\n" +
-	"\x05class\x18P \x01(\tR\x05class\"\x99\x05\n" +
+	"\x05class\x18P \x01(\tR\x05class\"\xb6\x05\n" +
 	"\x04Host\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\tdata_addr\x18\x02 \x01(\tR\bdataAddr\x12!\n" +
@@ -10205,7 +10374,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04lost\x18\xde\x01 \x01(\x04R\x04lost\x12\x1e\n" +
 	"\n" +
 	"keeps_tags\x18\xe6\x01 \x01(\bR\tkeepsTags\x120\n" +
-	"\x05wraps\x18\xe7\x01 \x03(\v2\x19.cairn.v1.Host.WrapsEntryR\x05wraps\x12\x1e\n" +
+	"\x05wraps\x18\xe7\x01 \x03(\v2\x19.cairn.v1.Host.WrapsEntryR\x05wraps\x12\x1b\n" +
+	"\bfeatures\x18\xa0\x06 \x03(\tR\bfeatures\x12\x1e\n" +
 	"\n" +
 	"wrong_keys\x18\xe4\x05 \x03(\tR\twrongKeys\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
@@ -10238,7 +10408,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aFilling\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\x1a\n" +
 	"\breplaces\x18\x02 \x01(\fR\breplaces\x12\x12\n" +
-	"\x04wish\x18P \x01(\bR\x04wish\"\x9b\r\n" +
+	"\x04wish\x18P \x01(\bR\x04wish\"\xb2\r\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +
@@ -10299,7 +10469,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"originKeys\x12\x19\n" +
 	"\aparting\x18\xa2\x02 \x01(\bR\aparting\x12\x17\n" +
 	"\x06client\x18\xac\x02 \x01(\tR\x06client\x12\x1b\n" +
-	"\bunleased\x18\xad\x02 \x01(\bR\bunleased\x12/\n" +
+	"\bunleased\x18\xad\x02 \x01(\bR\bunleased\x12\x15\n" +
+	"\x05owner\x18\xa0\x06 \x01(\tR\x05owner\x12/\n" +
 	"\x06health\x18\xf8\x05 \x01(\v2\x16.cairn.v1.VolumeHealthR\x06health\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -10362,7 +10533,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04name\x18\xc8\x01 \x01(\tR\x04name\x12\x13\n" +
 	"\x04role\x18\xc9\x01 \x01(\tR\x04role\x12 \n" +
 	"\vkey_seconds\x18\xca\x01 \x01(\x03R\n" +
-	"keySeconds\"\xa3\x06\n" +
+	"keySeconds\"\xba\x06\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04cpus\x18\x02 \x01(\rR\x04cpus\x12!\n" +
@@ -10390,7 +10561,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\adisplay\x18\xf3\x01 \x01(\tR\adisplay\x12\"\n" +
 	"\fmachine_cpus\x18\xf4\x01 \x01(\rR\vmachineCpus\x121\n" +
 	"\x14machine_memory_bytes\x18\xf5\x01 \x01(\x04R\x12machineMemoryBytes\x12&\n" +
-	"\x0eoverhead_bytes\x18\xf6\x01 \x01(\x04R\roverheadBytes\x1a8\n" +
+	"\x0eoverhead_bytes\x18\xf6\x01 \x01(\x04R\roverheadBytes\x12\x15\n" +
+	"\x05owner\x18\xa0\x06 \x01(\tR\x05owner\x1a8\n" +
 	"\n" +
 	"RolesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -10416,7 +10588,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xcd\x1c\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xe4\x1e\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -10424,7 +10596,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"timeUnixNs\x12\x1a\n" +
 	"\bclock_ns\x18\x82\x01 \x01(\x03R\aclockNs\x12\x10\n" +
 	"\x03who\x18\x04 \x01(\tR\x03who\x12\x15\n" +
-	"\x05owner\x18\x98\x02 \x01(\tR\x05owner\x12:\n" +
+	"\x05owner\x18\x98\x02 \x01(\tR\x05owner\x12*\n" +
+	"\x04task\x18\xa0\x06 \x01(\v2\x15.cairn.v1.TaskAttemptR\x04task\x12:\n" +
 	"\fopen_session\x18\n" +
 	" \x01(\v2\x15.cairn.v1.OpenSessionH\x00R\vopenSession\x12=\n" +
 	"\rregister_host\x18\v \x01(\v2\x16.cairn.v1.RegisterHostH\x00R\fregisterHost\x12@\n" +
@@ -10496,7 +10669,14 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"beginRekey\x128\n" +
 	"\vrecord_keys\x18\xc7\x05 \x01(\v2\x14.cairn.v1.RecordKeysH\x00R\n" +
 	"recordKeys\x122\n" +
-	"\tadopt_key\x18\xe4\x05 \x01(\v2\x12.cairn.v1.AdoptKeyH\x00R\badoptKeyB\x04\n" +
+	"\tadopt_key\x18\xe4\x05 \x01(\v2\x12.cairn.v1.AdoptKeyH\x00R\badoptKey\x128\n" +
+	"\vcreate_task\x18\xa1\x06 \x01(\v2\x14.cairn.v1.CreateTaskH\x00R\n" +
+	"createTask\x128\n" +
+	"\vupdate_task\x18\xa2\x06 \x01(\v2\x14.cairn.v1.UpdateTaskH\x00R\n" +
+	"updateTask\x128\n" +
+	"\vcancel_task\x18\xa3\x06 \x01(\v2\x14.cairn.v1.CancelTaskH\x00R\n" +
+	"cancelTask\x12;\n" +
+	"\fresume_tasks\x18\xa4\x06 \x01(\v2\x15.cairn.v1.ResumeTasksH\x00R\vresumeTasksB\x04\n" +
 	"\x02op\"%\n" +
 	"\rLoseWitnesses\x12\x14\n" +
 	"\x05hosts\x18\x01 \x03(\tR\x05hosts\"W\n" +
@@ -10802,7 +10982,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x06create\x18\x02 \x01(\bR\x06create\x12\x1b\n" +
 	"\brevision\x18\xf0\x01 \x01(\x04R\brevision\"\x1e\n" +
 	"\bDeleteVM\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\xb5\x03\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xda\x03\n" +
 	"\x06Result\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x16\n" +
@@ -10817,11 +10997,12 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\avolumes\x18< \x03(\v2\x10.cairn.v1.VolumeR\avolumes\x12\x1c\n" +
 	"\tmap_apart\x18\xa0\x01 \x01(\bR\bmapApart\x12&\n" +
 	"\x05grant\x18\xe6\x01 \x01(\v2\x0f.cairn.v1.GrantR\x05grant\x12\x15\n" +
-	"\x05epoch\x18\xdc\x01 \x01(\x04R\x05epoch\"Z\n" +
+	"\x05epoch\x18\xdc\x01 \x01(\x04R\x05epoch\x12#\n" +
+	"\x04task\x18\xa0\x06 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"Z\n" +
 	"\fMemberResult\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\xb8\a\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\x92\b\n" +
 	"\fQueryRequest\x12\x18\n" +
 	"\x06volume\x18\x01 \x01(\tH\x00R\x06volume\x12\x1a\n" +
 	"\avolumes\x18\x02 \x01(\bH\x00R\avolumes\x12\x16\n" +
@@ -10839,7 +11020,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\tlayers_of\x18< \x01(\v2\x12.cairn.v1.LayersOfH\x00R\blayersOf\x12/\n" +
 	"\x05place\x18P \x01(\v2\x17.cairn.v1.PlaceQuestionH\x00R\x05place\x12+\n" +
 	"\x04give\x18\xe6\x01 \x01(\v2\x14.cairn.v1.GiveVolumeH\x00R\x04give\x12\x1d\n" +
-	"\bnetworks\x18\x84\x02 \x01(\bH\x00R\bnetworks\x12\x1f\n" +
+	"\bnetworks\x18\x84\x02 \x01(\bH\x00R\bnetworks\x12,\n" +
+	"\x05tasks\x18\xa1\x06 \x01(\v2\x13.cairn.v1.TaskQueryH\x00R\x05tasks\x12*\n" +
+	"\x04task\x18\xa0\x06 \x01(\v2\x15.cairn.v1.TaskAttemptR\x04task\x12\x1f\n" +
 	"\vwith_chunks\x18\x14 \x01(\bR\n" +
 	"withChunks\x12!\n" +
 	"\fwith_origins\x18= \x01(\bR\vwithOrigins\x12!\n" +
@@ -10869,7 +11052,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\"<\n" +
 	"\aPlaceVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12!\n" +
-	"\fexcept_hosts\x18\x02 \x03(\tR\vexceptHosts\"\x8f\n" +
+	"\fexcept_hosts\x18\x02 \x03(\tR\vexceptHosts\"\xb6\n" +
 	"\n" +
 	"\n" +
 	"QueryReply\x12\x16\n" +
@@ -10904,7 +11087,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04runs\x18\xa1\x01 \x03(\v2\x12.cairn.v1.ChunkRunR\x04runs\x12&\n" +
 	"\x05trust\x18\xc8\x01 \x01(\v2\x0f.cairn.v1.TrustR\x05trust\x12(\n" +
 	"\x06grants\x18\xe6\x01 \x03(\v2\x0f.cairn.v1.GrantR\x06grants\x12.\n" +
-	"\bnetworks\x18\x84\x02 \x03(\v2\x11.cairn.v1.NetworkR\bnetworks\x122\n" +
+	"\bnetworks\x18\x84\x02 \x03(\v2\x11.cairn.v1.NetworkR\bnetworks\x12%\n" +
+	"\x05tasks\x18\xa0\x06 \x03(\v2\x0e.cairn.v1.TaskR\x05tasks\x122\n" +
 	"\twitnesses\x18\x8e\x02 \x01(\v2\x13.cairn.v1.WitnessesR\twitnesses\x12U\n" +
 	"\x10key_fingerprints\x18\xe4\x05 \x03(\v2).cairn.v1.QueryReply.KeyFingerprintsEntryR\x0fkeyFingerprints\x1aB\n" +
 	"\x14KeyFingerprintsEntry\x12\x10\n" +
@@ -10972,7 +11156,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x1f\n" +
 	"\vnot_serving\x18\x02 \x01(\tR\n" +
 	"notServing\x12 \n" +
-	"\vunreachable\x18\x03 \x03(\fR\vunreachable\"\xac\x03\n" +
+	"\vunreachable\x18\x03 \x03(\fR\vunreachable\"\xda\x03\n" +
 	"\fRenewRequest\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x18\n" +
 	"\asession\x18\x02 \x01(\tR\asession\x12'\n" +
@@ -10984,9 +11168,10 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\bstopping\x18\xbe\x01 \x01(\bR\bstopping\x12\x15\n" +
 	"\x05trust\x18\xc8\x01 \x01(\x04R\x05trust\x12\x1c\n" +
 	"\taudit_end\x18\xa2\x02 \x01(\tR\bauditEnd\x124\n" +
-	"\btroubles\x18\xf8\x05 \x03(\v2\x17.cairn.v1.VolumeTroubleR\btroubles\x12 \n" +
+	"\btroubles\x18\xf8\x05 \x03(\v2\x17.cairn.v1.VolumeTroubleR\btroubles\x12,\n" +
+	"\x05tasks\x18\xa0\x06 \x03(\v2\x15.cairn.v1.TaskAttemptR\x05tasks\x12 \n" +
 	"\vlost_stores\x18\xee\x05 \x03(\fR\n" +
-	"lostStores\"\xa2\x05\n" +
+	"lostStores\"\xd0\x05\n" +
 	"\n" +
 	"RenewReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
@@ -11008,7 +11193,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x06grants\x18\xe6\x01 \x03(\v2\x0f.cairn.v1.GrantR\x06grants\x12\x15\n" +
 	"\x05rekey\x18\xc6\x05 \x03(\tR\x05rekey\x12\x13\n" +
 	"\x04part\x18\xa2\x02 \x03(\tR\x04part\x12.\n" +
-	"\tunclaimed\x18\x8c\x06 \x03(\v2\x0f.cairn.v1.LeaseR\tunclaimed\x12+\n" +
+	"\tunclaimed\x18\x8c\x06 \x03(\v2\x0f.cairn.v1.LeaseR\tunclaimed\x12,\n" +
+	"\x05tasks\x18\xa0\x06 \x03(\v2\x15.cairn.v1.TaskAttemptR\x05tasks\x12+\n" +
 	"\alocated\x18\xee\x05 \x03(\v2\x10.cairn.v1.MemberR\alocated\"k\n" +
 	"\vNodeRequest\x12\x1b\n" +
 	"\tterm_only\x18\x01 \x01(\bR\btermOnly\x12\x15\n" +
@@ -11068,7 +11254,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\atook_ms\x18\a \x01(\x03R\x06tookMs\x12!\n" +
 	"\festimated_ms\x18\b \x01(\x03R\vestimatedMs\"$\n" +
 	"\fWatchRequest\x12\x14\n" +
-	"\x05after\x18\x01 \x01(\x04R\x05after\"\xc8\x01\n" +
+	"\x05after\x18\x01 \x01(\x04R\x05after\"\xdf\x01\n" +
 	"\x06Change\x12\x18\n" +
 	"\x06volume\x18\x01 \x01(\x04H\x00R\x06volume\x12\x14\n" +
 	"\x04host\x18\x02 \x01(\tH\x00R\x04host\x12\x16\n" +
@@ -11076,7 +11262,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x02vm\x18\x04 \x01(\tH\x00R\x02vm\x12\x16\n" +
 	"\x05event\x18\x05 \x01(\x04H\x00R\x05event\x12\x18\n" +
 	"\x06tenant\x18\x06 \x01(\tH\x00R\x06tenant\x12\x16\n" +
-	"\x05waste\x18\a \x01(\fH\x00R\x05waste\x12\x12\n" +
+	"\x05waste\x18\a \x01(\fH\x00R\x05waste\x12\x15\n" +
+	"\x04task\x18\xa0\x06 \x01(\x04H\x00R\x04task\x12\x12\n" +
 	"\x04gone\x18\x14 \x01(\bR\x04goneB\x06\n" +
 	"\x04what\"\x84\x01\n" +
 	"\n" +
@@ -11266,34 +11453,41 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*VMNeeds)(nil),           // 120: cairn.v1.VMNeeds
 	(*VMQueue)(nil),           // 121: cairn.v1.VMQueue
 	(*NIC)(nil),               // 122: cairn.v1.NIC
-	(*PrepareSnapshot)(nil),   // 123: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),     // 124: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),    // 125: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),       // 126: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),    // 127: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),     // 128: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),        // 129: cairn.v1.PruneLayer
-	(*BindVM)(nil),            // 130: cairn.v1.BindVM
-	(*SetPlacement)(nil),      // 131: cairn.v1.SetPlacement
-	(*ChangeTrust)(nil),       // 132: cairn.v1.ChangeTrust
-	(*PutNetwork)(nil),        // 133: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),     // 134: cairn.v1.DeleteNetwork
-	(*Join)(nil),              // 135: cairn.v1.Join
-	(*KeyChange)(nil),         // 136: cairn.v1.KeyChange
-	(*Trust)(nil),             // 137: cairn.v1.Trust
-	(*Grant)(nil),             // 138: cairn.v1.Grant
-	(*LayersOf)(nil),          // 139: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),     // 140: cairn.v1.PlaceQuestion
-	(*VolumeLayers)(nil),      // 141: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),       // 142: cairn.v1.PlaceAnswer
-	(*Network)(nil),           // 143: cairn.v1.Network
-	(*Witnesses)(nil),         // 144: cairn.v1.Witnesses
-	(*VolumeHeat)(nil),        // 145: cairn.v1.VolumeHeat
-	(*VolumeWishes)(nil),      // 146: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),       // 147: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),  // 148: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),         // 149: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),    // 150: cairn.v1.ChangeKeyReply
+	(*TaskAttempt)(nil),       // 123: cairn.v1.TaskAttempt
+	(*PrepareSnapshot)(nil),   // 124: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),     // 125: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),    // 126: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),       // 127: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),    // 128: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),     // 129: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),        // 130: cairn.v1.PruneLayer
+	(*BindVM)(nil),            // 131: cairn.v1.BindVM
+	(*SetPlacement)(nil),      // 132: cairn.v1.SetPlacement
+	(*ChangeTrust)(nil),       // 133: cairn.v1.ChangeTrust
+	(*PutNetwork)(nil),        // 134: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),     // 135: cairn.v1.DeleteNetwork
+	(*CreateTask)(nil),        // 136: cairn.v1.CreateTask
+	(*UpdateTask)(nil),        // 137: cairn.v1.UpdateTask
+	(*CancelTask)(nil),        // 138: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),       // 139: cairn.v1.ResumeTasks
+	(*Join)(nil),              // 140: cairn.v1.Join
+	(*KeyChange)(nil),         // 141: cairn.v1.KeyChange
+	(*Trust)(nil),             // 142: cairn.v1.Trust
+	(*Grant)(nil),             // 143: cairn.v1.Grant
+	(*Task)(nil),              // 144: cairn.v1.Task
+	(*LayersOf)(nil),          // 145: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),     // 146: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),         // 147: cairn.v1.TaskQuery
+	(*VolumeLayers)(nil),      // 148: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),       // 149: cairn.v1.PlaceAnswer
+	(*Network)(nil),           // 150: cairn.v1.Network
+	(*Witnesses)(nil),         // 151: cairn.v1.Witnesses
+	(*VolumeHeat)(nil),        // 152: cairn.v1.VolumeHeat
+	(*VolumeWishes)(nil),      // 153: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),       // 154: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),  // 155: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),         // 156: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),    // 157: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
 	109, // 0: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
@@ -11318,185 +11512,196 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	18,  // 19: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
 	19,  // 20: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
 	19,  // 21: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	52,  // 22: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
-	53,  // 23: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
-	55,  // 24: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
-	59,  // 25: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
-	61,  // 26: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
-	62,  // 27: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
-	63,  // 28: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
-	64,  // 29: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
-	71,  // 30: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
-	73,  // 31: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
-	75,  // 32: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
-	76,  // 33: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
-	77,  // 34: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
-	51,  // 35: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
-	29,  // 36: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
-	30,  // 37: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
-	31,  // 38: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
-	32,  // 39: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
-	33,  // 40: cairn.v1.Command.note:type_name -> cairn.v1.Note
-	34,  // 41: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
-	36,  // 42: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
-	37,  // 43: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
-	38,  // 44: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
-	39,  // 45: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
-	42,  // 46: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
-	47,  // 47: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
-	48,  // 48: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
-	41,  // 49: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
-	69,  // 50: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
-	70,  // 51: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
-	67,  // 52: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	123, // 53: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	124, // 54: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	125, // 55: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	126, // 56: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	127, // 57: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	128, // 58: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	129, // 59: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	130, // 60: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	131, // 61: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
-	27,  // 62: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
-	28,  // 63: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
-	58,  // 64: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	60,  // 65: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
-	66,  // 66: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
-	25,  // 67: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
-	72,  // 68: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
-	26,  // 69: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
-	46,  // 70: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	132, // 71: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	133, // 72: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	134, // 73: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
-	23,  // 74: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
-	24,  // 75: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
-	22,  // 76: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
-	21,  // 77: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
-	43,  // 78: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
-	44,  // 79: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
-	54,  // 80: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	17,  // 81: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	57,  // 82: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	35,  // 83: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	135, // 84: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	136, // 85: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	137, // 86: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	40,  // 87: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	113, // 88: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	11,  // 89: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	45,  // 90: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	50,  // 91: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	49,  // 92: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	118, // 93: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	6,   // 94: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	4,   // 95: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	3,   // 96: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	56,  // 97: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	57,  // 98: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	114, // 99: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	11,  // 100: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	59,  // 101: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	65,  // 102: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	6,   // 103: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	117, // 104: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	67,  // 105: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	130, // 106: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	2,   // 107: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	68,  // 108: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	117, // 109: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	117, // 110: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	6,   // 111: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	117, // 112: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	74,  // 113: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	15,  // 114: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	8,   // 115: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	6,   // 116: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	79,  // 117: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	15,  // 118: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	8,   // 119: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	138, // 120: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	82,  // 121: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	83,  // 122: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	84,  // 123: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	139, // 124: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	140, // 125: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	81,  // 126: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	138, // 127: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	8,   // 128: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	6,   // 129: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	92,  // 130: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	15,  // 131: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	16,  // 132: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	98,  // 133: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	12,  // 134: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	13,  // 135: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	14,  // 136: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	40,  // 137: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	141, // 138: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	89,  // 139: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	142, // 140: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	88,  // 141: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	86,  // 142: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	137, // 143: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	138, // 144: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	143, // 145: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	144, // 146: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	115, // 147: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	6,   // 148: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	8,   // 149: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	6,   // 150: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	3,   // 151: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	90,  // 152: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	4,   // 153: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	91,  // 154: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	93,  // 155: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	93,  // 156: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	90,  // 157: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	145, // 158: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	94,  // 159: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	93,  // 160: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	8,   // 161: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	15,  // 162: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	146, // 163: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	137, // 164: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	138, // 165: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	93,  // 166: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	5,   // 167: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	98,  // 168: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	98,  // 169: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	99,  // 170: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	103, // 171: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	101, // 172: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	98,  // 173: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	20,  // 174: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	80,  // 175: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	80,  // 176: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	95,  // 177: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	97,  // 178: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	100, // 179: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	104, // 180: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	105, // 181: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	147, // 182: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	148, // 183: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	107, // 184: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	78,  // 185: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	85,  // 186: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	87,  // 187: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	96,  // 188: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	98,  // 189: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	102, // 190: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	106, // 191: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	106, // 192: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	149, // 193: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	150, // 194: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	108, // 195: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	185, // [185:196] is the sub-list for method output_type
-	174, // [174:185] is the sub-list for method input_type
-	174, // [174:174] is the sub-list for extension type_name
-	174, // [174:174] is the sub-list for extension extendee
-	0,   // [0:174] is the sub-list for field type_name
+	123, // 22: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
+	52,  // 23: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
+	53,  // 24: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
+	55,  // 25: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
+	59,  // 26: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
+	61,  // 27: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
+	62,  // 28: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
+	63,  // 29: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
+	64,  // 30: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
+	71,  // 31: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
+	73,  // 32: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
+	75,  // 33: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
+	76,  // 34: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
+	77,  // 35: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
+	51,  // 36: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
+	29,  // 37: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
+	30,  // 38: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
+	31,  // 39: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
+	32,  // 40: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
+	33,  // 41: cairn.v1.Command.note:type_name -> cairn.v1.Note
+	34,  // 42: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
+	36,  // 43: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
+	37,  // 44: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
+	38,  // 45: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
+	39,  // 46: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
+	42,  // 47: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
+	47,  // 48: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
+	48,  // 49: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
+	41,  // 50: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
+	69,  // 51: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
+	70,  // 52: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
+	67,  // 53: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
+	124, // 54: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	125, // 55: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	126, // 56: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	127, // 57: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	128, // 58: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	129, // 59: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	130, // 60: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	131, // 61: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	132, // 62: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	27,  // 63: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
+	28,  // 64: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
+	58,  // 65: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
+	60,  // 66: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
+	66,  // 67: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
+	25,  // 68: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
+	72,  // 69: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
+	26,  // 70: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
+	46,  // 71: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
+	133, // 72: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	134, // 73: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	135, // 74: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	23,  // 75: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
+	24,  // 76: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
+	22,  // 77: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
+	21,  // 78: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
+	43,  // 79: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
+	44,  // 80: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
+	54,  // 81: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
+	136, // 82: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	137, // 83: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	138, // 84: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	139, // 85: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	17,  // 86: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	57,  // 87: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	35,  // 88: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	140, // 89: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	141, // 90: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	142, // 91: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	40,  // 92: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	113, // 93: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	11,  // 94: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	45,  // 95: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	50,  // 96: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	49,  // 97: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	118, // 98: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	6,   // 99: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	4,   // 100: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	3,   // 101: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	56,  // 102: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	57,  // 103: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	114, // 104: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	11,  // 105: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	59,  // 106: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	65,  // 107: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	6,   // 108: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	117, // 109: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	67,  // 110: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	131, // 111: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	2,   // 112: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	68,  // 113: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	117, // 114: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	117, // 115: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	6,   // 116: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	117, // 117: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	74,  // 118: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	15,  // 119: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	8,   // 120: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	6,   // 121: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	79,  // 122: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	15,  // 123: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	8,   // 124: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	143, // 125: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	144, // 126: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	82,  // 127: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	83,  // 128: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	84,  // 129: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	145, // 130: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	146, // 131: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	81,  // 132: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	147, // 133: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	123, // 134: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	143, // 135: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	8,   // 136: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	6,   // 137: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	92,  // 138: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	15,  // 139: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	16,  // 140: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	98,  // 141: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	12,  // 142: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	13,  // 143: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	14,  // 144: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	40,  // 145: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	148, // 146: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	89,  // 147: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	149, // 148: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	88,  // 149: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	86,  // 150: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	142, // 151: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	143, // 152: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	150, // 153: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	144, // 154: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	151, // 155: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	115, // 156: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	6,   // 157: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	8,   // 158: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	6,   // 159: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	3,   // 160: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	90,  // 161: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	4,   // 162: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	91,  // 163: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	93,  // 164: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	93,  // 165: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	90,  // 166: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	152, // 167: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	94,  // 168: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	123, // 169: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	93,  // 170: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	8,   // 171: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	15,  // 172: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	153, // 173: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	142, // 174: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	143, // 175: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	93,  // 176: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	123, // 177: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	5,   // 178: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	98,  // 179: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	98,  // 180: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	99,  // 181: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	103, // 182: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	101, // 183: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	98,  // 184: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	20,  // 185: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	80,  // 186: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	80,  // 187: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	95,  // 188: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	97,  // 189: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	100, // 190: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	104, // 191: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	105, // 192: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	154, // 193: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	155, // 194: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	107, // 195: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	78,  // 196: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	85,  // 197: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	87,  // 198: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	96,  // 199: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	98,  // 200: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	102, // 201: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	106, // 202: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	106, // 203: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	156, // 204: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	157, // 205: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	108, // 206: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	196, // [196:207] is the sub-list for method output_type
+	185, // [185:196] is the sub-list for method input_type
+	185, // [185:185] is the sub-list for extension type_name
+	185, // [185:185] is the sub-list for extension extendee
+	0,   // [0:185] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -11509,6 +11714,7 @@ func file_proto_pb_meta_proto_init() {
 	file_proto_pb_trust_proto_init()
 	file_proto_pb_nic_proto_init()
 	file_proto_pb_guard_proto_init()
+	file_proto_pb_task_proto_init()
 	file_proto_pb_meta_proto_msgTypes[14].OneofWrappers = []any{
 		(*Noticed_SilentHost)(nil),
 		(*Noticed_BackHost)(nil),
@@ -11575,6 +11781,10 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_BeginRekey)(nil),
 		(*Command_RecordKeys)(nil),
 		(*Command_AdoptKey)(nil),
+		(*Command_CreateTask)(nil),
+		(*Command_UpdateTask)(nil),
+		(*Command_CancelTask)(nil),
+		(*Command_ResumeTasks)(nil),
 	}
 	file_proto_pb_meta_proto_msgTypes[31].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[39].OneofWrappers = []any{}
@@ -11597,6 +11807,7 @@ func file_proto_pb_meta_proto_init() {
 		(*QueryRequest_Place)(nil),
 		(*QueryRequest_Give)(nil),
 		(*QueryRequest_Networks)(nil),
+		(*QueryRequest_Tasks)(nil),
 	}
 	file_proto_pb_meta_proto_msgTypes[87].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[98].OneofWrappers = []any{
@@ -11607,6 +11818,7 @@ func file_proto_pb_meta_proto_init() {
 		(*Change_Event)(nil),
 		(*Change_Tenant)(nil),
 		(*Change_Waste)(nil),
+		(*Change_Task)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

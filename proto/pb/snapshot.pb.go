@@ -90,6 +90,8 @@ type Layer struct {
 	SizeBytes     uint64                 `protobuf:"varint,7,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"` // of the volume when the snapshot was taken
 	Keys          []string               `protobuf:"bytes,710,rep,name=keys,proto3" json:"keys,omitempty"`                           // that wrap the header as this layer shows it; empty: it has none, or see Volume.keys_unverified
 	OverCut       bool                   `protobuf:"varint,150,opt,name=over_cut,json=overCut,proto3" json:"over_cut,omitempty"`     // a snapshot taken while a shrink could be undone; it holds the cut-off data beyond size_bytes
+	Owner         string                 `protobuf:"bytes,800,opt,name=owner,proto3" json:"owner,omitempty"`                         // of a snapshot: "backup", "task:ID" or "policy:NAME"; "" for a user's
+	Holds         []string               `protobuf:"bytes,801,rep,name=holds,proto3" json:"holds,omitempty"`                         // owners that need the snapshot, which cannot be deleted meanwhile
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -185,6 +187,20 @@ func (x *Layer) GetOverCut() bool {
 		return x.OverCut
 	}
 	return false
+}
+
+func (x *Layer) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
+func (x *Layer) GetHolds() []string {
+	if x != nil {
+		return x.Holds
+	}
+	return nil
 }
 
 // Origin is the snapshot from which a clone reads the blocks that it has not written.
@@ -448,6 +464,7 @@ type NameSnapshots struct {
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Cuts          []*Cut                 `protobuf:"bytes,2,rep,name=cuts,proto3" json:"cuts,omitempty"`
 	GiveUp        bool                   `protobuf:"varint,3,opt,name=give_up,json=giveUp,proto3" json:"give_up,omitempty"` // instead: discard the cuts
+	Owner         string                 `protobuf:"bytes,800,opt,name=owner,proto3" json:"owner,omitempty"`                // as in Layer; from state version 7 on
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -501,6 +518,13 @@ func (x *NameSnapshots) GetGiveUp() bool {
 		return x.GiveUp
 	}
 	return false
+}
+
+func (x *NameSnapshots) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
 }
 
 type DeleteSnapshot struct {
@@ -995,7 +1019,7 @@ var File_proto_pb_snapshot_proto protoreflect.FileDescriptor
 
 const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\n" +
-	"\x17proto/pb/snapshot.proto\x12\bcairn.v1\"\x86\x02\n" +
+	"\x17proto/pb/snapshot.proto\x12\bcairn.v1\"\xb4\x02\n" +
 	"\x05Layer\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x1d\n" +
 	"\n" +
@@ -1007,7 +1031,9 @@ const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\n" +
 	"size_bytes\x18\a \x01(\x04R\tsizeBytes\x12\x13\n" +
 	"\x04keys\x18\xc6\x05 \x03(\tR\x04keys\x12\x1a\n" +
-	"\bover_cut\x18\x96\x01 \x01(\bR\aoverCut\"Z\n" +
+	"\bover_cut\x18\x96\x01 \x01(\bR\aoverCut\x12\x15\n" +
+	"\x05owner\x18\xa0\x06 \x01(\tR\x05owner\x12\x15\n" +
+	"\x05holds\x18\xa1\x06 \x03(\tR\x05holds\"Z\n" +
 	"\x06Origin\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05layer\x18\x02 \x01(\rR\x05layer\x12\x1d\n" +
@@ -1026,11 +1052,12 @@ const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\x05layer\x18\x02 \x01(\rR\x05layer\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x12,\n" +
-	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkR\x05marks\"_\n" +
+	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkR\x05marks\"v\n" +
 	"\rNameSnapshots\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
 	"\x04cuts\x18\x02 \x03(\v2\r.cairn.v1.CutR\x04cuts\x12\x17\n" +
-	"\agive_up\x18\x03 \x01(\bR\x06giveUp\"<\n" +
+	"\agive_up\x18\x03 \x01(\bR\x06giveUp\x12\x15\n" +
+	"\x05owner\x18\xa0\x06 \x01(\tR\x05owner\"<\n" +
 	"\x0eDeleteSnapshot\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"\x9c\x01\n" +
