@@ -70,6 +70,9 @@ const (
 	HostControl_ShowStore_FullMethodName       = "/cairn.v1.HostControl/ShowStore"
 	HostControl_ScrubStore_FullMethodName      = "/cairn.v1.HostControl/ScrubStore"
 	HostControl_FormatStore_FullMethodName     = "/cairn.v1.HostControl/FormatStore"
+	HostControl_ListRepository_FullMethodName  = "/cairn.v1.HostControl/ListRepository"
+	HostControl_UseRepository_FullMethodName   = "/cairn.v1.HostControl/UseRepository"
+	HostControl_SetUpRepository_FullMethodName = "/cairn.v1.HostControl/SetUpRepository"
 )
 
 // HostControlClient is the client API for HostControl service.
@@ -168,6 +171,12 @@ type HostControlClient interface {
 	ScrubStore(ctx context.Context, in *ScrubStoreRequest, opts ...grpc.CallOption) (*HostReply, error)
 	// FormatStore creates an empty store on a configured disk that is not in use.
 	FormatStore(ctx context.Context, in *FormatStoreRequest, opts ...grpc.CallOption) (*StoreReply, error)
+	// These reach a backup repository from this host, for a caller who need not have access to it.
+	// ListRepository describes backups, UseRepository also exports and removes them, and
+	// SetUpRepository creates or checks a repository and encrypts its credentials.
+	ListRepository(ctx context.Context, in *RepositoryCall, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RepositoryReply], error)
+	UseRepository(ctx context.Context, in *RepositoryCall, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RepositoryReply], error)
+	SetUpRepository(ctx context.Context, in *RepositoryCall, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RepositoryReply], error)
 }
 
 type hostControlClient struct {
@@ -692,6 +701,63 @@ func (c *hostControlClient) FormatStore(ctx context.Context, in *FormatStoreRequ
 	return out, nil
 }
 
+func (c *hostControlClient) ListRepository(ctx context.Context, in *RepositoryCall, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RepositoryReply], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &HostControl_ServiceDesc.Streams[4], HostControl_ListRepository_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[RepositoryCall, RepositoryReply]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type HostControl_ListRepositoryClient = grpc.ServerStreamingClient[RepositoryReply]
+
+func (c *hostControlClient) UseRepository(ctx context.Context, in *RepositoryCall, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RepositoryReply], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &HostControl_ServiceDesc.Streams[5], HostControl_UseRepository_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[RepositoryCall, RepositoryReply]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type HostControl_UseRepositoryClient = grpc.ServerStreamingClient[RepositoryReply]
+
+func (c *hostControlClient) SetUpRepository(ctx context.Context, in *RepositoryCall, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RepositoryReply], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &HostControl_ServiceDesc.Streams[6], HostControl_SetUpRepository_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[RepositoryCall, RepositoryReply]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type HostControl_SetUpRepositoryClient = grpc.ServerStreamingClient[RepositoryReply]
+
 // HostControlServer is the server API for HostControl service.
 // All implementations must embed UnimplementedHostControlServer
 // for forward compatibility.
@@ -788,6 +854,12 @@ type HostControlServer interface {
 	ScrubStore(context.Context, *ScrubStoreRequest) (*HostReply, error)
 	// FormatStore creates an empty store on a configured disk that is not in use.
 	FormatStore(context.Context, *FormatStoreRequest) (*StoreReply, error)
+	// These reach a backup repository from this host, for a caller who need not have access to it.
+	// ListRepository describes backups, UseRepository also exports and removes them, and
+	// SetUpRepository creates or checks a repository and encrypts its credentials.
+	ListRepository(*RepositoryCall, grpc.ServerStreamingServer[RepositoryReply]) error
+	UseRepository(*RepositoryCall, grpc.ServerStreamingServer[RepositoryReply]) error
+	SetUpRepository(*RepositoryCall, grpc.ServerStreamingServer[RepositoryReply]) error
 	mustEmbedUnimplementedHostControlServer()
 }
 
@@ -944,6 +1016,15 @@ func (UnimplementedHostControlServer) ScrubStore(context.Context, *ScrubStoreReq
 }
 func (UnimplementedHostControlServer) FormatStore(context.Context, *FormatStoreRequest) (*StoreReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method FormatStore not implemented")
+}
+func (UnimplementedHostControlServer) ListRepository(*RepositoryCall, grpc.ServerStreamingServer[RepositoryReply]) error {
+	return status.Error(codes.Unimplemented, "method ListRepository not implemented")
+}
+func (UnimplementedHostControlServer) UseRepository(*RepositoryCall, grpc.ServerStreamingServer[RepositoryReply]) error {
+	return status.Error(codes.Unimplemented, "method UseRepository not implemented")
+}
+func (UnimplementedHostControlServer) SetUpRepository(*RepositoryCall, grpc.ServerStreamingServer[RepositoryReply]) error {
+	return status.Error(codes.Unimplemented, "method SetUpRepository not implemented")
 }
 func (UnimplementedHostControlServer) mustEmbedUnimplementedHostControlServer() {}
 func (UnimplementedHostControlServer) testEmbeddedByValue()                     {}
@@ -1812,6 +1893,39 @@ func _HostControl_FormatStore_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _HostControl_ListRepository_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(RepositoryCall)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(HostControlServer).ListRepository(m, &grpc.GenericServerStream[RepositoryCall, RepositoryReply]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type HostControl_ListRepositoryServer = grpc.ServerStreamingServer[RepositoryReply]
+
+func _HostControl_UseRepository_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(RepositoryCall)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(HostControlServer).UseRepository(m, &grpc.GenericServerStream[RepositoryCall, RepositoryReply]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type HostControl_UseRepositoryServer = grpc.ServerStreamingServer[RepositoryReply]
+
+func _HostControl_SetUpRepository_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(RepositoryCall)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(HostControlServer).SetUpRepository(m, &grpc.GenericServerStream[RepositoryCall, RepositoryReply]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type HostControl_SetUpRepositoryServer = grpc.ServerStreamingServer[RepositoryReply]
+
 // HostControl_ServiceDesc is the grpc.ServiceDesc for HostControl service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -2021,6 +2135,21 @@ var HostControl_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "DiffVolume",
 			Handler:       _HostControl_DiffVolume_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "ListRepository",
+			Handler:       _HostControl_ListRepository_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "UseRepository",
+			Handler:       _HostControl_UseRepository_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "SetUpRepository",
+			Handler:       _HostControl_SetUpRepository_Handler,
 			ServerStreams: true,
 		},
 	},

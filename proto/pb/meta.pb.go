@@ -2308,6 +2308,9 @@ type Command struct {
 	//	*Command_UpdateTask
 	//	*Command_CancelTask
 	//	*Command_ResumeTasks
+	//	*Command_PutRepository
+	//	*Command_DeleteRepository
+	//	*Command_SweepRepository
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2966,6 +2969,33 @@ func (x *Command) GetResumeTasks() *ResumeTasks {
 	return nil
 }
 
+func (x *Command) GetPutRepository() *PutRepository {
+	if x != nil {
+		if x, ok := x.Op.(*Command_PutRepository); ok {
+			return x.PutRepository
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetDeleteRepository() *DeleteRepository {
+	if x != nil {
+		if x, ok := x.Op.(*Command_DeleteRepository); ok {
+			return x.DeleteRepository
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetSweepRepository() *SweepRepository {
+	if x != nil {
+		if x, ok := x.Op.(*Command_SweepRepository); ok {
+			return x.SweepRepository
+		}
+	}
+	return nil
+}
+
 type isCommand_Op interface {
 	isCommand_Op()
 }
@@ -3222,6 +3252,18 @@ type Command_ResumeTasks struct {
 	ResumeTasks *ResumeTasks `protobuf:"bytes,804,opt,name=resume_tasks,json=resumeTasks,proto3,oneof"`
 }
 
+type Command_PutRepository struct {
+	PutRepository *PutRepository `protobuf:"bytes,870,opt,name=put_repository,json=putRepository,proto3,oneof"`
+}
+
+type Command_DeleteRepository struct {
+	DeleteRepository *DeleteRepository `protobuf:"bytes,871,opt,name=delete_repository,json=deleteRepository,proto3,oneof"`
+}
+
+type Command_SweepRepository struct {
+	SweepRepository *SweepRepository `protobuf:"bytes,872,opt,name=sweep_repository,json=sweepRepository,proto3,oneof"`
+}
+
 func (*Command_OpenSession) isCommand_Op() {}
 
 func (*Command_RegisterHost) isCommand_Op() {}
@@ -3347,6 +3389,12 @@ func (*Command_UpdateTask) isCommand_Op() {}
 func (*Command_CancelTask) isCommand_Op() {}
 
 func (*Command_ResumeTasks) isCommand_Op() {}
+
+func (*Command_PutRepository) isCommand_Op() {}
+
+func (*Command_DeleteRepository) isCommand_Op() {}
+
+func (*Command_SweepRepository) isCommand_Op() {}
 
 // LoseWitnesses declares witnesses permanently dead. A group in which they are the majority no
 // longer votes.
@@ -7301,6 +7349,7 @@ type QueryRequest struct {
 	//	*QueryRequest_Give
 	//	*QueryRequest_Networks
 	//	*QueryRequest_Tasks
+	//	*QueryRequest_Repositories
 	Q             isQueryRequest_Q `protobuf_oneof:"q"`
 	Task          *TaskAttempt     `protobuf:"bytes,800,opt,name=task,proto3" json:"task,omitempty"`                                  // as in Command
 	WithChunks    bool             `protobuf:"varint,20,opt,name=with_chunks,json=withChunks,proto3" json:"with_chunks,omitempty"`    // volume: its chunk map too
@@ -7517,6 +7566,15 @@ func (x *QueryRequest) GetTasks() *TaskQuery {
 	return nil
 }
 
+func (x *QueryRequest) GetRepositories() *RepositoryQuery {
+	if x != nil {
+		if x, ok := x.Q.(*QueryRequest_Repositories); ok {
+			return x.Repositories
+		}
+	}
+	return nil
+}
+
 func (x *QueryRequest) GetTask() *TaskAttempt {
 	if x != nil {
 		return x.Task
@@ -7677,6 +7735,10 @@ type QueryRequest_Tasks struct {
 	Tasks *TaskQuery `protobuf:"bytes,801,opt,name=tasks,proto3,oneof"`
 }
 
+type QueryRequest_Repositories struct {
+	Repositories *RepositoryQuery `protobuf:"bytes,870,opt,name=repositories,proto3,oneof"`
+}
+
 func (*QueryRequest_Volume) isQueryRequest_Q() {}
 
 func (*QueryRequest_Volumes) isQueryRequest_Q() {}
@@ -7712,6 +7774,8 @@ func (*QueryRequest_Give) isQueryRequest_Q() {}
 func (*QueryRequest_Networks) isQueryRequest_Q() {}
 
 func (*QueryRequest_Tasks) isQueryRequest_Q() {}
+
+func (*QueryRequest_Repositories) isQueryRequest_Q() {}
 
 // GiveVolume authorizes a host to attach a volume, or serve VOLUME@SNAPSHOT, on behalf of the
 // caller, which then sends its request to that host. The leader remembers the authorization for a
@@ -7950,6 +8014,7 @@ type QueryReply struct {
 	Grants          []*Grant               `protobuf:"bytes,230,rep,name=grants,proto3" json:"grants,omitempty"`                     // with_origins: for a host, covering the volume's origins and snapshots
 	Networks        []*Network             `protobuf:"bytes,260,rep,name=networks,proto3" json:"networks,omitempty"`
 	Tasks           []*Task                `protobuf:"bytes,800,rep,name=tasks,proto3" json:"tasks,omitempty"`
+	Repositories    []*Repository          `protobuf:"bytes,870,rep,name=repositories,proto3" json:"repositories,omitempty"`
 	Witnesses       *Witnesses             `protobuf:"bytes,270,opt,name=witnesses,proto3" json:"witnesses,omitempty"`                                                                                                              // hosts
 	KeyFingerprints map[string]string      `protobuf:"bytes,740,rep,name=key_fingerprints,json=keyFingerprints,proto3" json:"key_fingerprints,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // hosts: of the cluster's encryption keys, by name; "": hosts disagree, and none was adopted
 	unknownFields   protoimpl.UnknownFields
@@ -8192,6 +8257,13 @@ func (x *QueryReply) GetNetworks() []*Network {
 func (x *QueryReply) GetTasks() []*Task {
 	if x != nil {
 		return x.Tasks
+	}
+	return nil
+}
+
+func (x *QueryReply) GetRepositories() []*Repository {
+	if x != nil {
+		return x.Repositories
 	}
 	return nil
 }
@@ -10348,7 +10420,7 @@ var File_proto_pb_meta_proto protoreflect.FileDescriptor
 
 const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\"\xb8\x01\n" +
+	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\x1a\x19proto/pb/repository.proto\"\xb8\x01\n" +
 	"\x05Store\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -10588,7 +10660,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xe4\x1e\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xbc \n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -10676,7 +10748,10 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"updateTask\x128\n" +
 	"\vcancel_task\x18\xa3\x06 \x01(\v2\x14.cairn.v1.CancelTaskH\x00R\n" +
 	"cancelTask\x12;\n" +
-	"\fresume_tasks\x18\xa4\x06 \x01(\v2\x15.cairn.v1.ResumeTasksH\x00R\vresumeTasksB\x04\n" +
+	"\fresume_tasks\x18\xa4\x06 \x01(\v2\x15.cairn.v1.ResumeTasksH\x00R\vresumeTasks\x12A\n" +
+	"\x0eput_repository\x18\xe6\x06 \x01(\v2\x17.cairn.v1.PutRepositoryH\x00R\rputRepository\x12J\n" +
+	"\x11delete_repository\x18\xe7\x06 \x01(\v2\x1a.cairn.v1.DeleteRepositoryH\x00R\x10deleteRepository\x12G\n" +
+	"\x10sweep_repository\x18\xe8\x06 \x01(\v2\x19.cairn.v1.SweepRepositoryH\x00R\x0fsweepRepositoryB\x04\n" +
 	"\x02op\"%\n" +
 	"\rLoseWitnesses\x12\x14\n" +
 	"\x05hosts\x18\x01 \x03(\tR\x05hosts\"W\n" +
@@ -11002,7 +11077,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fMemberResult\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\x92\b\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\xd4\b\n" +
 	"\fQueryRequest\x12\x18\n" +
 	"\x06volume\x18\x01 \x01(\tH\x00R\x06volume\x12\x1a\n" +
 	"\avolumes\x18\x02 \x01(\bH\x00R\avolumes\x12\x16\n" +
@@ -11021,7 +11096,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05place\x18P \x01(\v2\x17.cairn.v1.PlaceQuestionH\x00R\x05place\x12+\n" +
 	"\x04give\x18\xe6\x01 \x01(\v2\x14.cairn.v1.GiveVolumeH\x00R\x04give\x12\x1d\n" +
 	"\bnetworks\x18\x84\x02 \x01(\bH\x00R\bnetworks\x12,\n" +
-	"\x05tasks\x18\xa1\x06 \x01(\v2\x13.cairn.v1.TaskQueryH\x00R\x05tasks\x12*\n" +
+	"\x05tasks\x18\xa1\x06 \x01(\v2\x13.cairn.v1.TaskQueryH\x00R\x05tasks\x12@\n" +
+	"\frepositories\x18\xe6\x06 \x01(\v2\x19.cairn.v1.RepositoryQueryH\x00R\frepositories\x12*\n" +
 	"\x04task\x18\xa0\x06 \x01(\v2\x15.cairn.v1.TaskAttemptR\x04task\x12\x1f\n" +
 	"\vwith_chunks\x18\x14 \x01(\bR\n" +
 	"withChunks\x12!\n" +
@@ -11052,7 +11128,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\"<\n" +
 	"\aPlaceVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12!\n" +
-	"\fexcept_hosts\x18\x02 \x03(\tR\vexceptHosts\"\xb6\n" +
+	"\fexcept_hosts\x18\x02 \x03(\tR\vexceptHosts\"\xf1\n" +
 	"\n" +
 	"\n" +
 	"QueryReply\x12\x16\n" +
@@ -11088,7 +11164,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05trust\x18\xc8\x01 \x01(\v2\x0f.cairn.v1.TrustR\x05trust\x12(\n" +
 	"\x06grants\x18\xe6\x01 \x03(\v2\x0f.cairn.v1.GrantR\x06grants\x12.\n" +
 	"\bnetworks\x18\x84\x02 \x03(\v2\x11.cairn.v1.NetworkR\bnetworks\x12%\n" +
-	"\x05tasks\x18\xa0\x06 \x03(\v2\x0e.cairn.v1.TaskR\x05tasks\x122\n" +
+	"\x05tasks\x18\xa0\x06 \x03(\v2\x0e.cairn.v1.TaskR\x05tasks\x129\n" +
+	"\frepositories\x18\xe6\x06 \x03(\v2\x14.cairn.v1.RepositoryR\frepositories\x122\n" +
 	"\twitnesses\x18\x8e\x02 \x01(\v2\x13.cairn.v1.WitnessesR\twitnesses\x12U\n" +
 	"\x10key_fingerprints\x18\xe4\x05 \x03(\v2).cairn.v1.QueryReply.KeyFingerprintsEntryR\x0fkeyFingerprints\x1aB\n" +
 	"\x14KeyFingerprintsEntry\x12\x10\n" +
@@ -11470,24 +11547,29 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*UpdateTask)(nil),        // 137: cairn.v1.UpdateTask
 	(*CancelTask)(nil),        // 138: cairn.v1.CancelTask
 	(*ResumeTasks)(nil),       // 139: cairn.v1.ResumeTasks
-	(*Join)(nil),              // 140: cairn.v1.Join
-	(*KeyChange)(nil),         // 141: cairn.v1.KeyChange
-	(*Trust)(nil),             // 142: cairn.v1.Trust
-	(*Grant)(nil),             // 143: cairn.v1.Grant
-	(*Task)(nil),              // 144: cairn.v1.Task
-	(*LayersOf)(nil),          // 145: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),     // 146: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),         // 147: cairn.v1.TaskQuery
-	(*VolumeLayers)(nil),      // 148: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),       // 149: cairn.v1.PlaceAnswer
-	(*Network)(nil),           // 150: cairn.v1.Network
-	(*Witnesses)(nil),         // 151: cairn.v1.Witnesses
-	(*VolumeHeat)(nil),        // 152: cairn.v1.VolumeHeat
-	(*VolumeWishes)(nil),      // 153: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),       // 154: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),  // 155: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),         // 156: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),    // 157: cairn.v1.ChangeKeyReply
+	(*PutRepository)(nil),     // 140: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),  // 141: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),   // 142: cairn.v1.SweepRepository
+	(*Join)(nil),              // 143: cairn.v1.Join
+	(*KeyChange)(nil),         // 144: cairn.v1.KeyChange
+	(*Trust)(nil),             // 145: cairn.v1.Trust
+	(*Grant)(nil),             // 146: cairn.v1.Grant
+	(*Task)(nil),              // 147: cairn.v1.Task
+	(*LayersOf)(nil),          // 148: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),     // 149: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),         // 150: cairn.v1.TaskQuery
+	(*RepositoryQuery)(nil),   // 151: cairn.v1.RepositoryQuery
+	(*VolumeLayers)(nil),      // 152: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),       // 153: cairn.v1.PlaceAnswer
+	(*Network)(nil),           // 154: cairn.v1.Network
+	(*Repository)(nil),        // 155: cairn.v1.Repository
+	(*Witnesses)(nil),         // 156: cairn.v1.Witnesses
+	(*VolumeHeat)(nil),        // 157: cairn.v1.VolumeHeat
+	(*VolumeWishes)(nil),      // 158: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),       // 159: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),  // 160: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),         // 161: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),    // 162: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
 	109, // 0: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
@@ -11576,132 +11658,137 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	137, // 83: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
 	138, // 84: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
 	139, // 85: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	17,  // 86: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	57,  // 87: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	35,  // 88: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	140, // 89: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	141, // 90: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	142, // 91: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	40,  // 92: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	113, // 93: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	11,  // 94: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	45,  // 95: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	50,  // 96: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	49,  // 97: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	118, // 98: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	6,   // 99: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	4,   // 100: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	3,   // 101: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	56,  // 102: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	57,  // 103: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	114, // 104: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	11,  // 105: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	59,  // 106: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	65,  // 107: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	6,   // 108: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	117, // 109: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	67,  // 110: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	131, // 111: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	2,   // 112: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	68,  // 113: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	117, // 114: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	117, // 115: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	6,   // 116: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	117, // 117: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	74,  // 118: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	15,  // 119: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	8,   // 120: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	6,   // 121: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	79,  // 122: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	15,  // 123: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	8,   // 124: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	143, // 125: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	144, // 126: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	82,  // 127: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	83,  // 128: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	84,  // 129: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	145, // 130: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	146, // 131: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	81,  // 132: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	147, // 133: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	123, // 134: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	143, // 135: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	8,   // 136: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	6,   // 137: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	92,  // 138: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	15,  // 139: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	16,  // 140: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	98,  // 141: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	12,  // 142: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	13,  // 143: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	14,  // 144: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	40,  // 145: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	148, // 146: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	89,  // 147: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	149, // 148: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	88,  // 149: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	86,  // 150: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	142, // 151: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	143, // 152: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	150, // 153: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	144, // 154: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	151, // 155: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	115, // 156: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	6,   // 157: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	8,   // 158: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	6,   // 159: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	3,   // 160: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	90,  // 161: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	4,   // 162: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	91,  // 163: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	93,  // 164: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	93,  // 165: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	90,  // 166: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	152, // 167: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	94,  // 168: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	123, // 169: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	93,  // 170: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	8,   // 171: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	15,  // 172: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	153, // 173: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	142, // 174: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	143, // 175: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	93,  // 176: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	123, // 177: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	5,   // 178: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	98,  // 179: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	98,  // 180: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	99,  // 181: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	103, // 182: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	101, // 183: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	98,  // 184: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	20,  // 185: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	80,  // 186: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	80,  // 187: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	95,  // 188: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	97,  // 189: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	100, // 190: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	104, // 191: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	105, // 192: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	154, // 193: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	155, // 194: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	107, // 195: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	78,  // 196: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	85,  // 197: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	87,  // 198: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	96,  // 199: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	98,  // 200: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	102, // 201: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	106, // 202: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	106, // 203: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	156, // 204: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	157, // 205: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	108, // 206: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	196, // [196:207] is the sub-list for method output_type
-	185, // [185:196] is the sub-list for method input_type
-	185, // [185:185] is the sub-list for extension type_name
-	185, // [185:185] is the sub-list for extension extendee
-	0,   // [0:185] is the sub-list for field type_name
+	140, // 86: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	141, // 87: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	142, // 88: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	17,  // 89: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	57,  // 90: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	35,  // 91: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	143, // 92: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	144, // 93: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	145, // 94: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	40,  // 95: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	113, // 96: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	11,  // 97: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	45,  // 98: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	50,  // 99: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	49,  // 100: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	118, // 101: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	6,   // 102: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	4,   // 103: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	3,   // 104: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	56,  // 105: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	57,  // 106: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	114, // 107: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	11,  // 108: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	59,  // 109: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	65,  // 110: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	6,   // 111: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	117, // 112: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	67,  // 113: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	131, // 114: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	2,   // 115: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	68,  // 116: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	117, // 117: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	117, // 118: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	6,   // 119: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	117, // 120: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	74,  // 121: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	15,  // 122: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	8,   // 123: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	6,   // 124: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	79,  // 125: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	15,  // 126: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	8,   // 127: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	146, // 128: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	147, // 129: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	82,  // 130: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	83,  // 131: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	84,  // 132: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	148, // 133: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	149, // 134: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	81,  // 135: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	150, // 136: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	151, // 137: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	123, // 138: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	146, // 139: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	8,   // 140: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	6,   // 141: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	92,  // 142: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	15,  // 143: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	16,  // 144: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	98,  // 145: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	12,  // 146: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	13,  // 147: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	14,  // 148: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	40,  // 149: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	152, // 150: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	89,  // 151: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	153, // 152: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	88,  // 153: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	86,  // 154: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	145, // 155: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	146, // 156: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	154, // 157: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	147, // 158: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	155, // 159: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	156, // 160: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	115, // 161: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	6,   // 162: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	8,   // 163: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	6,   // 164: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	3,   // 165: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	90,  // 166: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	4,   // 167: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	91,  // 168: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	93,  // 169: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	93,  // 170: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	90,  // 171: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	157, // 172: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	94,  // 173: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	123, // 174: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	93,  // 175: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	8,   // 176: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	15,  // 177: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	158, // 178: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	145, // 179: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	146, // 180: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	93,  // 181: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	123, // 182: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	5,   // 183: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	98,  // 184: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	98,  // 185: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	99,  // 186: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	103, // 187: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	101, // 188: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	98,  // 189: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	20,  // 190: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	80,  // 191: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	80,  // 192: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	95,  // 193: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	97,  // 194: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	100, // 195: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	104, // 196: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	105, // 197: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	159, // 198: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	160, // 199: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	107, // 200: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	78,  // 201: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	85,  // 202: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	87,  // 203: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	96,  // 204: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	98,  // 205: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	102, // 206: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	106, // 207: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	106, // 208: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	161, // 209: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	162, // 210: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	108, // 211: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	201, // [201:212] is the sub-list for method output_type
+	190, // [190:201] is the sub-list for method input_type
+	190, // [190:190] is the sub-list for extension type_name
+	190, // [190:190] is the sub-list for extension extendee
+	0,   // [0:190] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -11715,6 +11802,7 @@ func file_proto_pb_meta_proto_init() {
 	file_proto_pb_nic_proto_init()
 	file_proto_pb_guard_proto_init()
 	file_proto_pb_task_proto_init()
+	file_proto_pb_repository_proto_init()
 	file_proto_pb_meta_proto_msgTypes[14].OneofWrappers = []any{
 		(*Noticed_SilentHost)(nil),
 		(*Noticed_BackHost)(nil),
@@ -11785,6 +11873,9 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_UpdateTask)(nil),
 		(*Command_CancelTask)(nil),
 		(*Command_ResumeTasks)(nil),
+		(*Command_PutRepository)(nil),
+		(*Command_DeleteRepository)(nil),
+		(*Command_SweepRepository)(nil),
 	}
 	file_proto_pb_meta_proto_msgTypes[31].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[39].OneofWrappers = []any{}
@@ -11808,6 +11899,7 @@ func file_proto_pb_meta_proto_init() {
 		(*QueryRequest_Give)(nil),
 		(*QueryRequest_Networks)(nil),
 		(*QueryRequest_Tasks)(nil),
+		(*QueryRequest_Repositories)(nil),
 	}
 	file_proto_pb_meta_proto_msgTypes[87].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[98].OneofWrappers = []any{
