@@ -124,6 +124,14 @@ var rights = map[string]Role{
 	"Meta/Do/maintain_host":   work,
 	"Meta/Do/retire_store":    work,
 
+	"Meta/Do/snapshot_vm":        own,
+	"Meta/Do/delete_vm_snapshot": own,
+	"Meta/Do/rollback_vm":        own,
+	"Meta/Do/assemble_vm":        own,
+	"Meta/Do/undelete_vm":        own,
+	"Meta/Query/vm_snapshots":    see | Tenant,
+	"Meta/Query/deleted_vms":     see | Tenant,
+
 	"Meta/Do/adopt_key":      Admin,
 	"Meta/Do/purge_volume":   Admin,
 	"Meta/Do/trust_volume":   Admin,

@@ -186,7 +186,7 @@ func (x ChunkMove_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChunkMove_Step.Descriptor instead.
 func (ChunkMove_Step) EnumDescriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{65, 0}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69, 0}
 }
 
 type Store struct {
@@ -1718,7 +1718,9 @@ type VM struct {
 	MachineMemoryBytes uint64 `protobuf:"varint,245,opt,name=machine_memory_bytes,json=machineMemoryBytes,proto3" json:"machine_memory_bytes,omitempty"`
 	OverheadBytes      uint64 `protobuf:"varint,246,opt,name=overhead_bytes,json=overheadBytes,proto3" json:"overhead_bytes,omitempty"` // host memory that QEMU needs in addition to the guest's; recorded at each start
 	// From state version 7 on:
-	Owner         string `protobuf:"bytes,800,opt,name=owner,proto3" json:"owner,omitempty"` // as in Volume
+	Owner         string      `protobuf:"bytes,800,opt,name=owner,proto3" json:"owner,omitempty"`                          // as in Volume
+	Id            uint64      `protobuf:"varint,830,opt,name=id,proto3" json:"id,omitempty"`                               // set by the state at the VM's first snapshot or its deletion; never reused
+	StaleSeed     *SeedChange `protobuf:"bytes,831,opt,name=stale_seed,json=staleSeed,proto3" json:"stale_seed,omitempty"` // the cloud-init seed does not match the VM yet; until it does, the VM cannot start
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1928,6 +1930,305 @@ func (x *VM) GetOwner() string {
 	return ""
 }
 
+func (x *VM) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *VM) GetStaleSeed() *SeedChange {
+	if x != nil {
+		return x.StaleSeed
+	}
+	return nil
+}
+
+// SeedChange asks for a new instance ID, and for a network configuration that matches the NICs.
+type SeedChange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Hostname      string                 `protobuf:"bytes,1,opt,name=hostname,proto3" json:"hostname,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SeedChange) Reset() {
+	*x = SeedChange{}
+	mi := &file_proto_pb_meta_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SeedChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SeedChange) ProtoMessage() {}
+
+func (x *SeedChange) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SeedChange.ProtoReflect.Descriptor instead.
+func (*SeedChange) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *SeedChange) GetHostname() string {
+	if x != nil {
+		return x.Hostname
+	}
+	return ""
+}
+
+// VMSnapshot is a VM's definition with a snapshot of each of its volumes, all of one instant and
+// one name.
+type VMSnapshot struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Vm            *VM                    `protobuf:"bytes,2,opt,name=vm,proto3" json:"vm,omitempty"`
+	Volumes       []*VMVolume            `protobuf:"bytes,3,rep,name=volumes,proto3" json:"volumes,omitempty"` // in the order of the definition
+	CreatedUnixNs int64                  `protobuf:"varint,4,opt,name=created_unix_ns,json=createdUnixNs,proto3" json:"created_unix_ns,omitempty"`
+	Owner         string                 `protobuf:"bytes,5,opt,name=owner,proto3" json:"owner,omitempty"`    // as in Layer
+	Frozen        bool                   `protobuf:"varint,6,opt,name=frozen,proto3" json:"frozen,omitempty"` // the guest's file systems were frozen
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VMSnapshot) Reset() {
+	*x = VMSnapshot{}
+	mi := &file_proto_pb_meta_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VMSnapshot) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VMSnapshot) ProtoMessage() {}
+
+func (x *VMSnapshot) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VMSnapshot.ProtoReflect.Descriptor instead.
+func (*VMSnapshot) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *VMSnapshot) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *VMSnapshot) GetVm() *VM {
+	if x != nil {
+		return x.Vm
+	}
+	return nil
+}
+
+func (x *VMSnapshot) GetVolumes() []*VMVolume {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+func (x *VMSnapshot) GetCreatedUnixNs() int64 {
+	if x != nil {
+		return x.CreatedUnixNs
+	}
+	return 0
+}
+
+func (x *VMSnapshot) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
+func (x *VMSnapshot) GetFrozen() bool {
+	if x != nil {
+		return x.Frozen
+	}
+	return false
+}
+
+// VMVolume identifies a volume of a VM snapshot or of a deleted VM, even after it was renamed.
+type VMVolume struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // in the stored definition
+	VolumeId      uint64                 `protobuf:"varint,2,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
+	Layer         uint32                 `protobuf:"varint,3,opt,name=layer,proto3" json:"layer,omitempty"`                          // of its snapshot
+	SizeBytes     uint64                 `protobuf:"varint,4,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"` // likewise
+	Missing       bool                   `protobuf:"varint,5,opt,name=missing,proto3" json:"missing,omitempty"`                      // in query replies only: the snapshot or the volume no longer exists
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VMVolume) Reset() {
+	*x = VMVolume{}
+	mi := &file_proto_pb_meta_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VMVolume) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VMVolume) ProtoMessage() {}
+
+func (x *VMVolume) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VMVolume.ProtoReflect.Descriptor instead.
+func (*VMVolume) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *VMVolume) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *VMVolume) GetVolumeId() uint64 {
+	if x != nil {
+		return x.VolumeId
+	}
+	return 0
+}
+
+func (x *VMVolume) GetLayer() uint32 {
+	if x != nil {
+		return x.Layer
+	}
+	return 0
+}
+
+func (x *VMVolume) GetSizeBytes() uint64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *VMVolume) GetMissing() bool {
+	if x != nil {
+		return x.Missing
+	}
+	return false
+}
+
+// DeletedVM is a VM that can be undeleted.
+type DeletedVM struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vm            *VM                    `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
+	Volumes       []*VMVolume            `protobuf:"bytes,2,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	DeletedUnixNs int64                  `protobuf:"varint,3,opt,name=deleted_unix_ns,json=deletedUnixNs,proto3" json:"deleted_unix_ns,omitempty"`
+	PurgeClockNs  int64                  `protobuf:"varint,4,opt,name=purge_clock_ns,json=purgeClockNs,proto3" json:"purge_clock_ns,omitempty"` // in cluster time
+	PurgeUnixNs   int64                  `protobuf:"varint,5,opt,name=purge_unix_ns,json=purgeUnixNs,proto3" json:"purge_unix_ns,omitempty"`    // the same as a date; in replies only
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeletedVM) Reset() {
+	*x = DeletedVM{}
+	mi := &file_proto_pb_meta_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeletedVM) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeletedVM) ProtoMessage() {}
+
+func (x *DeletedVM) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeletedVM.ProtoReflect.Descriptor instead.
+func (*DeletedVM) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *DeletedVM) GetVm() *VM {
+	if x != nil {
+		return x.Vm
+	}
+	return nil
+}
+
+func (x *DeletedVM) GetVolumes() []*VMVolume {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+func (x *DeletedVM) GetDeletedUnixNs() int64 {
+	if x != nil {
+		return x.DeletedUnixNs
+	}
+	return 0
+}
+
+func (x *DeletedVM) GetPurgeClockNs() int64 {
+	if x != nil {
+		return x.PurgeClockNs
+	}
+	return 0
+}
+
+func (x *DeletedVM) GetPurgeUnixNs() int64 {
+	if x != nil {
+		return x.PurgeUnixNs
+	}
+	return 0
+}
+
 type Event struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Seq           uint64                 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
@@ -1942,7 +2243,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_proto_pb_meta_proto_msgTypes[13]
+	mi := &file_proto_pb_meta_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1954,7 +2255,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[13]
+	mi := &file_proto_pb_meta_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1967,7 +2268,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{13}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Event) GetSeq() uint64 {
@@ -2029,7 +2330,7 @@ type Noticed struct {
 
 func (x *Noticed) Reset() {
 	*x = Noticed{}
-	mi := &file_proto_pb_meta_proto_msgTypes[14]
+	mi := &file_proto_pb_meta_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2041,7 +2342,7 @@ func (x *Noticed) String() string {
 func (*Noticed) ProtoMessage() {}
 
 func (x *Noticed) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[14]
+	mi := &file_proto_pb_meta_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2054,7 +2355,7 @@ func (x *Noticed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Noticed.ProtoReflect.Descriptor instead.
 func (*Noticed) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{14}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Noticed) GetWhat() isNoticed_What {
@@ -2140,7 +2441,7 @@ type AuditEnds struct {
 
 func (x *AuditEnds) Reset() {
 	*x = AuditEnds{}
-	mi := &file_proto_pb_meta_proto_msgTypes[15]
+	mi := &file_proto_pb_meta_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2152,7 +2453,7 @@ func (x *AuditEnds) String() string {
 func (*AuditEnds) ProtoMessage() {}
 
 func (x *AuditEnds) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[15]
+	mi := &file_proto_pb_meta_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2165,7 +2466,7 @@ func (x *AuditEnds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEnds.ProtoReflect.Descriptor instead.
 func (*AuditEnds) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{15}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *AuditEnds) GetNodes() []*AuditEnd {
@@ -2192,7 +2493,7 @@ type AuditEnd struct {
 
 func (x *AuditEnd) Reset() {
 	*x = AuditEnd{}
-	mi := &file_proto_pb_meta_proto_msgTypes[16]
+	mi := &file_proto_pb_meta_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2204,7 +2505,7 @@ func (x *AuditEnd) String() string {
 func (*AuditEnd) ProtoMessage() {}
 
 func (x *AuditEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[16]
+	mi := &file_proto_pb_meta_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2217,7 +2518,7 @@ func (x *AuditEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEnd.ProtoReflect.Descriptor instead.
 func (*AuditEnd) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{16}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AuditEnd) GetNode() string {
@@ -2308,6 +2609,11 @@ type Command struct {
 	//	*Command_UpdateTask
 	//	*Command_CancelTask
 	//	*Command_ResumeTasks
+	//	*Command_SnapshotVm
+	//	*Command_DeleteVmSnapshot
+	//	*Command_RollbackVm
+	//	*Command_AssembleVm
+	//	*Command_UndeleteVm
 	//	*Command_PutRepository
 	//	*Command_DeleteRepository
 	//	*Command_SweepRepository
@@ -2318,7 +2624,7 @@ type Command struct {
 
 func (x *Command) Reset() {
 	*x = Command{}
-	mi := &file_proto_pb_meta_proto_msgTypes[17]
+	mi := &file_proto_pb_meta_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2330,7 +2636,7 @@ func (x *Command) String() string {
 func (*Command) ProtoMessage() {}
 
 func (x *Command) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[17]
+	mi := &file_proto_pb_meta_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2343,7 +2649,7 @@ func (x *Command) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Command.ProtoReflect.Descriptor instead.
 func (*Command) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{17}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Command) GetSession() string {
@@ -2969,6 +3275,51 @@ func (x *Command) GetResumeTasks() *ResumeTasks {
 	return nil
 }
 
+func (x *Command) GetSnapshotVm() *SnapshotVM {
+	if x != nil {
+		if x, ok := x.Op.(*Command_SnapshotVm); ok {
+			return x.SnapshotVm
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetDeleteVmSnapshot() *DeleteVMSnapshot {
+	if x != nil {
+		if x, ok := x.Op.(*Command_DeleteVmSnapshot); ok {
+			return x.DeleteVmSnapshot
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetRollbackVm() *RollbackVM {
+	if x != nil {
+		if x, ok := x.Op.(*Command_RollbackVm); ok {
+			return x.RollbackVm
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetAssembleVm() *AssembleVM {
+	if x != nil {
+		if x, ok := x.Op.(*Command_AssembleVm); ok {
+			return x.AssembleVm
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetUndeleteVm() *UndeleteVM {
+	if x != nil {
+		if x, ok := x.Op.(*Command_UndeleteVm); ok {
+			return x.UndeleteVm
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetPutRepository() *PutRepository {
 	if x != nil {
 		if x, ok := x.Op.(*Command_PutRepository); ok {
@@ -3252,6 +3603,26 @@ type Command_ResumeTasks struct {
 	ResumeTasks *ResumeTasks `protobuf:"bytes,804,opt,name=resume_tasks,json=resumeTasks,proto3,oneof"`
 }
 
+type Command_SnapshotVm struct {
+	SnapshotVm *SnapshotVM `protobuf:"bytes,830,opt,name=snapshot_vm,json=snapshotVm,proto3,oneof"`
+}
+
+type Command_DeleteVmSnapshot struct {
+	DeleteVmSnapshot *DeleteVMSnapshot `protobuf:"bytes,831,opt,name=delete_vm_snapshot,json=deleteVmSnapshot,proto3,oneof"`
+}
+
+type Command_RollbackVm struct {
+	RollbackVm *RollbackVM `protobuf:"bytes,832,opt,name=rollback_vm,json=rollbackVm,proto3,oneof"`
+}
+
+type Command_AssembleVm struct {
+	AssembleVm *AssembleVM `protobuf:"bytes,833,opt,name=assemble_vm,json=assembleVm,proto3,oneof"`
+}
+
+type Command_UndeleteVm struct {
+	UndeleteVm *UndeleteVM `protobuf:"bytes,834,opt,name=undelete_vm,json=undeleteVm,proto3,oneof"`
+}
+
 type Command_PutRepository struct {
 	PutRepository *PutRepository `protobuf:"bytes,870,opt,name=put_repository,json=putRepository,proto3,oneof"`
 }
@@ -3390,6 +3761,16 @@ func (*Command_CancelTask) isCommand_Op() {}
 
 func (*Command_ResumeTasks) isCommand_Op() {}
 
+func (*Command_SnapshotVm) isCommand_Op() {}
+
+func (*Command_DeleteVmSnapshot) isCommand_Op() {}
+
+func (*Command_RollbackVm) isCommand_Op() {}
+
+func (*Command_AssembleVm) isCommand_Op() {}
+
+func (*Command_UndeleteVm) isCommand_Op() {}
+
 func (*Command_PutRepository) isCommand_Op() {}
 
 func (*Command_DeleteRepository) isCommand_Op() {}
@@ -3407,7 +3788,7 @@ type LoseWitnesses struct {
 
 func (x *LoseWitnesses) Reset() {
 	*x = LoseWitnesses{}
-	mi := &file_proto_pb_meta_proto_msgTypes[18]
+	mi := &file_proto_pb_meta_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3419,7 +3800,7 @@ func (x *LoseWitnesses) String() string {
 func (*LoseWitnesses) ProtoMessage() {}
 
 func (x *LoseWitnesses) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[18]
+	mi := &file_proto_pb_meta_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3432,7 +3813,7 @@ func (x *LoseWitnesses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoseWitnesses.ProtoReflect.Descriptor instead.
 func (*LoseWitnesses) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{18}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *LoseWitnesses) GetHosts() []string {
@@ -3455,7 +3836,7 @@ type NameWitnesses struct {
 
 func (x *NameWitnesses) Reset() {
 	*x = NameWitnesses{}
-	mi := &file_proto_pb_meta_proto_msgTypes[19]
+	mi := &file_proto_pb_meta_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3467,7 +3848,7 @@ func (x *NameWitnesses) String() string {
 func (*NameWitnesses) ProtoMessage() {}
 
 func (x *NameWitnesses) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[19]
+	mi := &file_proto_pb_meta_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3480,7 +3861,7 @@ func (x *NameWitnesses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameWitnesses.ProtoReflect.Descriptor instead.
 func (*NameWitnesses) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{19}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *NameWitnesses) GetNumber() uint64 {
@@ -3518,7 +3899,7 @@ type BeginEpoch struct {
 
 func (x *BeginEpoch) Reset() {
 	*x = BeginEpoch{}
-	mi := &file_proto_pb_meta_proto_msgTypes[20]
+	mi := &file_proto_pb_meta_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3530,7 +3911,7 @@ func (x *BeginEpoch) String() string {
 func (*BeginEpoch) ProtoMessage() {}
 
 func (x *BeginEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[20]
+	mi := &file_proto_pb_meta_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3543,7 +3924,7 @@ func (x *BeginEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginEpoch.ProtoReflect.Descriptor instead.
 func (*BeginEpoch) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{20}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *BeginEpoch) GetHost() string {
@@ -3573,7 +3954,7 @@ type LoseHost struct {
 
 func (x *LoseHost) Reset() {
 	*x = LoseHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[21]
+	mi := &file_proto_pb_meta_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3585,7 +3966,7 @@ func (x *LoseHost) String() string {
 func (*LoseHost) ProtoMessage() {}
 
 func (x *LoseHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[21]
+	mi := &file_proto_pb_meta_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3598,7 +3979,7 @@ func (x *LoseHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoseHost.ProtoReflect.Descriptor instead.
 func (*LoseHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{21}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *LoseHost) GetHost() string {
@@ -3636,7 +4017,7 @@ type LendVolume struct {
 
 func (x *LendVolume) Reset() {
 	*x = LendVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[22]
+	mi := &file_proto_pb_meta_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3648,7 +4029,7 @@ func (x *LendVolume) String() string {
 func (*LendVolume) ProtoMessage() {}
 
 func (x *LendVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[22]
+	mi := &file_proto_pb_meta_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3661,7 +4042,7 @@ func (x *LendVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LendVolume.ProtoReflect.Descriptor instead.
 func (*LendVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{22}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *LendVolume) GetVolumeId() uint64 {
@@ -3704,7 +4085,7 @@ type MaintainHost struct {
 
 func (x *MaintainHost) Reset() {
 	*x = MaintainHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[23]
+	mi := &file_proto_pb_meta_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3716,7 +4097,7 @@ func (x *MaintainHost) String() string {
 func (*MaintainHost) ProtoMessage() {}
 
 func (x *MaintainHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[23]
+	mi := &file_proto_pb_meta_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3729,7 +4110,7 @@ func (x *MaintainHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintainHost.ProtoReflect.Descriptor instead.
 func (*MaintainHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{23}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *MaintainHost) GetHost() string {
@@ -3765,7 +4146,7 @@ type RetireStore struct {
 
 func (x *RetireStore) Reset() {
 	*x = RetireStore{}
-	mi := &file_proto_pb_meta_proto_msgTypes[24]
+	mi := &file_proto_pb_meta_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3777,7 +4158,7 @@ func (x *RetireStore) String() string {
 func (*RetireStore) ProtoMessage() {}
 
 func (x *RetireStore) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[24]
+	mi := &file_proto_pb_meta_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3790,7 +4171,7 @@ func (x *RetireStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireStore.ProtoReflect.Descriptor instead.
 func (*RetireStore) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{24}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *RetireStore) GetStore() []byte {
@@ -3817,7 +4198,7 @@ type RemoveStore struct {
 
 func (x *RemoveStore) Reset() {
 	*x = RemoveStore{}
-	mi := &file_proto_pb_meta_proto_msgTypes[25]
+	mi := &file_proto_pb_meta_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3829,7 +4210,7 @@ func (x *RemoveStore) String() string {
 func (*RemoveStore) ProtoMessage() {}
 
 func (x *RemoveStore) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[25]
+	mi := &file_proto_pb_meta_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3842,7 +4223,7 @@ func (x *RemoveStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveStore.ProtoReflect.Descriptor instead.
 func (*RemoveStore) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{25}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RemoveStore) GetStore() []byte {
@@ -3864,7 +4245,7 @@ type SetHost struct {
 
 func (x *SetHost) Reset() {
 	*x = SetHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[26]
+	mi := &file_proto_pb_meta_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3876,7 +4257,7 @@ func (x *SetHost) String() string {
 func (*SetHost) ProtoMessage() {}
 
 func (x *SetHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[26]
+	mi := &file_proto_pb_meta_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3889,7 +4270,7 @@ func (x *SetHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetHost.ProtoReflect.Descriptor instead.
 func (*SetHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{26}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SetHost) GetHost() string {
@@ -3917,7 +4298,7 @@ type RemoveHost struct {
 
 func (x *RemoveHost) Reset() {
 	*x = RemoveHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[27]
+	mi := &file_proto_pb_meta_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3929,7 +4310,7 @@ func (x *RemoveHost) String() string {
 func (*RemoveHost) ProtoMessage() {}
 
 func (x *RemoveHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[27]
+	mi := &file_proto_pb_meta_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3942,7 +4323,7 @@ func (x *RemoveHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveHost.ProtoReflect.Descriptor instead.
 func (*RemoveHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{27}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RemoveHost) GetHost() string {
@@ -3968,7 +4349,7 @@ type MakeToken struct {
 
 func (x *MakeToken) Reset() {
 	*x = MakeToken{}
-	mi := &file_proto_pb_meta_proto_msgTypes[28]
+	mi := &file_proto_pb_meta_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3980,7 +4361,7 @@ func (x *MakeToken) String() string {
 func (*MakeToken) ProtoMessage() {}
 
 func (x *MakeToken) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[28]
+	mi := &file_proto_pb_meta_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3993,7 +4374,7 @@ func (x *MakeToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeToken.ProtoReflect.Descriptor instead.
 func (*MakeToken) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{28}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *MakeToken) GetSecretSha256() []byte {
@@ -4047,7 +4428,7 @@ type RevokeToken struct {
 
 func (x *RevokeToken) Reset() {
 	*x = RevokeToken{}
-	mi := &file_proto_pb_meta_proto_msgTypes[29]
+	mi := &file_proto_pb_meta_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4059,7 +4440,7 @@ func (x *RevokeToken) String() string {
 func (*RevokeToken) ProtoMessage() {}
 
 func (x *RevokeToken) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[29]
+	mi := &file_proto_pb_meta_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4072,7 +4453,7 @@ func (x *RevokeToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeToken.ProtoReflect.Descriptor instead.
 func (*RevokeToken) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{29}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RevokeToken) GetSecretSha256() []byte {
@@ -4094,7 +4475,7 @@ type Note struct {
 
 func (x *Note) Reset() {
 	*x = Note{}
-	mi := &file_proto_pb_meta_proto_msgTypes[30]
+	mi := &file_proto_pb_meta_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4106,7 +4487,7 @@ func (x *Note) String() string {
 func (*Note) ProtoMessage() {}
 
 func (x *Note) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[30]
+	mi := &file_proto_pb_meta_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4119,7 +4500,7 @@ func (x *Note) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Note.ProtoReflect.Descriptor instead.
 func (*Note) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{30}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Note) GetWhat() string {
@@ -4166,7 +4547,7 @@ type Housekeeping struct {
 
 func (x *Housekeeping) Reset() {
 	*x = Housekeeping{}
-	mi := &file_proto_pb_meta_proto_msgTypes[31]
+	mi := &file_proto_pb_meta_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4178,7 +4559,7 @@ func (x *Housekeeping) String() string {
 func (*Housekeeping) ProtoMessage() {}
 
 func (x *Housekeeping) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[31]
+	mi := &file_proto_pb_meta_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4191,7 +4572,7 @@ func (x *Housekeeping) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Housekeeping.ProtoReflect.Descriptor instead.
 func (*Housekeeping) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{31}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Housekeeping) GetAudit() bool {
@@ -4290,7 +4671,7 @@ type MoreCopies struct {
 
 func (x *MoreCopies) Reset() {
 	*x = MoreCopies{}
-	mi := &file_proto_pb_meta_proto_msgTypes[32]
+	mi := &file_proto_pb_meta_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4302,7 +4683,7 @@ func (x *MoreCopies) String() string {
 func (*MoreCopies) ProtoMessage() {}
 
 func (x *MoreCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[32]
+	mi := &file_proto_pb_meta_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4315,7 +4696,7 @@ func (x *MoreCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoreCopies.ProtoReflect.Descriptor instead.
 func (*MoreCopies) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{32}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *MoreCopies) GetVolumeId() uint64 {
@@ -4343,7 +4724,7 @@ type UndeleteVolume struct {
 
 func (x *UndeleteVolume) Reset() {
 	*x = UndeleteVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[33]
+	mi := &file_proto_pb_meta_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4355,7 +4736,7 @@ func (x *UndeleteVolume) String() string {
 func (*UndeleteVolume) ProtoMessage() {}
 
 func (x *UndeleteVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[33]
+	mi := &file_proto_pb_meta_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4368,7 +4749,7 @@ func (x *UndeleteVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndeleteVolume.ProtoReflect.Descriptor instead.
 func (*UndeleteVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{33}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *UndeleteVolume) GetVolume() string {
@@ -4395,7 +4776,7 @@ type PurgeVolume struct {
 
 func (x *PurgeVolume) Reset() {
 	*x = PurgeVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[34]
+	mi := &file_proto_pb_meta_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4407,7 +4788,7 @@ func (x *PurgeVolume) String() string {
 func (*PurgeVolume) ProtoMessage() {}
 
 func (x *PurgeVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[34]
+	mi := &file_proto_pb_meta_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4420,7 +4801,7 @@ func (x *PurgeVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeVolume.ProtoReflect.Descriptor instead.
 func (*PurgeVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{34}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PurgeVolume) GetVolume() string {
@@ -4446,7 +4827,7 @@ type ShrinkVolume struct {
 
 func (x *ShrinkVolume) Reset() {
 	*x = ShrinkVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[35]
+	mi := &file_proto_pb_meta_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4458,7 +4839,7 @@ func (x *ShrinkVolume) String() string {
 func (*ShrinkVolume) ProtoMessage() {}
 
 func (x *ShrinkVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[35]
+	mi := &file_proto_pb_meta_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4471,7 +4852,7 @@ func (x *ShrinkVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShrinkVolume.ProtoReflect.Descriptor instead.
 func (*ShrinkVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{35}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ShrinkVolume) GetVolumeId() uint64 {
@@ -4519,7 +4900,7 @@ type UndoShrink struct {
 
 func (x *UndoShrink) Reset() {
 	*x = UndoShrink{}
-	mi := &file_proto_pb_meta_proto_msgTypes[36]
+	mi := &file_proto_pb_meta_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4531,7 +4912,7 @@ func (x *UndoShrink) String() string {
 func (*UndoShrink) ProtoMessage() {}
 
 func (x *UndoShrink) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[36]
+	mi := &file_proto_pb_meta_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4544,7 +4925,7 @@ func (x *UndoShrink) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoShrink.ProtoReflect.Descriptor instead.
 func (*UndoShrink) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{36}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *UndoShrink) GetVolume() string {
@@ -4572,7 +4953,7 @@ type ChunkCopy struct {
 
 func (x *ChunkCopy) Reset() {
 	*x = ChunkCopy{}
-	mi := &file_proto_pb_meta_proto_msgTypes[37]
+	mi := &file_proto_pb_meta_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4584,7 +4965,7 @@ func (x *ChunkCopy) String() string {
 func (*ChunkCopy) ProtoMessage() {}
 
 func (x *ChunkCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[37]
+	mi := &file_proto_pb_meta_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4597,7 +4978,7 @@ func (x *ChunkCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkCopy.ProtoReflect.Descriptor instead.
 func (*ChunkCopy) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{37}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ChunkCopy) GetVolumeId() uint64 {
@@ -4625,7 +5006,7 @@ type DroppedCopies struct {
 
 func (x *DroppedCopies) Reset() {
 	*x = DroppedCopies{}
-	mi := &file_proto_pb_meta_proto_msgTypes[38]
+	mi := &file_proto_pb_meta_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4637,7 +5018,7 @@ func (x *DroppedCopies) String() string {
 func (*DroppedCopies) ProtoMessage() {}
 
 func (x *DroppedCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[38]
+	mi := &file_proto_pb_meta_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4650,7 +5031,7 @@ func (x *DroppedCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DroppedCopies.ProtoReflect.Descriptor instead.
 func (*DroppedCopies) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{38}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DroppedCopies) GetStore() []byte {
@@ -4682,7 +5063,7 @@ type UpdateVolume struct {
 
 func (x *UpdateVolume) Reset() {
 	*x = UpdateVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[39]
+	mi := &file_proto_pb_meta_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4694,7 +5075,7 @@ func (x *UpdateVolume) String() string {
 func (*UpdateVolume) ProtoMessage() {}
 
 func (x *UpdateVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[39]
+	mi := &file_proto_pb_meta_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4707,7 +5088,7 @@ func (x *UpdateVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateVolume.ProtoReflect.Descriptor instead.
 func (*UpdateVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{39}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *UpdateVolume) GetVolume() string {
@@ -4765,7 +5146,7 @@ type BeginRekey struct {
 
 func (x *BeginRekey) Reset() {
 	*x = BeginRekey{}
-	mi := &file_proto_pb_meta_proto_msgTypes[40]
+	mi := &file_proto_pb_meta_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4777,7 +5158,7 @@ func (x *BeginRekey) String() string {
 func (*BeginRekey) ProtoMessage() {}
 
 func (x *BeginRekey) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[40]
+	mi := &file_proto_pb_meta_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4790,7 +5171,7 @@ func (x *BeginRekey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRekey.ProtoReflect.Descriptor instead.
 func (*BeginRekey) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{40}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *BeginRekey) GetVolumeId() uint64 {
@@ -4829,7 +5210,7 @@ type RecordKeys struct {
 
 func (x *RecordKeys) Reset() {
 	*x = RecordKeys{}
-	mi := &file_proto_pb_meta_proto_msgTypes[41]
+	mi := &file_proto_pb_meta_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4841,7 +5222,7 @@ func (x *RecordKeys) String() string {
 func (*RecordKeys) ProtoMessage() {}
 
 func (x *RecordKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[41]
+	mi := &file_proto_pb_meta_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4854,7 +5235,7 @@ func (x *RecordKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordKeys.ProtoReflect.Descriptor instead.
 func (*RecordKeys) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{41}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RecordKeys) GetVolumeId() uint64 {
@@ -4911,7 +5292,7 @@ type LayerKeys struct {
 
 func (x *LayerKeys) Reset() {
 	*x = LayerKeys{}
-	mi := &file_proto_pb_meta_proto_msgTypes[42]
+	mi := &file_proto_pb_meta_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4923,7 +5304,7 @@ func (x *LayerKeys) String() string {
 func (*LayerKeys) ProtoMessage() {}
 
 func (x *LayerKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[42]
+	mi := &file_proto_pb_meta_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4936,7 +5317,7 @@ func (x *LayerKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LayerKeys.ProtoReflect.Descriptor instead.
 func (*LayerKeys) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{42}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *LayerKeys) GetLayer() uint32 {
@@ -4963,7 +5344,7 @@ type RemoveTenant struct {
 
 func (x *RemoveTenant) Reset() {
 	*x = RemoveTenant{}
-	mi := &file_proto_pb_meta_proto_msgTypes[43]
+	mi := &file_proto_pb_meta_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4975,7 +5356,7 @@ func (x *RemoveTenant) String() string {
 func (*RemoveTenant) ProtoMessage() {}
 
 func (x *RemoveTenant) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[43]
+	mi := &file_proto_pb_meta_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4988,7 +5369,7 @@ func (x *RemoveTenant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveTenant.ProtoReflect.Descriptor instead.
 func (*RemoveTenant) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{43}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RemoveTenant) GetTenant() string {
@@ -5013,7 +5394,7 @@ type SetTenant struct {
 
 func (x *SetTenant) Reset() {
 	*x = SetTenant{}
-	mi := &file_proto_pb_meta_proto_msgTypes[44]
+	mi := &file_proto_pb_meta_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5025,7 +5406,7 @@ func (x *SetTenant) String() string {
 func (*SetTenant) ProtoMessage() {}
 
 func (x *SetTenant) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[44]
+	mi := &file_proto_pb_meta_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5038,7 +5419,7 @@ func (x *SetTenant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenant.ProtoReflect.Descriptor instead.
 func (*SetTenant) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{44}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SetTenant) GetTenant() string {
@@ -5095,7 +5476,7 @@ type TrustVolume struct {
 
 func (x *TrustVolume) Reset() {
 	*x = TrustVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[45]
+	mi := &file_proto_pb_meta_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5107,7 +5488,7 @@ func (x *TrustVolume) String() string {
 func (*TrustVolume) ProtoMessage() {}
 
 func (x *TrustVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[45]
+	mi := &file_proto_pb_meta_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5120,7 +5501,7 @@ func (x *TrustVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrustVolume.ProtoReflect.Descriptor instead.
 func (*TrustVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{45}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *TrustVolume) GetVolume() string {
@@ -5161,7 +5542,7 @@ type FoundVolume struct {
 
 func (x *FoundVolume) Reset() {
 	*x = FoundVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	mi := &file_proto_pb_meta_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5173,7 +5554,7 @@ func (x *FoundVolume) String() string {
 func (*FoundVolume) ProtoMessage() {}
 
 func (x *FoundVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	mi := &file_proto_pb_meta_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5186,7 +5567,7 @@ func (x *FoundVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FoundVolume.ProtoReflect.Descriptor instead.
 func (*FoundVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{46}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *FoundVolume) GetRevision() uint64 {
@@ -5259,7 +5640,7 @@ type Header struct {
 
 func (x *Header) Reset() {
 	*x = Header{}
-	mi := &file_proto_pb_meta_proto_msgTypes[47]
+	mi := &file_proto_pb_meta_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5271,7 +5652,7 @@ func (x *Header) String() string {
 func (*Header) ProtoMessage() {}
 
 func (x *Header) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[47]
+	mi := &file_proto_pb_meta_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5284,7 +5665,7 @@ func (x *Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Header.ProtoReflect.Descriptor instead.
 func (*Header) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{47}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Header) GetChunkId() uint64 {
@@ -5325,7 +5706,7 @@ type InitCluster struct {
 
 func (x *InitCluster) Reset() {
 	*x = InitCluster{}
-	mi := &file_proto_pb_meta_proto_msgTypes[48]
+	mi := &file_proto_pb_meta_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5337,7 +5718,7 @@ func (x *InitCluster) String() string {
 func (*InitCluster) ProtoMessage() {}
 
 func (x *InitCluster) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[48]
+	mi := &file_proto_pb_meta_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5350,7 +5731,7 @@ func (x *InitCluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitCluster.ProtoReflect.Descriptor instead.
 func (*InitCluster) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{48}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *InitCluster) GetClusterId() string {
@@ -5369,7 +5750,7 @@ type OpenSession struct {
 
 func (x *OpenSession) Reset() {
 	*x = OpenSession{}
-	mi := &file_proto_pb_meta_proto_msgTypes[49]
+	mi := &file_proto_pb_meta_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5381,7 +5762,7 @@ func (x *OpenSession) String() string {
 func (*OpenSession) ProtoMessage() {}
 
 func (x *OpenSession) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[49]
+	mi := &file_proto_pb_meta_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5394,7 +5775,7 @@ func (x *OpenSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSession.ProtoReflect.Descriptor instead.
 func (*OpenSession) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{49}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{53}
 }
 
 // RegisterHost adds or updates a host. It does not change whether the host is drained.
@@ -5408,7 +5789,7 @@ type RegisterHost struct {
 
 func (x *RegisterHost) Reset() {
 	*x = RegisterHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[50]
+	mi := &file_proto_pb_meta_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5420,7 +5801,7 @@ func (x *RegisterHost) String() string {
 func (*RegisterHost) ProtoMessage() {}
 
 func (x *RegisterHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[50]
+	mi := &file_proto_pb_meta_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5433,7 +5814,7 @@ func (x *RegisterHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterHost.ProtoReflect.Descriptor instead.
 func (*RegisterHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{50}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RegisterHost) GetHost() *Host {
@@ -5461,7 +5842,7 @@ type AdoptKey struct {
 
 func (x *AdoptKey) Reset() {
 	*x = AdoptKey{}
-	mi := &file_proto_pb_meta_proto_msgTypes[51]
+	mi := &file_proto_pb_meta_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5473,7 +5854,7 @@ func (x *AdoptKey) String() string {
 func (*AdoptKey) ProtoMessage() {}
 
 func (x *AdoptKey) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[51]
+	mi := &file_proto_pb_meta_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5486,7 +5867,7 @@ func (x *AdoptKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptKey.ProtoReflect.Descriptor instead.
 func (*AdoptKey) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{51}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *AdoptKey) GetName() string {
@@ -5518,7 +5899,7 @@ type RegisterStore struct {
 
 func (x *RegisterStore) Reset() {
 	*x = RegisterStore{}
-	mi := &file_proto_pb_meta_proto_msgTypes[52]
+	mi := &file_proto_pb_meta_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5530,7 +5911,7 @@ func (x *RegisterStore) String() string {
 func (*RegisterStore) ProtoMessage() {}
 
 func (x *RegisterStore) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[52]
+	mi := &file_proto_pb_meta_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5543,7 +5924,7 @@ func (x *RegisterStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterStore.ProtoReflect.Descriptor instead.
 func (*RegisterStore) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{52}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RegisterStore) GetStore() *Store {
@@ -5579,7 +5960,7 @@ type StoreRuns struct {
 
 func (x *StoreRuns) Reset() {
 	*x = StoreRuns{}
-	mi := &file_proto_pb_meta_proto_msgTypes[53]
+	mi := &file_proto_pb_meta_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5591,7 +5972,7 @@ func (x *StoreRuns) String() string {
 func (*StoreRuns) ProtoMessage() {}
 
 func (x *StoreRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[53]
+	mi := &file_proto_pb_meta_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5604,7 +5985,7 @@ func (x *StoreRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreRuns.ProtoReflect.Descriptor instead.
 func (*StoreRuns) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{53}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *StoreRuns) GetLast() uint64 {
@@ -5640,7 +6021,7 @@ type StoreMark struct {
 
 func (x *StoreMark) Reset() {
 	*x = StoreMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[54]
+	mi := &file_proto_pb_meta_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5652,7 +6033,7 @@ func (x *StoreMark) String() string {
 func (*StoreMark) ProtoMessage() {}
 
 func (x *StoreMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[54]
+	mi := &file_proto_pb_meta_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5665,7 +6046,7 @@ func (x *StoreMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreMark.ProtoReflect.Descriptor instead.
 func (*StoreMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{54}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *StoreMark) GetStore() []byte {
@@ -5699,7 +6080,7 @@ type MarkStores struct {
 
 func (x *MarkStores) Reset() {
 	*x = MarkStores{}
-	mi := &file_proto_pb_meta_proto_msgTypes[55]
+	mi := &file_proto_pb_meta_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5711,7 +6092,7 @@ func (x *MarkStores) String() string {
 func (*MarkStores) ProtoMessage() {}
 
 func (x *MarkStores) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[55]
+	mi := &file_proto_pb_meta_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5724,7 +6105,7 @@ func (x *MarkStores) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MarkStores.ProtoReflect.Descriptor instead.
 func (*MarkStores) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{55}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *MarkStores) GetMarks() []*StoreMark {
@@ -5752,7 +6133,7 @@ type CreateVolume struct {
 
 func (x *CreateVolume) Reset() {
 	*x = CreateVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[56]
+	mi := &file_proto_pb_meta_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5764,7 +6145,7 @@ func (x *CreateVolume) String() string {
 func (*CreateVolume) ProtoMessage() {}
 
 func (x *CreateVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[56]
+	mi := &file_proto_pb_meta_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5777,7 +6158,7 @@ func (x *CreateVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolume.ProtoReflect.Descriptor instead.
 func (*CreateVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{56}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *CreateVolume) GetName() string {
@@ -5861,7 +6242,7 @@ type CreateVolumes struct {
 
 func (x *CreateVolumes) Reset() {
 	*x = CreateVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[57]
+	mi := &file_proto_pb_meta_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5873,7 +6254,7 @@ func (x *CreateVolumes) String() string {
 func (*CreateVolumes) ProtoMessage() {}
 
 func (x *CreateVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[57]
+	mi := &file_proto_pb_meta_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5886,7 +6267,7 @@ func (x *CreateVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumes.ProtoReflect.Descriptor instead.
 func (*CreateVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{57}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *CreateVolumes) GetLike() *CreateVolume {
@@ -5913,7 +6294,7 @@ type RenameVolume struct {
 
 func (x *RenameVolume) Reset() {
 	*x = RenameVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[58]
+	mi := &file_proto_pb_meta_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5925,7 +6306,7 @@ func (x *RenameVolume) String() string {
 func (*RenameVolume) ProtoMessage() {}
 
 func (x *RenameVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[58]
+	mi := &file_proto_pb_meta_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5938,7 +6319,7 @@ func (x *RenameVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameVolume.ProtoReflect.Descriptor instead.
 func (*RenameVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{58}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RenameVolume) GetVolume() string {
@@ -5965,7 +6346,7 @@ type ResizeVolume struct {
 
 func (x *ResizeVolume) Reset() {
 	*x = ResizeVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[59]
+	mi := &file_proto_pb_meta_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5977,7 +6358,7 @@ func (x *ResizeVolume) String() string {
 func (*ResizeVolume) ProtoMessage() {}
 
 func (x *ResizeVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[59]
+	mi := &file_proto_pb_meta_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5990,7 +6371,7 @@ func (x *ResizeVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeVolume.ProtoReflect.Descriptor instead.
 func (*ResizeVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{59}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ResizeVolume) GetVolume() string {
@@ -6018,7 +6399,7 @@ type DeleteVolume struct {
 
 func (x *DeleteVolume) Reset() {
 	*x = DeleteVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[60]
+	mi := &file_proto_pb_meta_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6030,7 +6411,7 @@ func (x *DeleteVolume) String() string {
 func (*DeleteVolume) ProtoMessage() {}
 
 func (x *DeleteVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[60]
+	mi := &file_proto_pb_meta_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6043,7 +6424,7 @@ func (x *DeleteVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolume.ProtoReflect.Descriptor instead.
 func (*DeleteVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{60}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DeleteVolume) GetVolume() string {
@@ -6081,7 +6462,7 @@ type Attach struct {
 
 func (x *Attach) Reset() {
 	*x = Attach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[61]
+	mi := &file_proto_pb_meta_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6093,7 +6474,7 @@ func (x *Attach) String() string {
 func (*Attach) ProtoMessage() {}
 
 func (x *Attach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[61]
+	mi := &file_proto_pb_meta_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6106,7 +6487,7 @@ func (x *Attach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attach.ProtoReflect.Descriptor instead.
 func (*Attach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{61}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Attach) GetVolume() string {
@@ -6204,7 +6585,7 @@ type StoreCopy struct {
 
 func (x *StoreCopy) Reset() {
 	*x = StoreCopy{}
-	mi := &file_proto_pb_meta_proto_msgTypes[62]
+	mi := &file_proto_pb_meta_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6216,7 +6597,7 @@ func (x *StoreCopy) String() string {
 func (*StoreCopy) ProtoMessage() {}
 
 func (x *StoreCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[62]
+	mi := &file_proto_pb_meta_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6229,7 +6610,7 @@ func (x *StoreCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreCopy.ProtoReflect.Descriptor instead.
 func (*StoreCopy) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{62}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *StoreCopy) GetStore() []byte {
@@ -6266,7 +6647,7 @@ type RecoverVolume struct {
 
 func (x *RecoverVolume) Reset() {
 	*x = RecoverVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[63]
+	mi := &file_proto_pb_meta_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6278,7 +6659,7 @@ func (x *RecoverVolume) String() string {
 func (*RecoverVolume) ProtoMessage() {}
 
 func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[63]
+	mi := &file_proto_pb_meta_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6291,7 +6672,7 @@ func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolume.ProtoReflect.Descriptor instead.
 func (*RecoverVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{63}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *RecoverVolume) GetVolumeId() uint64 {
@@ -6375,7 +6756,7 @@ type HandOver struct {
 
 func (x *HandOver) Reset() {
 	*x = HandOver{}
-	mi := &file_proto_pb_meta_proto_msgTypes[64]
+	mi := &file_proto_pb_meta_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6387,7 +6768,7 @@ func (x *HandOver) String() string {
 func (*HandOver) ProtoMessage() {}
 
 func (x *HandOver) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[64]
+	mi := &file_proto_pb_meta_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6400,7 +6781,7 @@ func (x *HandOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOver.ProtoReflect.Descriptor instead.
 func (*HandOver) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{64}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *HandOver) GetVolumeId() uint64 {
@@ -6467,7 +6848,7 @@ type ChunkMove struct {
 
 func (x *ChunkMove) Reset() {
 	*x = ChunkMove{}
-	mi := &file_proto_pb_meta_proto_msgTypes[65]
+	mi := &file_proto_pb_meta_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6479,7 +6860,7 @@ func (x *ChunkMove) String() string {
 func (*ChunkMove) ProtoMessage() {}
 
 func (x *ChunkMove) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[65]
+	mi := &file_proto_pb_meta_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6492,7 +6873,7 @@ func (x *ChunkMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkMove.ProtoReflect.Descriptor instead.
 func (*ChunkMove) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{65}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ChunkMove) GetIndex() uint32 {
@@ -6552,7 +6933,7 @@ type MoveChunks struct {
 
 func (x *MoveChunks) Reset() {
 	*x = MoveChunks{}
-	mi := &file_proto_pb_meta_proto_msgTypes[66]
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6564,7 +6945,7 @@ func (x *MoveChunks) String() string {
 func (*MoveChunks) ProtoMessage() {}
 
 func (x *MoveChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[66]
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6577,7 +6958,7 @@ func (x *MoveChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunks.ProtoReflect.Descriptor instead.
 func (*MoveChunks) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{66}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *MoveChunks) GetVolumeId() uint64 {
@@ -6626,7 +7007,7 @@ type SetReplicas struct {
 
 func (x *SetReplicas) Reset() {
 	*x = SetReplicas{}
-	mi := &file_proto_pb_meta_proto_msgTypes[67]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6638,7 +7019,7 @@ func (x *SetReplicas) String() string {
 func (*SetReplicas) ProtoMessage() {}
 
 func (x *SetReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[67]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6651,7 +7032,7 @@ func (x *SetReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetReplicas.ProtoReflect.Descriptor instead.
 func (*SetReplicas) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{67}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *SetReplicas) GetVolume() string {
@@ -6680,7 +7061,7 @@ type Detach struct {
 
 func (x *Detach) Reset() {
 	*x = Detach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6692,7 +7073,7 @@ func (x *Detach) String() string {
 func (*Detach) ProtoMessage() {}
 
 func (x *Detach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6705,7 +7086,7 @@ func (x *Detach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Detach.ProtoReflect.Descriptor instead.
 func (*Detach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{68}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Detach) GetVolumeId() uint64 {
@@ -6741,7 +7122,7 @@ type ForceDetach struct {
 
 func (x *ForceDetach) Reset() {
 	*x = ForceDetach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[69]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6753,7 +7134,7 @@ func (x *ForceDetach) String() string {
 func (*ForceDetach) ProtoMessage() {}
 
 func (x *ForceDetach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[69]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6766,7 +7147,7 @@ func (x *ForceDetach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceDetach.ProtoReflect.Descriptor instead.
 func (*ForceDetach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ForceDetach) GetVolumeId() uint64 {
@@ -6799,7 +7180,7 @@ type Allocate struct {
 
 func (x *Allocate) Reset() {
 	*x = Allocate{}
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6811,7 +7192,7 @@ func (x *Allocate) String() string {
 func (*Allocate) ProtoMessage() {}
 
 func (x *Allocate) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6824,7 +7205,7 @@ func (x *Allocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocate.ProtoReflect.Descriptor instead.
 func (*Allocate) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Allocate) GetVolumeId() uint64 {
@@ -6885,7 +7266,7 @@ type MemberChange struct {
 
 func (x *MemberChange) Reset() {
 	*x = MemberChange{}
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6897,7 +7278,7 @@ func (x *MemberChange) String() string {
 func (*MemberChange) ProtoMessage() {}
 
 func (x *MemberChange) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6910,7 +7291,7 @@ func (x *MemberChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberChange.ProtoReflect.Descriptor instead.
 func (*MemberChange) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *MemberChange) GetVolumeId() uint64 {
@@ -6980,7 +7361,7 @@ type ChangeMembers struct {
 
 func (x *ChangeMembers) Reset() {
 	*x = ChangeMembers{}
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6992,7 +7373,7 @@ func (x *ChangeMembers) String() string {
 func (*ChangeMembers) ProtoMessage() {}
 
 func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7005,7 +7386,7 @@ func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMembers.ProtoReflect.Descriptor instead.
 func (*ChangeMembers) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ChangeMembers) GetChanges() []*MemberChange {
@@ -7026,7 +7407,7 @@ type PutVM struct {
 
 func (x *PutVM) Reset() {
 	*x = PutVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7038,7 +7419,7 @@ func (x *PutVM) String() string {
 func (*PutVM) ProtoMessage() {}
 
 func (x *PutVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7051,7 +7432,7 @@ func (x *PutVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutVM.ProtoReflect.Descriptor instead.
 func (*PutVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *PutVM) GetVm() *VM {
@@ -7075,16 +7456,19 @@ func (x *PutVM) GetRevision() uint64 {
 	return 0
 }
 
+// DeleteVM deletes a VM. From state version 7 on, with keep_seconds, it also deletes the VM's
+// auxiliary volumes, and UndeleteVM restores all of that during this time.
 type DeleteVM struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	KeepSeconds   int64                  `protobuf:"varint,830,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DeleteVM) Reset() {
 	*x = DeleteVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7096,7 +7480,7 @@ func (x *DeleteVM) String() string {
 func (*DeleteVM) ProtoMessage() {}
 
 func (x *DeleteVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7109,10 +7493,417 @@ func (x *DeleteVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVM.ProtoReflect.Descriptor instead.
 func (*DeleteVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *DeleteVM) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *DeleteVM) GetKeepSeconds() int64 {
+	if x != nil {
+		return x.KeepSeconds
+	}
+	return 0
+}
+
+// UndeleteVM restores a deleted VM with its snapshots, and undeletes its volumes.
+type UndeleteVM struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vm            string                 `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`                                          // "id:N", or the name if only one deleted VM had it
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`                                      // "" for its old name
+	Without       []string               `protobuf:"bytes,3,rep,name=without,proto3" json:"without,omitempty"`                                // volumes to leave out
+	NewAddresses  bool                   `protobuf:"varint,4,opt,name=new_addresses,json=newAddresses,proto3" json:"new_addresses,omitempty"` // its NICs get new MAC and IP addresses
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UndeleteVM) Reset() {
+	*x = UndeleteVM{}
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UndeleteVM) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UndeleteVM) ProtoMessage() {}
+
+func (x *UndeleteVM) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UndeleteVM.ProtoReflect.Descriptor instead.
+func (*UndeleteVM) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
+}
+
+func (x *UndeleteVM) GetVm() string {
+	if x != nil {
+		return x.Vm
+	}
+	return ""
+}
+
+func (x *UndeleteVM) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *UndeleteVM) GetWithout() []string {
+	if x != nil {
+		return x.Without
+	}
+	return nil
+}
+
+func (x *UndeleteVM) GetNewAddresses() bool {
+	if x != nil {
+		return x.NewAddresses
+	}
+	return false
+}
+
+// SnapshotVM names the cuts of all volumes of a VM, and stores its definition with them;
+// compare-and-set on the VM's revision.
+type SnapshotVM struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vm            string                 `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
+	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	Snapshots     *NameSnapshots         `protobuf:"bytes,3,opt,name=snapshots,proto3" json:"snapshots,omitempty"`
+	Frozen        bool                   `protobuf:"varint,4,opt,name=frozen,proto3" json:"frozen,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SnapshotVM) Reset() {
+	*x = SnapshotVM{}
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SnapshotVM) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SnapshotVM) ProtoMessage() {}
+
+func (x *SnapshotVM) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SnapshotVM.ProtoReflect.Descriptor instead.
+func (*SnapshotVM) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
+}
+
+func (x *SnapshotVM) GetVm() string {
+	if x != nil {
+		return x.Vm
+	}
+	return ""
+}
+
+func (x *SnapshotVM) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *SnapshotVM) GetSnapshots() *NameSnapshots {
+	if x != nil {
+		return x.Snapshots
+	}
+	return nil
+}
+
+func (x *SnapshotVM) GetFrozen() bool {
+	if x != nil {
+		return x.Frozen
+	}
+	return false
+}
+
+// DeleteVMSnapshot deletes a VM snapshot with what is left of its volumes' snapshots.
+type DeleteVMSnapshot struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vm            string                 `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteVMSnapshot) Reset() {
+	*x = DeleteVMSnapshot{}
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteVMSnapshot) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteVMSnapshot) ProtoMessage() {}
+
+func (x *DeleteVMSnapshot) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteVMSnapshot.ProtoReflect.Descriptor instead.
+func (*DeleteVMSnapshot) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
+}
+
+func (x *DeleteVMSnapshot) GetVm() string {
+	if x != nil {
+		return x.Vm
+	}
+	return ""
+}
+
+func (x *DeleteVMSnapshot) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+// RollbackVM reverts the definition and the volumes of a stopped VM to a snapshot, atomically.
+type RollbackVM struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vm            string                 `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
+	Snapshot      string                 `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	Without       []string               `protobuf:"bytes,3,rep,name=without,proto3" json:"without,omitempty"`                                // volumes of the snapshot that stay as they are
+	NewAddresses  bool                   `protobuf:"varint,4,opt,name=new_addresses,json=newAddresses,proto3" json:"new_addresses,omitempty"` // as in UndeleteVM
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RollbackVM) Reset() {
+	*x = RollbackVM{}
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RollbackVM) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RollbackVM) ProtoMessage() {}
+
+func (x *RollbackVM) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RollbackVM.ProtoReflect.Descriptor instead.
+func (*RollbackVM) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
+}
+
+func (x *RollbackVM) GetVm() string {
+	if x != nil {
+		return x.Vm
+	}
+	return ""
+}
+
+func (x *RollbackVM) GetSnapshot() string {
+	if x != nil {
+		return x.Snapshot
+	}
+	return ""
+}
+
+func (x *RollbackVM) GetWithout() []string {
+	if x != nil {
+		return x.Without
+	}
+	return nil
+}
+
+func (x *RollbackVM) GetNewAddresses() bool {
+	if x != nil {
+		return x.NewAddresses
+	}
+	return false
+}
+
+// AssembleVM creates or changes a stopped VM together with its volumes, atomically. The steps run
+// in the order of the fields.
+type AssembleVM struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Retire        []string               `protobuf:"bytes,1,rep,name=retire,proto3" json:"retire,omitempty"`   // volumes that the VM gives up; auxiliary ones are deleted, and can be undeleted for a day
+	Sources       []*Cut                 `protobuf:"bytes,2,rep,name=sources,proto3" json:"sources,omitempty"` // for each clone, the volume and layer that its snapshot must have
+	Clones        []*CloneVolume         `protobuf:"bytes,3,rep,name=clones,proto3" json:"clones,omitempty"`
+	Creates       []*CreateVolume        `protobuf:"bytes,4,rep,name=creates,proto3" json:"creates,omitempty"`
+	Updates       []*UpdateVolume        `protobuf:"bytes,5,rep,name=updates,proto3" json:"updates,omitempty"`
+	Put           *PutVM                 `protobuf:"bytes,6,opt,name=put,proto3" json:"put,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AssembleVM) Reset() {
+	*x = AssembleVM{}
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AssembleVM) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AssembleVM) ProtoMessage() {}
+
+func (x *AssembleVM) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AssembleVM.ProtoReflect.Descriptor instead.
+func (*AssembleVM) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
+}
+
+func (x *AssembleVM) GetRetire() []string {
+	if x != nil {
+		return x.Retire
+	}
+	return nil
+}
+
+func (x *AssembleVM) GetSources() []*Cut {
+	if x != nil {
+		return x.Sources
+	}
+	return nil
+}
+
+func (x *AssembleVM) GetClones() []*CloneVolume {
+	if x != nil {
+		return x.Clones
+	}
+	return nil
+}
+
+func (x *AssembleVM) GetCreates() []*CreateVolume {
+	if x != nil {
+		return x.Creates
+	}
+	return nil
+}
+
+func (x *AssembleVM) GetUpdates() []*UpdateVolume {
+	if x != nil {
+		return x.Updates
+	}
+	return nil
+}
+
+func (x *AssembleVM) GetPut() *PutVM {
+	if x != nil {
+		return x.Put
+	}
+	return nil
+}
+
+// VMSnapshotQuery selects one snapshot of a VM, or all of them, oldest first, if name is "".
+type VMSnapshotQuery struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vm            string                 `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VMSnapshotQuery) Reset() {
+	*x = VMSnapshotQuery{}
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VMSnapshotQuery) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VMSnapshotQuery) ProtoMessage() {}
+
+func (x *VMSnapshotQuery) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VMSnapshotQuery.ProtoReflect.Descriptor instead.
+func (*VMSnapshotQuery) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
+}
+
+func (x *VMSnapshotQuery) GetVm() string {
+	if x != nil {
+		return x.Vm
+	}
+	return ""
+}
+
+func (x *VMSnapshotQuery) GetName() string {
 	if x != nil {
 		return x.Name
 	}
@@ -7129,19 +7920,21 @@ type Result struct {
 	Members       []*MemberResult        `protobuf:"bytes,6,rep,name=members,proto3" json:"members,omitempty"` // change_members, in order
 	Vm            *VM                    `protobuf:"bytes,7,opt,name=vm,proto3" json:"vm,omitempty"`
 	ClusterId     string                 `protobuf:"bytes,8,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Refused       bool                   `protobuf:"varint,9,opt,name=refused,proto3" json:"refused,omitempty"`                     // refused before reaching the log: not applied, and its seq is still unused
-	Volumes       []*Volume              `protobuf:"bytes,60,rep,name=volumes,proto3" json:"volumes,omitempty"`                     // create_volumes and name_snapshots, in order; hand_over: all of them
-	MapApart      bool                   `protobuf:"varint,160,opt,name=map_apart,json=mapApart,proto3" json:"map_apart,omitempty"` // the chunk map is too large for this result, and must be fetched
-	Grant         *Grant                 `protobuf:"bytes,230,opt,name=grant,proto3" json:"grant,omitempty"`                        // attach: for other hosts' stores; not set without authentication
-	Epoch         uint64                 `protobuf:"varint,220,opt,name=epoch,proto3" json:"epoch,omitempty"`                       // begin_epoch
-	Task          *Task                  `protobuf:"bytes,800,opt,name=task,proto3" json:"task,omitempty"`                          // create_task, cancel_task
+	Refused       bool                   `protobuf:"varint,9,opt,name=refused,proto3" json:"refused,omitempty"`                          // refused before reaching the log: not applied, and its seq is still unused
+	Volumes       []*Volume              `protobuf:"bytes,60,rep,name=volumes,proto3" json:"volumes,omitempty"`                          // create_volumes and name_snapshots, in order; hand_over: all of them
+	MapApart      bool                   `protobuf:"varint,160,opt,name=map_apart,json=mapApart,proto3" json:"map_apart,omitempty"`      // the chunk map is too large for this result, and must be fetched
+	Grant         *Grant                 `protobuf:"bytes,230,opt,name=grant,proto3" json:"grant,omitempty"`                             // attach: for other hosts' stores; not set without authentication
+	Epoch         uint64                 `protobuf:"varint,220,opt,name=epoch,proto3" json:"epoch,omitempty"`                            // begin_epoch
+	Task          *Task                  `protobuf:"bytes,800,opt,name=task,proto3" json:"task,omitempty"`                               // create_task, cancel_task
+	VmSnapshot    *VMSnapshot            `protobuf:"bytes,830,opt,name=vm_snapshot,json=vmSnapshot,proto3" json:"vm_snapshot,omitempty"` // snapshot_vm, delete_vm_snapshot
+	DeletedVm     *DeletedVM             `protobuf:"bytes,831,opt,name=deleted_vm,json=deletedVm,proto3" json:"deleted_vm,omitempty"`    // delete_vm, if it can be undeleted
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7153,7 +7946,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7166,7 +7959,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *Result) GetStatus() uint32 {
@@ -7267,6 +8060,20 @@ func (x *Result) GetTask() *Task {
 	return nil
 }
 
+func (x *Result) GetVmSnapshot() *VMSnapshot {
+	if x != nil {
+		return x.VmSnapshot
+	}
+	return nil
+}
+
+func (x *Result) GetDeletedVm() *DeletedVM {
+	if x != nil {
+		return x.DeletedVm
+	}
+	return nil
+}
+
 type MemberResult struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
@@ -7278,7 +8085,7 @@ type MemberResult struct {
 
 func (x *MemberResult) Reset() {
 	*x = MemberResult{}
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7290,7 +8097,7 @@ func (x *MemberResult) String() string {
 func (*MemberResult) ProtoMessage() {}
 
 func (x *MemberResult) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7303,7 +8110,7 @@ func (x *MemberResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberResult.ProtoReflect.Descriptor instead.
 func (*MemberResult) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *MemberResult) GetStatus() uint32 {
@@ -7348,6 +8155,8 @@ type QueryRequest struct {
 	//	*QueryRequest_Place
 	//	*QueryRequest_Give
 	//	*QueryRequest_Networks
+	//	*QueryRequest_VmSnapshots
+	//	*QueryRequest_DeletedVms
 	//	*QueryRequest_Tasks
 	//	*QueryRequest_Repositories
 	Q             isQueryRequest_Q `protobuf_oneof:"q"`
@@ -7369,7 +8178,7 @@ type QueryRequest struct {
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7381,7 +8190,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7394,7 +8203,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *QueryRequest) GetQ() isQueryRequest_Q {
@@ -7552,6 +8361,24 @@ func (x *QueryRequest) GetNetworks() bool {
 	if x != nil {
 		if x, ok := x.Q.(*QueryRequest_Networks); ok {
 			return x.Networks
+		}
+	}
+	return false
+}
+
+func (x *QueryRequest) GetVmSnapshots() *VMSnapshotQuery {
+	if x != nil {
+		if x, ok := x.Q.(*QueryRequest_VmSnapshots); ok {
+			return x.VmSnapshots
+		}
+	}
+	return nil
+}
+
+func (x *QueryRequest) GetDeletedVms() bool {
+	if x != nil {
+		if x, ok := x.Q.(*QueryRequest_DeletedVms); ok {
+			return x.DeletedVms
 		}
 	}
 	return false
@@ -7731,6 +8558,14 @@ type QueryRequest_Networks struct {
 	Networks bool `protobuf:"varint,260,opt,name=networks,proto3,oneof"` // the networks of VMs' NICs
 }
 
+type QueryRequest_VmSnapshots struct {
+	VmSnapshots *VMSnapshotQuery `protobuf:"bytes,830,opt,name=vm_snapshots,json=vmSnapshots,proto3,oneof"`
+}
+
+type QueryRequest_DeletedVms struct {
+	DeletedVms bool `protobuf:"varint,831,opt,name=deleted_vms,json=deletedVms,proto3,oneof"`
+}
+
 type QueryRequest_Tasks struct {
 	Tasks *TaskQuery `protobuf:"bytes,801,opt,name=tasks,proto3,oneof"`
 }
@@ -7773,6 +8608,10 @@ func (*QueryRequest_Give) isQueryRequest_Q() {}
 
 func (*QueryRequest_Networks) isQueryRequest_Q() {}
 
+func (*QueryRequest_VmSnapshots) isQueryRequest_Q() {}
+
+func (*QueryRequest_DeletedVms) isQueryRequest_Q() {}
+
 func (*QueryRequest_Tasks) isQueryRequest_Q() {}
 
 func (*QueryRequest_Repositories) isQueryRequest_Q() {}
@@ -7790,7 +8629,7 @@ type GiveVolume struct {
 
 func (x *GiveVolume) Reset() {
 	*x = GiveVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7802,7 +8641,7 @@ func (x *GiveVolume) String() string {
 func (*GiveVolume) ProtoMessage() {}
 
 func (x *GiveVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7815,7 +8654,7 @@ func (x *GiveVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GiveVolume.ProtoReflect.Descriptor instead.
 func (*GiveVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *GiveVolume) GetVolume() string {
@@ -7842,7 +8681,7 @@ type GoneVolumes struct {
 
 func (x *GoneVolumes) Reset() {
 	*x = GoneVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7854,7 +8693,7 @@ func (x *GoneVolumes) String() string {
 func (*GoneVolumes) ProtoMessage() {}
 
 func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7867,7 +8706,7 @@ func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GoneVolumes.ProtoReflect.Descriptor instead.
 func (*GoneVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *GoneVolumes) GetVolumeIds() []uint64 {
@@ -7887,7 +8726,7 @@ type Events struct {
 
 func (x *Events) Reset() {
 	*x = Events{}
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7899,7 +8738,7 @@ func (x *Events) String() string {
 func (*Events) ProtoMessage() {}
 
 func (x *Events) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7912,7 +8751,7 @@ func (x *Events) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Events.ProtoReflect.Descriptor instead.
 func (*Events) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *Events) GetAfter() uint64 {
@@ -7940,7 +8779,7 @@ type PlaceVM struct {
 
 func (x *PlaceVM) Reset() {
 	*x = PlaceVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7952,7 +8791,7 @@ func (x *PlaceVM) String() string {
 func (*PlaceVM) ProtoMessage() {}
 
 func (x *PlaceVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7965,7 +8804,7 @@ func (x *PlaceVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceVM.ProtoReflect.Descriptor instead.
 func (*PlaceVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *PlaceVM) GetVm() string {
@@ -8013,6 +8852,8 @@ type QueryReply struct {
 	Trust           *Trust                 `protobuf:"bytes,200,opt,name=trust,proto3" json:"trust,omitempty"`                       // if the caller's trust list is older
 	Grants          []*Grant               `protobuf:"bytes,230,rep,name=grants,proto3" json:"grants,omitempty"`                     // with_origins: for a host, covering the volume's origins and snapshots
 	Networks        []*Network             `protobuf:"bytes,260,rep,name=networks,proto3" json:"networks,omitempty"`
+	VmSnapshots     []*VMSnapshot          `protobuf:"bytes,830,rep,name=vm_snapshots,json=vmSnapshots,proto3" json:"vm_snapshots,omitempty"`
+	DeletedVms      []*DeletedVM           `protobuf:"bytes,831,rep,name=deleted_vms,json=deletedVms,proto3" json:"deleted_vms,omitempty"`
 	Tasks           []*Task                `protobuf:"bytes,800,rep,name=tasks,proto3" json:"tasks,omitempty"`
 	Repositories    []*Repository          `protobuf:"bytes,870,rep,name=repositories,proto3" json:"repositories,omitempty"`
 	Witnesses       *Witnesses             `protobuf:"bytes,270,opt,name=witnesses,proto3" json:"witnesses,omitempty"`                                                                                                              // hosts
@@ -8023,7 +8864,7 @@ type QueryReply struct {
 
 func (x *QueryReply) Reset() {
 	*x = QueryReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8035,7 +8876,7 @@ func (x *QueryReply) String() string {
 func (*QueryReply) ProtoMessage() {}
 
 func (x *QueryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8048,7 +8889,7 @@ func (x *QueryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryReply.ProtoReflect.Descriptor instead.
 func (*QueryReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *QueryReply) GetStatus() uint32 {
@@ -8254,6 +9095,20 @@ func (x *QueryReply) GetNetworks() []*Network {
 	return nil
 }
 
+func (x *QueryReply) GetVmSnapshots() []*VMSnapshot {
+	if x != nil {
+		return x.VmSnapshots
+	}
+	return nil
+}
+
+func (x *QueryReply) GetDeletedVms() []*DeletedVM {
+	if x != nil {
+		return x.DeletedVms
+	}
+	return nil
+}
+
 func (x *QueryReply) GetTasks() []*Task {
 	if x != nil {
 		return x.Tasks
@@ -8293,7 +9148,7 @@ type ChunkRun struct {
 
 func (x *ChunkRun) Reset() {
 	*x = ChunkRun{}
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8305,7 +9160,7 @@ func (x *ChunkRun) String() string {
 func (*ChunkRun) ProtoMessage() {}
 
 func (x *ChunkRun) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8318,7 +9173,7 @@ func (x *ChunkRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkRun.ProtoReflect.Descriptor instead.
 func (*ChunkRun) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ChunkRun) GetFirst() *Chunk {
@@ -8350,7 +9205,7 @@ type ReplyPart struct {
 
 func (x *ReplyPart) Reset() {
 	*x = ReplyPart{}
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8362,7 +9217,7 @@ func (x *ReplyPart) String() string {
 func (*ReplyPart) ProtoMessage() {}
 
 func (x *ReplyPart) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8375,7 +9230,7 @@ func (x *ReplyPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyPart.ProtoReflect.Descriptor instead.
 func (*ReplyPart) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ReplyPart) GetStatus() uint32 {
@@ -8417,7 +9272,7 @@ type PoolMark struct {
 
 func (x *PoolMark) Reset() {
 	*x = PoolMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8429,7 +9284,7 @@ func (x *PoolMark) String() string {
 func (*PoolMark) ProtoMessage() {}
 
 func (x *PoolMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8442,7 +9297,7 @@ func (x *PoolMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolMark.ProtoReflect.Descriptor instead.
 func (*PoolMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *PoolMark) GetPercent() uint32 {
@@ -8472,7 +9327,7 @@ type OriginState struct {
 
 func (x *OriginState) Reset() {
 	*x = OriginState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8484,7 +9339,7 @@ func (x *OriginState) String() string {
 func (*OriginState) ProtoMessage() {}
 
 func (x *OriginState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8497,7 +9352,7 @@ func (x *OriginState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OriginState.ProtoReflect.Descriptor instead.
 func (*OriginState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *OriginState) GetVolume() *Volume {
@@ -8546,7 +9401,7 @@ type StoreUsage struct {
 
 func (x *StoreUsage) Reset() {
 	*x = StoreUsage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8558,7 +9413,7 @@ func (x *StoreUsage) String() string {
 func (*StoreUsage) ProtoMessage() {}
 
 func (x *StoreUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8571,7 +9426,7 @@ func (x *StoreUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreUsage.ProtoReflect.Descriptor instead.
 func (*StoreUsage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *StoreUsage) GetStore() []byte {
@@ -8659,7 +9514,7 @@ type StoreState struct {
 
 func (x *StoreState) Reset() {
 	*x = StoreState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8671,7 +9526,7 @@ func (x *StoreState) String() string {
 func (*StoreState) ProtoMessage() {}
 
 func (x *StoreState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8684,7 +9539,7 @@ func (x *StoreState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreState.ProtoReflect.Descriptor instead.
 func (*StoreState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *StoreState) GetStore() *Store {
@@ -8751,7 +9606,7 @@ type HostState struct {
 
 func (x *HostState) Reset() {
 	*x = HostState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8763,7 +9618,7 @@ func (x *HostState) String() string {
 func (*HostState) ProtoMessage() {}
 
 func (x *HostState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8776,7 +9631,7 @@ func (x *HostState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostState.ProtoReflect.Descriptor instead.
 func (*HostState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *HostState) GetHost() *Host {
@@ -8839,7 +9694,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8851,7 +9706,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8864,7 +9719,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *Lease) GetVolumeId() uint64 {
@@ -8900,7 +9755,7 @@ type VolumeTrouble struct {
 
 func (x *VolumeTrouble) Reset() {
 	*x = VolumeTrouble{}
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8912,7 +9767,7 @@ func (x *VolumeTrouble) String() string {
 func (*VolumeTrouble) ProtoMessage() {}
 
 func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8925,7 +9780,7 @@ func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeTrouble.ProtoReflect.Descriptor instead.
 func (*VolumeTrouble) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *VolumeTrouble) GetVolumeId() uint64 {
@@ -8970,7 +9825,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8982,7 +9837,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8995,7 +9850,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *RenewRequest) GetHost() string {
@@ -9118,7 +9973,7 @@ type RenewReply struct {
 
 func (x *RenewReply) Reset() {
 	*x = RenewReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9130,7 +9985,7 @@ func (x *RenewReply) String() string {
 func (*RenewReply) ProtoMessage() {}
 
 func (x *RenewReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9143,7 +9998,7 @@ func (x *RenewReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
 func (*RenewReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *RenewReply) GetStatus() uint32 {
@@ -9304,7 +10159,7 @@ type NodeRequest struct {
 
 func (x *NodeRequest) Reset() {
 	*x = NodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9316,7 +10171,7 @@ func (x *NodeRequest) String() string {
 func (*NodeRequest) ProtoMessage() {}
 
 func (x *NodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9329,7 +10184,7 @@ func (x *NodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeRequest.ProtoReflect.Descriptor instead.
 func (*NodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *NodeRequest) GetTermOnly() bool {
@@ -9395,7 +10250,7 @@ type NodeReply struct {
 
 func (x *NodeReply) Reset() {
 	*x = NodeReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9407,7 +10262,7 @@ func (x *NodeReply) String() string {
 func (*NodeReply) ProtoMessage() {}
 
 func (x *NodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9420,7 +10275,7 @@ func (x *NodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReply.ProtoReflect.Descriptor instead.
 func (*NodeReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *NodeReply) GetId() string {
@@ -9678,7 +10533,7 @@ type Work struct {
 
 func (x *Work) Reset() {
 	*x = Work{}
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9690,7 +10545,7 @@ func (x *Work) String() string {
 func (*Work) ProtoMessage() {}
 
 func (x *Work) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9703,7 +10558,7 @@ func (x *Work) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Work.ProtoReflect.Descriptor instead.
 func (*Work) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *Work) GetWhat() string {
@@ -9772,7 +10627,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9784,7 +10639,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9797,7 +10652,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -9828,7 +10683,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9840,7 +10695,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9853,7 +10708,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *Change) GetWhat() isChange_What {
@@ -10007,7 +10862,7 @@ type WatchReply struct {
 
 func (x *WatchReply) Reset() {
 	*x = WatchReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10019,7 +10874,7 @@ func (x *WatchReply) String() string {
 func (*WatchReply) ProtoMessage() {}
 
 func (x *WatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10032,7 +10887,7 @@ func (x *WatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchReply.ProtoReflect.Descriptor instead.
 func (*WatchReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *WatchReply) GetRevision() uint64 {
@@ -10076,7 +10931,7 @@ type Lineage struct {
 
 func (x *Lineage) Reset() {
 	*x = Lineage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10088,7 +10943,7 @@ func (x *Lineage) String() string {
 func (*Lineage) ProtoMessage() {}
 
 func (x *Lineage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10101,7 +10956,7 @@ func (x *Lineage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lineage.ProtoReflect.Descriptor instead.
 func (*Lineage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *Lineage) GetRestore() string {
@@ -10143,7 +10998,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10155,7 +11010,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10168,7 +11023,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *AddNodeRequest) GetApiAddr() string {
@@ -10202,7 +11057,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10214,7 +11069,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10227,7 +11082,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -10256,7 +11111,7 @@ type NodesReply struct {
 
 func (x *NodesReply) Reset() {
 	*x = NodesReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10268,7 +11123,7 @@ func (x *NodesReply) String() string {
 func (*NodesReply) ProtoMessage() {}
 
 func (x *NodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10281,7 +11136,7 @@ func (x *NodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesReply.ProtoReflect.Descriptor instead.
 func (*NodesReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *NodesReply) GetStatus() uint32 {
@@ -10320,7 +11175,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10332,7 +11187,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10345,7 +11200,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
 }
 
 type BackupPiece struct {
@@ -10360,7 +11215,7 @@ type BackupPiece struct {
 
 func (x *BackupPiece) Reset() {
 	*x = BackupPiece{}
-	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10372,7 +11227,7 @@ func (x *BackupPiece) String() string {
 func (*BackupPiece) ProtoMessage() {}
 
 func (x *BackupPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10385,7 +11240,7 @@ func (x *BackupPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPiece.ProtoReflect.Descriptor instead.
 func (*BackupPiece) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{105}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *BackupPiece) GetStatus() uint32 {
@@ -10605,7 +11460,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04name\x18\xc8\x01 \x01(\tR\x04name\x12\x13\n" +
 	"\x04role\x18\xc9\x01 \x01(\tR\x04role\x12 \n" +
 	"\vkey_seconds\x18\xca\x01 \x01(\x03R\n" +
-	"keySeconds\"\xba\x06\n" +
+	"keySeconds\"\x81\a\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04cpus\x18\x02 \x01(\rR\x04cpus\x12!\n" +
@@ -10634,11 +11489,38 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fmachine_cpus\x18\xf4\x01 \x01(\rR\vmachineCpus\x121\n" +
 	"\x14machine_memory_bytes\x18\xf5\x01 \x01(\x04R\x12machineMemoryBytes\x12&\n" +
 	"\x0eoverhead_bytes\x18\xf6\x01 \x01(\x04R\roverheadBytes\x12\x15\n" +
-	"\x05owner\x18\xa0\x06 \x01(\tR\x05owner\x1a8\n" +
+	"\x05owner\x18\xa0\x06 \x01(\tR\x05owner\x12\x0f\n" +
+	"\x02id\x18\xbe\x06 \x01(\x04R\x02id\x124\n" +
+	"\n" +
+	"stale_seed\x18\xbf\x06 \x01(\v2\x14.cairn.v1.SeedChangeR\tstaleSeed\x1a8\n" +
 	"\n" +
 	"RolesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa8\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"(\n" +
+	"\n" +
+	"SeedChange\x12\x1a\n" +
+	"\bhostname\x18\x01 \x01(\tR\bhostname\"\xc2\x01\n" +
+	"\n" +
+	"VMSnapshot\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
+	"\x02vm\x18\x02 \x01(\v2\f.cairn.v1.VMR\x02vm\x12,\n" +
+	"\avolumes\x18\x03 \x03(\v2\x12.cairn.v1.VMVolumeR\avolumes\x12&\n" +
+	"\x0fcreated_unix_ns\x18\x04 \x01(\x03R\rcreatedUnixNs\x12\x14\n" +
+	"\x05owner\x18\x05 \x01(\tR\x05owner\x12\x16\n" +
+	"\x06frozen\x18\x06 \x01(\bR\x06frozen\"\x8a\x01\n" +
+	"\bVMVolume\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
+	"\tvolume_id\x18\x02 \x01(\x04R\bvolumeId\x12\x14\n" +
+	"\x05layer\x18\x03 \x01(\rR\x05layer\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x04 \x01(\x04R\tsizeBytes\x12\x18\n" +
+	"\amissing\x18\x05 \x01(\bR\amissing\"\xc9\x01\n" +
+	"\tDeletedVM\x12\x1c\n" +
+	"\x02vm\x18\x01 \x01(\v2\f.cairn.v1.VMR\x02vm\x12,\n" +
+	"\avolumes\x18\x02 \x03(\v2\x12.cairn.v1.VMVolumeR\avolumes\x12&\n" +
+	"\x0fdeleted_unix_ns\x18\x03 \x01(\x03R\rdeletedUnixNs\x12$\n" +
+	"\x0epurge_clock_ns\x18\x04 \x01(\x03R\fpurgeClockNs\x12\"\n" +
+	"\rpurge_unix_ns\x18\x05 \x01(\x03R\vpurgeUnixNs\"\xa8\x01\n" +
 	"\x05Event\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12 \n" +
 	"\ftime_unix_ns\x18\x02 \x01(\x03R\n" +
@@ -10660,7 +11542,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xbc \n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xf1\"\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -10748,7 +11630,16 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"updateTask\x128\n" +
 	"\vcancel_task\x18\xa3\x06 \x01(\v2\x14.cairn.v1.CancelTaskH\x00R\n" +
 	"cancelTask\x12;\n" +
-	"\fresume_tasks\x18\xa4\x06 \x01(\v2\x15.cairn.v1.ResumeTasksH\x00R\vresumeTasks\x12A\n" +
+	"\fresume_tasks\x18\xa4\x06 \x01(\v2\x15.cairn.v1.ResumeTasksH\x00R\vresumeTasks\x128\n" +
+	"\vsnapshot_vm\x18\xbe\x06 \x01(\v2\x14.cairn.v1.SnapshotVMH\x00R\n" +
+	"snapshotVm\x12K\n" +
+	"\x12delete_vm_snapshot\x18\xbf\x06 \x01(\v2\x1a.cairn.v1.DeleteVMSnapshotH\x00R\x10deleteVmSnapshot\x128\n" +
+	"\vrollback_vm\x18\xc0\x06 \x01(\v2\x14.cairn.v1.RollbackVMH\x00R\n" +
+	"rollbackVm\x128\n" +
+	"\vassemble_vm\x18\xc1\x06 \x01(\v2\x14.cairn.v1.AssembleVMH\x00R\n" +
+	"assembleVm\x128\n" +
+	"\vundelete_vm\x18\xc2\x06 \x01(\v2\x14.cairn.v1.UndeleteVMH\x00R\n" +
+	"undeleteVm\x12A\n" +
 	"\x0eput_repository\x18\xe6\x06 \x01(\v2\x17.cairn.v1.PutRepositoryH\x00R\rputRepository\x12J\n" +
 	"\x11delete_repository\x18\xe7\x06 \x01(\v2\x1a.cairn.v1.DeleteRepositoryH\x00R\x10deleteRepository\x12G\n" +
 	"\x10sweep_repository\x18\xe8\x06 \x01(\v2\x19.cairn.v1.SweepRepositoryH\x00R\x0fsweepRepositoryB\x04\n" +
@@ -11055,9 +11946,42 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05PutVM\x12\x1c\n" +
 	"\x02vm\x18\x01 \x01(\v2\f.cairn.v1.VMR\x02vm\x12\x16\n" +
 	"\x06create\x18\x02 \x01(\bR\x06create\x12\x1b\n" +
-	"\brevision\x18\xf0\x01 \x01(\x04R\brevision\"\x1e\n" +
+	"\brevision\x18\xf0\x01 \x01(\x04R\brevision\"B\n" +
 	"\bDeleteVM\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\xda\x03\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\"\n" +
+	"\fkeep_seconds\x18\xbe\x06 \x01(\x03R\vkeepSeconds\"o\n" +
+	"\n" +
+	"UndeleteVM\x12\x0e\n" +
+	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
+	"\awithout\x18\x03 \x03(\tR\awithout\x12#\n" +
+	"\rnew_addresses\x18\x04 \x01(\bR\fnewAddresses\"\x87\x01\n" +
+	"\n" +
+	"SnapshotVM\x12\x0e\n" +
+	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\x125\n" +
+	"\tsnapshots\x18\x03 \x01(\v2\x17.cairn.v1.NameSnapshotsR\tsnapshots\x12\x16\n" +
+	"\x06frozen\x18\x04 \x01(\bR\x06frozen\"6\n" +
+	"\x10DeleteVMSnapshot\x12\x0e\n" +
+	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"w\n" +
+	"\n" +
+	"RollbackVM\x12\x0e\n" +
+	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x1a\n" +
+	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x18\n" +
+	"\awithout\x18\x03 \x03(\tR\awithout\x12#\n" +
+	"\rnew_addresses\x18\x04 \x01(\bR\fnewAddresses\"\x83\x02\n" +
+	"\n" +
+	"AssembleVM\x12\x16\n" +
+	"\x06retire\x18\x01 \x03(\tR\x06retire\x12'\n" +
+	"\asources\x18\x02 \x03(\v2\r.cairn.v1.CutR\asources\x12-\n" +
+	"\x06clones\x18\x03 \x03(\v2\x15.cairn.v1.CloneVolumeR\x06clones\x120\n" +
+	"\acreates\x18\x04 \x03(\v2\x16.cairn.v1.CreateVolumeR\acreates\x120\n" +
+	"\aupdates\x18\x05 \x03(\v2\x16.cairn.v1.UpdateVolumeR\aupdates\x12!\n" +
+	"\x03put\x18\x06 \x01(\v2\x0f.cairn.v1.PutVMR\x03put\"5\n" +
+	"\x0fVMSnapshotQuery\x12\x0e\n" +
+	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\xc7\x04\n" +
 	"\x06Result\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x16\n" +
@@ -11073,11 +11997,15 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\tmap_apart\x18\xa0\x01 \x01(\bR\bmapApart\x12&\n" +
 	"\x05grant\x18\xe6\x01 \x01(\v2\x0f.cairn.v1.GrantR\x05grant\x12\x15\n" +
 	"\x05epoch\x18\xdc\x01 \x01(\x04R\x05epoch\x12#\n" +
-	"\x04task\x18\xa0\x06 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"Z\n" +
+	"\x04task\x18\xa0\x06 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x126\n" +
+	"\vvm_snapshot\x18\xbe\x06 \x01(\v2\x14.cairn.v1.VMSnapshotR\n" +
+	"vmSnapshot\x123\n" +
+	"\n" +
+	"deleted_vm\x18\xbf\x06 \x01(\v2\x13.cairn.v1.DeletedVMR\tdeletedVm\"Z\n" +
 	"\fMemberResult\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\xd4\b\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\xb9\t\n" +
 	"\fQueryRequest\x12\x18\n" +
 	"\x06volume\x18\x01 \x01(\tH\x00R\x06volume\x12\x1a\n" +
 	"\avolumes\x18\x02 \x01(\bH\x00R\avolumes\x12\x16\n" +
@@ -11095,7 +12023,10 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\tlayers_of\x18< \x01(\v2\x12.cairn.v1.LayersOfH\x00R\blayersOf\x12/\n" +
 	"\x05place\x18P \x01(\v2\x17.cairn.v1.PlaceQuestionH\x00R\x05place\x12+\n" +
 	"\x04give\x18\xe6\x01 \x01(\v2\x14.cairn.v1.GiveVolumeH\x00R\x04give\x12\x1d\n" +
-	"\bnetworks\x18\x84\x02 \x01(\bH\x00R\bnetworks\x12,\n" +
+	"\bnetworks\x18\x84\x02 \x01(\bH\x00R\bnetworks\x12?\n" +
+	"\fvm_snapshots\x18\xbe\x06 \x01(\v2\x19.cairn.v1.VMSnapshotQueryH\x00R\vvmSnapshots\x12\"\n" +
+	"\vdeleted_vms\x18\xbf\x06 \x01(\bH\x00R\n" +
+	"deletedVms\x12,\n" +
 	"\x05tasks\x18\xa1\x06 \x01(\v2\x13.cairn.v1.TaskQueryH\x00R\x05tasks\x12@\n" +
 	"\frepositories\x18\xe6\x06 \x01(\v2\x19.cairn.v1.RepositoryQueryH\x00R\frepositories\x12*\n" +
 	"\x04task\x18\xa0\x06 \x01(\v2\x15.cairn.v1.TaskAttemptR\x04task\x12\x1f\n" +
@@ -11128,8 +12059,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\"<\n" +
 	"\aPlaceVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12!\n" +
-	"\fexcept_hosts\x18\x02 \x03(\tR\vexceptHosts\"\xf1\n" +
-	"\n" +
+	"\fexcept_hosts\x18\x02 \x03(\tR\vexceptHosts\"\xe2\v\n" +
 	"\n" +
 	"QueryReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
@@ -11163,7 +12093,10 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04runs\x18\xa1\x01 \x03(\v2\x12.cairn.v1.ChunkRunR\x04runs\x12&\n" +
 	"\x05trust\x18\xc8\x01 \x01(\v2\x0f.cairn.v1.TrustR\x05trust\x12(\n" +
 	"\x06grants\x18\xe6\x01 \x03(\v2\x0f.cairn.v1.GrantR\x06grants\x12.\n" +
-	"\bnetworks\x18\x84\x02 \x03(\v2\x11.cairn.v1.NetworkR\bnetworks\x12%\n" +
+	"\bnetworks\x18\x84\x02 \x03(\v2\x11.cairn.v1.NetworkR\bnetworks\x128\n" +
+	"\fvm_snapshots\x18\xbe\x06 \x03(\v2\x14.cairn.v1.VMSnapshotR\vvmSnapshots\x125\n" +
+	"\vdeleted_vms\x18\xbf\x06 \x03(\v2\x13.cairn.v1.DeletedVMR\n" +
+	"deletedVms\x12%\n" +
 	"\x05tasks\x18\xa0\x06 \x03(\v2\x0e.cairn.v1.TaskR\x05tasks\x129\n" +
 	"\frepositories\x18\xe6\x06 \x03(\v2\x14.cairn.v1.RepositoryR\frepositories\x122\n" +
 	"\twitnesses\x18\x8e\x02 \x01(\v2\x13.cairn.v1.WitnessesR\twitnesses\x12U\n" +
@@ -11405,7 +12338,7 @@ func file_proto_pb_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 113)
+var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 123)
 var file_proto_pb_meta_proto_goTypes = []any{
 	(ChunkState)(0),           // 0: cairn.v1.ChunkState
 	(VolumeHealth_Cause)(0),   // 1: cairn.v1.VolumeHealth.Cause
@@ -11423,372 +12356,404 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*Pool)(nil),              // 13: cairn.v1.Pool
 	(*JoinToken)(nil),         // 14: cairn.v1.JoinToken
 	(*VM)(nil),                // 15: cairn.v1.VM
-	(*Event)(nil),             // 16: cairn.v1.Event
-	(*Noticed)(nil),           // 17: cairn.v1.Noticed
-	(*AuditEnds)(nil),         // 18: cairn.v1.AuditEnds
-	(*AuditEnd)(nil),          // 19: cairn.v1.AuditEnd
-	(*Command)(nil),           // 20: cairn.v1.Command
-	(*LoseWitnesses)(nil),     // 21: cairn.v1.LoseWitnesses
-	(*NameWitnesses)(nil),     // 22: cairn.v1.NameWitnesses
-	(*BeginEpoch)(nil),        // 23: cairn.v1.BeginEpoch
-	(*LoseHost)(nil),          // 24: cairn.v1.LoseHost
-	(*LendVolume)(nil),        // 25: cairn.v1.LendVolume
-	(*MaintainHost)(nil),      // 26: cairn.v1.MaintainHost
-	(*RetireStore)(nil),       // 27: cairn.v1.RetireStore
-	(*RemoveStore)(nil),       // 28: cairn.v1.RemoveStore
-	(*SetHost)(nil),           // 29: cairn.v1.SetHost
-	(*RemoveHost)(nil),        // 30: cairn.v1.RemoveHost
-	(*MakeToken)(nil),         // 31: cairn.v1.MakeToken
-	(*RevokeToken)(nil),       // 32: cairn.v1.RevokeToken
-	(*Note)(nil),              // 33: cairn.v1.Note
-	(*Housekeeping)(nil),      // 34: cairn.v1.Housekeeping
-	(*MoreCopies)(nil),        // 35: cairn.v1.MoreCopies
-	(*UndeleteVolume)(nil),    // 36: cairn.v1.UndeleteVolume
-	(*PurgeVolume)(nil),       // 37: cairn.v1.PurgeVolume
-	(*ShrinkVolume)(nil),      // 38: cairn.v1.ShrinkVolume
-	(*UndoShrink)(nil),        // 39: cairn.v1.UndoShrink
-	(*ChunkCopy)(nil),         // 40: cairn.v1.ChunkCopy
-	(*DroppedCopies)(nil),     // 41: cairn.v1.DroppedCopies
-	(*UpdateVolume)(nil),      // 42: cairn.v1.UpdateVolume
-	(*BeginRekey)(nil),        // 43: cairn.v1.BeginRekey
-	(*RecordKeys)(nil),        // 44: cairn.v1.RecordKeys
-	(*LayerKeys)(nil),         // 45: cairn.v1.LayerKeys
-	(*RemoveTenant)(nil),      // 46: cairn.v1.RemoveTenant
-	(*SetTenant)(nil),         // 47: cairn.v1.SetTenant
-	(*TrustVolume)(nil),       // 48: cairn.v1.TrustVolume
-	(*FoundVolume)(nil),       // 49: cairn.v1.FoundVolume
-	(*Header)(nil),            // 50: cairn.v1.Header
-	(*InitCluster)(nil),       // 51: cairn.v1.InitCluster
-	(*OpenSession)(nil),       // 52: cairn.v1.OpenSession
-	(*RegisterHost)(nil),      // 53: cairn.v1.RegisterHost
-	(*AdoptKey)(nil),          // 54: cairn.v1.AdoptKey
-	(*RegisterStore)(nil),     // 55: cairn.v1.RegisterStore
-	(*StoreRuns)(nil),         // 56: cairn.v1.StoreRuns
-	(*StoreMark)(nil),         // 57: cairn.v1.StoreMark
-	(*MarkStores)(nil),        // 58: cairn.v1.MarkStores
-	(*CreateVolume)(nil),      // 59: cairn.v1.CreateVolume
-	(*CreateVolumes)(nil),     // 60: cairn.v1.CreateVolumes
-	(*RenameVolume)(nil),      // 61: cairn.v1.RenameVolume
-	(*ResizeVolume)(nil),      // 62: cairn.v1.ResizeVolume
-	(*DeleteVolume)(nil),      // 63: cairn.v1.DeleteVolume
-	(*Attach)(nil),            // 64: cairn.v1.Attach
-	(*StoreCopy)(nil),         // 65: cairn.v1.StoreCopy
-	(*RecoverVolume)(nil),     // 66: cairn.v1.RecoverVolume
-	(*HandOver)(nil),          // 67: cairn.v1.HandOver
-	(*ChunkMove)(nil),         // 68: cairn.v1.ChunkMove
-	(*MoveChunks)(nil),        // 69: cairn.v1.MoveChunks
-	(*SetReplicas)(nil),       // 70: cairn.v1.SetReplicas
-	(*Detach)(nil),            // 71: cairn.v1.Detach
-	(*ForceDetach)(nil),       // 72: cairn.v1.ForceDetach
-	(*Allocate)(nil),          // 73: cairn.v1.Allocate
-	(*MemberChange)(nil),      // 74: cairn.v1.MemberChange
-	(*ChangeMembers)(nil),     // 75: cairn.v1.ChangeMembers
-	(*PutVM)(nil),             // 76: cairn.v1.PutVM
-	(*DeleteVM)(nil),          // 77: cairn.v1.DeleteVM
-	(*Result)(nil),            // 78: cairn.v1.Result
-	(*MemberResult)(nil),      // 79: cairn.v1.MemberResult
-	(*QueryRequest)(nil),      // 80: cairn.v1.QueryRequest
-	(*GiveVolume)(nil),        // 81: cairn.v1.GiveVolume
-	(*GoneVolumes)(nil),       // 82: cairn.v1.GoneVolumes
-	(*Events)(nil),            // 83: cairn.v1.Events
-	(*PlaceVM)(nil),           // 84: cairn.v1.PlaceVM
-	(*QueryReply)(nil),        // 85: cairn.v1.QueryReply
-	(*ChunkRun)(nil),          // 86: cairn.v1.ChunkRun
-	(*ReplyPart)(nil),         // 87: cairn.v1.ReplyPart
-	(*PoolMark)(nil),          // 88: cairn.v1.PoolMark
-	(*OriginState)(nil),       // 89: cairn.v1.OriginState
-	(*StoreUsage)(nil),        // 90: cairn.v1.StoreUsage
-	(*StoreState)(nil),        // 91: cairn.v1.StoreState
-	(*HostState)(nil),         // 92: cairn.v1.HostState
-	(*Lease)(nil),             // 93: cairn.v1.Lease
-	(*VolumeTrouble)(nil),     // 94: cairn.v1.VolumeTrouble
-	(*RenewRequest)(nil),      // 95: cairn.v1.RenewRequest
-	(*RenewReply)(nil),        // 96: cairn.v1.RenewReply
-	(*NodeRequest)(nil),       // 97: cairn.v1.NodeRequest
-	(*NodeReply)(nil),         // 98: cairn.v1.NodeReply
-	(*Work)(nil),              // 99: cairn.v1.Work
-	(*WatchRequest)(nil),      // 100: cairn.v1.WatchRequest
-	(*Change)(nil),            // 101: cairn.v1.Change
-	(*WatchReply)(nil),        // 102: cairn.v1.WatchReply
-	(*Lineage)(nil),           // 103: cairn.v1.Lineage
-	(*AddNodeRequest)(nil),    // 104: cairn.v1.AddNodeRequest
-	(*RemoveNodeRequest)(nil), // 105: cairn.v1.RemoveNodeRequest
-	(*NodesReply)(nil),        // 106: cairn.v1.NodesReply
-	(*BackupRequest)(nil),     // 107: cairn.v1.BackupRequest
-	(*BackupPiece)(nil),       // 108: cairn.v1.BackupPiece
-	nil,                       // 109: cairn.v1.Host.LabelsEntry
-	nil,                       // 110: cairn.v1.Host.WrapsEntry
-	nil,                       // 111: cairn.v1.Volume.TagsEntry
-	nil,                       // 112: cairn.v1.VM.RolesEntry
-	nil,                       // 113: cairn.v1.UpdateVolume.SetTagsEntry
-	nil,                       // 114: cairn.v1.CreateVolume.TagsEntry
-	nil,                       // 115: cairn.v1.QueryReply.KeyFingerprintsEntry
-	(*HostPromise)(nil),       // 116: cairn.v1.HostPromise
-	(*ReplicaMark)(nil),       // 117: cairn.v1.ReplicaMark
-	(*Layer)(nil),             // 118: cairn.v1.Layer
-	(*Origin)(nil),            // 119: cairn.v1.Origin
-	(*VMNeeds)(nil),           // 120: cairn.v1.VMNeeds
-	(*VMQueue)(nil),           // 121: cairn.v1.VMQueue
-	(*NIC)(nil),               // 122: cairn.v1.NIC
-	(*TaskAttempt)(nil),       // 123: cairn.v1.TaskAttempt
-	(*PrepareSnapshot)(nil),   // 124: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),     // 125: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),    // 126: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),       // 127: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),    // 128: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),     // 129: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),        // 130: cairn.v1.PruneLayer
-	(*BindVM)(nil),            // 131: cairn.v1.BindVM
-	(*SetPlacement)(nil),      // 132: cairn.v1.SetPlacement
-	(*ChangeTrust)(nil),       // 133: cairn.v1.ChangeTrust
-	(*PutNetwork)(nil),        // 134: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),     // 135: cairn.v1.DeleteNetwork
-	(*CreateTask)(nil),        // 136: cairn.v1.CreateTask
-	(*UpdateTask)(nil),        // 137: cairn.v1.UpdateTask
-	(*CancelTask)(nil),        // 138: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),       // 139: cairn.v1.ResumeTasks
-	(*PutRepository)(nil),     // 140: cairn.v1.PutRepository
-	(*DeleteRepository)(nil),  // 141: cairn.v1.DeleteRepository
-	(*SweepRepository)(nil),   // 142: cairn.v1.SweepRepository
-	(*Join)(nil),              // 143: cairn.v1.Join
-	(*KeyChange)(nil),         // 144: cairn.v1.KeyChange
-	(*Trust)(nil),             // 145: cairn.v1.Trust
-	(*Grant)(nil),             // 146: cairn.v1.Grant
-	(*Task)(nil),              // 147: cairn.v1.Task
-	(*LayersOf)(nil),          // 148: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),     // 149: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),         // 150: cairn.v1.TaskQuery
-	(*RepositoryQuery)(nil),   // 151: cairn.v1.RepositoryQuery
-	(*VolumeLayers)(nil),      // 152: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),       // 153: cairn.v1.PlaceAnswer
-	(*Network)(nil),           // 154: cairn.v1.Network
-	(*Repository)(nil),        // 155: cairn.v1.Repository
-	(*Witnesses)(nil),         // 156: cairn.v1.Witnesses
-	(*VolumeHeat)(nil),        // 157: cairn.v1.VolumeHeat
-	(*VolumeWishes)(nil),      // 158: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),       // 159: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),  // 160: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),         // 161: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),    // 162: cairn.v1.ChangeKeyReply
+	(*SeedChange)(nil),        // 16: cairn.v1.SeedChange
+	(*VMSnapshot)(nil),        // 17: cairn.v1.VMSnapshot
+	(*VMVolume)(nil),          // 18: cairn.v1.VMVolume
+	(*DeletedVM)(nil),         // 19: cairn.v1.DeletedVM
+	(*Event)(nil),             // 20: cairn.v1.Event
+	(*Noticed)(nil),           // 21: cairn.v1.Noticed
+	(*AuditEnds)(nil),         // 22: cairn.v1.AuditEnds
+	(*AuditEnd)(nil),          // 23: cairn.v1.AuditEnd
+	(*Command)(nil),           // 24: cairn.v1.Command
+	(*LoseWitnesses)(nil),     // 25: cairn.v1.LoseWitnesses
+	(*NameWitnesses)(nil),     // 26: cairn.v1.NameWitnesses
+	(*BeginEpoch)(nil),        // 27: cairn.v1.BeginEpoch
+	(*LoseHost)(nil),          // 28: cairn.v1.LoseHost
+	(*LendVolume)(nil),        // 29: cairn.v1.LendVolume
+	(*MaintainHost)(nil),      // 30: cairn.v1.MaintainHost
+	(*RetireStore)(nil),       // 31: cairn.v1.RetireStore
+	(*RemoveStore)(nil),       // 32: cairn.v1.RemoveStore
+	(*SetHost)(nil),           // 33: cairn.v1.SetHost
+	(*RemoveHost)(nil),        // 34: cairn.v1.RemoveHost
+	(*MakeToken)(nil),         // 35: cairn.v1.MakeToken
+	(*RevokeToken)(nil),       // 36: cairn.v1.RevokeToken
+	(*Note)(nil),              // 37: cairn.v1.Note
+	(*Housekeeping)(nil),      // 38: cairn.v1.Housekeeping
+	(*MoreCopies)(nil),        // 39: cairn.v1.MoreCopies
+	(*UndeleteVolume)(nil),    // 40: cairn.v1.UndeleteVolume
+	(*PurgeVolume)(nil),       // 41: cairn.v1.PurgeVolume
+	(*ShrinkVolume)(nil),      // 42: cairn.v1.ShrinkVolume
+	(*UndoShrink)(nil),        // 43: cairn.v1.UndoShrink
+	(*ChunkCopy)(nil),         // 44: cairn.v1.ChunkCopy
+	(*DroppedCopies)(nil),     // 45: cairn.v1.DroppedCopies
+	(*UpdateVolume)(nil),      // 46: cairn.v1.UpdateVolume
+	(*BeginRekey)(nil),        // 47: cairn.v1.BeginRekey
+	(*RecordKeys)(nil),        // 48: cairn.v1.RecordKeys
+	(*LayerKeys)(nil),         // 49: cairn.v1.LayerKeys
+	(*RemoveTenant)(nil),      // 50: cairn.v1.RemoveTenant
+	(*SetTenant)(nil),         // 51: cairn.v1.SetTenant
+	(*TrustVolume)(nil),       // 52: cairn.v1.TrustVolume
+	(*FoundVolume)(nil),       // 53: cairn.v1.FoundVolume
+	(*Header)(nil),            // 54: cairn.v1.Header
+	(*InitCluster)(nil),       // 55: cairn.v1.InitCluster
+	(*OpenSession)(nil),       // 56: cairn.v1.OpenSession
+	(*RegisterHost)(nil),      // 57: cairn.v1.RegisterHost
+	(*AdoptKey)(nil),          // 58: cairn.v1.AdoptKey
+	(*RegisterStore)(nil),     // 59: cairn.v1.RegisterStore
+	(*StoreRuns)(nil),         // 60: cairn.v1.StoreRuns
+	(*StoreMark)(nil),         // 61: cairn.v1.StoreMark
+	(*MarkStores)(nil),        // 62: cairn.v1.MarkStores
+	(*CreateVolume)(nil),      // 63: cairn.v1.CreateVolume
+	(*CreateVolumes)(nil),     // 64: cairn.v1.CreateVolumes
+	(*RenameVolume)(nil),      // 65: cairn.v1.RenameVolume
+	(*ResizeVolume)(nil),      // 66: cairn.v1.ResizeVolume
+	(*DeleteVolume)(nil),      // 67: cairn.v1.DeleteVolume
+	(*Attach)(nil),            // 68: cairn.v1.Attach
+	(*StoreCopy)(nil),         // 69: cairn.v1.StoreCopy
+	(*RecoverVolume)(nil),     // 70: cairn.v1.RecoverVolume
+	(*HandOver)(nil),          // 71: cairn.v1.HandOver
+	(*ChunkMove)(nil),         // 72: cairn.v1.ChunkMove
+	(*MoveChunks)(nil),        // 73: cairn.v1.MoveChunks
+	(*SetReplicas)(nil),       // 74: cairn.v1.SetReplicas
+	(*Detach)(nil),            // 75: cairn.v1.Detach
+	(*ForceDetach)(nil),       // 76: cairn.v1.ForceDetach
+	(*Allocate)(nil),          // 77: cairn.v1.Allocate
+	(*MemberChange)(nil),      // 78: cairn.v1.MemberChange
+	(*ChangeMembers)(nil),     // 79: cairn.v1.ChangeMembers
+	(*PutVM)(nil),             // 80: cairn.v1.PutVM
+	(*DeleteVM)(nil),          // 81: cairn.v1.DeleteVM
+	(*UndeleteVM)(nil),        // 82: cairn.v1.UndeleteVM
+	(*SnapshotVM)(nil),        // 83: cairn.v1.SnapshotVM
+	(*DeleteVMSnapshot)(nil),  // 84: cairn.v1.DeleteVMSnapshot
+	(*RollbackVM)(nil),        // 85: cairn.v1.RollbackVM
+	(*AssembleVM)(nil),        // 86: cairn.v1.AssembleVM
+	(*VMSnapshotQuery)(nil),   // 87: cairn.v1.VMSnapshotQuery
+	(*Result)(nil),            // 88: cairn.v1.Result
+	(*MemberResult)(nil),      // 89: cairn.v1.MemberResult
+	(*QueryRequest)(nil),      // 90: cairn.v1.QueryRequest
+	(*GiveVolume)(nil),        // 91: cairn.v1.GiveVolume
+	(*GoneVolumes)(nil),       // 92: cairn.v1.GoneVolumes
+	(*Events)(nil),            // 93: cairn.v1.Events
+	(*PlaceVM)(nil),           // 94: cairn.v1.PlaceVM
+	(*QueryReply)(nil),        // 95: cairn.v1.QueryReply
+	(*ChunkRun)(nil),          // 96: cairn.v1.ChunkRun
+	(*ReplyPart)(nil),         // 97: cairn.v1.ReplyPart
+	(*PoolMark)(nil),          // 98: cairn.v1.PoolMark
+	(*OriginState)(nil),       // 99: cairn.v1.OriginState
+	(*StoreUsage)(nil),        // 100: cairn.v1.StoreUsage
+	(*StoreState)(nil),        // 101: cairn.v1.StoreState
+	(*HostState)(nil),         // 102: cairn.v1.HostState
+	(*Lease)(nil),             // 103: cairn.v1.Lease
+	(*VolumeTrouble)(nil),     // 104: cairn.v1.VolumeTrouble
+	(*RenewRequest)(nil),      // 105: cairn.v1.RenewRequest
+	(*RenewReply)(nil),        // 106: cairn.v1.RenewReply
+	(*NodeRequest)(nil),       // 107: cairn.v1.NodeRequest
+	(*NodeReply)(nil),         // 108: cairn.v1.NodeReply
+	(*Work)(nil),              // 109: cairn.v1.Work
+	(*WatchRequest)(nil),      // 110: cairn.v1.WatchRequest
+	(*Change)(nil),            // 111: cairn.v1.Change
+	(*WatchReply)(nil),        // 112: cairn.v1.WatchReply
+	(*Lineage)(nil),           // 113: cairn.v1.Lineage
+	(*AddNodeRequest)(nil),    // 114: cairn.v1.AddNodeRequest
+	(*RemoveNodeRequest)(nil), // 115: cairn.v1.RemoveNodeRequest
+	(*NodesReply)(nil),        // 116: cairn.v1.NodesReply
+	(*BackupRequest)(nil),     // 117: cairn.v1.BackupRequest
+	(*BackupPiece)(nil),       // 118: cairn.v1.BackupPiece
+	nil,                       // 119: cairn.v1.Host.LabelsEntry
+	nil,                       // 120: cairn.v1.Host.WrapsEntry
+	nil,                       // 121: cairn.v1.Volume.TagsEntry
+	nil,                       // 122: cairn.v1.VM.RolesEntry
+	nil,                       // 123: cairn.v1.UpdateVolume.SetTagsEntry
+	nil,                       // 124: cairn.v1.CreateVolume.TagsEntry
+	nil,                       // 125: cairn.v1.QueryReply.KeyFingerprintsEntry
+	(*HostPromise)(nil),       // 126: cairn.v1.HostPromise
+	(*ReplicaMark)(nil),       // 127: cairn.v1.ReplicaMark
+	(*Layer)(nil),             // 128: cairn.v1.Layer
+	(*Origin)(nil),            // 129: cairn.v1.Origin
+	(*VMNeeds)(nil),           // 130: cairn.v1.VMNeeds
+	(*VMQueue)(nil),           // 131: cairn.v1.VMQueue
+	(*NIC)(nil),               // 132: cairn.v1.NIC
+	(*TaskAttempt)(nil),       // 133: cairn.v1.TaskAttempt
+	(*PrepareSnapshot)(nil),   // 134: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),     // 135: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),    // 136: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),       // 137: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),    // 138: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),     // 139: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),        // 140: cairn.v1.PruneLayer
+	(*BindVM)(nil),            // 141: cairn.v1.BindVM
+	(*SetPlacement)(nil),      // 142: cairn.v1.SetPlacement
+	(*ChangeTrust)(nil),       // 143: cairn.v1.ChangeTrust
+	(*PutNetwork)(nil),        // 144: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),     // 145: cairn.v1.DeleteNetwork
+	(*CreateTask)(nil),        // 146: cairn.v1.CreateTask
+	(*UpdateTask)(nil),        // 147: cairn.v1.UpdateTask
+	(*CancelTask)(nil),        // 148: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),       // 149: cairn.v1.ResumeTasks
+	(*PutRepository)(nil),     // 150: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),  // 151: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),   // 152: cairn.v1.SweepRepository
+	(*Join)(nil),              // 153: cairn.v1.Join
+	(*KeyChange)(nil),         // 154: cairn.v1.KeyChange
+	(*Trust)(nil),             // 155: cairn.v1.Trust
+	(*Cut)(nil),               // 156: cairn.v1.Cut
+	(*Grant)(nil),             // 157: cairn.v1.Grant
+	(*Task)(nil),              // 158: cairn.v1.Task
+	(*LayersOf)(nil),          // 159: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),     // 160: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),         // 161: cairn.v1.TaskQuery
+	(*RepositoryQuery)(nil),   // 162: cairn.v1.RepositoryQuery
+	(*VolumeLayers)(nil),      // 163: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),       // 164: cairn.v1.PlaceAnswer
+	(*Network)(nil),           // 165: cairn.v1.Network
+	(*Repository)(nil),        // 166: cairn.v1.Repository
+	(*Witnesses)(nil),         // 167: cairn.v1.Witnesses
+	(*VolumeHeat)(nil),        // 168: cairn.v1.VolumeHeat
+	(*VolumeWishes)(nil),      // 169: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),       // 170: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),  // 171: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),         // 172: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),    // 173: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
-	109, // 0: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
-	116, // 1: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
-	110, // 2: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
-	117, // 3: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
+	119, // 0: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
+	126, // 1: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
+	120, // 2: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
+	127, // 3: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
 	0,   // 4: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
 	7,   // 5: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
 	5,   // 6: cairn.v1.Volume.members:type_name -> cairn.v1.Member
-	111, // 7: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
+	121, // 7: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
 	11,  // 8: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	118, // 9: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	119, // 10: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	128, // 9: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	129, // 10: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
 	10,  // 11: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
 	9,   // 12: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
 	1,   // 13: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
-	120, // 14: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	121, // 15: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	122, // 16: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	112, // 17: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
-	17,  // 18: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
-	18,  // 19: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
-	19,  // 20: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
-	19,  // 21: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	123, // 22: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
-	52,  // 23: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
-	53,  // 24: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
-	55,  // 25: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
-	59,  // 26: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
-	61,  // 27: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
-	62,  // 28: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
-	63,  // 29: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
-	64,  // 30: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
-	71,  // 31: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
-	73,  // 32: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
-	75,  // 33: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
-	76,  // 34: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
-	77,  // 35: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
-	51,  // 36: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
-	29,  // 37: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
-	30,  // 38: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
-	31,  // 39: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
-	32,  // 40: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
-	33,  // 41: cairn.v1.Command.note:type_name -> cairn.v1.Note
-	34,  // 42: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
-	36,  // 43: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
-	37,  // 44: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
-	38,  // 45: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
-	39,  // 46: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
-	42,  // 47: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
-	47,  // 48: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
-	48,  // 49: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
-	41,  // 50: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
-	69,  // 51: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
-	70,  // 52: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
-	67,  // 53: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	124, // 54: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	125, // 55: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	126, // 56: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	127, // 57: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	128, // 58: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	129, // 59: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	130, // 60: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	131, // 61: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	132, // 62: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
-	27,  // 63: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
-	28,  // 64: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
-	58,  // 65: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	60,  // 66: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
-	66,  // 67: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
-	25,  // 68: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
-	72,  // 69: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
-	26,  // 70: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
-	46,  // 71: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	133, // 72: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	134, // 73: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	135, // 74: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
-	23,  // 75: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
-	24,  // 76: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
-	22,  // 77: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
-	21,  // 78: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
-	43,  // 79: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
-	44,  // 80: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
-	54,  // 81: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	136, // 82: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	137, // 83: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	138, // 84: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	139, // 85: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	140, // 86: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	141, // 87: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	142, // 88: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	17,  // 89: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	57,  // 90: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	35,  // 91: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	143, // 92: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	144, // 93: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	145, // 94: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	40,  // 95: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	113, // 96: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	11,  // 97: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	45,  // 98: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	50,  // 99: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	49,  // 100: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	118, // 101: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	6,   // 102: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	4,   // 103: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	3,   // 104: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	56,  // 105: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	57,  // 106: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	114, // 107: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	11,  // 108: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	59,  // 109: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	65,  // 110: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	6,   // 111: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	117, // 112: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	67,  // 113: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	131, // 114: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	2,   // 115: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	68,  // 116: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	117, // 117: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	117, // 118: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	6,   // 119: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	117, // 120: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	74,  // 121: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	15,  // 122: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	8,   // 123: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	6,   // 124: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	79,  // 125: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	15,  // 126: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	8,   // 127: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	146, // 128: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	147, // 129: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	82,  // 130: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	83,  // 131: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	84,  // 132: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	148, // 133: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	149, // 134: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	81,  // 135: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	150, // 136: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	151, // 137: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	123, // 138: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	146, // 139: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	8,   // 140: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	6,   // 141: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	92,  // 142: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	15,  // 143: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	16,  // 144: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	98,  // 145: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	12,  // 146: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	13,  // 147: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	14,  // 148: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	40,  // 149: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	152, // 150: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	89,  // 151: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	153, // 152: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	88,  // 153: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	86,  // 154: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	145, // 155: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	146, // 156: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	154, // 157: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	147, // 158: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	155, // 159: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	156, // 160: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	115, // 161: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	6,   // 162: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	8,   // 163: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	6,   // 164: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	3,   // 165: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	90,  // 166: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	4,   // 167: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	91,  // 168: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	93,  // 169: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	93,  // 170: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	90,  // 171: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	157, // 172: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	94,  // 173: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	123, // 174: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	93,  // 175: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	8,   // 176: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	15,  // 177: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	158, // 178: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	145, // 179: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	146, // 180: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	93,  // 181: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	123, // 182: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	5,   // 183: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	98,  // 184: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	98,  // 185: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	99,  // 186: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	103, // 187: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	101, // 188: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	98,  // 189: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	20,  // 190: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	80,  // 191: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	80,  // 192: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	95,  // 193: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	97,  // 194: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	100, // 195: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	104, // 196: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	105, // 197: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	159, // 198: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	160, // 199: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	107, // 200: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	78,  // 201: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	85,  // 202: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	87,  // 203: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	96,  // 204: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	98,  // 205: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	102, // 206: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	106, // 207: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	106, // 208: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	161, // 209: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	162, // 210: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	108, // 211: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	201, // [201:212] is the sub-list for method output_type
-	190, // [190:201] is the sub-list for method input_type
-	190, // [190:190] is the sub-list for extension type_name
-	190, // [190:190] is the sub-list for extension extendee
-	0,   // [0:190] is the sub-list for field type_name
+	130, // 14: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	131, // 15: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	132, // 16: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	122, // 17: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	16,  // 18: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
+	15,  // 19: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
+	18,  // 20: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
+	15,  // 21: cairn.v1.DeletedVM.vm:type_name -> cairn.v1.VM
+	18,  // 22: cairn.v1.DeletedVM.volumes:type_name -> cairn.v1.VMVolume
+	21,  // 23: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
+	22,  // 24: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
+	23,  // 25: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
+	23,  // 26: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
+	133, // 27: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
+	56,  // 28: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
+	57,  // 29: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
+	59,  // 30: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
+	63,  // 31: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
+	65,  // 32: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
+	66,  // 33: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
+	67,  // 34: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
+	68,  // 35: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
+	75,  // 36: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
+	77,  // 37: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
+	79,  // 38: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
+	80,  // 39: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
+	81,  // 40: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
+	55,  // 41: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
+	33,  // 42: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
+	34,  // 43: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
+	35,  // 44: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
+	36,  // 45: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
+	37,  // 46: cairn.v1.Command.note:type_name -> cairn.v1.Note
+	38,  // 47: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
+	40,  // 48: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
+	41,  // 49: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
+	42,  // 50: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
+	43,  // 51: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
+	46,  // 52: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
+	51,  // 53: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
+	52,  // 54: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
+	45,  // 55: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
+	73,  // 56: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
+	74,  // 57: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
+	71,  // 58: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
+	134, // 59: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	135, // 60: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	136, // 61: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	137, // 62: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	138, // 63: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	139, // 64: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	140, // 65: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	141, // 66: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	142, // 67: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	31,  // 68: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
+	32,  // 69: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
+	62,  // 70: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
+	64,  // 71: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
+	70,  // 72: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
+	29,  // 73: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
+	76,  // 74: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
+	30,  // 75: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
+	50,  // 76: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
+	143, // 77: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	144, // 78: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	145, // 79: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	27,  // 80: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
+	28,  // 81: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
+	26,  // 82: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
+	25,  // 83: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
+	47,  // 84: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
+	48,  // 85: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
+	58,  // 86: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
+	146, // 87: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	147, // 88: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	148, // 89: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	149, // 90: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	83,  // 91: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
+	84,  // 92: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
+	85,  // 93: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
+	86,  // 94: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
+	82,  // 95: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
+	150, // 96: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	151, // 97: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	152, // 98: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	21,  // 99: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	61,  // 100: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	39,  // 101: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	153, // 102: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	154, // 103: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	155, // 104: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	44,  // 105: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	123, // 106: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	11,  // 107: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	49,  // 108: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	54,  // 109: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	53,  // 110: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	128, // 111: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	6,   // 112: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	4,   // 113: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	3,   // 114: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	60,  // 115: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	61,  // 116: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	124, // 117: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	11,  // 118: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	63,  // 119: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	69,  // 120: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	6,   // 121: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	127, // 122: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	71,  // 123: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	141, // 124: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	2,   // 125: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	72,  // 126: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	127, // 127: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	127, // 128: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	6,   // 129: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	127, // 130: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	78,  // 131: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	15,  // 132: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	135, // 133: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	156, // 134: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	137, // 135: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	63,  // 136: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	46,  // 137: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	80,  // 138: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	8,   // 139: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	6,   // 140: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	89,  // 141: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	15,  // 142: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	8,   // 143: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	157, // 144: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	158, // 145: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	17,  // 146: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
+	19,  // 147: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
+	92,  // 148: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	93,  // 149: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	94,  // 150: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	159, // 151: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	160, // 152: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	91,  // 153: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	87,  // 154: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	161, // 155: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	162, // 156: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	133, // 157: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	157, // 158: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	8,   // 159: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	6,   // 160: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	102, // 161: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	15,  // 162: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	20,  // 163: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	108, // 164: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	12,  // 165: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	13,  // 166: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	14,  // 167: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	44,  // 168: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	163, // 169: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	99,  // 170: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	164, // 171: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	98,  // 172: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	96,  // 173: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	155, // 174: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	157, // 175: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	165, // 176: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	17,  // 177: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	19,  // 178: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	158, // 179: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	166, // 180: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	167, // 181: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	125, // 182: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	6,   // 183: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	8,   // 184: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	6,   // 185: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	3,   // 186: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	100, // 187: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	4,   // 188: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	101, // 189: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	103, // 190: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	103, // 191: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	100, // 192: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	168, // 193: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	104, // 194: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	133, // 195: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	103, // 196: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	8,   // 197: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	15,  // 198: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	169, // 199: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	155, // 200: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	157, // 201: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	103, // 202: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	133, // 203: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	5,   // 204: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	108, // 205: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	108, // 206: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	109, // 207: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	113, // 208: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	111, // 209: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	108, // 210: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	24,  // 211: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	90,  // 212: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	90,  // 213: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	105, // 214: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	107, // 215: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	110, // 216: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	114, // 217: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	115, // 218: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	170, // 219: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	171, // 220: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	117, // 221: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	88,  // 222: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	95,  // 223: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	97,  // 224: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	106, // 225: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	108, // 226: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	112, // 227: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	116, // 228: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	116, // 229: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	172, // 230: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	173, // 231: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	118, // 232: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	222, // [222:233] is the sub-list for method output_type
+	211, // [211:222] is the sub-list for method input_type
+	211, // [211:211] is the sub-list for extension type_name
+	211, // [211:211] is the sub-list for extension extendee
+	0,   // [0:211] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -11803,13 +12768,13 @@ func file_proto_pb_meta_proto_init() {
 	file_proto_pb_guard_proto_init()
 	file_proto_pb_task_proto_init()
 	file_proto_pb_repository_proto_init()
-	file_proto_pb_meta_proto_msgTypes[14].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[18].OneofWrappers = []any{
 		(*Noticed_SilentHost)(nil),
 		(*Noticed_BackHost)(nil),
 		(*Noticed_PoolPercent)(nil),
 		(*Noticed_AuditEnds)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[17].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[21].OneofWrappers = []any{
 		(*Command_OpenSession)(nil),
 		(*Command_RegisterHost)(nil),
 		(*Command_RegisterStore)(nil),
@@ -11873,14 +12838,19 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_UpdateTask)(nil),
 		(*Command_CancelTask)(nil),
 		(*Command_ResumeTasks)(nil),
+		(*Command_SnapshotVm)(nil),
+		(*Command_DeleteVmSnapshot)(nil),
+		(*Command_RollbackVm)(nil),
+		(*Command_AssembleVm)(nil),
+		(*Command_UndeleteVm)(nil),
 		(*Command_PutRepository)(nil),
 		(*Command_DeleteRepository)(nil),
 		(*Command_SweepRepository)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[31].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[39].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[44].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[77].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[35].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[43].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[48].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[87].OneofWrappers = []any{
 		(*QueryRequest_Volume)(nil),
 		(*QueryRequest_Volumes)(nil),
 		(*QueryRequest_Hosts)(nil),
@@ -11898,11 +12868,13 @@ func file_proto_pb_meta_proto_init() {
 		(*QueryRequest_Place)(nil),
 		(*QueryRequest_Give)(nil),
 		(*QueryRequest_Networks)(nil),
+		(*QueryRequest_VmSnapshots)(nil),
+		(*QueryRequest_DeletedVms)(nil),
 		(*QueryRequest_Tasks)(nil),
 		(*QueryRequest_Repositories)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[87].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[98].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[97].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[108].OneofWrappers = []any{
 		(*Change_Volume)(nil),
 		(*Change_Host)(nil),
 		(*Change_Store)(nil),
@@ -11918,7 +12890,7 @@ func file_proto_pb_meta_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_meta_proto_rawDesc), len(file_proto_pb_meta_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   113,
+			NumMessages:   123,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
