@@ -18,9 +18,11 @@ import (
 	"github.com/cairnstore/cairn/vmhook/machine"
 )
 
+// testContext ends a test that hangs. It does not limit the time: an emulated guest is slower in
+// proportion to the machine's load.
 func testContext(t *testing.T) context.Context {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), 80*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	t.Cleanup(cancel)
 	return ctx
 }
@@ -140,7 +142,7 @@ func TestConsole(t *testing.T) {
 	}
 	// The guest powers off during a command.
 	if _, err := c.Run(ctx, "poweroff -f; sleep 60"); !errors.Is(err, status.Unavailable) {
-		t.Errorf("console of a guest that went away: %v", err)
+		t.Errorf("console of a guest that went away: %v; QEMU: %+v", err, m.Status())
 	}
 	closeConsole(t, c)
 	select {
