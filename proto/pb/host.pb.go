@@ -3923,6 +3923,7 @@ type CutRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	HoldMs        uint32                 `protobuf:"varint,2,opt,name=hold_ms,json=holdMs,proto3" json:"hold_ms,omitempty"`
+	Owner         *string                `protobuf:"bytes,810,opt,name=owner,proto3,oneof" json:"owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3969,6 +3970,13 @@ func (x *CutRequest) GetHoldMs() uint32 {
 		return x.HoldMs
 	}
 	return 0
+}
+
+func (x *CutRequest) GetOwner() string {
+	if x != nil && x.Owner != nil {
+		return *x.Owner
+	}
+	return ""
 }
 
 type CutReply struct {
@@ -5481,11 +5489,13 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\bBadCount\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\x1b\n" +
 	"\tvolume_id\x18\x02 \x01(\x04R\bvolumeId\x12\x16\n" +
-	"\x06blocks\x18\x03 \x01(\x04R\x06blocks\"=\n" +
+	"\x06blocks\x18\x03 \x01(\x04R\x06blocks\"c\n" +
 	"\n" +
 	"CutRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x17\n" +
-	"\ahold_ms\x18\x02 \x01(\rR\x06holdMs\"\x85\x02\n" +
+	"\ahold_ms\x18\x02 \x01(\rR\x06holdMs\x12\x1a\n" +
+	"\x05owner\x18\xaa\x06 \x01(\tH\x00R\x05owner\x88\x01\x01B\b\n" +
+	"\x06_owner\"\x85\x02\n" +
 	"\bCutReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1b\n" +
@@ -5890,6 +5900,7 @@ func file_proto_pb_host_proto_init() {
 	file_proto_pb_nic_proto_init()
 	file_proto_pb_repository_proto_init()
 	file_proto_pb_host_proto_msgTypes[45].OneofWrappers = []any{}
+	file_proto_pb_host_proto_msgTypes[51].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -2605,6 +2605,7 @@ type Command struct {
 	//	*Command_BeginRekey
 	//	*Command_RecordKeys
 	//	*Command_AdoptKey
+	//	*Command_UpdateSnapshot
 	//	*Command_CreateTask
 	//	*Command_UpdateTask
 	//	*Command_CancelTask
@@ -3239,6 +3240,15 @@ func (x *Command) GetAdoptKey() *AdoptKey {
 	return nil
 }
 
+func (x *Command) GetUpdateSnapshot() *UpdateSnapshot {
+	if x != nil {
+		if x, ok := x.Op.(*Command_UpdateSnapshot); ok {
+			return x.UpdateSnapshot
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetCreateTask() *CreateTask {
 	if x != nil {
 		if x, ok := x.Op.(*Command_CreateTask); ok {
@@ -3587,6 +3597,10 @@ type Command_AdoptKey struct {
 	AdoptKey *AdoptKey `protobuf:"bytes,740,opt,name=adopt_key,json=adoptKey,proto3,oneof"`
 }
 
+type Command_UpdateSnapshot struct {
+	UpdateSnapshot *UpdateSnapshot `protobuf:"bytes,810,opt,name=update_snapshot,json=updateSnapshot,proto3,oneof"`
+}
+
 type Command_CreateTask struct {
 	CreateTask *CreateTask `protobuf:"bytes,801,opt,name=create_task,json=createTask,proto3,oneof"`
 }
@@ -3752,6 +3766,8 @@ func (*Command_BeginRekey) isCommand_Op() {}
 func (*Command_RecordKeys) isCommand_Op() {}
 
 func (*Command_AdoptKey) isCommand_Op() {}
+
+func (*Command_UpdateSnapshot) isCommand_Op() {}
 
 func (*Command_CreateTask) isCommand_Op() {}
 
@@ -6127,6 +6143,7 @@ type CreateVolume struct {
 	Thick         bool                   `protobuf:"varint,42,opt,name=thick,proto3" json:"thick,omitempty"` // reserves space for the whole volume
 	Qos           *Qos                   `protobuf:"bytes,43,opt,name=qos,proto3" json:"qos,omitempty"`
 	WrappedBy     string                 `protobuf:"bytes,230,opt,name=wrapped_by,json=wrappedBy,proto3" json:"wrapped_by,omitempty"` // encrypts the volume under this key; "" follows the tenant's policy
+	Oversize      bool                   `protobuf:"varint,810,opt,name=oversize,proto3" json:"oversize,omitempty"`                   // allows a thin volume that is larger than the pool; from state version 7 on
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6229,6 +6246,13 @@ func (x *CreateVolume) GetWrappedBy() string {
 		return x.WrappedBy
 	}
 	return ""
+}
+
+func (x *CreateVolume) GetOversize() bool {
+	if x != nil {
+		return x.Oversize
+	}
+	return false
 }
 
 // CreateVolumes atomically creates volumes that differ only in their names.
@@ -11542,7 +11566,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xf1\"\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xb7#\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -11623,7 +11647,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"beginRekey\x128\n" +
 	"\vrecord_keys\x18\xc7\x05 \x01(\v2\x14.cairn.v1.RecordKeysH\x00R\n" +
 	"recordKeys\x122\n" +
-	"\tadopt_key\x18\xe4\x05 \x01(\v2\x12.cairn.v1.AdoptKeyH\x00R\badoptKey\x128\n" +
+	"\tadopt_key\x18\xe4\x05 \x01(\v2\x12.cairn.v1.AdoptKeyH\x00R\badoptKey\x12D\n" +
+	"\x0fupdate_snapshot\x18\xaa\x06 \x01(\v2\x18.cairn.v1.UpdateSnapshotH\x00R\x0eupdateSnapshot\x128\n" +
 	"\vcreate_task\x18\xa1\x06 \x01(\v2\x14.cairn.v1.CreateTaskH\x00R\n" +
 	"createTask\x128\n" +
 	"\vupdate_task\x18\xa2\x06 \x01(\v2\x14.cairn.v1.UpdateTaskH\x00R\n" +
@@ -11828,7 +11853,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x03lsn\x18\x03 \x01(\x04R\x03lsn\"7\n" +
 	"\n" +
 	"MarkStores\x12)\n" +
-	"\x05marks\x18\x01 \x03(\v2\x13.cairn.v1.StoreMarkR\x05marks\"\xf4\x02\n" +
+	"\x05marks\x18\x01 \x03(\v2\x13.cairn.v1.StoreMarkR\x05marks\"\x91\x03\n" +
 	"\fCreateVolume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
@@ -11842,7 +11867,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05thick\x18* \x01(\bR\x05thick\x12\x1f\n" +
 	"\x03qos\x18+ \x01(\v2\r.cairn.v1.QosR\x03qos\x12\x1e\n" +
 	"\n" +
-	"wrapped_by\x18\xe6\x01 \x01(\tR\twrappedBy\x1a7\n" +
+	"wrapped_by\x18\xe6\x01 \x01(\tR\twrappedBy\x12\x1b\n" +
+	"\boversize\x18\xaa\x06 \x01(\bR\boversize\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"Q\n" +
@@ -12486,34 +12512,35 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*ChangeTrust)(nil),       // 143: cairn.v1.ChangeTrust
 	(*PutNetwork)(nil),        // 144: cairn.v1.PutNetwork
 	(*DeleteNetwork)(nil),     // 145: cairn.v1.DeleteNetwork
-	(*CreateTask)(nil),        // 146: cairn.v1.CreateTask
-	(*UpdateTask)(nil),        // 147: cairn.v1.UpdateTask
-	(*CancelTask)(nil),        // 148: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),       // 149: cairn.v1.ResumeTasks
-	(*PutRepository)(nil),     // 150: cairn.v1.PutRepository
-	(*DeleteRepository)(nil),  // 151: cairn.v1.DeleteRepository
-	(*SweepRepository)(nil),   // 152: cairn.v1.SweepRepository
-	(*Join)(nil),              // 153: cairn.v1.Join
-	(*KeyChange)(nil),         // 154: cairn.v1.KeyChange
-	(*Trust)(nil),             // 155: cairn.v1.Trust
-	(*Cut)(nil),               // 156: cairn.v1.Cut
-	(*Grant)(nil),             // 157: cairn.v1.Grant
-	(*Task)(nil),              // 158: cairn.v1.Task
-	(*LayersOf)(nil),          // 159: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),     // 160: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),         // 161: cairn.v1.TaskQuery
-	(*RepositoryQuery)(nil),   // 162: cairn.v1.RepositoryQuery
-	(*VolumeLayers)(nil),      // 163: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),       // 164: cairn.v1.PlaceAnswer
-	(*Network)(nil),           // 165: cairn.v1.Network
-	(*Repository)(nil),        // 166: cairn.v1.Repository
-	(*Witnesses)(nil),         // 167: cairn.v1.Witnesses
-	(*VolumeHeat)(nil),        // 168: cairn.v1.VolumeHeat
-	(*VolumeWishes)(nil),      // 169: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),       // 170: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),  // 171: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),         // 172: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),    // 173: cairn.v1.ChangeKeyReply
+	(*UpdateSnapshot)(nil),    // 146: cairn.v1.UpdateSnapshot
+	(*CreateTask)(nil),        // 147: cairn.v1.CreateTask
+	(*UpdateTask)(nil),        // 148: cairn.v1.UpdateTask
+	(*CancelTask)(nil),        // 149: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),       // 150: cairn.v1.ResumeTasks
+	(*PutRepository)(nil),     // 151: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),  // 152: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),   // 153: cairn.v1.SweepRepository
+	(*Join)(nil),              // 154: cairn.v1.Join
+	(*KeyChange)(nil),         // 155: cairn.v1.KeyChange
+	(*Trust)(nil),             // 156: cairn.v1.Trust
+	(*Cut)(nil),               // 157: cairn.v1.Cut
+	(*Grant)(nil),             // 158: cairn.v1.Grant
+	(*Task)(nil),              // 159: cairn.v1.Task
+	(*LayersOf)(nil),          // 160: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),     // 161: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),         // 162: cairn.v1.TaskQuery
+	(*RepositoryQuery)(nil),   // 163: cairn.v1.RepositoryQuery
+	(*VolumeLayers)(nil),      // 164: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),       // 165: cairn.v1.PlaceAnswer
+	(*Network)(nil),           // 166: cairn.v1.Network
+	(*Repository)(nil),        // 167: cairn.v1.Repository
+	(*Witnesses)(nil),         // 168: cairn.v1.Witnesses
+	(*VolumeHeat)(nil),        // 169: cairn.v1.VolumeHeat
+	(*VolumeWishes)(nil),      // 170: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),       // 171: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),  // 172: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),         // 173: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),    // 174: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
 	119, // 0: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
@@ -12603,157 +12630,158 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	47,  // 84: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
 	48,  // 85: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
 	58,  // 86: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	146, // 87: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	147, // 88: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	148, // 89: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	149, // 90: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	83,  // 91: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
-	84,  // 92: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
-	85,  // 93: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
-	86,  // 94: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
-	82,  // 95: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
-	150, // 96: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	151, // 97: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	152, // 98: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	21,  // 99: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	61,  // 100: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	39,  // 101: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	153, // 102: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	154, // 103: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	155, // 104: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	44,  // 105: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	123, // 106: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	11,  // 107: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	49,  // 108: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	54,  // 109: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	53,  // 110: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	128, // 111: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	6,   // 112: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	4,   // 113: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	3,   // 114: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	60,  // 115: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	61,  // 116: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	124, // 117: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	11,  // 118: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	63,  // 119: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	69,  // 120: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	6,   // 121: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	127, // 122: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	71,  // 123: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	141, // 124: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	2,   // 125: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	72,  // 126: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	127, // 127: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	127, // 128: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	6,   // 129: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	127, // 130: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	78,  // 131: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	15,  // 132: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	135, // 133: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	156, // 134: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	137, // 135: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	63,  // 136: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	46,  // 137: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	80,  // 138: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
-	8,   // 139: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	6,   // 140: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	89,  // 141: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	15,  // 142: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	8,   // 143: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	157, // 144: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	158, // 145: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	17,  // 146: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
-	19,  // 147: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	92,  // 148: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	93,  // 149: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	94,  // 150: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	159, // 151: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	160, // 152: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	91,  // 153: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	87,  // 154: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	161, // 155: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	162, // 156: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	133, // 157: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	157, // 158: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	8,   // 159: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	6,   // 160: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	102, // 161: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	15,  // 162: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	20,  // 163: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	108, // 164: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	12,  // 165: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	13,  // 166: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	14,  // 167: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	44,  // 168: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	163, // 169: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	99,  // 170: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	164, // 171: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	98,  // 172: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	96,  // 173: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	155, // 174: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	157, // 175: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	165, // 176: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	17,  // 177: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
-	19,  // 178: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	158, // 179: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	166, // 180: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	167, // 181: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	125, // 182: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	6,   // 183: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	8,   // 184: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	6,   // 185: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	3,   // 186: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	100, // 187: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	4,   // 188: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	101, // 189: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	103, // 190: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	103, // 191: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	100, // 192: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	168, // 193: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	104, // 194: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	133, // 195: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	103, // 196: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	8,   // 197: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	15,  // 198: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	169, // 199: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	155, // 200: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	157, // 201: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	103, // 202: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	133, // 203: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	5,   // 204: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	108, // 205: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	108, // 206: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	109, // 207: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	113, // 208: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	111, // 209: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	108, // 210: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	24,  // 211: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	90,  // 212: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	90,  // 213: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	105, // 214: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	107, // 215: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	110, // 216: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	114, // 217: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	115, // 218: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	170, // 219: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	171, // 220: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	117, // 221: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	88,  // 222: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	95,  // 223: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	97,  // 224: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	106, // 225: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	108, // 226: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	112, // 227: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	116, // 228: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	116, // 229: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	172, // 230: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	173, // 231: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	118, // 232: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	222, // [222:233] is the sub-list for method output_type
-	211, // [211:222] is the sub-list for method input_type
-	211, // [211:211] is the sub-list for extension type_name
-	211, // [211:211] is the sub-list for extension extendee
-	0,   // [0:211] is the sub-list for field type_name
+	146, // 87: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
+	147, // 88: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	148, // 89: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	149, // 90: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	150, // 91: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	83,  // 92: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
+	84,  // 93: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
+	85,  // 94: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
+	86,  // 95: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
+	82,  // 96: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
+	151, // 97: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	152, // 98: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	153, // 99: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	21,  // 100: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	61,  // 101: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	39,  // 102: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	154, // 103: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	155, // 104: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	156, // 105: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	44,  // 106: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	123, // 107: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	11,  // 108: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	49,  // 109: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	54,  // 110: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	53,  // 111: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	128, // 112: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	6,   // 113: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	4,   // 114: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	3,   // 115: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	60,  // 116: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	61,  // 117: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	124, // 118: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	11,  // 119: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	63,  // 120: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	69,  // 121: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	6,   // 122: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	127, // 123: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	71,  // 124: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	141, // 125: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	2,   // 126: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	72,  // 127: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	127, // 128: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	127, // 129: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	6,   // 130: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	127, // 131: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	78,  // 132: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	15,  // 133: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	135, // 134: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	157, // 135: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	137, // 136: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	63,  // 137: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	46,  // 138: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	80,  // 139: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	8,   // 140: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	6,   // 141: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	89,  // 142: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	15,  // 143: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	8,   // 144: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	158, // 145: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	159, // 146: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	17,  // 147: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
+	19,  // 148: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
+	92,  // 149: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	93,  // 150: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	94,  // 151: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	160, // 152: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	161, // 153: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	91,  // 154: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	87,  // 155: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	162, // 156: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	163, // 157: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	133, // 158: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	158, // 159: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	8,   // 160: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	6,   // 161: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	102, // 162: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	15,  // 163: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	20,  // 164: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	108, // 165: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	12,  // 166: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	13,  // 167: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	14,  // 168: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	44,  // 169: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	164, // 170: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	99,  // 171: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	165, // 172: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	98,  // 173: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	96,  // 174: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	156, // 175: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	158, // 176: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	166, // 177: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	17,  // 178: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	19,  // 179: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	159, // 180: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	167, // 181: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	168, // 182: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	125, // 183: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	6,   // 184: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	8,   // 185: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	6,   // 186: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	3,   // 187: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	100, // 188: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	4,   // 189: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	101, // 190: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	103, // 191: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	103, // 192: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	100, // 193: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	169, // 194: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	104, // 195: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	133, // 196: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	103, // 197: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	8,   // 198: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	15,  // 199: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	170, // 200: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	156, // 201: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	158, // 202: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	103, // 203: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	133, // 204: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	5,   // 205: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	108, // 206: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	108, // 207: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	109, // 208: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	113, // 209: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	111, // 210: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	108, // 211: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	24,  // 212: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	90,  // 213: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	90,  // 214: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	105, // 215: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	107, // 216: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	110, // 217: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	114, // 218: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	115, // 219: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	171, // 220: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	172, // 221: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	117, // 222: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	88,  // 223: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	95,  // 224: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	97,  // 225: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	106, // 226: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	108, // 227: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	112, // 228: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	116, // 229: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	116, // 230: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	173, // 231: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	174, // 232: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	118, // 233: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	223, // [223:234] is the sub-list for method output_type
+	212, // [212:223] is the sub-list for method input_type
+	212, // [212:212] is the sub-list for extension type_name
+	212, // [212:212] is the sub-list for extension extendee
+	0,   // [0:212] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -12834,6 +12862,7 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_BeginRekey)(nil),
 		(*Command_RecordKeys)(nil),
 		(*Command_AdoptKey)(nil),
+		(*Command_UpdateSnapshot)(nil),
 		(*Command_CreateTask)(nil),
 		(*Command_UpdateTask)(nil),
 		(*Command_CancelTask)(nil),

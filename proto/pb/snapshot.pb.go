@@ -90,7 +90,7 @@ type Layer struct {
 	SizeBytes     uint64                 `protobuf:"varint,7,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"` // of the volume when the snapshot was taken
 	Keys          []string               `protobuf:"bytes,710,rep,name=keys,proto3" json:"keys,omitempty"`                           // that wrap the header as this layer shows it; empty: it has none, or see Volume.keys_unverified
 	OverCut       bool                   `protobuf:"varint,150,opt,name=over_cut,json=overCut,proto3" json:"over_cut,omitempty"`     // a snapshot taken while a shrink could be undone; it holds the cut-off data beyond size_bytes
-	Owner         string                 `protobuf:"bytes,800,opt,name=owner,proto3" json:"owner,omitempty"`                         // of a snapshot: "backup", "task:ID" or "policy:NAME"; "" for a user's
+	Owner         string                 `protobuf:"bytes,800,opt,name=owner,proto3" json:"owner,omitempty"`                         // of a snapshot: "backup", "clone", "task:ID" or "policy:NAME"; "" for a user's
 	Holds         []string               `protobuf:"bytes,801,rep,name=holds,proto3" json:"holds,omitempty"`                         // owners that need the snapshot, which cannot be deleted meanwhile
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -271,7 +271,8 @@ type PrepareSnapshot struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	VolumeId      uint64                 `protobuf:"varint,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
 	Epoch         uint32                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	Current       uint32                 `protobuf:"varint,3,opt,name=current,proto3" json:"current,omitempty"` // the layer the epoch's writer writes to
+	Current       uint32                 `protobuf:"varint,3,opt,name=current,proto3" json:"current,omitempty"`    // the layer the epoch's writer writes to
+	Owner         *string                `protobuf:"bytes,810,opt,name=owner,proto3,oneof" json:"owner,omitempty"` // of the intended snapshot, so that one beyond the limit is refused early
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -325,6 +326,13 @@ func (x *PrepareSnapshot) GetCurrent() uint32 {
 		return x.Current
 	}
 	return 0
+}
+
+func (x *PrepareSnapshot) GetOwner() string {
+	if x != nil && x.Owner != nil {
+		return *x.Owner
+	}
+	return ""
 }
 
 // ReplicaMark is the position in a store's log up to which the store has confirmed durability to a
@@ -465,6 +473,7 @@ type NameSnapshots struct {
 	Cuts          []*Cut                 `protobuf:"bytes,2,rep,name=cuts,proto3" json:"cuts,omitempty"`
 	GiveUp        bool                   `protobuf:"varint,3,opt,name=give_up,json=giveUp,proto3" json:"give_up,omitempty"` // instead: discard the cuts
 	Owner         string                 `protobuf:"bytes,800,opt,name=owner,proto3" json:"owner,omitempty"`                // as in Layer; from state version 7 on
+	Holds         []string               `protobuf:"bytes,810,rep,name=holds,proto3" json:"holds,omitempty"`                // likewise
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -527,6 +536,91 @@ func (x *NameSnapshots) GetOwner() string {
 	return ""
 }
 
+func (x *NameSnapshots) GetHolds() []string {
+	if x != nil {
+		return x.Holds
+	}
+	return nil
+}
+
+// UpdateSnapshot changes the owner and the holds of a snapshot; from state version 7 on. It is
+// idempotent.
+type UpdateSnapshot struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Owner         *string                `protobuf:"bytes,3,opt,name=owner,proto3,oneof" json:"owner,omitempty"` // the new owner
+	Hold          string                 `protobuf:"bytes,4,opt,name=hold,proto3" json:"hold,omitempty"`         // a holder to add
+	Release       string                 `protobuf:"bytes,5,opt,name=release,proto3" json:"release,omitempty"`   // a holder to remove
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateSnapshot) Reset() {
+	*x = UpdateSnapshot{}
+	mi := &file_proto_pb_snapshot_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateSnapshot) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateSnapshot) ProtoMessage() {}
+
+func (x *UpdateSnapshot) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_snapshot_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateSnapshot.ProtoReflect.Descriptor instead.
+func (*UpdateSnapshot) Descriptor() ([]byte, []int) {
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *UpdateSnapshot) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+func (x *UpdateSnapshot) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *UpdateSnapshot) GetOwner() string {
+	if x != nil && x.Owner != nil {
+		return *x.Owner
+	}
+	return ""
+}
+
+func (x *UpdateSnapshot) GetHold() string {
+	if x != nil {
+		return x.Hold
+	}
+	return ""
+}
+
+func (x *UpdateSnapshot) GetRelease() string {
+	if x != nil {
+		return x.Release
+	}
+	return ""
+}
+
 type DeleteSnapshot struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
@@ -537,7 +631,7 @@ type DeleteSnapshot struct {
 
 func (x *DeleteSnapshot) Reset() {
 	*x = DeleteSnapshot{}
-	mi := &file_proto_pb_snapshot_proto_msgTypes[6]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -549,7 +643,7 @@ func (x *DeleteSnapshot) String() string {
 func (*DeleteSnapshot) ProtoMessage() {}
 
 func (x *DeleteSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_snapshot_proto_msgTypes[6]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -562,7 +656,7 @@ func (x *DeleteSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshot.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshot) Descriptor() ([]byte, []int) {
-	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{6}
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DeleteSnapshot) GetVolume() string {
@@ -593,7 +687,7 @@ type CloneVolume struct {
 
 func (x *CloneVolume) Reset() {
 	*x = CloneVolume{}
-	mi := &file_proto_pb_snapshot_proto_msgTypes[7]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -605,7 +699,7 @@ func (x *CloneVolume) String() string {
 func (*CloneVolume) ProtoMessage() {}
 
 func (x *CloneVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_snapshot_proto_msgTypes[7]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -618,7 +712,7 @@ func (x *CloneVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneVolume.ProtoReflect.Descriptor instead.
 func (*CloneVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{7}
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *CloneVolume) GetVolume() string {
@@ -668,7 +762,7 @@ type RollbackVolume struct {
 
 func (x *RollbackVolume) Reset() {
 	*x = RollbackVolume{}
-	mi := &file_proto_pb_snapshot_proto_msgTypes[8]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -680,7 +774,7 @@ func (x *RollbackVolume) String() string {
 func (*RollbackVolume) ProtoMessage() {}
 
 func (x *RollbackVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_snapshot_proto_msgTypes[8]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -693,7 +787,7 @@ func (x *RollbackVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackVolume.ProtoReflect.Descriptor instead.
 func (*RollbackVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{8}
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *RollbackVolume) GetVolume() string {
@@ -721,7 +815,7 @@ type FlattenVolume struct {
 
 func (x *FlattenVolume) Reset() {
 	*x = FlattenVolume{}
-	mi := &file_proto_pb_snapshot_proto_msgTypes[9]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -733,7 +827,7 @@ func (x *FlattenVolume) String() string {
 func (*FlattenVolume) ProtoMessage() {}
 
 func (x *FlattenVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_snapshot_proto_msgTypes[9]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -746,7 +840,7 @@ func (x *FlattenVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlattenVolume.ProtoReflect.Descriptor instead.
 func (*FlattenVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{9}
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *FlattenVolume) GetVolumeId() uint64 {
@@ -778,7 +872,7 @@ type PruneLayer struct {
 
 func (x *PruneLayer) Reset() {
 	*x = PruneLayer{}
-	mi := &file_proto_pb_snapshot_proto_msgTypes[10]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -790,7 +884,7 @@ func (x *PruneLayer) String() string {
 func (*PruneLayer) ProtoMessage() {}
 
 func (x *PruneLayer) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_snapshot_proto_msgTypes[10]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -803,7 +897,7 @@ func (x *PruneLayer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PruneLayer.ProtoReflect.Descriptor instead.
 func (*PruneLayer) Descriptor() ([]byte, []int) {
-	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{10}
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *PruneLayer) GetVolumeId() uint64 {
@@ -854,7 +948,7 @@ type VolumeLayers struct {
 
 func (x *VolumeLayers) Reset() {
 	*x = VolumeLayers{}
-	mi := &file_proto_pb_snapshot_proto_msgTypes[11]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -866,7 +960,7 @@ func (x *VolumeLayers) String() string {
 func (*VolumeLayers) ProtoMessage() {}
 
 func (x *VolumeLayers) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_snapshot_proto_msgTypes[11]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -879,7 +973,7 @@ func (x *VolumeLayers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeLayers.ProtoReflect.Descriptor instead.
 func (*VolumeLayers) Descriptor() ([]byte, []int) {
-	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{11}
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *VolumeLayers) GetVolumeId() uint64 {
@@ -915,7 +1009,7 @@ type LayerRef struct {
 
 func (x *LayerRef) Reset() {
 	*x = LayerRef{}
-	mi := &file_proto_pb_snapshot_proto_msgTypes[12]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -927,7 +1021,7 @@ func (x *LayerRef) String() string {
 func (*LayerRef) ProtoMessage() {}
 
 func (x *LayerRef) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_snapshot_proto_msgTypes[12]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -940,7 +1034,7 @@ func (x *LayerRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LayerRef.ProtoReflect.Descriptor instead.
 func (*LayerRef) Descriptor() ([]byte, []int) {
-	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{12}
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *LayerRef) GetId() uint32 {
@@ -980,7 +1074,7 @@ type LayersOf struct {
 
 func (x *LayersOf) Reset() {
 	*x = LayersOf{}
-	mi := &file_proto_pb_snapshot_proto_msgTypes[13]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -992,7 +1086,7 @@ func (x *LayersOf) String() string {
 func (*LayersOf) ProtoMessage() {}
 
 func (x *LayersOf) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_snapshot_proto_msgTypes[13]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1005,7 +1099,7 @@ func (x *LayersOf) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LayersOf.ProtoReflect.Descriptor instead.
 func (*LayersOf) Descriptor() ([]byte, []int) {
-	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{13}
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *LayersOf) GetVolumeIds() []uint64 {
@@ -1038,11 +1132,13 @@ const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05layer\x18\x02 \x01(\rR\x05layer\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\"^\n" +
+	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\"\x84\x01\n" +
 	"\x0fPrepareSnapshot\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x18\n" +
-	"\acurrent\x18\x03 \x01(\rR\acurrent\"G\n" +
+	"\acurrent\x18\x03 \x01(\rR\acurrent\x12\x1a\n" +
+	"\x05owner\x18\xaa\x06 \x01(\tH\x00R\x05owner\x88\x01\x01B\b\n" +
+	"\x06_owner\"G\n" +
 	"\vReplicaMark\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\x10\n" +
 	"\x03run\x18\x02 \x01(\x04R\x03run\x12\x10\n" +
@@ -1052,12 +1148,20 @@ const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\x05layer\x18\x02 \x01(\rR\x05layer\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x12,\n" +
-	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkR\x05marks\"v\n" +
+	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkR\x05marks\"\x8d\x01\n" +
 	"\rNameSnapshots\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
 	"\x04cuts\x18\x02 \x03(\v2\r.cairn.v1.CutR\x04cuts\x12\x17\n" +
 	"\agive_up\x18\x03 \x01(\bR\x06giveUp\x12\x15\n" +
-	"\x05owner\x18\xa0\x06 \x01(\tR\x05owner\"<\n" +
+	"\x05owner\x18\xa0\x06 \x01(\tR\x05owner\x12\x15\n" +
+	"\x05holds\x18\xaa\x06 \x03(\tR\x05holds\"\x8f\x01\n" +
+	"\x0eUpdateSnapshot\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x19\n" +
+	"\x05owner\x18\x03 \x01(\tH\x00R\x05owner\x88\x01\x01\x12\x12\n" +
+	"\x04hold\x18\x04 \x01(\tR\x04hold\x12\x18\n" +
+	"\arelease\x18\x05 \x01(\tR\areleaseB\b\n" +
+	"\x06_owner\"<\n" +
 	"\x0eDeleteSnapshot\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"\x9c\x01\n" +
@@ -1114,7 +1218,7 @@ func file_proto_pb_snapshot_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_snapshot_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_proto_pb_snapshot_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_proto_pb_snapshot_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_proto_pb_snapshot_proto_goTypes = []any{
 	(LayerState)(0),         // 0: cairn.v1.LayerState
 	(*Layer)(nil),           // 1: cairn.v1.Layer
@@ -1123,21 +1227,22 @@ var file_proto_pb_snapshot_proto_goTypes = []any{
 	(*ReplicaMark)(nil),     // 4: cairn.v1.ReplicaMark
 	(*Cut)(nil),             // 5: cairn.v1.Cut
 	(*NameSnapshots)(nil),   // 6: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),  // 7: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),     // 8: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),  // 9: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),   // 10: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),      // 11: cairn.v1.PruneLayer
-	(*VolumeLayers)(nil),    // 12: cairn.v1.VolumeLayers
-	(*LayerRef)(nil),        // 13: cairn.v1.LayerRef
-	(*LayersOf)(nil),        // 14: cairn.v1.LayersOf
+	(*UpdateSnapshot)(nil),  // 7: cairn.v1.UpdateSnapshot
+	(*DeleteSnapshot)(nil),  // 8: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),     // 9: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),  // 10: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),   // 11: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),      // 12: cairn.v1.PruneLayer
+	(*VolumeLayers)(nil),    // 13: cairn.v1.VolumeLayers
+	(*LayerRef)(nil),        // 14: cairn.v1.LayerRef
+	(*LayersOf)(nil),        // 15: cairn.v1.LayersOf
 }
 var file_proto_pb_snapshot_proto_depIdxs = []int32{
 	0,  // 0: cairn.v1.Layer.state:type_name -> cairn.v1.LayerState
 	4,  // 1: cairn.v1.Cut.marks:type_name -> cairn.v1.ReplicaMark
 	5,  // 2: cairn.v1.NameSnapshots.cuts:type_name -> cairn.v1.Cut
 	4,  // 3: cairn.v1.PruneLayer.marks:type_name -> cairn.v1.ReplicaMark
-	13, // 4: cairn.v1.VolumeLayers.layers:type_name -> cairn.v1.LayerRef
+	14, // 4: cairn.v1.VolumeLayers.layers:type_name -> cairn.v1.LayerRef
 	5,  // [5:5] is the sub-list for method output_type
 	5,  // [5:5] is the sub-list for method input_type
 	5,  // [5:5] is the sub-list for extension type_name
@@ -1150,14 +1255,16 @@ func file_proto_pb_snapshot_proto_init() {
 	if File_proto_pb_snapshot_proto != nil {
 		return
 	}
-	file_proto_pb_snapshot_proto_msgTypes[7].OneofWrappers = []any{}
+	file_proto_pb_snapshot_proto_msgTypes[2].OneofWrappers = []any{}
+	file_proto_pb_snapshot_proto_msgTypes[6].OneofWrappers = []any{}
+	file_proto_pb_snapshot_proto_msgTypes[8].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_snapshot_proto_rawDesc), len(file_proto_pb_snapshot_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   14,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
