@@ -14,6 +14,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/cairnstore/cairn/chunk/vault"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -29,7 +30,13 @@ type Session struct {
 	Say   func(format string, args ...any) // reports to the user what was done or is being waited for
 	// Progress starts a progress display for total bytes.
 	Progress func(what string, total int64) Progress
+	// TaskOptions applies to operations that run as tasks.
+	TaskOptions TaskOptions
+	// Vault holds the encryption keys of the host on which the session runs; nil elsewhere.
+	Vault *vault.Vault
 
+	run    *TaskRun          // the attempt that this session acts for; nil outside a worker
+	host   string            // the host of that worker
 	silent map[string]string // hosts that timed out on a VM status call, and the state to show for their VMs
 }
 

@@ -34,7 +34,8 @@ const GiveUp = 4500 * time.Millisecond
 type Cluster struct {
 	Dir, Meta string
 
-	login *admin.Login // used by the last session; nil if none
+	login  *admin.Login // used by the last session; nil if none
+	detach bool         // the flag that AsTask adds
 }
 
 // LocalDir returns the directory of the local cluster.
@@ -148,6 +149,7 @@ func (c *Cluster) With(ctx context.Context, wait time.Duration, f func(ctx conte
 		}
 		err = errors.Join(err, s.Meta.Close())
 	}()
+	s.TaskOptions.Detach = c.detach
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	return f(ctx, s)

@@ -23,6 +23,14 @@ func (o *Flag) On(c *cobra.Command) *cobra.Command {
 	return c
 }
 
+// Of returns the value of the flag of c. A command without the flag prints tables.
+func Of(c *cobra.Command) *Flag {
+	if f := c.Flags().Lookup("output"); f != nil {
+		return &Flag{f.Value.String()}
+	}
+	return &Flag{}
+}
+
 // JSON reports whether the user requested JSON.
 func (o *Flag) JSON() bool { return o.format == "json" }
 

@@ -1,0 +1,54 @@
+// This file defines the JSON form of a task.
+
+package admin
+
+import (
+	"encoding/json"
+	"strings"
+	"time"
+
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// TaskView is the JSON form of a task.
+type TaskView struct {
+	ID         uint64          `json:"id"`
+	Kind       string          `json:"kind"`
+	What       string          `json:"what"`
+	State      string          `json:"state"`            // queued, running, waiting, paused, done, failed, cancelled
+	Reason     string          `json:"reason,omitempty"` // why it does not run, or has failed
+	Who        string          `json:"who"`              // its creator; "" for a policy
+	Policy     string          `json:"policy,omitempty"`
+	Tenant     string          `json:"tenant,omitempty"`
+	Host       string          `json:"host,omitempty"`
+	Attempt    uint32          `json:"attempt"`
+	Step       string          `json:"step,omitempty"`
+	DoneBytes  uint64          `json:"doneBytes"`
+	TotalBytes uint64          `json:"totalBytes"` // 0 if unknown
+	Began      time.Time       `json:"began"`
+	TookMs     int64           `json:"tookMs"` // so far, if it has not ended
+	Log        []string        `json:"log"`
+	Result     json.RawMessage `json:"result,omitempty"`
+}
+
+// ViewTask returns the JSON form of a task.
+func ViewTask(t *pb.Task) TaskView {
+	p := t.GetProgress()
+	v := TaskView{ID: t.Id, Kind: t.Kind, What: t.Summary, State: taskState(t), Reason: t.Reason, Who: t.Creator, Policy: t.Policy, Tenant: t.Tenant,
+		Host: t.Host, Attempt: t.Attempt, Step: p.GetStep(), DoneBytes: p.GetDoneBytes(), TotalBytes: p.GetTotalBytes(),
+		Began: time.Unix(0, t.CreatedUnixNs), Log: append([]string{}, t.Log...)}
+	end := time.Now()
+	if TaskEnded(t) {
+		end = time.Unix(0, t.EndedUnixNs)
+	}
+	v.TookMs = max(0, end.Sub(v.Began).Milliseconds())
+	if json.Valid(t.Result) && string(t.Result) != "null" {
+		v.Result = t.Result
+	}
+	return v
+}
+
+// taskState returns the word for a task's state.
+func taskState(t *pb.Task) string {
+	return strings.ToLower(strings.TrimPrefix(t.State.String(), "TASK_STATE_"))
+}

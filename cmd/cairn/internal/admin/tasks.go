@@ -1,0 +1,327 @@
+// This file starts tasks, waits for them, and lists, cancels and resumes them.
+
+package admin
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// TaskService starts, follows and cancels tasks: long operations that the cluster runs, and that
+// survive the terminal, a host and the metadata leader.
+type TaskService struct{ *Session }
+
+// Tasks returns the session's TaskService.
+func (s *Session) Tasks() TaskService { return TaskService{s} }
+
+// TaskOptions says how a session treats the tasks that its operations start. By default an
+// operation waits for its task, and cancels it if the operation's context is cancelled.
+type TaskOptions struct {
+	Detach  bool           // do not wait: the operation returns a *Detached error
+	Keep    bool           // a cancelled context only ends the wait
+	Started func(*pb.Task) // called when a task has been started or joined; may be nil
+}
+
+// Detached is the error of an operation that has started its task and was told not to wait.
+type Detached struct{ Task *pb.Task }
+
+func (d *Detached) Error() string { return fmt.Sprintf("task %d runs in the cluster", d.Task.Id) }
+
+// TaskSpec describes a task to start.
+type TaskSpec struct {
+	Kind      string // a key of taskKinds
+	Arguments any    // encoded as JSON; it should name volumes by id
+	Summary   string // one line for listings, such as "flatten volume db"
+	Scope     *pb.TaskScope
+	Tenant    string // whose users may see and cancel it
+	// Join makes an unfinished task of the same kind with the same arguments stand in for a new one,
+	// so that repeating an interrupted command continues it.
+	Join bool
+}
+
+// The state of an awaited task is polled at intervals that grow from the first to the second.
+const (
+	taskPollMin = 20 * time.Millisecond
+	taskPollMax = 500 * time.Millisecond
+)
+
+// Run starts a task, waits for it, and decodes its result into result, which may be nil. If the
+// cluster cannot run tasks yet, or the caller is a task itself, the steps run in this process.
+func (s TaskService) Run(ctx context.Context, spec TaskSpec, result any) error {
+	if s.run != nil {
+		return s.RunHere(ctx, spec, result, "a task cannot start another")
+	}
+	t, err := s.Start(ctx, spec)
+	if status.Of(err) == status.Unsupported {
+		return s.RunHere(ctx, spec, result, "this cluster cannot run tasks until all its machines are upgraded")
+	}
+	if err != nil {
+		return err
+	}
+	return s.Follow(ctx, t, result)
+}
+
+// Here returns a run for steps that must stay in this process, for example because they read a
+// local file. If the session is not to wait, it fails with the reason why.
+func (s TaskService) Here(why string) (*TaskRun, error) {
+	if s.TaskOptions.Detach {
+		return nil, status.Errorf(status.Invalid, "--detach is not possible, because %s: run the command without it", why)
+	}
+	return newTaskRun(s.Session, &pb.Task{}), nil
+}
+
+// RunHere is like Run, but runs the steps in this process. why is as for Here.
+func (s TaskService) RunHere(ctx context.Context, spec TaskSpec, result any, why string) error {
+	r, err := s.Here(why)
+	if err == nil {
+		r.task, err = spec.row()
+	}
+	if err != nil {
+		return err
+	}
+	out, err := r.runKind(ctx, taskKinds())
+	if err != nil || result == nil {
+		return err
+	}
+	data, err := json.Marshal(out)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(data, result)
+}
+
+func (spec TaskSpec) row() (*pb.Task, error) {
+	args, err := json.Marshal(spec.Arguments)
+	return &pb.Task{Kind: spec.Kind, Arguments: args, Summary: spec.Summary, Scope: spec.Scope, Tenant: spec.Tenant}, err
+}
+
+// Start queues a task, or joins one. The error has the kind Unsupported if the cluster cannot run
+// tasks yet.
+func (s TaskService) Start(ctx context.Context, spec TaskSpec) (*pb.Task, error) {
+	row, err := spec.row()
+	if err = cmp.Or(err, ctx.Err()); err != nil {
+		return nil, err
+	}
+	if spec.Join {
+		t, err := s.Unfinished(ctx, func(t *pb.Task) bool { return t.Kind == row.Kind && bytes.Equal(t.Arguments, row.Arguments) })
+		if t != nil {
+			s.Say("task %d is already doing this: %s", t.Id, t.Summary)
+		}
+		if t != nil || err != nil {
+			return t, err
+		}
+	}
+	ctx, cancel := uninterruptible(ctx) // a caller that is interrupted needs the id to cancel the task
+	defer cancel()
+	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_CreateTask{CreateTask: &pb.CreateTask{Task: row}}})
+	if err == nil && res.Task == nil {
+		err = errNoTasks
+	}
+	return res.GetTask(), err
+}
+
+var errNoTasks = status.Errorf(status.Unsupported, "this cluster has no tasks yet: upgrade its metadata nodes")
+
+// Follow treats a task that an operation has started as the session's TaskOptions say.
+func (s TaskService) Follow(ctx context.Context, t *pb.Task, result any) error {
+	if s.TaskOptions.Started != nil {
+		s.TaskOptions.Started(t)
+	}
+	if s.TaskOptions.Detach {
+		return &Detached{t}
+	}
+	w := &taskWatch{s: s.Session, told: t.LogLines}
+	defer w.endBar()
+	ended, err := w.untilEnd(ctx, t.Id)
+	if err != nil && errors.Is(ctx.Err(), context.Canceled) && !s.TaskOptions.Keep {
+		ctx, cancel := uninterruptible(ctx)
+		defer cancel()
+		cerr := s.Cancel(ctx, t.Id)
+		if ended, _ = s.Get(ctx, t.Id); !TaskEnded(ended) && cerr != nil {
+			return fmt.Errorf("the command was interrupted, but task %d goes on; stop it with `cairn task cancel %[1]d`: %w", t.Id, cerr)
+		}
+		if !TaskEnded(ended) || ended.State == pb.TaskState_TASK_STATE_CANCELLED {
+			return status.Errorf(status.Shutdown, "the command was interrupted, and task %d is cancelled", t.Id)
+		}
+		w.relay(ended) // it ended first
+	} else if err != nil {
+		return err
+	}
+	return resultOf(ended, result)
+}
+
+// Wait relays a task's messages and progress until it ends, and returns its last state. The error
+// is the task's own if it has failed. A cancelled ctx does not cancel the task.
+func (s TaskService) Wait(ctx context.Context, id uint64) (*pb.Task, error) {
+	if _, err := s.Get(ctx, id); err != nil {
+		return nil, err
+	}
+	w := &taskWatch{s: s.Session}
+	defer w.endBar()
+	t, err := w.untilEnd(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	return t, resultOf(t, nil)
+}
+
+// resultOf decodes the result of a task that has ended, or returns its error.
+func resultOf(t *pb.Task, result any) error {
+	switch {
+	case t.State == pb.TaskState_TASK_STATE_CANCELLED && t.Reason != "":
+		return status.Errorf(status.Shutdown, "task %d was cancelled: %s", t.Id, t.Reason)
+	case t.State == pb.TaskState_TASK_STATE_CANCELLED:
+		return status.Errorf(status.Shutdown, "task %d was cancelled", t.Id)
+	case t.State != pb.TaskState_TASK_STATE_DONE:
+		return status.New(cmp.Or(status.Kind(t.Status), status.Internal), t.Reason)
+	case result == nil || len(t.Result) == 0:
+		return nil
+	}
+	if err := json.Unmarshal(t.Result, result); err != nil {
+		return fmt.Errorf("task %d succeeded, but its result cannot be read: %w", t.Id, err)
+	}
+	return nil
+}
+
+// TaskEnded reports whether a task is done, has failed or was cancelled.
+func TaskEnded(t *pb.Task) bool {
+	s := t.GetState()
+	return s == pb.TaskState_TASK_STATE_DONE || s == pb.TaskState_TASK_STATE_FAILED || s == pb.TaskState_TASK_STATE_CANCELLED
+}
+
+// taskWatch shows a task's row to the user of a session.
+type taskWatch struct {
+	s      *Session
+	told   uint64 // lines of the log that were shown
+	reason string // the last reason that was shown
+
+	bar   Progress
+	shown *pb.TaskProgress // by bar
+}
+
+// untilEnd polls a task until it has ended. It outlasts any outage of the metadata service.
+func (w *taskWatch) untilEnd(ctx context.Context, id uint64) (*pb.Task, error) {
+	away := false
+	for pause := taskPollMin; ; pause = min(pause+pause/8, taskPollMax) {
+		t, err := w.s.Tasks().Get(ctx, id)
+		switch k := status.Of(err); {
+		case err == nil:
+			away = false
+			if w.relay(t); TaskEnded(t) {
+				return t, nil
+			}
+		case ctx.Err() != nil:
+		case k != status.Unavailable && k != status.Timeout:
+			return nil, fmt.Errorf("cannot follow task %d: %w", id, err)
+		case !away:
+			away = true
+			w.s.Say("still waiting for task %d: %s", id, status.Plain(err))
+		}
+		if err := linux.Sleep(ctx, pause); err != nil {
+			return nil, status.Errorf(status.Of(err), "stopped waiting for task %d, which goes on: follow it with `cairn task wait %[1]d`", id)
+		}
+	}
+}
+
+// relay shows what is new in a task's row.
+func (w *taskWatch) relay(t *pb.Task) {
+	w.showProgress(t)
+	if t.LogLines > w.told {
+		for _, line := range t.Log[len(t.Log)-int(min(t.LogLines-w.told, uint64(len(t.Log)))):] {
+			w.s.Say("%s", line)
+		}
+		w.told = t.LogLines
+	}
+	if t.Reason != "" && t.Reason != w.reason && !TaskEnded(t) && t.State != pb.TaskState_TASK_STATE_RUNNING {
+		w.reason = t.Reason
+		w.s.Say("task %d is %s: %s", t.Id, taskState(t), t.Reason)
+	}
+}
+
+func (w *taskWatch) showProgress(t *pb.Task) {
+	p := t.GetProgress()
+	if p.GetTotalBytes() != w.shown.GetTotalBytes() {
+		w.endBar()
+	}
+	if w.bar == nil {
+		if w.s.Progress == nil || TaskEnded(t) || p.GetDoneBytes() >= p.GetTotalBytes() {
+			return
+		}
+		w.bar, w.shown = w.s.Progress(t.Summary, int64(p.TotalBytes)), &pb.TaskProgress{TotalBytes: p.TotalBytes}
+	}
+	if p.DoneBytes > w.shown.DoneBytes { // a new attempt may fall back a little
+		w.bar.Add(int64(p.DoneBytes - w.shown.DoneBytes))
+		w.shown = p
+	}
+	if p.DoneBytes >= p.TotalBytes {
+		w.endBar()
+	}
+}
+
+// endBar ends the progress display without a summary, which is in the task's log.
+func (w *taskWatch) endBar() {
+	if w.bar != nil {
+		w.bar.Finish(context.Canceled)
+		w.bar = nil
+	}
+}
+
+// Get returns one task.
+func (s TaskService) Get(ctx context.Context, id uint64) (*pb.Task, error) {
+	if id != 0 {
+		tasks, err := s.query(ctx, id)
+		if err != nil {
+			return nil, err
+		}
+		if len(tasks) == 1 {
+			return tasks[0], nil
+		}
+	}
+	return nil, status.Errorf(status.NotFound, "there is no task %d: `cairn task ls` lists them", id)
+}
+
+// List returns the tasks that the caller may see, oldest first.
+func (s TaskService) List(ctx context.Context) ([]*pb.Task, error) {
+	tasks, err := s.query(ctx, 0)
+	slices.SortFunc(tasks, func(a, b *pb.Task) int { return cmp.Compare(a.Id, b.Id) })
+	return tasks, err
+}
+
+func (s TaskService) query(ctx context.Context, id uint64) ([]*pb.Task, error) {
+	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tasks{Tasks: &pb.TaskQuery{Id: id}}})
+	if status.Of(err) == status.Unsupported { // nodes of an older version have none
+		return nil, nil
+	}
+	return rep.GetTasks(), err
+}
+
+// Unfinished returns the oldest task that has not ended and that match accepts, or nil.
+func (s TaskService) Unfinished(ctx context.Context, match func(*pb.Task) bool) (*pb.Task, error) {
+	tasks, err := s.List(ctx)
+	for _, t := range tasks {
+		if !TaskEnded(t) && match(t) {
+			return t, nil
+		}
+	}
+	return nil, err
+}
+
+// Cancel ends a task, and removes what it has created so far.
+func (s TaskService) Cancel(ctx context.Context, id uint64) error {
+	return s.Do(ctx, &pb.Command{Op: &pb.Command_CancelTask{CancelTask: &pb.CancelTask{Id: id}}})
+}
+
+// Resume lets the tasks and policies run again that a restore of the metadata has paused.
+func (s TaskService) Resume(ctx context.Context) error {
+	return s.Do(ctx, &pb.Command{Op: &pb.Command_ResumeTasks{ResumeTasks: &pb.ResumeTasks{}}})
+}

@@ -1,0 +1,33 @@
+// This file adds --detach to commands that run as tasks.
+
+package command
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
+)
+
+// AsTask adds --detach to a command whose operation starts a task. Without the flag the command
+// waits for the task, and Ctrl-C cancels it; a command that is killed or loses its terminal leaves
+// it running. With the flag the command prints the task's id, or with -o json the task, and returns.
+//
+// Call AsTask last, after WithResult or the like. The RunE of cmd must return the operation's
+// error, wrapped or not.
+func (c *Cluster) AsTask(cmd *cobra.Command) *cobra.Command {
+	cmd.Flags().BoolVar(&c.detach, "detach", false, "print the task's id and return, instead of waiting for the task")
+	run := cmd.RunE
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		err := run(cmd, args)
+		var d *admin.Detached
+		if !errors.As(err, &d) {
+			return err
+		}
+		return output.Of(cmd).Result(admin.ViewTask(d.Task), fmt.Sprint(d.Task.Id))
+	}
+	return cmd
+}
