@@ -221,6 +221,14 @@ var rights = map[string]Role{
 	"HostControl/AbandonVM":  Host,
 	"HostControl/ReadVolume": Host,
 
+	"Meta/Do/put_repository":      Admin,
+	"Meta/Do/delete_repository":   Admin,
+	"Meta/Do/sweep_repository":    0, // only the leader issues it
+	"Meta/Query/repositories":     Host | see | Tenant,
+	"HostControl/ListRepository":  see | Tenant,
+	"HostControl/UseRepository":   own,
+	"HostControl/SetUpRepository": Admin,
+
 	"Grantor/Beat":   Host,
 	"Grantor/Refuse": Node,
 	"Grantor/Heard":  Node,

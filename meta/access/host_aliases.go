@@ -32,7 +32,8 @@ func AliasesOf(t *pb.Trust) Aliases {
 
 // Fields of requests and replies that hold a host name, and text fields that may mention one.
 var (
-	hostFields = map[protoreflect.Name]bool{"host": true, "holder_host": true, "next_host": true, "crashed_on": true, "place_host": true, "full_on": true, "except_hosts": true}
+	hostFields = map[protoreflect.Name]bool{"host": true, "holder_host": true, "next_host": true, "crashed_on": true, "place_host": true, "full_on": true, "except_hosts": true,
+		"hosts": true, "for_host": true}
 	textFields = map[protoreflect.Name]bool{"detail": true, "reason": true, "what": true, "outcome": true, "state": true, "why": true, "error": true}
 )
 

@@ -69,6 +69,9 @@ func (a *apply) do(cmd *pb.Command) (*pb.Result, error) {
 	case *pb.Command_LoseWitnesses:
 		return a.loseWitnesses(op.LoseWitnesses)
 	}
+	if res, ok, err := a.doRepository(cmd); ok {
+		return res, err
+	}
 	return a.doVolume(cmd)
 }
 

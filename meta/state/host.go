@@ -216,6 +216,7 @@ func (a *apply) removeHost(op *pb.RemoveHost) (*pb.Result, error) {
 	}
 	a.kv.Delete(key(tHost, h.Name))
 	a.expel(HostKind + h.Name)
+	a.leaveRepositories(h.Name)
 	a.event("host %s removed with %s", h.Name, counted(len(stores), "store"))
 	return &pb.Result{}, nil
 }

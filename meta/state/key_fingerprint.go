@@ -148,8 +148,12 @@ func (a *apply) followsHosts(name, recorded string) bool {
 	return len(count) == 1 && !keyInUse(a.kv, name)
 }
 
-// keyInUse reports whether any volume, including a deleted one, needs the named key. O(volumes).
+// keyInUse reports whether a repository or any volume, including a deleted one, needs the named key.
+// O(volumes).
 func keyInUse(kv KV, name string) bool {
+	if repositoryThat(kv, func(r *pb.Repository) bool { return r.WrappedBy == name }) != nil {
+		return true
+	}
 	return slices.ContainsFunc(all[pb.Volume](kv, key(tVolume), nil, 0), func(v *pb.Volume) bool {
 		return slices.Contains(keysOf(kv, v), name) || slices.ContainsFunc(v.Layers, func(l *pb.Layer) bool {
 			return l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && slices.Contains(l.Keys, name)

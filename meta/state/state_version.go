@@ -38,6 +38,9 @@ func FormatOf(kv KV) uint32 { return max(1, uint32(u64(kv.Get(formatKey)))) }
 
 // NeedsFormat returns the first state version that understands all of cmd.
 func NeedsFormat(cmd *pb.Command) uint32 {
+	if isRepositoryCommand(cmd) {
+		return repositoryFormat
+	}
 	if cmd.GetTrustVolume().GetFound() != nil {
 		return FoundFormat
 	}

@@ -49,6 +49,9 @@ func (a *apply) removeTenant(op *pb.RemoveTenant) (*pb.Result, error) {
 	case len(who) > 0:
 		return nil, status.Errorf(status.Held, "%s can still access tenant %s: revoke credentials with `cairn user rm`, and tokens with `cairn host token --revoke`", listed(who), t.Name)
 	}
+	if r := repositoryThat(a.kv, func(r *pb.Repository) bool { return r.Tenant == t.Name }); r != nil {
+		return nil, status.Errorf(status.Held, "repository %s belongs to tenant %s: remove it first with `cairn repo rm %[1]s`", r.Name, t.Name)
+	}
 	a.kv.Delete(k)
 	a.event("tenant %s removed", t.Name)
 	return &pb.Result{}, nil
