@@ -54,6 +54,10 @@ type Config struct {
 	// GiveUp is how long a request waits without any leader before it fails with Unavailable and
 	// names the missing nodes. If it is 0, the request is retried until its context ends.
 	GiveUp time.Duration
+	// Task makes the client act as an attempt of a task, which needs the key of the task's host. All
+	// its requests, also those to hosts, have that task's rights, and fail with Fenced once the
+	// attempt has ended.
+	Task *pb.TaskAttempt
 }
 
 // Client is a client of the metadata service. It is safe for concurrent use and runs no goroutines

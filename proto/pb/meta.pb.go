@@ -2536,14 +2536,15 @@ func (x *AuditEnd) GetSha256() string {
 }
 
 type Command struct {
-	state      protoimpl.MessageState `protogen:"open.v1"`
-	Session    string                 `protobuf:"bytes,1,opt,name=session,proto3" json:"session,omitempty"`                            // opened by OpenSession
-	Seq        uint64                 `protobuf:"varint,2,opt,name=seq,proto3" json:"seq,omitempty"`                                   // increases by one with each mutation of the session
-	TimeUnixNs int64                  `protobuf:"varint,3,opt,name=time_unix_ns,json=timeUnixNs,proto3" json:"time_unix_ns,omitempty"` // set by the leader: wall-clock time
-	ClockNs    int64                  `protobuf:"varint,130,opt,name=clock_ns,json=clockNs,proto3" json:"clock_ns,omitempty"`          // set by the leader: cluster time, which counts elapsed time (meta/state/clock.go)
-	Who        string                 `protobuf:"bytes,4,opt,name=who,proto3" json:"who,omitempty"`                                    // for the event log
-	Owner      string                 `protobuf:"bytes,280,opt,name=owner,proto3" json:"owner,omitempty"`                              // set by the leader: the session's owner; "" for a metadata node, or without authentication
-	Task       *TaskAttempt           `protobuf:"bytes,800,opt,name=task,proto3" json:"task,omitempty"`                                // set by a worker: the command acts with this task's rights
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Session      string                 `protobuf:"bytes,1,opt,name=session,proto3" json:"session,omitempty"`                                 // opened by OpenSession
+	Seq          uint64                 `protobuf:"varint,2,opt,name=seq,proto3" json:"seq,omitempty"`                                        // increases by one with each mutation of the session
+	TimeUnixNs   int64                  `protobuf:"varint,3,opt,name=time_unix_ns,json=timeUnixNs,proto3" json:"time_unix_ns,omitempty"`      // set by the leader: wall-clock time
+	ClockNs      int64                  `protobuf:"varint,130,opt,name=clock_ns,json=clockNs,proto3" json:"clock_ns,omitempty"`               // set by the leader: cluster time, which counts elapsed time (meta/state/clock.go)
+	Who          string                 `protobuf:"bytes,4,opt,name=who,proto3" json:"who,omitempty"`                                         // for the event log
+	Owner        string                 `protobuf:"bytes,280,opt,name=owner,proto3" json:"owner,omitempty"`                                   // set by the leader: the session's owner; "" for a metadata node, or without authentication
+	Task         *TaskAttempt           `protobuf:"bytes,800,opt,name=task,proto3" json:"task,omitempty"`                                     // set by a worker: the command acts with this task's rights
+	TaskProgress *TaskProgress          `protobuf:"bytes,805,opt,name=task_progress,json=taskProgress,proto3" json:"task_progress,omitempty"` // with task: recorded in the same entry if the command succeeds
 	// Types that are valid to be assigned to Op:
 	//
 	//	*Command_OpenSession
@@ -2610,6 +2611,7 @@ type Command struct {
 	//	*Command_UpdateTask
 	//	*Command_CancelTask
 	//	*Command_ResumeTasks
+	//	*Command_AssignTasks
 	//	*Command_SnapshotVm
 	//	*Command_DeleteVmSnapshot
 	//	*Command_RollbackVm
@@ -2698,6 +2700,13 @@ func (x *Command) GetOwner() string {
 func (x *Command) GetTask() *TaskAttempt {
 	if x != nil {
 		return x.Task
+	}
+	return nil
+}
+
+func (x *Command) GetTaskProgress() *TaskProgress {
+	if x != nil {
+		return x.TaskProgress
 	}
 	return nil
 }
@@ -3285,6 +3294,15 @@ func (x *Command) GetResumeTasks() *ResumeTasks {
 	return nil
 }
 
+func (x *Command) GetAssignTasks() *AssignTasks {
+	if x != nil {
+		if x, ok := x.Op.(*Command_AssignTasks); ok {
+			return x.AssignTasks
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetSnapshotVm() *SnapshotVM {
 	if x != nil {
 		if x, ok := x.Op.(*Command_SnapshotVm); ok {
@@ -3617,6 +3635,10 @@ type Command_ResumeTasks struct {
 	ResumeTasks *ResumeTasks `protobuf:"bytes,804,opt,name=resume_tasks,json=resumeTasks,proto3,oneof"`
 }
 
+type Command_AssignTasks struct {
+	AssignTasks *AssignTasks `protobuf:"bytes,806,opt,name=assign_tasks,json=assignTasks,proto3,oneof"`
+}
+
 type Command_SnapshotVm struct {
 	SnapshotVm *SnapshotVM `protobuf:"bytes,830,opt,name=snapshot_vm,json=snapshotVm,proto3,oneof"`
 }
@@ -3776,6 +3798,8 @@ func (*Command_UpdateTask) isCommand_Op() {}
 func (*Command_CancelTask) isCommand_Op() {}
 
 func (*Command_ResumeTasks) isCommand_Op() {}
+
+func (*Command_AssignTasks) isCommand_Op() {}
 
 func (*Command_SnapshotVm) isCommand_Op() {}
 
@@ -6480,6 +6504,7 @@ type Attach struct {
 	MapApart        bool                   `protobuf:"varint,160,opt,name=map_apart,json=mapApart,proto3" json:"map_apart,omitempty"`                    // if the chunk map is large, the caller fetches it afterwards (Parts)
 	Client          string                 `protobuf:"bytes,300,opt,name=client,proto3" json:"client,omitempty"`                                         // as in Volume; from state version 6 on
 	AfterEpoch      uint32                 `protobuf:"varint,301,opt,name=after_epoch,json=afterEpoch,proto3" json:"after_epoch,omitempty"`              // if > 0, only if that client still holds the volume in this epoch (gateway failover)
+	Task            *TaskAttempt           `protobuf:"bytes,800,opt,name=task,proto3" json:"task,omitempty"`                                             // the task that borrows it; required for a volume that a task owns
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -6596,6 +6621,13 @@ func (x *Attach) GetAfterEpoch() uint32 {
 		return x.AfterEpoch
 	}
 	return 0
+}
+
+func (x *Attach) GetTask() *TaskAttempt {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // StoreCopy identifies a volume's replicas on one incarnation of a store.
@@ -7949,7 +7981,7 @@ type Result struct {
 	MapApart      bool                   `protobuf:"varint,160,opt,name=map_apart,json=mapApart,proto3" json:"map_apart,omitempty"`      // the chunk map is too large for this result, and must be fetched
 	Grant         *Grant                 `protobuf:"bytes,230,opt,name=grant,proto3" json:"grant,omitempty"`                             // attach: for other hosts' stores; not set without authentication
 	Epoch         uint64                 `protobuf:"varint,220,opt,name=epoch,proto3" json:"epoch,omitempty"`                            // begin_epoch
-	Task          *Task                  `protobuf:"bytes,800,opt,name=task,proto3" json:"task,omitempty"`                               // create_task, cancel_task
+	Task          *Task                  `protobuf:"bytes,800,opt,name=task,proto3" json:"task,omitempty"`                               // create_task, cancel_task, and update_task with begin
 	VmSnapshot    *VMSnapshot            `protobuf:"bytes,830,opt,name=vm_snapshot,json=vmSnapshot,proto3" json:"vm_snapshot,omitempty"` // snapshot_vm, delete_vm_snapshot
 	DeletedVm     *DeletedVM             `protobuf:"bytes,831,opt,name=deleted_vm,json=deletedVm,proto3" json:"deleted_vm,omitempty"`    // delete_vm, if it can be undeleted
 	unknownFields protoimpl.UnknownFields
@@ -8182,6 +8214,7 @@ type QueryRequest struct {
 	//	*QueryRequest_VmSnapshots
 	//	*QueryRequest_DeletedVms
 	//	*QueryRequest_Tasks
+	//	*QueryRequest_TaskCall
 	//	*QueryRequest_Repositories
 	Q             isQueryRequest_Q `protobuf_oneof:"q"`
 	Task          *TaskAttempt     `protobuf:"bytes,800,opt,name=task,proto3" json:"task,omitempty"`                                  // as in Command
@@ -8417,6 +8450,15 @@ func (x *QueryRequest) GetTasks() *TaskQuery {
 	return nil
 }
 
+func (x *QueryRequest) GetTaskCall() *TaskCall {
+	if x != nil {
+		if x, ok := x.Q.(*QueryRequest_TaskCall); ok {
+			return x.TaskCall
+		}
+	}
+	return nil
+}
+
 func (x *QueryRequest) GetRepositories() *RepositoryQuery {
 	if x != nil {
 		if x, ok := x.Q.(*QueryRequest_Repositories); ok {
@@ -8594,6 +8636,10 @@ type QueryRequest_Tasks struct {
 	Tasks *TaskQuery `protobuf:"bytes,801,opt,name=tasks,proto3,oneof"`
 }
 
+type QueryRequest_TaskCall struct {
+	TaskCall *TaskCall `protobuf:"bytes,802,opt,name=task_call,json=taskCall,proto3,oneof"`
+}
+
 type QueryRequest_Repositories struct {
 	Repositories *RepositoryQuery `protobuf:"bytes,870,opt,name=repositories,proto3,oneof"`
 }
@@ -8637,6 +8683,8 @@ func (*QueryRequest_VmSnapshots) isQueryRequest_Q() {}
 func (*QueryRequest_DeletedVms) isQueryRequest_Q() {}
 
 func (*QueryRequest_Tasks) isQueryRequest_Q() {}
+
+func (*QueryRequest_TaskCall) isQueryRequest_Q() {}
 
 func (*QueryRequest_Repositories) isQueryRequest_Q() {}
 
@@ -8879,6 +8927,7 @@ type QueryReply struct {
 	VmSnapshots     []*VMSnapshot          `protobuf:"bytes,830,rep,name=vm_snapshots,json=vmSnapshots,proto3" json:"vm_snapshots,omitempty"`
 	DeletedVms      []*DeletedVM           `protobuf:"bytes,831,rep,name=deleted_vms,json=deletedVms,proto3" json:"deleted_vms,omitempty"`
 	Tasks           []*Task                `protobuf:"bytes,800,rep,name=tasks,proto3" json:"tasks,omitempty"`
+	TasksPaused     bool                   `protobuf:"varint,801,opt,name=tasks_paused,json=tasksPaused,proto3" json:"tasks_paused,omitempty"` // tasks: the metadata was restored, and ResumeTasks has not followed
 	Repositories    []*Repository          `protobuf:"bytes,870,rep,name=repositories,proto3" json:"repositories,omitempty"`
 	Witnesses       *Witnesses             `protobuf:"bytes,270,opt,name=witnesses,proto3" json:"witnesses,omitempty"`                                                                                                              // hosts
 	KeyFingerprints map[string]string      `protobuf:"bytes,740,rep,name=key_fingerprints,json=keyFingerprints,proto3" json:"key_fingerprints,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // hosts: of the cluster's encryption keys, by name; "": hosts disagree, and none was adopted
@@ -9138,6 +9187,13 @@ func (x *QueryReply) GetTasks() []*Task {
 		return x.Tasks
 	}
 	return nil
+}
+
+func (x *QueryReply) GetTasksPaused() bool {
+	if x != nil {
+		return x.TasksPaused
+	}
+	return false
 }
 
 func (x *QueryReply) GetRepositories() []*Repository {
@@ -11193,6 +11249,7 @@ func (x *NodesReply) GetNodes() []*NodeReply {
 
 type BackupRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Task          *TaskAttempt           `protobuf:"bytes,800,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -11225,6 +11282,13 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
 	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
+}
+
+func (x *BackupRequest) GetTask() *TaskAttempt {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 type BackupPiece struct {
@@ -11566,7 +11630,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xb7#\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xb2$\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -11575,7 +11639,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\bclock_ns\x18\x82\x01 \x01(\x03R\aclockNs\x12\x10\n" +
 	"\x03who\x18\x04 \x01(\tR\x03who\x12\x15\n" +
 	"\x05owner\x18\x98\x02 \x01(\tR\x05owner\x12*\n" +
-	"\x04task\x18\xa0\x06 \x01(\v2\x15.cairn.v1.TaskAttemptR\x04task\x12:\n" +
+	"\x04task\x18\xa0\x06 \x01(\v2\x15.cairn.v1.TaskAttemptR\x04task\x12<\n" +
+	"\rtask_progress\x18\xa5\x06 \x01(\v2\x16.cairn.v1.TaskProgressR\ftaskProgress\x12:\n" +
 	"\fopen_session\x18\n" +
 	" \x01(\v2\x15.cairn.v1.OpenSessionH\x00R\vopenSession\x12=\n" +
 	"\rregister_host\x18\v \x01(\v2\x16.cairn.v1.RegisterHostH\x00R\fregisterHost\x12@\n" +
@@ -11655,7 +11720,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"updateTask\x128\n" +
 	"\vcancel_task\x18\xa3\x06 \x01(\v2\x14.cairn.v1.CancelTaskH\x00R\n" +
 	"cancelTask\x12;\n" +
-	"\fresume_tasks\x18\xa4\x06 \x01(\v2\x15.cairn.v1.ResumeTasksH\x00R\vresumeTasks\x128\n" +
+	"\fresume_tasks\x18\xa4\x06 \x01(\v2\x15.cairn.v1.ResumeTasksH\x00R\vresumeTasks\x12;\n" +
+	"\fassign_tasks\x18\xa6\x06 \x01(\v2\x15.cairn.v1.AssignTasksH\x00R\vassignTasks\x128\n" +
 	"\vsnapshot_vm\x18\xbe\x06 \x01(\v2\x14.cairn.v1.SnapshotVMH\x00R\n" +
 	"snapshotVm\x12K\n" +
 	"\x12delete_vm_snapshot\x18\xbf\x06 \x01(\v2\x1a.cairn.v1.DeleteVMSnapshotH\x00R\x10deleteVmSnapshot\x128\n" +
@@ -11884,7 +11950,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\"I\n" +
 	"\fDeleteVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12!\n" +
-	"\fkeep_seconds\x18( \x01(\x03R\vkeepSeconds\"\xe6\x02\n" +
+	"\fkeep_seconds\x18( \x01(\x03R\vkeepSeconds\"\x92\x03\n" +
 	"\x06Attach\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x18\n" +
@@ -11899,7 +11965,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\tmap_apart\x18\xa0\x01 \x01(\bR\bmapApart\x12\x17\n" +
 	"\x06client\x18\xac\x02 \x01(\tR\x06client\x12 \n" +
 	"\vafter_epoch\x18\xad\x02 \x01(\rR\n" +
-	"afterEpoch\"C\n" +
+	"afterEpoch\x12*\n" +
+	"\x04task\x18\xa0\x06 \x01(\v2\x15.cairn.v1.TaskAttemptR\x04task\"C\n" +
 	"\tStoreCopy\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\"\x9c\x02\n" +
@@ -12031,7 +12098,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fMemberResult\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\xb9\t\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\xed\t\n" +
 	"\fQueryRequest\x12\x18\n" +
 	"\x06volume\x18\x01 \x01(\tH\x00R\x06volume\x12\x1a\n" +
 	"\avolumes\x18\x02 \x01(\bH\x00R\avolumes\x12\x16\n" +
@@ -12053,7 +12120,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fvm_snapshots\x18\xbe\x06 \x01(\v2\x19.cairn.v1.VMSnapshotQueryH\x00R\vvmSnapshots\x12\"\n" +
 	"\vdeleted_vms\x18\xbf\x06 \x01(\bH\x00R\n" +
 	"deletedVms\x12,\n" +
-	"\x05tasks\x18\xa1\x06 \x01(\v2\x13.cairn.v1.TaskQueryH\x00R\x05tasks\x12@\n" +
+	"\x05tasks\x18\xa1\x06 \x01(\v2\x13.cairn.v1.TaskQueryH\x00R\x05tasks\x122\n" +
+	"\ttask_call\x18\xa2\x06 \x01(\v2\x12.cairn.v1.TaskCallH\x00R\btaskCall\x12@\n" +
 	"\frepositories\x18\xe6\x06 \x01(\v2\x19.cairn.v1.RepositoryQueryH\x00R\frepositories\x12*\n" +
 	"\x04task\x18\xa0\x06 \x01(\v2\x15.cairn.v1.TaskAttemptR\x04task\x12\x1f\n" +
 	"\vwith_chunks\x18\x14 \x01(\bR\n" +
@@ -12085,7 +12153,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\"<\n" +
 	"\aPlaceVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12!\n" +
-	"\fexcept_hosts\x18\x02 \x03(\tR\vexceptHosts\"\xe2\v\n" +
+	"\fexcept_hosts\x18\x02 \x03(\tR\vexceptHosts\"\x86\f\n" +
 	"\n" +
 	"QueryReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
@@ -12123,7 +12191,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fvm_snapshots\x18\xbe\x06 \x03(\v2\x14.cairn.v1.VMSnapshotR\vvmSnapshots\x125\n" +
 	"\vdeleted_vms\x18\xbf\x06 \x03(\v2\x13.cairn.v1.DeletedVMR\n" +
 	"deletedVms\x12%\n" +
-	"\x05tasks\x18\xa0\x06 \x03(\v2\x0e.cairn.v1.TaskR\x05tasks\x129\n" +
+	"\x05tasks\x18\xa0\x06 \x03(\v2\x0e.cairn.v1.TaskR\x05tasks\x12\"\n" +
+	"\ftasks_paused\x18\xa1\x06 \x01(\bR\vtasksPaused\x129\n" +
 	"\frepositories\x18\xe6\x06 \x03(\v2\x14.cairn.v1.RepositoryR\frepositories\x122\n" +
 	"\twitnesses\x18\x8e\x02 \x01(\v2\x13.cairn.v1.WitnessesR\twitnesses\x12U\n" +
 	"\x10key_fingerprints\x18\xe4\x05 \x03(\v2).cairn.v1.QueryReply.KeyFingerprintsEntryR\x0fkeyFingerprints\x1aB\n" +
@@ -12325,8 +12394,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x16\n" +
 	"\x06leader\x18\x03 \x01(\tR\x06leader\x12)\n" +
-	"\x05nodes\x18\x04 \x03(\v2\x13.cairn.v1.NodeReplyR\x05nodes\"\x0f\n" +
-	"\rBackupRequest\"i\n" +
+	"\x05nodes\x18\x04 \x03(\v2\x13.cairn.v1.NodeReplyR\x05nodes\";\n" +
+	"\rBackupRequest\x12*\n" +
+	"\x04task\x18\xa0\x06 \x01(\v2\x15.cairn.v1.TaskAttemptR\x04task\"i\n" +
 	"\vBackupPiece\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x16\n" +
@@ -12500,47 +12570,50 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*VMQueue)(nil),           // 131: cairn.v1.VMQueue
 	(*NIC)(nil),               // 132: cairn.v1.NIC
 	(*TaskAttempt)(nil),       // 133: cairn.v1.TaskAttempt
-	(*PrepareSnapshot)(nil),   // 134: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),     // 135: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),    // 136: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),       // 137: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),    // 138: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),     // 139: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),        // 140: cairn.v1.PruneLayer
-	(*BindVM)(nil),            // 141: cairn.v1.BindVM
-	(*SetPlacement)(nil),      // 142: cairn.v1.SetPlacement
-	(*ChangeTrust)(nil),       // 143: cairn.v1.ChangeTrust
-	(*PutNetwork)(nil),        // 144: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),     // 145: cairn.v1.DeleteNetwork
-	(*UpdateSnapshot)(nil),    // 146: cairn.v1.UpdateSnapshot
-	(*CreateTask)(nil),        // 147: cairn.v1.CreateTask
-	(*UpdateTask)(nil),        // 148: cairn.v1.UpdateTask
-	(*CancelTask)(nil),        // 149: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),       // 150: cairn.v1.ResumeTasks
-	(*PutRepository)(nil),     // 151: cairn.v1.PutRepository
-	(*DeleteRepository)(nil),  // 152: cairn.v1.DeleteRepository
-	(*SweepRepository)(nil),   // 153: cairn.v1.SweepRepository
-	(*Join)(nil),              // 154: cairn.v1.Join
-	(*KeyChange)(nil),         // 155: cairn.v1.KeyChange
-	(*Trust)(nil),             // 156: cairn.v1.Trust
-	(*Cut)(nil),               // 157: cairn.v1.Cut
-	(*Grant)(nil),             // 158: cairn.v1.Grant
-	(*Task)(nil),              // 159: cairn.v1.Task
-	(*LayersOf)(nil),          // 160: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),     // 161: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),         // 162: cairn.v1.TaskQuery
-	(*RepositoryQuery)(nil),   // 163: cairn.v1.RepositoryQuery
-	(*VolumeLayers)(nil),      // 164: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),       // 165: cairn.v1.PlaceAnswer
-	(*Network)(nil),           // 166: cairn.v1.Network
-	(*Repository)(nil),        // 167: cairn.v1.Repository
-	(*Witnesses)(nil),         // 168: cairn.v1.Witnesses
-	(*VolumeHeat)(nil),        // 169: cairn.v1.VolumeHeat
-	(*VolumeWishes)(nil),      // 170: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),       // 171: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),  // 172: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),         // 173: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),    // 174: cairn.v1.ChangeKeyReply
+	(*TaskProgress)(nil),      // 134: cairn.v1.TaskProgress
+	(*PrepareSnapshot)(nil),   // 135: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),     // 136: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),    // 137: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),       // 138: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),    // 139: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),     // 140: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),        // 141: cairn.v1.PruneLayer
+	(*BindVM)(nil),            // 142: cairn.v1.BindVM
+	(*SetPlacement)(nil),      // 143: cairn.v1.SetPlacement
+	(*ChangeTrust)(nil),       // 144: cairn.v1.ChangeTrust
+	(*PutNetwork)(nil),        // 145: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),     // 146: cairn.v1.DeleteNetwork
+	(*UpdateSnapshot)(nil),    // 147: cairn.v1.UpdateSnapshot
+	(*CreateTask)(nil),        // 148: cairn.v1.CreateTask
+	(*UpdateTask)(nil),        // 149: cairn.v1.UpdateTask
+	(*CancelTask)(nil),        // 150: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),       // 151: cairn.v1.ResumeTasks
+	(*AssignTasks)(nil),       // 152: cairn.v1.AssignTasks
+	(*PutRepository)(nil),     // 153: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),  // 154: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),   // 155: cairn.v1.SweepRepository
+	(*Join)(nil),              // 156: cairn.v1.Join
+	(*KeyChange)(nil),         // 157: cairn.v1.KeyChange
+	(*Trust)(nil),             // 158: cairn.v1.Trust
+	(*Cut)(nil),               // 159: cairn.v1.Cut
+	(*Grant)(nil),             // 160: cairn.v1.Grant
+	(*Task)(nil),              // 161: cairn.v1.Task
+	(*LayersOf)(nil),          // 162: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),     // 163: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),         // 164: cairn.v1.TaskQuery
+	(*TaskCall)(nil),          // 165: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),   // 166: cairn.v1.RepositoryQuery
+	(*VolumeLayers)(nil),      // 167: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),       // 168: cairn.v1.PlaceAnswer
+	(*Network)(nil),           // 169: cairn.v1.Network
+	(*Repository)(nil),        // 170: cairn.v1.Repository
+	(*Witnesses)(nil),         // 171: cairn.v1.Witnesses
+	(*VolumeHeat)(nil),        // 172: cairn.v1.VolumeHeat
+	(*VolumeWishes)(nil),      // 173: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),       // 174: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),  // 175: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),         // 176: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),    // 177: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
 	119, // 0: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
@@ -12571,217 +12644,222 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	23,  // 25: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
 	23,  // 26: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
 	133, // 27: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
-	56,  // 28: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
-	57,  // 29: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
-	59,  // 30: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
-	63,  // 31: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
-	65,  // 32: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
-	66,  // 33: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
-	67,  // 34: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
-	68,  // 35: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
-	75,  // 36: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
-	77,  // 37: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
-	79,  // 38: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
-	80,  // 39: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
-	81,  // 40: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
-	55,  // 41: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
-	33,  // 42: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
-	34,  // 43: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
-	35,  // 44: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
-	36,  // 45: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
-	37,  // 46: cairn.v1.Command.note:type_name -> cairn.v1.Note
-	38,  // 47: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
-	40,  // 48: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
-	41,  // 49: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
-	42,  // 50: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
-	43,  // 51: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
-	46,  // 52: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
-	51,  // 53: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
-	52,  // 54: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
-	45,  // 55: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
-	73,  // 56: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
-	74,  // 57: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
-	71,  // 58: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	134, // 59: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	135, // 60: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	136, // 61: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	137, // 62: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	138, // 63: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	139, // 64: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	140, // 65: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	141, // 66: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	142, // 67: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
-	31,  // 68: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
-	32,  // 69: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
-	62,  // 70: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	64,  // 71: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
-	70,  // 72: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
-	29,  // 73: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
-	76,  // 74: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
-	30,  // 75: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
-	50,  // 76: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	143, // 77: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	144, // 78: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	145, // 79: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
-	27,  // 80: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
-	28,  // 81: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
-	26,  // 82: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
-	25,  // 83: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
-	47,  // 84: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
-	48,  // 85: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
-	58,  // 86: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	146, // 87: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
-	147, // 88: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	148, // 89: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	149, // 90: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	150, // 91: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	83,  // 92: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
-	84,  // 93: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
-	85,  // 94: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
-	86,  // 95: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
-	82,  // 96: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
-	151, // 97: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	152, // 98: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	153, // 99: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	21,  // 100: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	61,  // 101: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	39,  // 102: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	154, // 103: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	155, // 104: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	156, // 105: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	44,  // 106: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	123, // 107: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	11,  // 108: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	49,  // 109: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	54,  // 110: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	53,  // 111: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	128, // 112: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	6,   // 113: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	4,   // 114: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	3,   // 115: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	60,  // 116: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	61,  // 117: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	124, // 118: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	11,  // 119: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	63,  // 120: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	69,  // 121: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	6,   // 122: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	127, // 123: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	71,  // 124: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	141, // 125: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	2,   // 126: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	72,  // 127: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	127, // 128: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	127, // 129: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	6,   // 130: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	127, // 131: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	78,  // 132: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	15,  // 133: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	135, // 134: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	157, // 135: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	137, // 136: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	63,  // 137: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	46,  // 138: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	80,  // 139: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
-	8,   // 140: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	6,   // 141: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	89,  // 142: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	15,  // 143: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	8,   // 144: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	158, // 145: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	159, // 146: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	17,  // 147: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
-	19,  // 148: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	92,  // 149: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	93,  // 150: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	94,  // 151: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	160, // 152: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	161, // 153: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	91,  // 154: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	87,  // 155: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	162, // 156: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	163, // 157: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	133, // 158: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	158, // 159: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	8,   // 160: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	6,   // 161: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	102, // 162: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	15,  // 163: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	20,  // 164: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	108, // 165: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	12,  // 166: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	13,  // 167: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	14,  // 168: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	44,  // 169: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	164, // 170: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	99,  // 171: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	165, // 172: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	98,  // 173: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	96,  // 174: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	156, // 175: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	158, // 176: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	166, // 177: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	17,  // 178: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
-	19,  // 179: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	159, // 180: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	167, // 181: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	168, // 182: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	125, // 183: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	6,   // 184: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	8,   // 185: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	6,   // 186: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	3,   // 187: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	100, // 188: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	4,   // 189: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	101, // 190: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	103, // 191: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	103, // 192: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	100, // 193: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	169, // 194: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	104, // 195: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	133, // 196: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	103, // 197: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	8,   // 198: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	15,  // 199: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	170, // 200: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	156, // 201: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	158, // 202: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	103, // 203: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	133, // 204: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	5,   // 205: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	108, // 206: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	108, // 207: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	109, // 208: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	113, // 209: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	111, // 210: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	108, // 211: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	24,  // 212: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	90,  // 213: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	90,  // 214: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	105, // 215: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	107, // 216: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	110, // 217: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	114, // 218: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	115, // 219: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	171, // 220: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	172, // 221: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	117, // 222: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	88,  // 223: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	95,  // 224: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	97,  // 225: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	106, // 226: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	108, // 227: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	112, // 228: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	116, // 229: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	116, // 230: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	173, // 231: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	174, // 232: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	118, // 233: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	223, // [223:234] is the sub-list for method output_type
-	212, // [212:223] is the sub-list for method input_type
-	212, // [212:212] is the sub-list for extension type_name
-	212, // [212:212] is the sub-list for extension extendee
-	0,   // [0:212] is the sub-list for field type_name
+	134, // 28: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
+	56,  // 29: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
+	57,  // 30: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
+	59,  // 31: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
+	63,  // 32: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
+	65,  // 33: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
+	66,  // 34: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
+	67,  // 35: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
+	68,  // 36: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
+	75,  // 37: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
+	77,  // 38: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
+	79,  // 39: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
+	80,  // 40: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
+	81,  // 41: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
+	55,  // 42: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
+	33,  // 43: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
+	34,  // 44: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
+	35,  // 45: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
+	36,  // 46: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
+	37,  // 47: cairn.v1.Command.note:type_name -> cairn.v1.Note
+	38,  // 48: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
+	40,  // 49: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
+	41,  // 50: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
+	42,  // 51: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
+	43,  // 52: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
+	46,  // 53: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
+	51,  // 54: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
+	52,  // 55: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
+	45,  // 56: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
+	73,  // 57: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
+	74,  // 58: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
+	71,  // 59: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
+	135, // 60: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	136, // 61: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	137, // 62: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	138, // 63: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	139, // 64: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	140, // 65: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	141, // 66: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	142, // 67: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	143, // 68: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	31,  // 69: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
+	32,  // 70: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
+	62,  // 71: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
+	64,  // 72: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
+	70,  // 73: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
+	29,  // 74: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
+	76,  // 75: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
+	30,  // 76: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
+	50,  // 77: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
+	144, // 78: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	145, // 79: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	146, // 80: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	27,  // 81: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
+	28,  // 82: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
+	26,  // 83: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
+	25,  // 84: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
+	47,  // 85: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
+	48,  // 86: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
+	58,  // 87: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
+	147, // 88: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
+	148, // 89: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	149, // 90: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	150, // 91: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	151, // 92: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	152, // 93: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
+	83,  // 94: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
+	84,  // 95: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
+	85,  // 96: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
+	86,  // 97: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
+	82,  // 98: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
+	153, // 99: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	154, // 100: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	155, // 101: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	21,  // 102: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	61,  // 103: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	39,  // 104: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	156, // 105: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	157, // 106: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	158, // 107: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	44,  // 108: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	123, // 109: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	11,  // 110: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	49,  // 111: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	54,  // 112: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	53,  // 113: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	128, // 114: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	6,   // 115: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	4,   // 116: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	3,   // 117: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	60,  // 118: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	61,  // 119: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	124, // 120: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	11,  // 121: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	63,  // 122: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	133, // 123: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	69,  // 124: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	6,   // 125: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	127, // 126: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	71,  // 127: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	142, // 128: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	2,   // 129: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	72,  // 130: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	127, // 131: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	127, // 132: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	6,   // 133: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	127, // 134: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	78,  // 135: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	15,  // 136: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	136, // 137: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	159, // 138: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	138, // 139: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	63,  // 140: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	46,  // 141: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	80,  // 142: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	8,   // 143: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	6,   // 144: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	89,  // 145: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	15,  // 146: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	8,   // 147: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	160, // 148: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	161, // 149: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	17,  // 150: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
+	19,  // 151: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
+	92,  // 152: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	93,  // 153: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	94,  // 154: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	162, // 155: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	163, // 156: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	91,  // 157: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	87,  // 158: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	164, // 159: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	165, // 160: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	166, // 161: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	133, // 162: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	160, // 163: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	8,   // 164: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	6,   // 165: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	102, // 166: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	15,  // 167: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	20,  // 168: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	108, // 169: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	12,  // 170: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	13,  // 171: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	14,  // 172: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	44,  // 173: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	167, // 174: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	99,  // 175: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	168, // 176: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	98,  // 177: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	96,  // 178: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	158, // 179: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	160, // 180: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	169, // 181: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	17,  // 182: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	19,  // 183: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	161, // 184: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	170, // 185: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	171, // 186: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	125, // 187: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	6,   // 188: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	8,   // 189: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	6,   // 190: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	3,   // 191: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	100, // 192: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	4,   // 193: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	101, // 194: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	103, // 195: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	103, // 196: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	100, // 197: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	172, // 198: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	104, // 199: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	133, // 200: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	103, // 201: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	8,   // 202: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	15,  // 203: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	173, // 204: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	158, // 205: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	160, // 206: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	103, // 207: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	133, // 208: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	5,   // 209: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	108, // 210: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	108, // 211: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	109, // 212: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	113, // 213: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	111, // 214: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	108, // 215: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	133, // 216: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	24,  // 217: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	90,  // 218: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	90,  // 219: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	105, // 220: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	107, // 221: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	110, // 222: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	114, // 223: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	115, // 224: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	174, // 225: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	175, // 226: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	117, // 227: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	88,  // 228: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	95,  // 229: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	97,  // 230: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	106, // 231: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	108, // 232: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	112, // 233: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	116, // 234: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	116, // 235: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	176, // 236: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	177, // 237: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	118, // 238: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	228, // [228:239] is the sub-list for method output_type
+	217, // [217:228] is the sub-list for method input_type
+	217, // [217:217] is the sub-list for extension type_name
+	217, // [217:217] is the sub-list for extension extendee
+	0,   // [0:217] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -12867,6 +12945,7 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_UpdateTask)(nil),
 		(*Command_CancelTask)(nil),
 		(*Command_ResumeTasks)(nil),
+		(*Command_AssignTasks)(nil),
 		(*Command_SnapshotVm)(nil),
 		(*Command_DeleteVmSnapshot)(nil),
 		(*Command_RollbackVm)(nil),
@@ -12900,6 +12979,7 @@ func file_proto_pb_meta_proto_init() {
 		(*QueryRequest_VmSnapshots)(nil),
 		(*QueryRequest_DeletedVms)(nil),
 		(*QueryRequest_Tasks)(nil),
+		(*QueryRequest_TaskCall)(nil),
 		(*QueryRequest_Repositories)(nil),
 	}
 	file_proto_pb_meta_proto_msgTypes[97].OneofWrappers = []any{}

@@ -89,28 +89,38 @@ func (TaskState) EnumDescriptor() ([]byte, []int) {
 }
 
 type Task struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Kind          string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`           // selects the worker's code
-	Arguments     []byte                 `protobuf:"bytes,3,opt,name=arguments,proto3" json:"arguments,omitempty"` // JSON, which only that code reads
-	Summary       string                 `protobuf:"bytes,4,opt,name=summary,proto3" json:"summary,omitempty"`     // one line for listings
-	Scope         *TaskScope             `protobuf:"bytes,5,opt,name=scope,proto3" json:"scope,omitempty"`
-	Creator       string                 `protobuf:"bytes,6,opt,name=creator,proto3" json:"creator,omitempty"` // the creator's name in the key list; "" for a policy
-	Tenant        string                 `protobuf:"bytes,7,opt,name=tenant,proto3" json:"tenant,omitempty"`   // whose users may see and cancel it
-	Policy        string                 `protobuf:"bytes,8,opt,name=policy,proto3" json:"policy,omitempty"`   // the policy that started it
-	State         TaskState              `protobuf:"varint,9,opt,name=state,proto3,enum=cairn.v1.TaskState" json:"state,omitempty"`
-	Host          string                 `protobuf:"bytes,10,opt,name=host,proto3" json:"host,omitempty"`
-	Attempt       uint32                 `protobuf:"varint,11,opt,name=attempt,proto3" json:"attempt,omitempty"` // rises with each assignment; commands of an earlier attempt are refused
-	Progress      *TaskProgress          `protobuf:"bytes,12,opt,name=progress,proto3" json:"progress,omitempty"`
-	Reason        string                 `protobuf:"bytes,13,opt,name=reason,proto3" json:"reason,omitempty"`                      // why it is queued or waiting, or has failed
-	Status        uint32                 `protobuf:"varint,14,opt,name=status,proto3" json:"status,omitempty"`                     // of a failed task: proto/status Kind
-	Result        []byte                 `protobuf:"bytes,15,opt,name=result,proto3" json:"result,omitempty"`                      // of a finished task: JSON
-	Log           []string               `protobuf:"bytes,16,rep,name=log,proto3" json:"log,omitempty"`                            // the latest messages for the user
-	LogLines      uint64                 `protobuf:"varint,17,opt,name=log_lines,json=logLines,proto3" json:"log_lines,omitempty"` // messages so far, including those that were dropped
-	CreatedUnixNs int64                  `protobuf:"varint,18,opt,name=created_unix_ns,json=createdUnixNs,proto3" json:"created_unix_ns,omitempty"`
-	EndedUnixNs   int64                  `protobuf:"varint,19,opt,name=ended_unix_ns,json=endedUnixNs,proto3" json:"ended_unix_ns,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Id              uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Kind            string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`           // selects the worker's code
+	Arguments       []byte                 `protobuf:"bytes,3,opt,name=arguments,proto3" json:"arguments,omitempty"` // JSON, which only that code reads
+	Summary         string                 `protobuf:"bytes,4,opt,name=summary,proto3" json:"summary,omitempty"`     // one line for listings
+	Scope           *TaskScope             `protobuf:"bytes,5,opt,name=scope,proto3" json:"scope,omitempty"`
+	Creator         string                 `protobuf:"bytes,6,opt,name=creator,proto3" json:"creator,omitempty"` // the creator's name in the key list; "" for a policy, or without authentication
+	Tenant          string                 `protobuf:"bytes,7,opt,name=tenant,proto3" json:"tenant,omitempty"`   // it has only this tenant's rights, and the tenant's users may see and cancel it
+	Policy          string                 `protobuf:"bytes,8,opt,name=policy,proto3" json:"policy,omitempty"`   // the policy that started it
+	State           TaskState              `protobuf:"varint,9,opt,name=state,proto3,enum=cairn.v1.TaskState" json:"state,omitempty"`
+	Host            string                 `protobuf:"bytes,10,opt,name=host,proto3" json:"host,omitempty"`        // of the current or last attempt
+	Attempt         uint32                 `protobuf:"varint,11,opt,name=attempt,proto3" json:"attempt,omitempty"` // rises with each assignment; commands of an earlier attempt are refused
+	Progress        *TaskProgress          `protobuf:"bytes,12,opt,name=progress,proto3" json:"progress,omitempty"`
+	Reason          string                 `protobuf:"bytes,13,opt,name=reason,proto3" json:"reason,omitempty"`                      // why it is queued or waiting, or has failed
+	Status          uint32                 `protobuf:"varint,14,opt,name=status,proto3" json:"status,omitempty"`                     // of a failed task: proto/status Kind
+	Result          []byte                 `protobuf:"bytes,15,opt,name=result,proto3" json:"result,omitempty"`                      // of a finished task: JSON
+	Log             []string               `protobuf:"bytes,16,rep,name=log,proto3" json:"log,omitempty"`                            // the latest messages for the user
+	LogLines        uint64                 `protobuf:"varint,17,opt,name=log_lines,json=logLines,proto3" json:"log_lines,omitempty"` // messages so far, including those that were dropped
+	CreatedUnixNs   int64                  `protobuf:"varint,18,opt,name=created_unix_ns,json=createdUnixNs,proto3" json:"created_unix_ns,omitempty"`
+	EndedUnixNs     int64                  `protobuf:"varint,19,opt,name=ended_unix_ns,json=endedUnixNs,proto3" json:"ended_unix_ns,omitempty"`
+	StartedUnixNs   int64                  `protobuf:"varint,20,opt,name=started_unix_ns,json=startedUnixNs,proto3" json:"started_unix_ns,omitempty"`       // of its first attempt
+	Who             string                 `protobuf:"bytes,21,opt,name=who,proto3" json:"who,omitempty"`                                                   // the creator as the event log names it
+	OwnedVolumes    []uint64               `protobuf:"varint,22,rep,packed,name=owned_volumes,json=ownedVolumes,proto3" json:"owned_volumes,omitempty"`     // the volumes that it has created, oldest first
+	OwnedVms        []string               `protobuf:"bytes,23,rep,name=owned_vms,json=ownedVms,proto3" json:"owned_vms,omitempty"`                         // likewise
+	MarkedVolumes   []uint64               `protobuf:"varint,24,rep,packed,name=marked_volumes,json=markedVolumes,proto3" json:"marked_volumes,omitempty"`  // volumes on which it may own or hold snapshots
+	Begun           bool                   `protobuf:"varint,25,opt,name=begun,proto3" json:"begun,omitempty"`                                              // a worker has begun the current attempt
+	Crashes         uint32                 `protobuf:"varint,26,opt,name=crashes,proto3" json:"crashes,omitempty"`                                          // of its worker, since it last made progress
+	Waits           uint32                 `protobuf:"varint,27,opt,name=waits,proto3" json:"waits,omitempty"`                                              // attempts that ended in WAITING, since it last made progress
+	ProgressClockNs int64                  `protobuf:"varint,28,opt,name=progress_clock_ns,json=progressClockNs,proto3" json:"progress_clock_ns,omitempty"` // cluster time of its last progress or assignment
+	RetryClockNs    int64                  `protobuf:"varint,29,opt,name=retry_clock_ns,json=retryClockNs,proto3" json:"retry_clock_ns,omitempty"`          // cluster time at which a waiting task is tried again
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Task) Reset() {
@@ -276,6 +286,76 @@ func (x *Task) GetEndedUnixNs() int64 {
 	return 0
 }
 
+func (x *Task) GetStartedUnixNs() int64 {
+	if x != nil {
+		return x.StartedUnixNs
+	}
+	return 0
+}
+
+func (x *Task) GetWho() string {
+	if x != nil {
+		return x.Who
+	}
+	return ""
+}
+
+func (x *Task) GetOwnedVolumes() []uint64 {
+	if x != nil {
+		return x.OwnedVolumes
+	}
+	return nil
+}
+
+func (x *Task) GetOwnedVms() []string {
+	if x != nil {
+		return x.OwnedVms
+	}
+	return nil
+}
+
+func (x *Task) GetMarkedVolumes() []uint64 {
+	if x != nil {
+		return x.MarkedVolumes
+	}
+	return nil
+}
+
+func (x *Task) GetBegun() bool {
+	if x != nil {
+		return x.Begun
+	}
+	return false
+}
+
+func (x *Task) GetCrashes() uint32 {
+	if x != nil {
+		return x.Crashes
+	}
+	return 0
+}
+
+func (x *Task) GetWaits() uint32 {
+	if x != nil {
+		return x.Waits
+	}
+	return 0
+}
+
+func (x *Task) GetProgressClockNs() int64 {
+	if x != nil {
+		return x.ProgressClockNs
+	}
+	return 0
+}
+
+func (x *Task) GetRetryClockNs() int64 {
+	if x != nil {
+		return x.RetryClockNs
+	}
+	return 0
+}
+
 // TaskScope lists what a task may touch. The creator's rights to all of it are checked once, when
 // the task is created.
 type TaskScope struct {
@@ -286,6 +366,8 @@ type TaskScope struct {
 	Vm            string                 `protobuf:"bytes,4,opt,name=vm,proto3" json:"vm,omitempty"`                                                 // it may read this VM's definition and volumes, and freeze its file systems
 	Repository    string                 `protobuf:"bytes,5,opt,name=repository,proto3" json:"repository,omitempty"`                                 // it is given this repository's credentials
 	Metadata      bool                   `protobuf:"varint,6,opt,name=metadata,proto3" json:"metadata,omitempty"`                                    // it may back up the metadata
+	Keys          []string               `protobuf:"bytes,7,rep,name=keys,proto3" json:"keys,omitempty"`                                             // encryption keys that its host needs, besides those of its volumes
+	Locks         []string               `protobuf:"bytes,8,rep,name=locks,proto3" json:"locks,omitempty"`                                           // of a tenant's tasks with the same lock, only one at a time is under way
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -362,6 +444,20 @@ func (x *TaskScope) GetMetadata() bool {
 	return false
 }
 
+func (x *TaskScope) GetKeys() []string {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *TaskScope) GetLocks() []string {
+	if x != nil {
+		return x.Locks
+	}
+	return nil
+}
+
 // TaskProgress is the point from which the next attempt resumes.
 type TaskProgress struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -369,6 +465,7 @@ type TaskProgress struct {
 	Cursor        []byte                 `protobuf:"bytes,2,opt,name=cursor,proto3" json:"cursor,omitempty"` // at most 4 KiB
 	DoneBytes     uint64                 `protobuf:"varint,3,opt,name=done_bytes,json=doneBytes,proto3" json:"done_bytes,omitempty"`
 	TotalBytes    uint64                 `protobuf:"varint,4,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"`
+	What          string                 `protobuf:"bytes,5,opt,name=what,proto3" json:"what,omitempty"` // the label of a progress bar
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -431,6 +528,13 @@ func (x *TaskProgress) GetTotalBytes() uint64 {
 	return 0
 }
 
+func (x *TaskProgress) GetWhat() string {
+	if x != nil {
+		return x.What
+	}
+	return ""
+}
+
 // TaskAttempt identifies one run of a task.
 type TaskAttempt struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -484,7 +588,7 @@ func (x *TaskAttempt) GetAttempt() uint32 {
 	return 0
 }
 
-// CreateTask queues a task. It uses kind, arguments, summary, scope and tenant.
+// CreateTask queues a task. It uses kind, arguments, summary and scope. The leader sets the tenant.
 type CreateTask struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Task          *Task                  `protobuf:"bytes,1,opt,name=task,proto3" json:"task,omitempty"`
@@ -531,13 +635,17 @@ func (x *CreateTask) GetTask() *Task {
 
 // UpdateTask is a report of the worker that Command.task names.
 type UpdateTask struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Progress      *TaskProgress          `protobuf:"bytes,1,opt,name=progress,proto3" json:"progress,omitempty"`                    // unchanged if not set
-	Log           []string               `protobuf:"bytes,2,rep,name=log,proto3" json:"log,omitempty"`                              // new messages
-	State         TaskState              `protobuf:"varint,3,opt,name=state,proto3,enum=cairn.v1.TaskState" json:"state,omitempty"` // RUNNING, WAITING, DONE or FAILED
-	Reason        string                 `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
-	Status        uint32                 `protobuf:"varint,5,opt,name=status,proto3" json:"status,omitempty"`
-	Result        []byte                 `protobuf:"bytes,6,opt,name=result,proto3" json:"result,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Progress *TaskProgress          `protobuf:"bytes,1,opt,name=progress,proto3" json:"progress,omitempty"`                    // unchanged if not set
+	Log      []string               `protobuf:"bytes,2,rep,name=log,proto3" json:"log,omitempty"`                              // new messages
+	State    TaskState              `protobuf:"varint,3,opt,name=state,proto3,enum=cairn.v1.TaskState" json:"state,omitempty"` // RUNNING; or, to end the attempt, WAITING, QUEUED (its host is stopping), DONE or FAILED
+	Reason   string                 `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	Status   uint32                 `protobuf:"varint,5,opt,name=status,proto3" json:"status,omitempty"`
+	Result   []byte                 `protobuf:"bytes,6,opt,name=result,proto3" json:"result,omitempty"`
+	// The first report of an attempt; Result.task is the task. If the attempt has already begun, its
+	// worker has crashed: the task is queued again, and the answer is FENCED.
+	Begin         bool `protobuf:"varint,7,opt,name=begin,proto3" json:"begin,omitempty"`
+	Discard       bool `protobuf:"varint,8,opt,name=discard,proto3" json:"discard,omitempty"` // with DONE: remove what it owns instead of releasing it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -614,6 +722,135 @@ func (x *UpdateTask) GetResult() []byte {
 	return nil
 }
 
+func (x *UpdateTask) GetBegin() bool {
+	if x != nil {
+		return x.Begin
+	}
+	return false
+}
+
+func (x *UpdateTask) GetDiscard() bool {
+	if x != nil {
+		return x.Discard
+	}
+	return false
+}
+
+// AssignTasks is the leader's command. Assignments that are outdated or impossible are skipped.
+type AssignTasks struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Assignments   []*TaskAssignment      `protobuf:"bytes,1,rep,name=assignments,proto3" json:"assignments,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AssignTasks) Reset() {
+	*x = AssignTasks{}
+	mi := &file_proto_pb_task_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AssignTasks) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AssignTasks) ProtoMessage() {}
+
+func (x *AssignTasks) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_task_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AssignTasks.ProtoReflect.Descriptor instead.
+func (*AssignTasks) Descriptor() ([]byte, []int) {
+	return file_proto_pb_task_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *AssignTasks) GetAssignments() []*TaskAssignment {
+	if x != nil {
+		return x.Assignments
+	}
+	return nil
+}
+
+// TaskAssignment starts a task's next attempt, or ends the current one; compare-and-set on the
+// attempt.
+type TaskAssignment struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Task          *TaskAttempt           `protobuf:"bytes,1,opt,name=task,proto3" json:"task,omitempty"`
+	Host          string                 `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`        // "" queues a running task again
+	Reason        string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`    // why it is queued again
+	Crashed       bool                   `protobuf:"varint,4,opt,name=crashed,proto3" json:"crashed,omitempty"` // it counts as a crash of its worker
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TaskAssignment) Reset() {
+	*x = TaskAssignment{}
+	mi := &file_proto_pb_task_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TaskAssignment) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TaskAssignment) ProtoMessage() {}
+
+func (x *TaskAssignment) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_task_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TaskAssignment.ProtoReflect.Descriptor instead.
+func (*TaskAssignment) Descriptor() ([]byte, []int) {
+	return file_proto_pb_task_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *TaskAssignment) GetTask() *TaskAttempt {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
+func (x *TaskAssignment) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *TaskAssignment) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *TaskAssignment) GetCrashed() bool {
+	if x != nil {
+		return x.Crashed
+	}
+	return false
+}
+
 // CancelTask ends a task, and removes what it owns.
 type CancelTask struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -624,7 +861,7 @@ type CancelTask struct {
 
 func (x *CancelTask) Reset() {
 	*x = CancelTask{}
-	mi := &file_proto_pb_task_proto_msgTypes[6]
+	mi := &file_proto_pb_task_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -636,7 +873,7 @@ func (x *CancelTask) String() string {
 func (*CancelTask) ProtoMessage() {}
 
 func (x *CancelTask) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_task_proto_msgTypes[6]
+	mi := &file_proto_pb_task_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -649,7 +886,7 @@ func (x *CancelTask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelTask.ProtoReflect.Descriptor instead.
 func (*CancelTask) Descriptor() ([]byte, []int) {
-	return file_proto_pb_task_proto_rawDescGZIP(), []int{6}
+	return file_proto_pb_task_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *CancelTask) GetId() uint64 {
@@ -668,7 +905,7 @@ type ResumeTasks struct {
 
 func (x *ResumeTasks) Reset() {
 	*x = ResumeTasks{}
-	mi := &file_proto_pb_task_proto_msgTypes[7]
+	mi := &file_proto_pb_task_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -680,7 +917,7 @@ func (x *ResumeTasks) String() string {
 func (*ResumeTasks) ProtoMessage() {}
 
 func (x *ResumeTasks) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_task_proto_msgTypes[7]
+	mi := &file_proto_pb_task_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -693,20 +930,21 @@ func (x *ResumeTasks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeTasks.ProtoReflect.Descriptor instead.
 func (*ResumeTasks) Descriptor() ([]byte, []int) {
-	return file_proto_pb_task_proto_rawDescGZIP(), []int{7}
+	return file_proto_pb_task_proto_rawDescGZIP(), []int{9}
 }
 
 // TaskQuery selects one task, or all of them if id is 0.
 type TaskQuery struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Active        bool                   `protobuf:"varint,2,opt,name=active,proto3" json:"active,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TaskQuery) Reset() {
 	*x = TaskQuery{}
-	mi := &file_proto_pb_task_proto_msgTypes[8]
+	mi := &file_proto_pb_task_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -718,7 +956,7 @@ func (x *TaskQuery) String() string {
 func (*TaskQuery) ProtoMessage() {}
 
 func (x *TaskQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_task_proto_msgTypes[8]
+	mi := &file_proto_pb_task_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -731,7 +969,7 @@ func (x *TaskQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskQuery.ProtoReflect.Descriptor instead.
 func (*TaskQuery) Descriptor() ([]byte, []int) {
-	return file_proto_pb_task_proto_rawDescGZIP(), []int{8}
+	return file_proto_pb_task_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TaskQuery) GetId() uint64 {
@@ -741,11 +979,95 @@ func (x *TaskQuery) GetId() uint64 {
 	return 0
 }
 
+func (x *TaskQuery) GetActive() bool {
+	if x != nil {
+		return x.Active
+	}
+	return false
+}
+
+// TaskCall is a host's question whether a task may make a call of HostControl.
+type TaskCall struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Task          *TaskAttempt           `protobuf:"bytes,1,opt,name=task,proto3" json:"task,omitempty"`
+	Host          string                 `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"` // that makes the call; "" without authentication
+	Method        string                 `protobuf:"bytes,3,opt,name=method,proto3" json:"method,omitempty"`
+	Volume        string                 `protobuf:"bytes,4,opt,name=volume,proto3" json:"volume,omitempty"` // or VOLUME@SNAPSHOT
+	Vm            string                 `protobuf:"bytes,5,opt,name=vm,proto3" json:"vm,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TaskCall) Reset() {
+	*x = TaskCall{}
+	mi := &file_proto_pb_task_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TaskCall) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TaskCall) ProtoMessage() {}
+
+func (x *TaskCall) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_task_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TaskCall.ProtoReflect.Descriptor instead.
+func (*TaskCall) Descriptor() ([]byte, []int) {
+	return file_proto_pb_task_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *TaskCall) GetTask() *TaskAttempt {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
+func (x *TaskCall) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *TaskCall) GetMethod() string {
+	if x != nil {
+		return x.Method
+	}
+	return ""
+}
+
+func (x *TaskCall) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+func (x *TaskCall) GetVm() string {
+	if x != nil {
+		return x.Vm
+	}
+	return ""
+}
+
 var File_proto_pb_task_proto protoreflect.FileDescriptor
 
 const file_proto_pb_task_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/task.proto\x12\bcairn.v1\"\xa7\x04\n" +
+	"\x13proto/pb/task.proto\x12\bcairn.v1\"\xe2\x06\n" +
 	"\x04Task\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x1c\n" +
@@ -766,7 +1088,17 @@ const file_proto_pb_task_proto_rawDesc = "" +
 	"\x03log\x18\x10 \x03(\tR\x03log\x12\x1b\n" +
 	"\tlog_lines\x18\x11 \x01(\x04R\blogLines\x12&\n" +
 	"\x0fcreated_unix_ns\x18\x12 \x01(\x03R\rcreatedUnixNs\x12\"\n" +
-	"\rended_unix_ns\x18\x13 \x01(\x03R\vendedUnixNs\"\xb9\x01\n" +
+	"\rended_unix_ns\x18\x13 \x01(\x03R\vendedUnixNs\x12&\n" +
+	"\x0fstarted_unix_ns\x18\x14 \x01(\x03R\rstartedUnixNs\x12\x10\n" +
+	"\x03who\x18\x15 \x01(\tR\x03who\x12#\n" +
+	"\rowned_volumes\x18\x16 \x03(\x04R\fownedVolumes\x12\x1b\n" +
+	"\towned_vms\x18\x17 \x03(\tR\bownedVms\x12%\n" +
+	"\x0emarked_volumes\x18\x18 \x03(\x04R\rmarkedVolumes\x12\x14\n" +
+	"\x05begun\x18\x19 \x01(\bR\x05begun\x12\x18\n" +
+	"\acrashes\x18\x1a \x01(\rR\acrashes\x12\x14\n" +
+	"\x05waits\x18\x1b \x01(\rR\x05waits\x12*\n" +
+	"\x11progress_clock_ns\x18\x1c \x01(\x03R\x0fprogressClockNs\x12$\n" +
+	"\x0eretry_clock_ns\x18\x1d \x01(\x03R\fretryClockNs\"\xe3\x01\n" +
 	"\tTaskScope\x12!\n" +
 	"\fread_volumes\x18\x01 \x03(\x04R\vreadVolumes\x12#\n" +
 	"\rwrite_volumes\x18\x02 \x03(\x04R\fwriteVolumes\x12\x18\n" +
@@ -775,20 +1107,23 @@ const file_proto_pb_task_proto_rawDesc = "" +
 	"\n" +
 	"repository\x18\x05 \x01(\tR\n" +
 	"repository\x12\x1a\n" +
-	"\bmetadata\x18\x06 \x01(\bR\bmetadata\"z\n" +
+	"\bmetadata\x18\x06 \x01(\bR\bmetadata\x12\x12\n" +
+	"\x04keys\x18\a \x03(\tR\x04keys\x12\x14\n" +
+	"\x05locks\x18\b \x03(\tR\x05locks\"\x8e\x01\n" +
 	"\fTaskProgress\x12\x12\n" +
 	"\x04step\x18\x01 \x01(\tR\x04step\x12\x16\n" +
 	"\x06cursor\x18\x02 \x01(\fR\x06cursor\x12\x1d\n" +
 	"\n" +
 	"done_bytes\x18\x03 \x01(\x04R\tdoneBytes\x12\x1f\n" +
 	"\vtotal_bytes\x18\x04 \x01(\x04R\n" +
-	"totalBytes\"7\n" +
+	"totalBytes\x12\x12\n" +
+	"\x04what\x18\x05 \x01(\tR\x04what\"7\n" +
 	"\vTaskAttempt\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\"0\n" +
 	"\n" +
 	"CreateTask\x12\"\n" +
-	"\x04task\x18\x01 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xc5\x01\n" +
+	"\x04task\x18\x01 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xf5\x01\n" +
 	"\n" +
 	"UpdateTask\x122\n" +
 	"\bprogress\x18\x01 \x01(\v2\x16.cairn.v1.TaskProgressR\bprogress\x12\x10\n" +
@@ -796,13 +1131,29 @@ const file_proto_pb_task_proto_rawDesc = "" +
 	"\x05state\x18\x03 \x01(\x0e2\x13.cairn.v1.TaskStateR\x05state\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x16\n" +
 	"\x06status\x18\x05 \x01(\rR\x06status\x12\x16\n" +
-	"\x06result\x18\x06 \x01(\fR\x06result\"\x1c\n" +
+	"\x06result\x18\x06 \x01(\fR\x06result\x12\x14\n" +
+	"\x05begin\x18\a \x01(\bR\x05begin\x12\x18\n" +
+	"\adiscard\x18\b \x01(\bR\adiscard\"I\n" +
+	"\vAssignTasks\x12:\n" +
+	"\vassignments\x18\x01 \x03(\v2\x18.cairn.v1.TaskAssignmentR\vassignments\"\x81\x01\n" +
+	"\x0eTaskAssignment\x12)\n" +
+	"\x04task\x18\x01 \x01(\v2\x15.cairn.v1.TaskAttemptR\x04task\x12\x12\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x18\n" +
+	"\acrashed\x18\x04 \x01(\bR\acrashed\"\x1c\n" +
 	"\n" +
 	"CancelTask\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\"\r\n" +
-	"\vResumeTasks\"\x1b\n" +
+	"\vResumeTasks\"3\n" +
 	"\tTaskQuery\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\x04R\x02id*\xcb\x01\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x16\n" +
+	"\x06active\x18\x02 \x01(\bR\x06active\"\x89\x01\n" +
+	"\bTaskCall\x12)\n" +
+	"\x04task\x18\x01 \x01(\v2\x15.cairn.v1.TaskAttemptR\x04task\x12\x12\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\x12\x16\n" +
+	"\x06method\x18\x03 \x01(\tR\x06method\x12\x16\n" +
+	"\x06volume\x18\x04 \x01(\tR\x06volume\x12\x0e\n" +
+	"\x02vm\x18\x05 \x01(\tR\x02vm*\xcb\x01\n" +
 	"\tTaskState\x12\x1a\n" +
 	"\x16TASK_STATE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11TASK_STATE_QUEUED\x10\x01\x12\x16\n" +
@@ -826,18 +1177,21 @@ func file_proto_pb_task_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_task_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_proto_pb_task_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_proto_pb_task_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_proto_pb_task_proto_goTypes = []any{
-	(TaskState)(0),       // 0: cairn.v1.TaskState
-	(*Task)(nil),         // 1: cairn.v1.Task
-	(*TaskScope)(nil),    // 2: cairn.v1.TaskScope
-	(*TaskProgress)(nil), // 3: cairn.v1.TaskProgress
-	(*TaskAttempt)(nil),  // 4: cairn.v1.TaskAttempt
-	(*CreateTask)(nil),   // 5: cairn.v1.CreateTask
-	(*UpdateTask)(nil),   // 6: cairn.v1.UpdateTask
-	(*CancelTask)(nil),   // 7: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),  // 8: cairn.v1.ResumeTasks
-	(*TaskQuery)(nil),    // 9: cairn.v1.TaskQuery
+	(TaskState)(0),         // 0: cairn.v1.TaskState
+	(*Task)(nil),           // 1: cairn.v1.Task
+	(*TaskScope)(nil),      // 2: cairn.v1.TaskScope
+	(*TaskProgress)(nil),   // 3: cairn.v1.TaskProgress
+	(*TaskAttempt)(nil),    // 4: cairn.v1.TaskAttempt
+	(*CreateTask)(nil),     // 5: cairn.v1.CreateTask
+	(*UpdateTask)(nil),     // 6: cairn.v1.UpdateTask
+	(*AssignTasks)(nil),    // 7: cairn.v1.AssignTasks
+	(*TaskAssignment)(nil), // 8: cairn.v1.TaskAssignment
+	(*CancelTask)(nil),     // 9: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),    // 10: cairn.v1.ResumeTasks
+	(*TaskQuery)(nil),      // 11: cairn.v1.TaskQuery
+	(*TaskCall)(nil),       // 12: cairn.v1.TaskCall
 }
 var file_proto_pb_task_proto_depIdxs = []int32{
 	2, // 0: cairn.v1.Task.scope:type_name -> cairn.v1.TaskScope
@@ -846,11 +1200,14 @@ var file_proto_pb_task_proto_depIdxs = []int32{
 	1, // 3: cairn.v1.CreateTask.task:type_name -> cairn.v1.Task
 	3, // 4: cairn.v1.UpdateTask.progress:type_name -> cairn.v1.TaskProgress
 	0, // 5: cairn.v1.UpdateTask.state:type_name -> cairn.v1.TaskState
-	6, // [6:6] is the sub-list for method output_type
-	6, // [6:6] is the sub-list for method input_type
-	6, // [6:6] is the sub-list for extension type_name
-	6, // [6:6] is the sub-list for extension extendee
-	0, // [0:6] is the sub-list for field type_name
+	8, // 6: cairn.v1.AssignTasks.assignments:type_name -> cairn.v1.TaskAssignment
+	4, // 7: cairn.v1.TaskAssignment.task:type_name -> cairn.v1.TaskAttempt
+	4, // 8: cairn.v1.TaskCall.task:type_name -> cairn.v1.TaskAttempt
+	9, // [9:9] is the sub-list for method output_type
+	9, // [9:9] is the sub-list for method input_type
+	9, // [9:9] is the sub-list for extension type_name
+	9, // [9:9] is the sub-list for extension extendee
+	0, // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_task_proto_init() }
@@ -864,7 +1221,7 @@ func file_proto_pb_task_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_task_proto_rawDesc), len(file_proto_pb_task_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   9,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

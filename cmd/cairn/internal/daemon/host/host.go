@@ -32,6 +32,7 @@ import (
 	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/meta/audit"
 	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/nbd"
 	nbdserver "github.com/cairnstore/cairn/nbd/server"
 	agentnet "github.com/cairnstore/cairn/netplane/agent"
@@ -265,7 +266,7 @@ func (h *Host) introduce(ctx context.Context) error {
 	host := &pb.Host{
 		Name: h.cfg.Name, DataAddr: h.cfg.Data, ControlAddr: h.cfg.Control, Guard: h.cfg.Guard,
 		Labels: labels, Cpus: uint32(h.cfg.CPUs), MemoryBytes: h.cfg.MemoryBytes, Promise: h.offer(),
-		Key: h.keys.Key(), KeepsTags: true, Wraps: h.readKeys(),
+		Key: h.keys.Key(), KeepsTags: true, Features: state.Features(), Wraps: h.readKeys(),
 	}
 	if host.Cpus == 0 {
 		host.Cpus = uint32(runtime.NumCPU())

@@ -1,0 +1,25 @@
+// This file names the features of hosts. A host registers its features at every start, so a
+// downgraded host loses them.
+
+package state
+
+import (
+	"slices"
+
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// The features. Their names are stored, so they must not change.
+const (
+	FeatureTasks = "tasks" // it runs tasks, and serves the calls of tasks on other hosts
+)
+
+// Features returns the features of a host of this version.
+func Features() []string {
+	return []string{
+		FeatureTasks,
+	}
+}
+
+// HasFeature reports whether a host, which may be nil, has registered a feature.
+func HasFeature(h *pb.Host, feature string) bool { return slices.Contains(h.GetFeatures(), feature) }
