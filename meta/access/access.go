@@ -229,6 +229,13 @@ var rights = map[string]Role{
 	"HostControl/UseRepository":   own,
 	"HostControl/SetUpRepository": Admin,
 
+	"Meta/Do/put_policy":      own,
+	"Meta/Do/delete_policy":   own,
+	"Meta/Do/request_run":     own,
+	"Meta/Do/report_run":      Host,
+	"Meta/Do/schedule_policy": 0, // only the leader issues it
+	"Meta/Query/policies":     Host | see | Tenant,
+
 	"Grantor/Beat":   Host,
 	"Grantor/Refuse": Node,
 	"Grantor/Heard":  Node,

@@ -2620,6 +2620,11 @@ type Command struct {
 	//	*Command_PutRepository
 	//	*Command_DeleteRepository
 	//	*Command_SweepRepository
+	//	*Command_PutPolicy
+	//	*Command_DeletePolicy
+	//	*Command_RequestRun
+	//	*Command_ReportRun
+	//	*Command_SchedulePolicy
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3375,6 +3380,51 @@ func (x *Command) GetSweepRepository() *SweepRepository {
 	return nil
 }
 
+func (x *Command) GetPutPolicy() *PutPolicy {
+	if x != nil {
+		if x, ok := x.Op.(*Command_PutPolicy); ok {
+			return x.PutPolicy
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetDeletePolicy() *DeletePolicy {
+	if x != nil {
+		if x, ok := x.Op.(*Command_DeletePolicy); ok {
+			return x.DeletePolicy
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetRequestRun() *RequestRun {
+	if x != nil {
+		if x, ok := x.Op.(*Command_RequestRun); ok {
+			return x.RequestRun
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetReportRun() *ReportRun {
+	if x != nil {
+		if x, ok := x.Op.(*Command_ReportRun); ok {
+			return x.ReportRun
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetSchedulePolicy() *SchedulePolicy {
+	if x != nil {
+		if x, ok := x.Op.(*Command_SchedulePolicy); ok {
+			return x.SchedulePolicy
+		}
+	}
+	return nil
+}
+
 type isCommand_Op interface {
 	isCommand_Op()
 }
@@ -3671,6 +3721,26 @@ type Command_SweepRepository struct {
 	SweepRepository *SweepRepository `protobuf:"bytes,872,opt,name=sweep_repository,json=sweepRepository,proto3,oneof"`
 }
 
+type Command_PutPolicy struct {
+	PutPolicy *PutPolicy `protobuf:"bytes,890,opt,name=put_policy,json=putPolicy,proto3,oneof"`
+}
+
+type Command_DeletePolicy struct {
+	DeletePolicy *DeletePolicy `protobuf:"bytes,891,opt,name=delete_policy,json=deletePolicy,proto3,oneof"`
+}
+
+type Command_RequestRun struct {
+	RequestRun *RequestRun `protobuf:"bytes,892,opt,name=request_run,json=requestRun,proto3,oneof"`
+}
+
+type Command_ReportRun struct {
+	ReportRun *ReportRun `protobuf:"bytes,893,opt,name=report_run,json=reportRun,proto3,oneof"`
+}
+
+type Command_SchedulePolicy struct {
+	SchedulePolicy *SchedulePolicy `protobuf:"bytes,894,opt,name=schedule_policy,json=schedulePolicy,proto3,oneof"`
+}
+
 func (*Command_OpenSession) isCommand_Op() {}
 
 func (*Command_RegisterHost) isCommand_Op() {}
@@ -3816,6 +3886,16 @@ func (*Command_PutRepository) isCommand_Op() {}
 func (*Command_DeleteRepository) isCommand_Op() {}
 
 func (*Command_SweepRepository) isCommand_Op() {}
+
+func (*Command_PutPolicy) isCommand_Op() {}
+
+func (*Command_DeletePolicy) isCommand_Op() {}
+
+func (*Command_RequestRun) isCommand_Op() {}
+
+func (*Command_ReportRun) isCommand_Op() {}
+
+func (*Command_SchedulePolicy) isCommand_Op() {}
 
 // LoseWitnesses declares witnesses permanently dead. A group in which they are the majority no
 // longer votes.
@@ -7984,6 +8064,8 @@ type Result struct {
 	Task          *Task                  `protobuf:"bytes,800,opt,name=task,proto3" json:"task,omitempty"`                               // create_task, cancel_task, and update_task with begin
 	VmSnapshot    *VMSnapshot            `protobuf:"bytes,830,opt,name=vm_snapshot,json=vmSnapshot,proto3" json:"vm_snapshot,omitempty"` // snapshot_vm, delete_vm_snapshot
 	DeletedVm     *DeletedVM             `protobuf:"bytes,831,opt,name=deleted_vm,json=deletedVm,proto3" json:"deleted_vm,omitempty"`    // delete_vm, if it can be undeleted
+	Protection    *Protection            `protobuf:"bytes,890,opt,name=protection,proto3" json:"protection,omitempty"`                   // report_run
+	Policy        *ProtectionPolicy      `protobuf:"bytes,891,opt,name=policy,proto3" json:"policy,omitempty"`                           // put_policy, report_run
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8130,6 +8212,20 @@ func (x *Result) GetDeletedVm() *DeletedVM {
 	return nil
 }
 
+func (x *Result) GetProtection() *Protection {
+	if x != nil {
+		return x.Protection
+	}
+	return nil
+}
+
+func (x *Result) GetPolicy() *ProtectionPolicy {
+	if x != nil {
+		return x.Policy
+	}
+	return nil
+}
+
 type MemberResult struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
@@ -8216,6 +8312,7 @@ type QueryRequest struct {
 	//	*QueryRequest_Tasks
 	//	*QueryRequest_TaskCall
 	//	*QueryRequest_Repositories
+	//	*QueryRequest_Policies
 	Q             isQueryRequest_Q `protobuf_oneof:"q"`
 	Task          *TaskAttempt     `protobuf:"bytes,800,opt,name=task,proto3" json:"task,omitempty"`                                  // as in Command
 	WithChunks    bool             `protobuf:"varint,20,opt,name=with_chunks,json=withChunks,proto3" json:"with_chunks,omitempty"`    // volume: its chunk map too
@@ -8468,6 +8565,15 @@ func (x *QueryRequest) GetRepositories() *RepositoryQuery {
 	return nil
 }
 
+func (x *QueryRequest) GetPolicies() *PolicyQuery {
+	if x != nil {
+		if x, ok := x.Q.(*QueryRequest_Policies); ok {
+			return x.Policies
+		}
+	}
+	return nil
+}
+
 func (x *QueryRequest) GetTask() *TaskAttempt {
 	if x != nil {
 		return x.Task
@@ -8644,6 +8750,10 @@ type QueryRequest_Repositories struct {
 	Repositories *RepositoryQuery `protobuf:"bytes,870,opt,name=repositories,proto3,oneof"`
 }
 
+type QueryRequest_Policies struct {
+	Policies *PolicyQuery `protobuf:"bytes,890,opt,name=policies,proto3,oneof"`
+}
+
 func (*QueryRequest_Volume) isQueryRequest_Q() {}
 
 func (*QueryRequest_Volumes) isQueryRequest_Q() {}
@@ -8687,6 +8797,8 @@ func (*QueryRequest_Tasks) isQueryRequest_Q() {}
 func (*QueryRequest_TaskCall) isQueryRequest_Q() {}
 
 func (*QueryRequest_Repositories) isQueryRequest_Q() {}
+
+func (*QueryRequest_Policies) isQueryRequest_Q() {}
 
 // GiveVolume authorizes a host to attach a volume, or serve VOLUME@SNAPSHOT, on behalf of the
 // caller, which then sends its request to that host. The leader remembers the authorization for a
@@ -8929,6 +9041,8 @@ type QueryReply struct {
 	Tasks           []*Task                `protobuf:"bytes,800,rep,name=tasks,proto3" json:"tasks,omitempty"`
 	TasksPaused     bool                   `protobuf:"varint,801,opt,name=tasks_paused,json=tasksPaused,proto3" json:"tasks_paused,omitempty"` // tasks: the metadata was restored, and ResumeTasks has not followed
 	Repositories    []*Repository          `protobuf:"bytes,870,rep,name=repositories,proto3" json:"repositories,omitempty"`
+	Policies        *PolicyReport          `protobuf:"bytes,890,opt,name=policies,proto3" json:"policies,omitempty"`
+	Protections     []*ProtectionStatus    `protobuf:"bytes,891,rep,name=protections,proto3" json:"protections,omitempty"`                                                                                                          // policies
 	Witnesses       *Witnesses             `protobuf:"bytes,270,opt,name=witnesses,proto3" json:"witnesses,omitempty"`                                                                                                              // hosts
 	KeyFingerprints map[string]string      `protobuf:"bytes,740,rep,name=key_fingerprints,json=keyFingerprints,proto3" json:"key_fingerprints,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // hosts: of the cluster's encryption keys, by name; "": hosts disagree, and none was adopted
 	unknownFields   protoimpl.UnknownFields
@@ -9199,6 +9313,20 @@ func (x *QueryReply) GetTasksPaused() bool {
 func (x *QueryReply) GetRepositories() []*Repository {
 	if x != nil {
 		return x.Repositories
+	}
+	return nil
+}
+
+func (x *QueryReply) GetPolicies() *PolicyReport {
+	if x != nil {
+		return x.Policies
+	}
+	return nil
+}
+
+func (x *QueryReply) GetProtections() []*ProtectionStatus {
+	if x != nil {
+		return x.Protections
 	}
 	return nil
 }
@@ -11363,7 +11491,7 @@ var File_proto_pb_meta_proto protoreflect.FileDescriptor
 
 const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\x1a\x19proto/pb/repository.proto\"\xb8\x01\n" +
+	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\x1a\x19proto/pb/repository.proto\x1a\x15proto/pb/policy.proto\"\xb8\x01\n" +
 	"\x05Store\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -11630,7 +11758,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xb2$\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xe0&\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -11733,7 +11861,15 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"undeleteVm\x12A\n" +
 	"\x0eput_repository\x18\xe6\x06 \x01(\v2\x17.cairn.v1.PutRepositoryH\x00R\rputRepository\x12J\n" +
 	"\x11delete_repository\x18\xe7\x06 \x01(\v2\x1a.cairn.v1.DeleteRepositoryH\x00R\x10deleteRepository\x12G\n" +
-	"\x10sweep_repository\x18\xe8\x06 \x01(\v2\x19.cairn.v1.SweepRepositoryH\x00R\x0fsweepRepositoryB\x04\n" +
+	"\x10sweep_repository\x18\xe8\x06 \x01(\v2\x19.cairn.v1.SweepRepositoryH\x00R\x0fsweepRepository\x125\n" +
+	"\n" +
+	"put_policy\x18\xfa\x06 \x01(\v2\x13.cairn.v1.PutPolicyH\x00R\tputPolicy\x12>\n" +
+	"\rdelete_policy\x18\xfb\x06 \x01(\v2\x16.cairn.v1.DeletePolicyH\x00R\fdeletePolicy\x128\n" +
+	"\vrequest_run\x18\xfc\x06 \x01(\v2\x14.cairn.v1.RequestRunH\x00R\n" +
+	"requestRun\x125\n" +
+	"\n" +
+	"report_run\x18\xfd\x06 \x01(\v2\x13.cairn.v1.ReportRunH\x00R\treportRun\x12D\n" +
+	"\x0fschedule_policy\x18\xfe\x06 \x01(\v2\x18.cairn.v1.SchedulePolicyH\x00R\x0eschedulePolicyB\x04\n" +
 	"\x02op\"%\n" +
 	"\rLoseWitnesses\x12\x14\n" +
 	"\x05hosts\x18\x01 \x03(\tR\x05hosts\"W\n" +
@@ -12074,7 +12210,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x03put\x18\x06 \x01(\v2\x0f.cairn.v1.PutVMR\x03put\"5\n" +
 	"\x0fVMSnapshotQuery\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\xc7\x04\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\xb3\x05\n" +
 	"\x06Result\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x16\n" +
@@ -12094,11 +12230,16 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\vvm_snapshot\x18\xbe\x06 \x01(\v2\x14.cairn.v1.VMSnapshotR\n" +
 	"vmSnapshot\x123\n" +
 	"\n" +
-	"deleted_vm\x18\xbf\x06 \x01(\v2\x13.cairn.v1.DeletedVMR\tdeletedVm\"Z\n" +
+	"deleted_vm\x18\xbf\x06 \x01(\v2\x13.cairn.v1.DeletedVMR\tdeletedVm\x125\n" +
+	"\n" +
+	"protection\x18\xfa\x06 \x01(\v2\x14.cairn.v1.ProtectionR\n" +
+	"protection\x123\n" +
+	"\x06policy\x18\xfb\x06 \x01(\v2\x1a.cairn.v1.ProtectionPolicyR\x06policy\"Z\n" +
 	"\fMemberResult\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\xed\t\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\xa3\n" +
+	"\n" +
 	"\fQueryRequest\x12\x18\n" +
 	"\x06volume\x18\x01 \x01(\tH\x00R\x06volume\x12\x1a\n" +
 	"\avolumes\x18\x02 \x01(\bH\x00R\avolumes\x12\x16\n" +
@@ -12122,7 +12263,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"deletedVms\x12,\n" +
 	"\x05tasks\x18\xa1\x06 \x01(\v2\x13.cairn.v1.TaskQueryH\x00R\x05tasks\x122\n" +
 	"\ttask_call\x18\xa2\x06 \x01(\v2\x12.cairn.v1.TaskCallH\x00R\btaskCall\x12@\n" +
-	"\frepositories\x18\xe6\x06 \x01(\v2\x19.cairn.v1.RepositoryQueryH\x00R\frepositories\x12*\n" +
+	"\frepositories\x18\xe6\x06 \x01(\v2\x19.cairn.v1.RepositoryQueryH\x00R\frepositories\x124\n" +
+	"\bpolicies\x18\xfa\x06 \x01(\v2\x15.cairn.v1.PolicyQueryH\x00R\bpolicies\x12*\n" +
 	"\x04task\x18\xa0\x06 \x01(\v2\x15.cairn.v1.TaskAttemptR\x04task\x12\x1f\n" +
 	"\vwith_chunks\x18\x14 \x01(\bR\n" +
 	"withChunks\x12!\n" +
@@ -12153,7 +12295,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\"<\n" +
 	"\aPlaceVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12!\n" +
-	"\fexcept_hosts\x18\x02 \x03(\tR\vexceptHosts\"\x86\f\n" +
+	"\fexcept_hosts\x18\x02 \x03(\tR\vexceptHosts\"\xfa\f\n" +
 	"\n" +
 	"QueryReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
@@ -12193,7 +12335,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"deletedVms\x12%\n" +
 	"\x05tasks\x18\xa0\x06 \x03(\v2\x0e.cairn.v1.TaskR\x05tasks\x12\"\n" +
 	"\ftasks_paused\x18\xa1\x06 \x01(\bR\vtasksPaused\x129\n" +
-	"\frepositories\x18\xe6\x06 \x03(\v2\x14.cairn.v1.RepositoryR\frepositories\x122\n" +
+	"\frepositories\x18\xe6\x06 \x03(\v2\x14.cairn.v1.RepositoryR\frepositories\x123\n" +
+	"\bpolicies\x18\xfa\x06 \x01(\v2\x16.cairn.v1.PolicyReportR\bpolicies\x12=\n" +
+	"\vprotections\x18\xfb\x06 \x03(\v2\x1a.cairn.v1.ProtectionStatusR\vprotections\x122\n" +
 	"\twitnesses\x18\x8e\x02 \x01(\v2\x13.cairn.v1.WitnessesR\twitnesses\x12U\n" +
 	"\x10key_fingerprints\x18\xe4\x05 \x03(\v2).cairn.v1.QueryReply.KeyFingerprintsEntryR\x0fkeyFingerprints\x1aB\n" +
 	"\x14KeyFingerprintsEntry\x12\x10\n" +
@@ -12592,28 +12736,38 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*PutRepository)(nil),     // 153: cairn.v1.PutRepository
 	(*DeleteRepository)(nil),  // 154: cairn.v1.DeleteRepository
 	(*SweepRepository)(nil),   // 155: cairn.v1.SweepRepository
-	(*Join)(nil),              // 156: cairn.v1.Join
-	(*KeyChange)(nil),         // 157: cairn.v1.KeyChange
-	(*Trust)(nil),             // 158: cairn.v1.Trust
-	(*Cut)(nil),               // 159: cairn.v1.Cut
-	(*Grant)(nil),             // 160: cairn.v1.Grant
-	(*Task)(nil),              // 161: cairn.v1.Task
-	(*LayersOf)(nil),          // 162: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),     // 163: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),         // 164: cairn.v1.TaskQuery
-	(*TaskCall)(nil),          // 165: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),   // 166: cairn.v1.RepositoryQuery
-	(*VolumeLayers)(nil),      // 167: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),       // 168: cairn.v1.PlaceAnswer
-	(*Network)(nil),           // 169: cairn.v1.Network
-	(*Repository)(nil),        // 170: cairn.v1.Repository
-	(*Witnesses)(nil),         // 171: cairn.v1.Witnesses
-	(*VolumeHeat)(nil),        // 172: cairn.v1.VolumeHeat
-	(*VolumeWishes)(nil),      // 173: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),       // 174: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),  // 175: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),         // 176: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),    // 177: cairn.v1.ChangeKeyReply
+	(*PutPolicy)(nil),         // 156: cairn.v1.PutPolicy
+	(*DeletePolicy)(nil),      // 157: cairn.v1.DeletePolicy
+	(*RequestRun)(nil),        // 158: cairn.v1.RequestRun
+	(*ReportRun)(nil),         // 159: cairn.v1.ReportRun
+	(*SchedulePolicy)(nil),    // 160: cairn.v1.SchedulePolicy
+	(*Join)(nil),              // 161: cairn.v1.Join
+	(*KeyChange)(nil),         // 162: cairn.v1.KeyChange
+	(*Trust)(nil),             // 163: cairn.v1.Trust
+	(*Cut)(nil),               // 164: cairn.v1.Cut
+	(*Grant)(nil),             // 165: cairn.v1.Grant
+	(*Task)(nil),              // 166: cairn.v1.Task
+	(*Protection)(nil),        // 167: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),  // 168: cairn.v1.ProtectionPolicy
+	(*LayersOf)(nil),          // 169: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),     // 170: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),         // 171: cairn.v1.TaskQuery
+	(*TaskCall)(nil),          // 172: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),   // 173: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),       // 174: cairn.v1.PolicyQuery
+	(*VolumeLayers)(nil),      // 175: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),       // 176: cairn.v1.PlaceAnswer
+	(*Network)(nil),           // 177: cairn.v1.Network
+	(*Repository)(nil),        // 178: cairn.v1.Repository
+	(*PolicyReport)(nil),      // 179: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),  // 180: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),         // 181: cairn.v1.Witnesses
+	(*VolumeHeat)(nil),        // 182: cairn.v1.VolumeHeat
+	(*VolumeWishes)(nil),      // 183: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),       // 184: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),  // 185: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),         // 186: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),    // 187: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
 	119, // 0: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
@@ -12718,148 +12872,158 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	153, // 99: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
 	154, // 100: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
 	155, // 101: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	21,  // 102: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	61,  // 103: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	39,  // 104: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	156, // 105: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	157, // 106: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	158, // 107: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	44,  // 108: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	123, // 109: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	11,  // 110: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	49,  // 111: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	54,  // 112: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	53,  // 113: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	128, // 114: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	6,   // 115: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	4,   // 116: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	3,   // 117: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	60,  // 118: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	61,  // 119: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	124, // 120: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	11,  // 121: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	63,  // 122: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	133, // 123: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
-	69,  // 124: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	6,   // 125: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	127, // 126: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	71,  // 127: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	142, // 128: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	2,   // 129: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	72,  // 130: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	127, // 131: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	127, // 132: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	6,   // 133: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	127, // 134: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	78,  // 135: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	15,  // 136: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	136, // 137: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	159, // 138: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	138, // 139: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	63,  // 140: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	46,  // 141: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	80,  // 142: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
-	8,   // 143: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	6,   // 144: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	89,  // 145: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	15,  // 146: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	8,   // 147: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	160, // 148: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	161, // 149: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	17,  // 150: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
-	19,  // 151: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	92,  // 152: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	93,  // 153: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	94,  // 154: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	162, // 155: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	163, // 156: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	91,  // 157: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	87,  // 158: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	164, // 159: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	165, // 160: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	166, // 161: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	133, // 162: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	160, // 163: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	8,   // 164: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	6,   // 165: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	102, // 166: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	15,  // 167: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	20,  // 168: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	108, // 169: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	12,  // 170: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	13,  // 171: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	14,  // 172: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	44,  // 173: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	167, // 174: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	99,  // 175: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	168, // 176: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	98,  // 177: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	96,  // 178: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	158, // 179: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	160, // 180: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	169, // 181: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	17,  // 182: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
-	19,  // 183: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	161, // 184: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	170, // 185: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	171, // 186: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	125, // 187: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	6,   // 188: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	8,   // 189: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	6,   // 190: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	3,   // 191: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	100, // 192: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	4,   // 193: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	101, // 194: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	103, // 195: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	103, // 196: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	100, // 197: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	172, // 198: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	104, // 199: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	133, // 200: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	103, // 201: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	8,   // 202: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	15,  // 203: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	173, // 204: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	158, // 205: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	160, // 206: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	103, // 207: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	133, // 208: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	5,   // 209: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	108, // 210: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	108, // 211: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	109, // 212: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	113, // 213: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	111, // 214: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	108, // 215: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	133, // 216: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	24,  // 217: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	90,  // 218: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	90,  // 219: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	105, // 220: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	107, // 221: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	110, // 222: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	114, // 223: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	115, // 224: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	174, // 225: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	175, // 226: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	117, // 227: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	88,  // 228: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	95,  // 229: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	97,  // 230: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	106, // 231: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	108, // 232: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	112, // 233: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	116, // 234: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	116, // 235: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	176, // 236: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	177, // 237: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	118, // 238: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	228, // [228:239] is the sub-list for method output_type
-	217, // [217:228] is the sub-list for method input_type
-	217, // [217:217] is the sub-list for extension type_name
-	217, // [217:217] is the sub-list for extension extendee
-	0,   // [0:217] is the sub-list for field type_name
+	156, // 102: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
+	157, // 103: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
+	158, // 104: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
+	159, // 105: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
+	160, // 106: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
+	21,  // 107: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	61,  // 108: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	39,  // 109: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	161, // 110: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	162, // 111: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	163, // 112: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	44,  // 113: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	123, // 114: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	11,  // 115: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	49,  // 116: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	54,  // 117: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	53,  // 118: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	128, // 119: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	6,   // 120: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	4,   // 121: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	3,   // 122: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	60,  // 123: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	61,  // 124: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	124, // 125: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	11,  // 126: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	63,  // 127: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	133, // 128: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	69,  // 129: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	6,   // 130: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	127, // 131: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	71,  // 132: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	142, // 133: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	2,   // 134: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	72,  // 135: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	127, // 136: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	127, // 137: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	6,   // 138: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	127, // 139: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	78,  // 140: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	15,  // 141: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	136, // 142: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	164, // 143: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	138, // 144: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	63,  // 145: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	46,  // 146: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	80,  // 147: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	8,   // 148: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	6,   // 149: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	89,  // 150: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	15,  // 151: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	8,   // 152: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	165, // 153: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	166, // 154: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	17,  // 155: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
+	19,  // 156: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
+	167, // 157: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	168, // 158: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	92,  // 159: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	93,  // 160: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	94,  // 161: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	169, // 162: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	170, // 163: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	91,  // 164: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	87,  // 165: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	171, // 166: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	172, // 167: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	173, // 168: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	174, // 169: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	133, // 170: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	165, // 171: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	8,   // 172: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	6,   // 173: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	102, // 174: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	15,  // 175: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	20,  // 176: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	108, // 177: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	12,  // 178: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	13,  // 179: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	14,  // 180: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	44,  // 181: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	175, // 182: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	99,  // 183: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	176, // 184: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	98,  // 185: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	96,  // 186: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	163, // 187: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	165, // 188: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	177, // 189: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	17,  // 190: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	19,  // 191: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	166, // 192: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	178, // 193: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	179, // 194: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	180, // 195: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	181, // 196: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	125, // 197: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	6,   // 198: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	8,   // 199: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	6,   // 200: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	3,   // 201: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	100, // 202: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	4,   // 203: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	101, // 204: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	103, // 205: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	103, // 206: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	100, // 207: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	182, // 208: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	104, // 209: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	133, // 210: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	103, // 211: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	8,   // 212: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	15,  // 213: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	183, // 214: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	163, // 215: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	165, // 216: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	103, // 217: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	133, // 218: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	5,   // 219: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	108, // 220: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	108, // 221: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	109, // 222: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	113, // 223: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	111, // 224: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	108, // 225: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	133, // 226: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	24,  // 227: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	90,  // 228: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	90,  // 229: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	105, // 230: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	107, // 231: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	110, // 232: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	114, // 233: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	115, // 234: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	184, // 235: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	185, // 236: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	117, // 237: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	88,  // 238: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	95,  // 239: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	97,  // 240: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	106, // 241: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	108, // 242: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	112, // 243: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	116, // 244: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	116, // 245: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	186, // 246: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	187, // 247: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	118, // 248: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	238, // [238:249] is the sub-list for method output_type
+	227, // [227:238] is the sub-list for method input_type
+	227, // [227:227] is the sub-list for extension type_name
+	227, // [227:227] is the sub-list for extension extendee
+	0,   // [0:227] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -12874,6 +13038,7 @@ func file_proto_pb_meta_proto_init() {
 	file_proto_pb_guard_proto_init()
 	file_proto_pb_task_proto_init()
 	file_proto_pb_repository_proto_init()
+	file_proto_pb_policy_proto_init()
 	file_proto_pb_meta_proto_msgTypes[18].OneofWrappers = []any{
 		(*Noticed_SilentHost)(nil),
 		(*Noticed_BackHost)(nil),
@@ -12954,6 +13119,11 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_PutRepository)(nil),
 		(*Command_DeleteRepository)(nil),
 		(*Command_SweepRepository)(nil),
+		(*Command_PutPolicy)(nil),
+		(*Command_DeletePolicy)(nil),
+		(*Command_RequestRun)(nil),
+		(*Command_ReportRun)(nil),
+		(*Command_SchedulePolicy)(nil),
 	}
 	file_proto_pb_meta_proto_msgTypes[35].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[43].OneofWrappers = []any{}
@@ -12981,6 +13151,7 @@ func file_proto_pb_meta_proto_init() {
 		(*QueryRequest_Tasks)(nil),
 		(*QueryRequest_TaskCall)(nil),
 		(*QueryRequest_Repositories)(nil),
+		(*QueryRequest_Policies)(nil),
 	}
 	file_proto_pb_meta_proto_msgTypes[97].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[108].OneofWrappers = []any{
