@@ -4444,7 +4444,8 @@ type VolumeStatsReply struct {
 	Connections   uint32                 `protobuf:"varint,3,opt,name=connections,proto3" json:"connections,omitempty"`
 	InFlight      uint64                 `protobuf:"varint,4,opt,name=in_flight,json=inFlight,proto3" json:"in_flight,omitempty"`
 	InFlightBytes uint64                 `protobuf:"varint,5,opt,name=in_flight_bytes,json=inFlightBytes,proto3" json:"in_flight_bytes,omitempty"`
-	Ops           []*OpStats             `protobuf:"bytes,6,rep,name=ops,proto3" json:"ops,omitempty"` // only the kinds that occurred
+	Ops           []*OpStats             `protobuf:"bytes,6,rep,name=ops,proto3" json:"ops,omitempty"`                                    // only the kinds that occurred
+	CopyOffset    uint64                 `protobuf:"varint,820,opt,name=copy_offset,json=copyOffset,proto3" json:"copy_offset,omitempty"` // how far a running flatten or rekey has come in the volume
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4519,6 +4520,13 @@ func (x *VolumeStatsReply) GetOps() []*OpStats {
 		return x.Ops
 	}
 	return nil
+}
+
+func (x *VolumeStatsReply) GetCopyOffset() uint64 {
+	if x != nil {
+		return x.CopyOffset
+	}
+	return 0
 }
 
 // SlowLeg is one replica's part of a slow request.
@@ -4932,10 +4940,13 @@ func (x *RouteRequest) GetRoute() string {
 	return ""
 }
 
+// RekeyRequest asks for a whole rekey. RotateVolumeKey also accepts either half.
 type RekeyRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	WrappedBy     string                 `protobuf:"bytes,2,opt,name=wrapped_by,json=wrappedBy,proto3" json:"wrapped_by,omitempty"`
+	BeginOnly     bool                   `protobuf:"varint,820,opt,name=begin_only,json=beginOnly,proto3" json:"begin_only,omitempty"`    // return once the new key is in use
+	FinishOnly    bool                   `protobuf:"varint,821,opt,name=finish_only,json=finishOnly,proto3" json:"finish_only,omitempty"` // create no key; only wait until the older blocks are rewritten
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4982,6 +4993,20 @@ func (x *RekeyRequest) GetWrappedBy() string {
 		return x.WrappedBy
 	}
 	return ""
+}
+
+func (x *RekeyRequest) GetBeginOnly() bool {
+	if x != nil {
+		return x.BeginOnly
+	}
+	return false
+}
+
+func (x *RekeyRequest) GetFinishOnly() bool {
+	if x != nil {
+		return x.FinishOnly
+	}
+	return false
 }
 
 type ExecVMRequest struct {
@@ -5533,14 +5558,16 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x06p99_us\x18\b \x01(\x04R\x05p99Us\x12\x17\n" +
 	"\ap999_us\x18\t \x01(\x04R\x06p999Us\x121\n" +
 	"\abuckets\x18\n" +
-	" \x03(\v2\x17.cairn.v1.LatencyBucketR\abuckets\"\xce\x01\n" +
+	" \x03(\v2\x17.cairn.v1.LatencyBucketR\abuckets\"\xf0\x01\n" +
 	"\x10VolumeStatsReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12 \n" +
 	"\vconnections\x18\x03 \x01(\rR\vconnections\x12\x1b\n" +
 	"\tin_flight\x18\x04 \x01(\x04R\binFlight\x12&\n" +
 	"\x0fin_flight_bytes\x18\x05 \x01(\x04R\rinFlightBytes\x12#\n" +
-	"\x03ops\x18\x06 \x03(\v2\x11.cairn.v1.OpStatsR\x03ops\"\x83\x01\n" +
+	"\x03ops\x18\x06 \x03(\v2\x11.cairn.v1.OpStatsR\x03ops\x12 \n" +
+	"\vcopy_offset\x18\xb4\x06 \x01(\x04R\n" +
+	"copyOffset\"\x83\x01\n" +
 	"\aSlowLeg\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x14\n" +
 	"\x05store\x18\x02 \x01(\fR\x05store\x12\x1a\n" +
@@ -5572,11 +5599,15 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
 	"\x04json\x18\x03 \x01(\fR\x04json\"$\n" +
 	"\fRouteRequest\x12\x14\n" +
-	"\x05route\x18\x01 \x01(\tR\x05route\"E\n" +
+	"\x05route\x18\x01 \x01(\tR\x05route\"\x87\x01\n" +
 	"\fRekeyRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1d\n" +
 	"\n" +
-	"wrapped_by\x18\x02 \x01(\tR\twrappedBy\"h\n" +
+	"wrapped_by\x18\x02 \x01(\tR\twrappedBy\x12\x1e\n" +
+	"\n" +
+	"begin_only\x18\xb4\x06 \x01(\bR\tbeginOnly\x12 \n" +
+	"\vfinish_only\x18\xb5\x06 \x01(\bR\n" +
+	"finishOnly\"h\n" +
 	"\rExecVMRequest\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +
 	"\x04argv\x18\x02 \x03(\tR\x04argv\x12\x14\n" +
