@@ -478,6 +478,7 @@ type Member struct {
 	Leaving       bool                   `protobuf:"varint,20,opt,name=leaving,proto3" json:"leaving,omitempty"`                            // its store is retired or its host is drained, so its chunks must move
 	Older         bool                   `protobuf:"varint,122,opt,name=older,proto3" json:"older,omitempty"`                               // out of sync, and its store may have been restored from an older image
 	Mark          *ReplicaMark           `protobuf:"bytes,720,opt,name=mark,proto3" json:"mark,omitempty"`                                  // a store whose log ends before it is out of sync
+	MergeFrom     uint32                 `protobuf:"varint,820,opt,name=merge_from,json=mergeFrom,proto3" json:"merge_from,omitempty"`      // out of sync: the first layer created since, from which on merges do not wait for it; 0 if unknown
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -594,6 +595,13 @@ func (x *Member) GetMark() *ReplicaMark {
 		return x.Mark
 	}
 	return nil
+}
+
+func (x *Member) GetMergeFrom() uint32 {
+	if x != nil {
+		return x.MergeFrom
+	}
+	return 0
 }
 
 type Chunk struct {
@@ -2585,6 +2593,7 @@ type Command struct {
 	//	*Command_RollbackVolume
 	//	*Command_FlattenVolume
 	//	*Command_PruneLayer
+	//	*Command_KeepLayer
 	//	*Command_BindVm
 	//	*Command_SetPlacement
 	//	*Command_RetireStore
@@ -3060,6 +3069,15 @@ func (x *Command) GetPruneLayer() *PruneLayer {
 	if x != nil {
 		if x, ok := x.Op.(*Command_PruneLayer); ok {
 			return x.PruneLayer
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetKeepLayer() *KeepLayer {
+	if x != nil {
+		if x, ok := x.Op.(*Command_KeepLayer); ok {
+			return x.KeepLayer
 		}
 	}
 	return nil
@@ -3581,6 +3599,10 @@ type Command_PruneLayer struct {
 	PruneLayer *PruneLayer `protobuf:"bytes,66,opt,name=prune_layer,json=pruneLayer,proto3,oneof"`
 }
 
+type Command_KeepLayer struct {
+	KeepLayer *KeepLayer `protobuf:"bytes,820,opt,name=keep_layer,json=keepLayer,proto3,oneof"`
+}
+
 type Command_BindVm struct {
 	BindVm *BindVM `protobuf:"bytes,80,opt,name=bind_vm,json=bindVm,proto3,oneof"`
 }
@@ -3816,6 +3838,8 @@ func (*Command_RollbackVolume) isCommand_Op() {}
 func (*Command_FlattenVolume) isCommand_Op() {}
 
 func (*Command_PruneLayer) isCommand_Op() {}
+
+func (*Command_KeepLayer) isCommand_Op() {}
 
 func (*Command_BindVm) isCommand_Op() {}
 
@@ -11527,7 +11551,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
 	"WrapsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd4\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf4\x02\n" +
 	"\x06Member\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -11541,7 +11565,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04kept\x18\xbe\x01 \x01(\bR\x04kept\x12\x18\n" +
 	"\aleaving\x18\x14 \x01(\bR\aleaving\x12\x14\n" +
 	"\x05older\x18z \x01(\bR\x05older\x12*\n" +
-	"\x04mark\x18\xd0\x05 \x01(\v2\x15.cairn.v1.ReplicaMarkR\x04mark\"\x9e\x01\n" +
+	"\x04mark\x18\xd0\x05 \x01(\v2\x15.cairn.v1.ReplicaMarkR\x04mark\x12\x1e\n" +
+	"\n" +
+	"merge_from\x18\xb4\x06 \x01(\rR\tmergeFrom\"\x9e\x01\n" +
 	"\x05Chunk\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x12*\n" +
@@ -11758,7 +11784,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xe0&\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\x97'\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -11813,7 +11839,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x0frollback_volume\x18@ \x01(\v2\x18.cairn.v1.RollbackVolumeH\x00R\x0erollbackVolume\x12@\n" +
 	"\x0eflatten_volume\x18A \x01(\v2\x17.cairn.v1.FlattenVolumeH\x00R\rflattenVolume\x127\n" +
 	"\vprune_layer\x18B \x01(\v2\x14.cairn.v1.PruneLayerH\x00R\n" +
-	"pruneLayer\x12+\n" +
+	"pruneLayer\x125\n" +
+	"\n" +
+	"keep_layer\x18\xb4\x06 \x01(\v2\x13.cairn.v1.KeepLayerH\x00R\tkeepLayer\x12+\n" +
 	"\abind_vm\x18P \x01(\v2\x10.cairn.v1.BindVMH\x00R\x06bindVm\x12=\n" +
 	"\rset_placement\x18Q \x01(\v2\x16.cairn.v1.SetPlacementH\x00R\fsetPlacement\x12:\n" +
 	"\fretire_store\x18Z \x01(\v2\x15.cairn.v1.RetireStoreH\x00R\vretireStore\x12:\n" +
@@ -12722,52 +12750,53 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*RollbackVolume)(nil),    // 139: cairn.v1.RollbackVolume
 	(*FlattenVolume)(nil),     // 140: cairn.v1.FlattenVolume
 	(*PruneLayer)(nil),        // 141: cairn.v1.PruneLayer
-	(*BindVM)(nil),            // 142: cairn.v1.BindVM
-	(*SetPlacement)(nil),      // 143: cairn.v1.SetPlacement
-	(*ChangeTrust)(nil),       // 144: cairn.v1.ChangeTrust
-	(*PutNetwork)(nil),        // 145: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),     // 146: cairn.v1.DeleteNetwork
-	(*UpdateSnapshot)(nil),    // 147: cairn.v1.UpdateSnapshot
-	(*CreateTask)(nil),        // 148: cairn.v1.CreateTask
-	(*UpdateTask)(nil),        // 149: cairn.v1.UpdateTask
-	(*CancelTask)(nil),        // 150: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),       // 151: cairn.v1.ResumeTasks
-	(*AssignTasks)(nil),       // 152: cairn.v1.AssignTasks
-	(*PutRepository)(nil),     // 153: cairn.v1.PutRepository
-	(*DeleteRepository)(nil),  // 154: cairn.v1.DeleteRepository
-	(*SweepRepository)(nil),   // 155: cairn.v1.SweepRepository
-	(*PutPolicy)(nil),         // 156: cairn.v1.PutPolicy
-	(*DeletePolicy)(nil),      // 157: cairn.v1.DeletePolicy
-	(*RequestRun)(nil),        // 158: cairn.v1.RequestRun
-	(*ReportRun)(nil),         // 159: cairn.v1.ReportRun
-	(*SchedulePolicy)(nil),    // 160: cairn.v1.SchedulePolicy
-	(*Join)(nil),              // 161: cairn.v1.Join
-	(*KeyChange)(nil),         // 162: cairn.v1.KeyChange
-	(*Trust)(nil),             // 163: cairn.v1.Trust
-	(*Cut)(nil),               // 164: cairn.v1.Cut
-	(*Grant)(nil),             // 165: cairn.v1.Grant
-	(*Task)(nil),              // 166: cairn.v1.Task
-	(*Protection)(nil),        // 167: cairn.v1.Protection
-	(*ProtectionPolicy)(nil),  // 168: cairn.v1.ProtectionPolicy
-	(*LayersOf)(nil),          // 169: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),     // 170: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),         // 171: cairn.v1.TaskQuery
-	(*TaskCall)(nil),          // 172: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),   // 173: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),       // 174: cairn.v1.PolicyQuery
-	(*VolumeLayers)(nil),      // 175: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),       // 176: cairn.v1.PlaceAnswer
-	(*Network)(nil),           // 177: cairn.v1.Network
-	(*Repository)(nil),        // 178: cairn.v1.Repository
-	(*PolicyReport)(nil),      // 179: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),  // 180: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),         // 181: cairn.v1.Witnesses
-	(*VolumeHeat)(nil),        // 182: cairn.v1.VolumeHeat
-	(*VolumeWishes)(nil),      // 183: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),       // 184: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),  // 185: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),         // 186: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),    // 187: cairn.v1.ChangeKeyReply
+	(*KeepLayer)(nil),         // 142: cairn.v1.KeepLayer
+	(*BindVM)(nil),            // 143: cairn.v1.BindVM
+	(*SetPlacement)(nil),      // 144: cairn.v1.SetPlacement
+	(*ChangeTrust)(nil),       // 145: cairn.v1.ChangeTrust
+	(*PutNetwork)(nil),        // 146: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),     // 147: cairn.v1.DeleteNetwork
+	(*UpdateSnapshot)(nil),    // 148: cairn.v1.UpdateSnapshot
+	(*CreateTask)(nil),        // 149: cairn.v1.CreateTask
+	(*UpdateTask)(nil),        // 150: cairn.v1.UpdateTask
+	(*CancelTask)(nil),        // 151: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),       // 152: cairn.v1.ResumeTasks
+	(*AssignTasks)(nil),       // 153: cairn.v1.AssignTasks
+	(*PutRepository)(nil),     // 154: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),  // 155: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),   // 156: cairn.v1.SweepRepository
+	(*PutPolicy)(nil),         // 157: cairn.v1.PutPolicy
+	(*DeletePolicy)(nil),      // 158: cairn.v1.DeletePolicy
+	(*RequestRun)(nil),        // 159: cairn.v1.RequestRun
+	(*ReportRun)(nil),         // 160: cairn.v1.ReportRun
+	(*SchedulePolicy)(nil),    // 161: cairn.v1.SchedulePolicy
+	(*Join)(nil),              // 162: cairn.v1.Join
+	(*KeyChange)(nil),         // 163: cairn.v1.KeyChange
+	(*Trust)(nil),             // 164: cairn.v1.Trust
+	(*Cut)(nil),               // 165: cairn.v1.Cut
+	(*Grant)(nil),             // 166: cairn.v1.Grant
+	(*Task)(nil),              // 167: cairn.v1.Task
+	(*Protection)(nil),        // 168: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),  // 169: cairn.v1.ProtectionPolicy
+	(*LayersOf)(nil),          // 170: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),     // 171: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),         // 172: cairn.v1.TaskQuery
+	(*TaskCall)(nil),          // 173: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),   // 174: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),       // 175: cairn.v1.PolicyQuery
+	(*VolumeLayers)(nil),      // 176: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),       // 177: cairn.v1.PlaceAnswer
+	(*Network)(nil),           // 178: cairn.v1.Network
+	(*Repository)(nil),        // 179: cairn.v1.Repository
+	(*PolicyReport)(nil),      // 180: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),  // 181: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),         // 182: cairn.v1.Witnesses
+	(*VolumeHeat)(nil),        // 183: cairn.v1.VolumeHeat
+	(*VolumeWishes)(nil),      // 184: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),       // 185: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),  // 186: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),         // 187: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),    // 188: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
 	119, // 0: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
@@ -12837,193 +12866,194 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	139, // 64: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
 	140, // 65: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
 	141, // 66: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	142, // 67: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	143, // 68: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
-	31,  // 69: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
-	32,  // 70: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
-	62,  // 71: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	64,  // 72: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
-	70,  // 73: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
-	29,  // 74: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
-	76,  // 75: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
-	30,  // 76: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
-	50,  // 77: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	144, // 78: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	145, // 79: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	146, // 80: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
-	27,  // 81: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
-	28,  // 82: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
-	26,  // 83: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
-	25,  // 84: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
-	47,  // 85: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
-	48,  // 86: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
-	58,  // 87: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	147, // 88: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
-	148, // 89: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	149, // 90: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	150, // 91: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	151, // 92: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	152, // 93: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
-	83,  // 94: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
-	84,  // 95: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
-	85,  // 96: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
-	86,  // 97: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
-	82,  // 98: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
-	153, // 99: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	154, // 100: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	155, // 101: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	156, // 102: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
-	157, // 103: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
-	158, // 104: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
-	159, // 105: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
-	160, // 106: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
-	21,  // 107: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	61,  // 108: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	39,  // 109: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	161, // 110: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	162, // 111: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	163, // 112: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	44,  // 113: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	123, // 114: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	11,  // 115: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	49,  // 116: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	54,  // 117: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	53,  // 118: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	128, // 119: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	6,   // 120: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	4,   // 121: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	3,   // 122: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	60,  // 123: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	61,  // 124: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	124, // 125: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	11,  // 126: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	63,  // 127: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	133, // 128: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
-	69,  // 129: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	6,   // 130: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	127, // 131: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	71,  // 132: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	142, // 133: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	2,   // 134: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	72,  // 135: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	127, // 136: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	127, // 137: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	6,   // 138: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	127, // 139: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	78,  // 140: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	15,  // 141: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	136, // 142: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	164, // 143: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	138, // 144: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	63,  // 145: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	46,  // 146: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	80,  // 147: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
-	8,   // 148: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	6,   // 149: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	89,  // 150: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	15,  // 151: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	8,   // 152: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	165, // 153: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	166, // 154: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	17,  // 155: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
-	19,  // 156: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	167, // 157: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	168, // 158: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
-	92,  // 159: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	93,  // 160: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	94,  // 161: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	169, // 162: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	170, // 163: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	91,  // 164: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	87,  // 165: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	171, // 166: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	172, // 167: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	173, // 168: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	174, // 169: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	133, // 170: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	165, // 171: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	8,   // 172: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	6,   // 173: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	102, // 174: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	15,  // 175: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	20,  // 176: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	108, // 177: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	12,  // 178: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	13,  // 179: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	14,  // 180: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	44,  // 181: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	175, // 182: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	99,  // 183: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	176, // 184: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	98,  // 185: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	96,  // 186: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	163, // 187: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	165, // 188: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	177, // 189: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	17,  // 190: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
-	19,  // 191: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	166, // 192: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	178, // 193: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	179, // 194: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	180, // 195: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	181, // 196: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	125, // 197: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	6,   // 198: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	8,   // 199: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	6,   // 200: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	3,   // 201: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	100, // 202: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	4,   // 203: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	101, // 204: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	103, // 205: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	103, // 206: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	100, // 207: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	182, // 208: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	104, // 209: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	133, // 210: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	103, // 211: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	8,   // 212: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	15,  // 213: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	183, // 214: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	163, // 215: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	165, // 216: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	103, // 217: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	133, // 218: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	5,   // 219: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	108, // 220: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	108, // 221: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	109, // 222: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	113, // 223: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	111, // 224: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	108, // 225: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	133, // 226: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	24,  // 227: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	90,  // 228: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	90,  // 229: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	105, // 230: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	107, // 231: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	110, // 232: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	114, // 233: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	115, // 234: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	184, // 235: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	185, // 236: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	117, // 237: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	88,  // 238: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	95,  // 239: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	97,  // 240: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	106, // 241: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	108, // 242: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	112, // 243: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	116, // 244: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	116, // 245: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	186, // 246: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	187, // 247: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	118, // 248: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	238, // [238:249] is the sub-list for method output_type
-	227, // [227:238] is the sub-list for method input_type
-	227, // [227:227] is the sub-list for extension type_name
-	227, // [227:227] is the sub-list for extension extendee
-	0,   // [0:227] is the sub-list for field type_name
+	142, // 67: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
+	143, // 68: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	144, // 69: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	31,  // 70: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
+	32,  // 71: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
+	62,  // 72: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
+	64,  // 73: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
+	70,  // 74: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
+	29,  // 75: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
+	76,  // 76: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
+	30,  // 77: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
+	50,  // 78: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
+	145, // 79: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	146, // 80: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	147, // 81: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	27,  // 82: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
+	28,  // 83: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
+	26,  // 84: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
+	25,  // 85: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
+	47,  // 86: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
+	48,  // 87: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
+	58,  // 88: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
+	148, // 89: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
+	149, // 90: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	150, // 91: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	151, // 92: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	152, // 93: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	153, // 94: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
+	83,  // 95: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
+	84,  // 96: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
+	85,  // 97: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
+	86,  // 98: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
+	82,  // 99: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
+	154, // 100: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	155, // 101: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	156, // 102: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	157, // 103: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
+	158, // 104: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
+	159, // 105: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
+	160, // 106: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
+	161, // 107: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
+	21,  // 108: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	61,  // 109: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	39,  // 110: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	162, // 111: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	163, // 112: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	164, // 113: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	44,  // 114: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	123, // 115: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	11,  // 116: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	49,  // 117: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	54,  // 118: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	53,  // 119: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	128, // 120: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	6,   // 121: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	4,   // 122: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	3,   // 123: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	60,  // 124: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	61,  // 125: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	124, // 126: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	11,  // 127: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	63,  // 128: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	133, // 129: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	69,  // 130: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	6,   // 131: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	127, // 132: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	71,  // 133: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	143, // 134: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	2,   // 135: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	72,  // 136: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	127, // 137: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	127, // 138: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	6,   // 139: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	127, // 140: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	78,  // 141: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	15,  // 142: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	136, // 143: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	165, // 144: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	138, // 145: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	63,  // 146: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	46,  // 147: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	80,  // 148: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	8,   // 149: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	6,   // 150: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	89,  // 151: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	15,  // 152: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	8,   // 153: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	166, // 154: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	167, // 155: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	17,  // 156: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
+	19,  // 157: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
+	168, // 158: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	169, // 159: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	92,  // 160: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	93,  // 161: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	94,  // 162: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	170, // 163: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	171, // 164: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	91,  // 165: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	87,  // 166: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	172, // 167: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	173, // 168: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	174, // 169: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	175, // 170: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	133, // 171: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	166, // 172: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	8,   // 173: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	6,   // 174: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	102, // 175: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	15,  // 176: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	20,  // 177: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	108, // 178: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	12,  // 179: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	13,  // 180: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	14,  // 181: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	44,  // 182: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	176, // 183: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	99,  // 184: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	177, // 185: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	98,  // 186: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	96,  // 187: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	164, // 188: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	166, // 189: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	178, // 190: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	17,  // 191: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	19,  // 192: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	167, // 193: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	179, // 194: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	180, // 195: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	181, // 196: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	182, // 197: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	125, // 198: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	6,   // 199: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	8,   // 200: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	6,   // 201: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	3,   // 202: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	100, // 203: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	4,   // 204: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	101, // 205: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	103, // 206: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	103, // 207: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	100, // 208: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	183, // 209: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	104, // 210: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	133, // 211: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	103, // 212: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	8,   // 213: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	15,  // 214: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	184, // 215: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	164, // 216: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	166, // 217: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	103, // 218: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	133, // 219: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	5,   // 220: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	108, // 221: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	108, // 222: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	109, // 223: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	113, // 224: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	111, // 225: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	108, // 226: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	133, // 227: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	24,  // 228: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	90,  // 229: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	90,  // 230: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	105, // 231: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	107, // 232: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	110, // 233: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	114, // 234: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	115, // 235: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	185, // 236: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	186, // 237: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	117, // 238: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	88,  // 239: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	95,  // 240: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	97,  // 241: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	106, // 242: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	108, // 243: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	112, // 244: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	116, // 245: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	116, // 246: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	187, // 247: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	188, // 248: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	118, // 249: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	239, // [239:250] is the sub-list for method output_type
+	228, // [228:239] is the sub-list for method input_type
+	228, // [228:228] is the sub-list for extension type_name
+	228, // [228:228] is the sub-list for extension extendee
+	0,   // [0:228] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -13084,6 +13114,7 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_RollbackVolume)(nil),
 		(*Command_FlattenVolume)(nil),
 		(*Command_PruneLayer)(nil),
+		(*Command_KeepLayer)(nil),
 		(*Command_BindVm)(nil),
 		(*Command_SetPlacement)(nil),
 		(*Command_RetireStore)(nil),

@@ -33,7 +33,7 @@ const (
 	LayerState_LAYER_STATE_UNSPECIFIED LayerState = 0
 	LayerState_LAYER_STATE_OPEN        LayerState = 1 // the top, or the previous top of a snapshot that has no name yet
 	LayerState_LAYER_STATE_SNAPSHOT    LayerState = 2 // named and immutable
-	LayerState_LAYER_STATE_DELETED     LayerState = 3 // needed only by its child, into which it is being merged
+	LayerState_LAYER_STATE_DELETED     LayerState = 3 // needed only by its child, with which it is being merged
 )
 
 // Enum value maps for LayerState.
@@ -90,6 +90,8 @@ type Layer struct {
 	SizeBytes     uint64                 `protobuf:"varint,7,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"` // of the volume when the snapshot was taken
 	Keys          []string               `protobuf:"bytes,710,rep,name=keys,proto3" json:"keys,omitempty"`                           // that wrap the header as this layer shows it; empty: it has none, or see Volume.keys_unverified
 	OverCut       bool                   `protobuf:"varint,150,opt,name=over_cut,json=overCut,proto3" json:"over_cut,omitempty"`     // a snapshot taken while a shrink could be undone; it holds the cut-off data beyond size_bytes
+	MayStay       bool                   `protobuf:"varint,820,opt,name=may_stay,json=mayStay,proto3" json:"may_stay,omitempty"`     // deleted, and its child may move down into it; from state version 7 on
+	Kept          bool                   `protobuf:"varint,821,opt,name=kept,proto3" json:"kept,omitempty"`                          // deleted, and its child has moved down into it, so nothing is left to merge
 	Owner         string                 `protobuf:"bytes,800,opt,name=owner,proto3" json:"owner,omitempty"`                         // of a snapshot: "backup", "clone", "task:ID" or "policy:NAME"; "" for a user's
 	Holds         []string               `protobuf:"bytes,801,rep,name=holds,proto3" json:"holds,omitempty"`                         // owners that need the snapshot, which cannot be deleted meanwhile
 	unknownFields protoimpl.UnknownFields
@@ -185,6 +187,20 @@ func (x *Layer) GetKeys() []string {
 func (x *Layer) GetOverCut() bool {
 	if x != nil {
 		return x.OverCut
+	}
+	return false
+}
+
+func (x *Layer) GetMayStay() bool {
+	if x != nil {
+		return x.MayStay
+	}
+	return false
+}
+
+func (x *Layer) GetKept() bool {
+	if x != nil {
+		return x.Kept
 	}
 	return false
 }
@@ -857,8 +873,94 @@ func (x *FlattenVolume) GetEpoch() uint32 {
 	return 0
 }
 
-// PruneLayer removes a merged layer. All members, which are in sync at this revision, have its
-// contents in its child.
+// KeepLayer records that all members that are in sync at this revision have moved the blocks of
+// `child` down into the deleted `layer`. From state version 7 on.
+type KeepLayer struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	VolumeId      uint64                 `protobuf:"varint,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
+	Epoch         uint32                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Revision      uint64                 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	Layer         uint32                 `protobuf:"varint,4,opt,name=layer,proto3" json:"layer,omitempty"`
+	Child         uint32                 `protobuf:"varint,5,opt,name=child,proto3" json:"child,omitempty"`
+	Marks         []*ReplicaMark         `protobuf:"bytes,6,rep,name=marks,proto3" json:"marks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeepLayer) Reset() {
+	*x = KeepLayer{}
+	mi := &file_proto_pb_snapshot_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeepLayer) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeepLayer) ProtoMessage() {}
+
+func (x *KeepLayer) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_snapshot_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeepLayer.ProtoReflect.Descriptor instead.
+func (*KeepLayer) Descriptor() ([]byte, []int) {
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *KeepLayer) GetVolumeId() uint64 {
+	if x != nil {
+		return x.VolumeId
+	}
+	return 0
+}
+
+func (x *KeepLayer) GetEpoch() uint32 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *KeepLayer) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *KeepLayer) GetLayer() uint32 {
+	if x != nil {
+		return x.Layer
+	}
+	return 0
+}
+
+func (x *KeepLayer) GetChild() uint32 {
+	if x != nil {
+		return x.Child
+	}
+	return 0
+}
+
+func (x *KeepLayer) GetMarks() []*ReplicaMark {
+	if x != nil {
+		return x.Marks
+	}
+	return nil
+}
+
+// PruneLayer removes a merged layer. All members that are in sync at this revision have its
+// contents in its child, and the others went out of sync before it existed.
 type PruneLayer struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	VolumeId      uint64                 `protobuf:"varint,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
@@ -872,7 +974,7 @@ type PruneLayer struct {
 
 func (x *PruneLayer) Reset() {
 	*x = PruneLayer{}
-	mi := &file_proto_pb_snapshot_proto_msgTypes[11]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -884,7 +986,7 @@ func (x *PruneLayer) String() string {
 func (*PruneLayer) ProtoMessage() {}
 
 func (x *PruneLayer) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_snapshot_proto_msgTypes[11]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -897,7 +999,7 @@ func (x *PruneLayer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PruneLayer.ProtoReflect.Descriptor instead.
 func (*PruneLayer) Descriptor() ([]byte, []int) {
-	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{11}
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *PruneLayer) GetVolumeId() uint64 {
@@ -948,7 +1050,7 @@ type VolumeLayers struct {
 
 func (x *VolumeLayers) Reset() {
 	*x = VolumeLayers{}
-	mi := &file_proto_pb_snapshot_proto_msgTypes[12]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -960,7 +1062,7 @@ func (x *VolumeLayers) String() string {
 func (*VolumeLayers) ProtoMessage() {}
 
 func (x *VolumeLayers) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_snapshot_proto_msgTypes[12]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -973,7 +1075,7 @@ func (x *VolumeLayers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeLayers.ProtoReflect.Descriptor instead.
 func (*VolumeLayers) Descriptor() ([]byte, []int) {
-	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{12}
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *VolumeLayers) GetVolumeId() uint64 {
@@ -1009,7 +1111,7 @@ type LayerRef struct {
 
 func (x *LayerRef) Reset() {
 	*x = LayerRef{}
-	mi := &file_proto_pb_snapshot_proto_msgTypes[13]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1021,7 +1123,7 @@ func (x *LayerRef) String() string {
 func (*LayerRef) ProtoMessage() {}
 
 func (x *LayerRef) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_snapshot_proto_msgTypes[13]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1034,7 +1136,7 @@ func (x *LayerRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LayerRef.ProtoReflect.Descriptor instead.
 func (*LayerRef) Descriptor() ([]byte, []int) {
-	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{13}
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *LayerRef) GetId() uint32 {
@@ -1074,7 +1176,7 @@ type LayersOf struct {
 
 func (x *LayersOf) Reset() {
 	*x = LayersOf{}
-	mi := &file_proto_pb_snapshot_proto_msgTypes[14]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1086,7 +1188,7 @@ func (x *LayersOf) String() string {
 func (*LayersOf) ProtoMessage() {}
 
 func (x *LayersOf) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_snapshot_proto_msgTypes[14]
+	mi := &file_proto_pb_snapshot_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1099,7 +1201,7 @@ func (x *LayersOf) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LayersOf.ProtoReflect.Descriptor instead.
 func (*LayersOf) Descriptor() ([]byte, []int) {
-	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{14}
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *LayersOf) GetVolumeIds() []uint64 {
@@ -1113,7 +1215,7 @@ var File_proto_pb_snapshot_proto protoreflect.FileDescriptor
 
 const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\n" +
-	"\x17proto/pb/snapshot.proto\x12\bcairn.v1\"\xb4\x02\n" +
+	"\x17proto/pb/snapshot.proto\x12\bcairn.v1\"\xe5\x02\n" +
 	"\x05Layer\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x1d\n" +
 	"\n" +
@@ -1125,7 +1227,9 @@ const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\n" +
 	"size_bytes\x18\a \x01(\x04R\tsizeBytes\x12\x13\n" +
 	"\x04keys\x18\xc6\x05 \x03(\tR\x04keys\x12\x1a\n" +
-	"\bover_cut\x18\x96\x01 \x01(\bR\aoverCut\x12\x15\n" +
+	"\bover_cut\x18\x96\x01 \x01(\bR\aoverCut\x12\x1a\n" +
+	"\bmay_stay\x18\xb4\x06 \x01(\bR\amayStay\x12\x13\n" +
+	"\x04kept\x18\xb5\x06 \x01(\bR\x04kept\x12\x15\n" +
 	"\x05owner\x18\xa0\x06 \x01(\tR\x05owner\x12\x15\n" +
 	"\x05holds\x18\xa1\x06 \x03(\tR\x05holds\"Z\n" +
 	"\x06Origin\x12\x1b\n" +
@@ -1178,7 +1282,14 @@ const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\"B\n" +
 	"\rFlattenVolume\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
-	"\x05epoch\x18\x02 \x01(\rR\x05epoch\"\x9f\x01\n" +
+	"\x05epoch\x18\x02 \x01(\rR\x05epoch\"\xb3\x01\n" +
+	"\tKeepLayer\x12\x1b\n" +
+	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x14\n" +
+	"\x05layer\x18\x04 \x01(\rR\x05layer\x12\x14\n" +
+	"\x05child\x18\x05 \x01(\rR\x05child\x12+\n" +
+	"\x05marks\x18\x06 \x03(\v2\x15.cairn.v1.ReplicaMarkR\x05marks\"\x9f\x01\n" +
 	"\n" +
 	"PruneLayer\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
@@ -1218,7 +1329,7 @@ func file_proto_pb_snapshot_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_snapshot_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_proto_pb_snapshot_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_proto_pb_snapshot_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_proto_pb_snapshot_proto_goTypes = []any{
 	(LayerState)(0),         // 0: cairn.v1.LayerState
 	(*Layer)(nil),           // 1: cairn.v1.Layer
@@ -1232,22 +1343,24 @@ var file_proto_pb_snapshot_proto_goTypes = []any{
 	(*CloneVolume)(nil),     // 9: cairn.v1.CloneVolume
 	(*RollbackVolume)(nil),  // 10: cairn.v1.RollbackVolume
 	(*FlattenVolume)(nil),   // 11: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),      // 12: cairn.v1.PruneLayer
-	(*VolumeLayers)(nil),    // 13: cairn.v1.VolumeLayers
-	(*LayerRef)(nil),        // 14: cairn.v1.LayerRef
-	(*LayersOf)(nil),        // 15: cairn.v1.LayersOf
+	(*KeepLayer)(nil),       // 12: cairn.v1.KeepLayer
+	(*PruneLayer)(nil),      // 13: cairn.v1.PruneLayer
+	(*VolumeLayers)(nil),    // 14: cairn.v1.VolumeLayers
+	(*LayerRef)(nil),        // 15: cairn.v1.LayerRef
+	(*LayersOf)(nil),        // 16: cairn.v1.LayersOf
 }
 var file_proto_pb_snapshot_proto_depIdxs = []int32{
 	0,  // 0: cairn.v1.Layer.state:type_name -> cairn.v1.LayerState
 	4,  // 1: cairn.v1.Cut.marks:type_name -> cairn.v1.ReplicaMark
 	5,  // 2: cairn.v1.NameSnapshots.cuts:type_name -> cairn.v1.Cut
-	4,  // 3: cairn.v1.PruneLayer.marks:type_name -> cairn.v1.ReplicaMark
-	14, // 4: cairn.v1.VolumeLayers.layers:type_name -> cairn.v1.LayerRef
-	5,  // [5:5] is the sub-list for method output_type
-	5,  // [5:5] is the sub-list for method input_type
-	5,  // [5:5] is the sub-list for extension type_name
-	5,  // [5:5] is the sub-list for extension extendee
-	0,  // [0:5] is the sub-list for field type_name
+	4,  // 3: cairn.v1.KeepLayer.marks:type_name -> cairn.v1.ReplicaMark
+	4,  // 4: cairn.v1.PruneLayer.marks:type_name -> cairn.v1.ReplicaMark
+	15, // 5: cairn.v1.VolumeLayers.layers:type_name -> cairn.v1.LayerRef
+	6,  // [6:6] is the sub-list for method output_type
+	6,  // [6:6] is the sub-list for method input_type
+	6,  // [6:6] is the sub-list for extension type_name
+	6,  // [6:6] is the sub-list for extension extendee
+	0,  // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_snapshot_proto_init() }
@@ -1264,7 +1377,7 @@ func file_proto_pb_snapshot_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_snapshot_proto_rawDesc), len(file_proto_pb_snapshot_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   15,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
