@@ -301,7 +301,7 @@ func (r *rig) expect(v *Volume, block uint64, value byte) {
 
 func (r *rig) snapshot(name string) {
 	r.t.Helper()
-	r.must(r.g.PrepareFreeze(r.patience(), "v"))
+	r.must(r.g.PrepareFreeze(r.patience(), "v", nil))
 	f, err := r.g.Freeze(r.patience(), "v", 0)
 	r.must(err)
 	cut := &pb.Cut{VolumeId: uint64(f.Volume), Layer: uint32(f.Layer), SizeBytes: f.Size}

@@ -48,8 +48,8 @@ type Frozen struct {
 
 // PrepareFreeze allocates a volume's next layer and flushes the volume while it keeps serving. The
 // layer comes first so that writes made during the metadata call are flushed too, since every extra
-// flush takes disk time from concurrent writes.
-func (g *Gateway) PrepareFreeze(ctx context.Context, name string) error {
+// flush takes disk time from concurrent writes. owner is that of the intended snapshot, if known.
+func (g *Gateway) PrepareFreeze(ctx context.Context, name string, owner *string) error {
 	v, err := g.Volume(name)
 	if err != nil {
 		return err
@@ -63,7 +63,7 @@ func (g *Gateway) PrepareFreeze(ctx context.Context, name string) error {
 	top := v.engine.Top()
 	v.mu.Unlock()
 	res, err := g.cfg.Meta.Do(ctx, &pb.Command{Op: &pb.Command_PrepareSnapshot{PrepareSnapshot: &pb.PrepareSnapshot{
-		VolumeId: uint64(v.id), Epoch: uint32(v.epoch), Current: uint32(top)}}})
+		VolumeId: uint64(v.id), Epoch: uint32(v.epoch), Current: uint32(top), Owner: owner}}})
 	if err != nil {
 		return err
 	}

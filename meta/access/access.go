@@ -116,6 +116,7 @@ var rights = map[string]Role{
 	"Meta/Do/set_replicas":    own,
 	"Meta/Do/name_snapshots":  own,
 	"Meta/Do/delete_snapshot": own,
+	"Meta/Do/update_snapshot": own,
 	"Meta/Do/clone_volume":    own,
 	"Meta/Do/rollback_volume": own,
 	"Meta/Do/put_vm":          own,

@@ -40,6 +40,7 @@ func (a *apply) checkNoClones(v *pb.Volume) error {
 func (a *apply) forgetOrigin(v *pb.Volume) {
 	if v.Origin != nil {
 		a.kv.Delete(key(tOrigin, v.Origin.VolumeId, v.Id))
+		a.dropCloneBase(v.Origin)
 		v.Origin, v.Parting = nil, false
 	}
 }
@@ -62,8 +63,9 @@ func (a *apply) cloneVolume(op *pb.CloneVolume) (*pb.Result, error) {
 	if a.kv.Get(key(tName, op.Name)) != nil {
 		return nil, status.Errorf(status.Exists, "volume %s already exists: choose another name", op.Name)
 	}
-	if n := len(ancestors(a.kv, o)); n+1 >= maxOrigins {
-		return nil, status.Errorf(status.TooBig, "volume %s is at the end of a chain of %d clones: flatten it before you clone it again", o.Name, n)
+	if n := len(ancestors(a.kv, o)); n >= MaxCloneDepth {
+		return nil, status.Errorf(status.TooBig, "volume %s is at the end of a chain of %d clones, which is the limit: copy %[1]s@%[3]s with `cairn volume export` and "+
+			"`cairn volume import`; or delete the volume's snapshots, run `cairn volume flatten %[1]s`, and clone a new snapshot", o.Name, n, l.Name)
 	}
 	tenant, wrappedBy, err := a.cloneFor(o, op)
 	if err != nil {

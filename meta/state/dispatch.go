@@ -118,6 +118,10 @@ func (a *apply) doVolume(cmd *pb.Command) (*pb.Result, error) {
 		return a.nameSnapshots(op.NameSnapshots)
 	case *pb.Command_DeleteSnapshot:
 		return a.deleteSnapshot(op.DeleteSnapshot)
+	case *pb.Command_UpdateSnapshot:
+		if FormatOf(a.kv) >= ownersFormat {
+			return a.updateSnapshot(op.UpdateSnapshot)
+		}
 	case *pb.Command_CloneVolume:
 		return a.cloneVolume(op.CloneVolume)
 	case *pb.Command_RollbackVolume:

@@ -139,6 +139,9 @@ func (a *apply) registerHost(op *pb.RegisterHost) (*pb.Result, error) {
 	if !validName(h.GetName()) {
 		return nil, badName("host", h.GetName())
 	}
+	if err := a.checkHostLayers(h); err != nil {
+		return nil, err
+	}
 	old := HostByName(a.kv, h.Name)
 	if old == nil && !hasKey(a.kv, HostKind+h.Name, h.Key) {
 		t, err := a.checkJoin(h.Name, op.JoinToken)

@@ -7,12 +7,7 @@ import (
 
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
-	"github.com/cairnstore/cairn/proto/wire"
 )
-
-// maxOrigins limits the length of a clone chain. A read of an unwritten block queries every volume
-// in the chain.
-const maxOrigins = 16
 
 func layer(v *pb.Volume, id uint32) *pb.Layer {
 	for _, l := range v.Layers {
@@ -33,8 +28,13 @@ func snapshot(v *pb.Volume, name string) *pb.Layer {
 }
 
 // children returns the direct children of a layer.
-func children(v *pb.Volume, id uint32) []*pb.Layer {
-	return slices.DeleteFunc(slices.Clone(v.Layers), func(l *pb.Layer) bool { return !l.HasParent || l.Parent != id })
+func children(v *pb.Volume, id uint32) (out []*pb.Layer) {
+	for _, l := range v.Layers {
+		if l.HasParent && l.Parent == id {
+			out = append(out, l)
+		}
+	}
+	return out
 }
 
 // materialize records the implicit first layer of a volume.
@@ -46,9 +46,6 @@ func materialize(v *pb.Volume) {
 
 // growLayer adds a new top layer above parent.
 func (a *apply) growLayer(v *pb.Volume, parent uint32) error {
-	if len(v.Layers) >= wire.MaxLayers {
-		return status.Errorf(status.TooBig, "volume %s has reached the limit of %d layers: delete snapshots and wait until their layers are merged", v.Name, len(v.Layers))
-	}
 	if v.LastLayer == 1<<32-1 {
 		return status.Errorf(status.TooBig, "volume %s has used all its layer numbers: copy it to a new volume", v.Name)
 	}

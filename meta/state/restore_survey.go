@@ -10,7 +10,6 @@ import (
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
-	"github.com/cairnstore/cairn/proto/wire"
 )
 
 // This file applies the survey of a restored volume. While a restored volume is closed, its stores
@@ -84,7 +83,7 @@ func (a *apply) checkFound(v *pb.Volume, f *pb.FoundVolume) error {
 	bad := func(what string) error {
 		return status.Errorf(status.Invalid, "the survey of volume %s has %s: run `cairn volume trust %s` again", v.Name, what, v.Name)
 	}
-	if len(f.Layers) > wire.MaxLayers || f.SizeBytes > MaxVolumeSize || f.WrappedBy != "" && !validName(f.WrappedBy) {
+	if len(f.Layers) > LayerLimit(a.kv) || f.SizeBytes > MaxVolumeSize || f.WrappedBy != "" && !validName(f.WrappedBy) {
 		return bad("too many layers, an invalid size or an invalid key name")
 	}
 	for i, l := range f.Layers {

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -68,6 +69,14 @@ func (a *apply) prepareSnapshot(op *pb.PrepareSnapshot) (*pb.Result, error) {
 		return &pb.Result{Volume: v}, nil // already prepared
 	}
 	giveUpOpen(v)
+	if op.Owner != nil { // naming it checks again; until then, an abandoned snapshot would use up a layer
+		if err := a.checkShare(v, *op.Owner, len(v.Layers)+1); err != nil {
+			return nil, err
+		}
+	}
+	if err := a.checkLayerRoom(v, len(v.Layers)+1, true); err != nil {
+		return nil, err
+	}
 	if err := a.growLayer(v, op.Current); err != nil {
 		return nil, err
 	}
@@ -87,6 +96,14 @@ func (a *apply) nameSnapshots(op *pb.NameSnapshots) (*pb.Result, error) {
 	if len(op.Cuts) == 0 || len(op.Cuts) > MaxIndices {
 		return nil, status.Errorf(status.Invalid, "cannot snapshot %d volumes at once: the limit is 1 to %d", len(op.Cuts), MaxIndices)
 	}
+	var owner string
+	var holds []string
+	if FormatOf(a.kv) >= ownersFormat {
+		owner, holds = op.Owner, op.Holds
+	}
+	if err := cmp.Or(checkOwner(owner), checkHolds(holds)); err != nil {
+		return nil, err
+	}
 	res := &pb.Result{}
 	var names []string
 	for _, c := range op.Cuts {
@@ -103,6 +120,10 @@ func (a *apply) nameSnapshots(op *pb.NameSnapshots) (*pb.Result, error) {
 		case slices.ContainsFunc(res.Volumes, func(o *pb.Volume) bool { return o.Id == v.Id }):
 			return nil, status.Errorf(status.Invalid, "volume %s is listed twice", v.Name)
 		}
+		if err := a.checkShare(v, OwnerOf(&pb.Layer{Name: op.Name, Owner: owner}), len(v.Layers)); err != nil {
+			return nil, err
+		}
+		l.Owner, l.Holds = owner, slices.Clone(holds)
 		l.State, l.Name, l.CreatedUnixNs, l.SizeBytes = pb.LayerState_LAYER_STATE_SNAPSHOT, op.Name, a.now, c.SizeBytes
 		l.OverCut = FormatOf(a.kv) >= 6 && (v.ShrunkFrom > 0 || v.SizeBytes > c.SizeBytes) // the shrink may have just been undone
 		a.markMembers(v, c.Marks)
@@ -112,7 +133,9 @@ func (a *apply) nameSnapshots(op *pb.NameSnapshots) (*pb.Result, error) {
 	for _, v := range res.Volumes {
 		put(a.kv, key(tVolume, v.Id), v)
 	}
-	a.event("snapshot %s of %s taken", op.Name, listed(names))
+	if OwnerKind(owner) != OwnerPolicy { // scheduled snapshots would displace all other events
+		a.event("snapshot %s of %s taken", op.Name, listed(names))
+	}
 	return res, nil
 }
 
@@ -148,10 +171,11 @@ func (a *apply) deleteSnapshot(op *pb.DeleteSnapshot) (*pb.Result, error) {
 	if names := a.clonesOf(v, l); len(names) > 0 {
 		return nil, status.Errorf(status.Held, "snapshot %s of volume %s has clones that read from it: %s: flatten or remove them first", op.Name, v.Name, listed(names))
 	}
-	l.State, l.Name = pb.LayerState_LAYER_STATE_DELETED, ""
-	reap(v)
+	if err := CheckNotHeld(v, l); err != nil {
+		return nil, err
+	}
+	a.dropSnapshot(v, l)
 	put(a.kv, key(tVolume, v.Id), v)
-	a.event("snapshot %s of %s deleted", op.Name, v.Name)
 	return &pb.Result{Volume: v}, nil
 }
 
@@ -176,6 +200,11 @@ func (a *apply) rollbackVolume(op *pb.RollbackVolume) (*pb.Result, error) {
 	}
 	if more := int64(l.SizeBytes) - int64(v.SizeBytes); more > 0 {
 		if err := a.checkQuota(v.Tenant, uint64(more), 0); err != nil {
+			return nil, err
+		}
+	}
+	if FormatOf(a.kv) < manyLayersFormat { // the new top only replaces the old one, but older nodes count both
+		if err := a.checkLayerRoom(v, len(v.Layers)+1, true); err != nil {
 			return nil, err
 		}
 	}

@@ -222,7 +222,7 @@ func TestClonesProtectTheirParents(t *testing.T) {
 	c.ok(remove("v"))
 	c.ok(detachOf(c.volume("l")))
 	c.ok(remove("l"))
-	for i := range maxOrigins + 1 {
+	for i := range MaxCloneDepth + 2 {
 		c.ok(attach("k", "host-2", true))
 		c.snap("k", fmt.Sprint("d", i))
 		if i == 0 {
@@ -232,7 +232,7 @@ func TestClonesProtectTheirParents(t *testing.T) {
 		from := fmt.Sprint("c", i-1)
 		c.ok(attach(from, "host-2", true))
 		c.snap(from, "s")
-		if i == maxOrigins-1 {
+		if i == MaxCloneDepth {
 			c.rejected(cloneOf(from, "s", "deep"), status.TooBig)
 			break
 		}

@@ -55,6 +55,9 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 			return 6
 		}
 	}
+	if cmd.GetUpdateSnapshot() != nil || len(cmd.GetNameSnapshots().GetHolds()) > 0 {
+		return ownersFormat
+	}
 	switch cmd.Op.(type) {
 	case *pb.Command_BeginRekey, *pb.Command_RecordKeys:
 		return keysFormat

@@ -98,6 +98,8 @@ func Narrow(kv KV, tenant string, cmd *pb.Command) error {
 		return s.update(op.UpdateVolume)
 	case *pb.Command_NameSnapshots:
 		return s.cuts(op.NameSnapshots)
+	case *pb.Command_UpdateSnapshot:
+		return s.volume(op.UpdateSnapshot.Volume)
 	case *pb.Command_ResizeVolume:
 		return s.volume(op.ResizeVolume.Volume)
 	case *pb.Command_DeleteVolume:

@@ -87,6 +87,9 @@ func (a *apply) createVolumes(op *pb.CreateVolumes) (*pb.Result, error) {
 	return &pb.Result{Volumes: made}, nil
 }
 
+// oversizeFormat is the first state version that can create a volume larger than the pool.
+const oversizeFormat = 7
+
 // create creates a volume for each name. It creates either all of them or none.
 func (a *apply) create(op *pb.CreateVolume, names []string) ([]*pb.Volume, error) {
 	n := uint64(len(names))
@@ -141,7 +144,7 @@ func (a *apply) create(op *pb.CreateVolume, names []string) ([]*pb.Volume, error
 	if p.domains < int(v.Replicas) {
 		return nil, status.Errorf(status.NoSpace, "%d replicas need %d failure domains (%s) with stores, but there are only %d: add hosts or use fewer replicas", v.Replicas, v.Replicas, v.Domain, p.domains)
 	}
-	if err := p.checkFits(v.SizeBytes, v.Replicas); err != nil {
+	if err := p.checkFits(v.SizeBytes, v.Replicas); err != nil && !(op.Oversize && !op.Thick && FormatOf(a.kv) >= oversizeFormat) {
 		return nil, err
 	}
 	for _, name := range names {

@@ -79,7 +79,7 @@ func (a *apply) deleteVolume(op *pb.DeleteVolume) (*pb.Result, error) {
 	if err := a.checkNotInUse(v); err != nil {
 		return nil, err
 	}
-	if err := a.checkNoClones(v); err != nil {
+	if err := cmp.Or(a.checkNoClones(v), checkNoUsersHolds(v)); err != nil {
 		return nil, err
 	}
 	keep, err := keepNs(op.KeepSeconds)

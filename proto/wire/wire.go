@@ -64,7 +64,10 @@ const (
 	// MaxIO is the largest read or write of one frame, in blocks.
 	MaxIO = MaxData / ids.BlockSize
 	// MaxLayers is the maximum number of layers in a volume, and thus in a read's chain.
-	MaxLayers = 60
+	MaxLayers = 1200
+	// FewLayers is MaxLayers of the first two releases. The metadata lets a volume exceed it only
+	// if no host runs one of them.
+	FewLayers = 60
 )
 
 // Kind is the type of a request. A reply has the kind of its request.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -52,9 +53,16 @@ type Taken struct {
 	Frozen    []string `json:"frozenVMs,omitempty"` // VMs whose file systems were frozen for the snapshot
 }
 
-// Create takes a crash-consistent snapshot of one or more volumes: it cuts each volume's layer and
-// then names all cuts in one metadata command. An empty name defaults to the current time.
-func (s SnapshotService) Create(ctx context.Context, name string, volumes []string) (taken *Taken, err error) {
+// Create takes a user's snapshot of one or more volumes. An empty name defaults to the current
+// time.
+func (s SnapshotService) Create(ctx context.Context, name string, volumes []string) (*Taken, error) {
+	return s.CreateOwned(ctx, name, volumes, "")
+}
+
+// CreateOwned takes a crash-consistent snapshot of one or more volumes: it cuts each volume's layer
+// and then names all cuts in one metadata command. Before state version 7 the owner is not recorded,
+// and holds are refused.
+func (s SnapshotService) CreateOwned(ctx context.Context, name string, volumes []string, owner string, holds ...string) (taken *Taken, err error) {
 	name = cmp.Or(name, time.Now().UTC().Format("s-20060102-150405"))
 	if slices.Sort(volumes); len(slices.Compact(slices.Clone(volumes))) != len(volumes) {
 		return nil, status.Errorf(status.Invalid, "a volume is specified twice")
@@ -70,8 +78,8 @@ func (s SnapshotService) Create(ctx context.Context, name string, volumes []stri
 		group = append(group, &groupMember{volume: n, host: l.host})
 		taken.Snapshots = append(taken.Snapshots, ids.SnapshotName(n, name))
 	}
-	op := &pb.NameSnapshots{Name: name}
-	began, cut, held, err := s.cutGroup(ctx, group)
+	op := &pb.NameSnapshots{Name: name, Owner: owner, Holds: holds}
+	began, cut, held, err := s.cutGroup(ctx, group, state.OwnerOf(&pb.Layer{Name: name, Owner: owner}))
 	for _, m := range group {
 		op.Cuts = append(op.Cuts, m.cut)
 	}
@@ -109,7 +117,7 @@ func (s SnapshotService) abandonCuts(ctx context.Context, group []*groupMember) 
 
 // cutGroup prepares the cuts, holds writes and releases them. It returns the start times of the
 // prepare and hold phases, and the longest hold.
-func (s SnapshotService) cutGroup(ctx context.Context, group []*groupMember) (began, cut time.Time, longest time.Duration, err error) {
+func (s SnapshotService) cutGroup(ctx context.Context, group []*groupMember, owner string) (began, cut time.Time, longest time.Duration, err error) {
 	hosts, err := s.Meta.Hosts(ctx)
 	if err != nil {
 		return began, cut, 0, err
@@ -132,7 +140,7 @@ func (s SnapshotService) cutGroup(ctx context.Context, group []*groupMember) (be
 	opened := make(chan error, 1)
 	go func() { opened <- s.Meta.Open(ctx) }() // connect now, so that naming the cuts does not wait for it
 	err = together.Do(group, func(m *groupMember) error {
-		_, err := metaclient.AskHost(ctx, addr[m.host], m.conn, pb.HostControlClient.PrepareCut, &pb.CutRequest{Volume: m.volume})
+		_, err := metaclient.AskHost(ctx, addr[m.host], m.conn, pb.HostControlClient.PrepareCut, &pb.CutRequest{Volume: m.volume, Owner: &owner})
 		return err
 	})
 	if err = errors.Join(err, <-opened); err != nil {
@@ -302,6 +310,8 @@ type Snapshot struct {
 	Created   string   `json:"created"`
 	Parent    string   `json:"parent,omitempty"` // the preceding snapshot in the chain, skipping deleted ones
 	Clones    []string `json:"clones"`
+	Owner     string   `json:"owner,omitempty"` // the part of cairn that took it and will delete it; empty for a user's
+	Holds     []string `json:"holds,omitempty"` // who keeps it from being deleted
 }
 
 // SnapshotsOf returns the snapshots of v. clones is the result of SnapshotService.Clones.
@@ -315,7 +325,8 @@ func SnapshotsOf(v *pb.Volume, clones map[SnapshotKey][]string) []Snapshot {
 		if l.State != pb.LayerState_LAYER_STATE_SNAPSHOT {
 			continue
 		}
-		w := Snapshot{Volume: v.Name, Name: l.Name, Layer: l.Id, SizeBytes: l.SizeBytes, Created: units.Time(l.CreatedUnixNs), Clones: []string{}}
+		w := Snapshot{Volume: v.Name, Name: l.Name, Layer: l.Id, SizeBytes: l.SizeBytes, Created: units.Time(l.CreatedUnixNs), Clones: []string{},
+			Owner: state.OwnerOf(l), Holds: l.Holds}
 		for p := l; p.HasParent && w.Parent == ""; {
 			p = byID[p.Parent]
 			w.Parent = p.Name

@@ -59,7 +59,7 @@ func cutReply(c *gateway.Frozen, err error) *pb.CutReply {
 // file systems stay frozen until the last step of the snapshot.
 func (c *control) PrepareCut(ctx context.Context, r *pb.CutRequest) (*pb.CutReply, error) {
 	c.h.freeze(ctx, r.Volume)
-	err := c.h.gw.PrepareFreeze(ctx, r.Volume)
+	err := c.h.gw.PrepareFreeze(ctx, r.Volume, r.Owner)
 	if err != nil {
 		c.h.thaw(r.Volume)
 	}

@@ -1,0 +1,126 @@
+package state
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/proto/wire"
+)
+
+// This file limits the snapshots of a volume. Each snapshot is a layer, and so is a deleted one
+// until it is merged. Users, clones and policies have separate shares of the layers, so that none
+// of them can use up another's. The last layers are reserved for backups. A rollback needs none,
+// because it replaces the top layer.
+//
+// Earlier releases support wire.FewLayers layers. Any host may come to store or serve a volume, so
+// a volume gets more only if all hosts support that, and from then on no other host can register.
+
+// Limits of one volume's snapshots, and of a chain of clones.
+const (
+	MaxSnapshots       = 512 // users' snapshots
+	MaxCloneSnapshots  = 256 // snapshots that OwnerClone owns
+	MaxPolicySnapshots = 256 // snapshots that policies keep; they enforce this themselves
+	// MaxCloneDepth is the number of volumes that a clone can read through. A read of an unwritten
+	// block queries each of them.
+	MaxCloneDepth = 15
+)
+
+// FeatureManyLayers is the feature of a host that supports wire.MaxLayers layers.
+const FeatureManyLayers = "many-layers"
+
+// manyLayersFormat is the first state version that allows more than wire.FewLayers layers.
+const manyLayersFormat = 7
+
+// LayerLimit returns the number of layers that a volume can have in this cluster.
+func LayerLimit(kv KV) int { return LayerLimitOf(FormatOf(kv), Hosts(kv)) }
+
+// LayerLimitOf is LayerLimit for a cluster with this state version and these hosts.
+func LayerLimitOf(format uint32, hosts []*pb.Host) int {
+	if format < manyLayersFormat || slices.ContainsFunc(hosts, hasFewLayers) {
+		return wire.FewLayers
+	}
+	return wire.MaxLayers
+}
+
+func hasFewLayers(h *pb.Host) bool { return !HasFeature(h, FeatureManyLayers) }
+
+// ReservedLayers returns how many of a volume's limit of layers only backups may use.
+func ReservedLayers(limit int) int { return limit / 15 }
+
+// SnapshotCounts says what a volume's layers are used for.
+type SnapshotCounts struct {
+	Users, Clones int // snapshots that count towards MaxSnapshots and MaxCloneSnapshots
+	Others        int // snapshots of backups, policies and tasks
+	Deleted       int // layers of deleted snapshots that have not been merged
+}
+
+// CountSnapshots counts the layers of a volume.
+func CountSnapshots(v *pb.Volume) (n SnapshotCounts) {
+	for _, l := range v.Layers {
+		switch {
+		case l.State == pb.LayerState_LAYER_STATE_DELETED:
+			n.Deleted++
+		case l.State != pb.LayerState_LAYER_STATE_SNAPSHOT:
+		case OwnerOf(l) == "":
+			n.Users++
+		case OwnerOf(l) == OwnerClone:
+			n.Clones++
+		default:
+			n.Others++
+		}
+	}
+	return n
+}
+
+// checkLayerRoom refuses another snapshot if the volume would then have more layers than it may.
+// With reserve, the snapshot may use the reserved layers.
+func (a *apply) checkLayerRoom(v *pb.Volume, layers int, reserve bool) error {
+	if layers <= wire.FewLayers-ReservedLayers(wire.FewLayers) { // spare the scan of the hosts
+		return nil
+	}
+	limit := LayerLimit(a.kv)
+	if layers <= limit-ReservedLayers(limit) || reserve && layers <= limit {
+		return nil
+	}
+	n := CountSnapshots(v)
+	advice := "delete some"
+	if n.Deleted > 0 {
+		advice = fmt.Sprintf("%d deleted ones still count, because their data has not been merged; wait for that, or delete more", n.Deleted)
+	}
+	if limit < wire.MaxLayers {
+		advice += fmt.Sprintf("; or upgrade all hosts and metadata nodes, which raises the limit to %d", MaxSnapshots)
+	}
+	return status.Errorf(status.TooBig, "volume %s has reached its limit with %d snapshots: %s", v.Name, n.Users+n.Clones+n.Others, advice)
+}
+
+// checkShare refuses a snapshot beyond its owner's share. layers is the number of layers that the
+// volume has with it.
+func (a *apply) checkShare(v *pb.Volume, owner string, layers int) error {
+	if FormatOf(a.kv) < manyLayersFormat {
+		return nil
+	}
+	switch n := CountSnapshots(v); {
+	case owner == "" && n.Users >= MaxSnapshots:
+		return status.Errorf(status.TooBig, "volume %s has reached the limit of %d snapshots: delete some with `cairn snapshot rm`", v.Name, MaxSnapshots)
+	case owner == OwnerClone && n.Clones >= MaxCloneSnapshots:
+		return status.Errorf(status.TooBig, "volume %s has reached the limit of %d clones that each have their own snapshot: "+
+			"flatten or remove some, or clone one snapshot repeatedly", v.Name, MaxCloneSnapshots)
+	}
+	return a.checkLayerRoom(v, layers, owner != "" && owner != OwnerClone)
+}
+
+// checkHostLayers refuses a host that could neither store nor serve one of the volumes.
+func (a *apply) checkHostLayers(h *pb.Host) (err error) {
+	if FormatOf(a.kv) < manyLayersFormat || !hasFewLayers(h) {
+		return nil
+	}
+	EachVolume(a.kv, func(v *pb.Volume) {
+		if err == nil && len(v.Layers) > wire.FewLayers {
+			err = status.Errorf(status.Unsupported, "the cairn version on host %s supports %d snapshots of a volume, and volume %s has more: upgrade the host",
+				h.Name, wire.FewLayers-1, v.Name)
+		}
+	})
+	return err
+}

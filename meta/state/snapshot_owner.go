@@ -1,0 +1,185 @@
+package state
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// This file implements the owners and holds of snapshots. An owner is the part of cairn that took a
+// snapshot for its own use, and that deletes it again. A hold keeps a snapshot from being deleted
+// by anybody. Owners and holders are written KIND or KIND:NAME, as in "task:12". A holder without a
+// colon is a name that a user has chosen.
+
+// ownersFormat is the first state version that records owners and holds.
+const ownersFormat = 7
+
+// The kinds of owners.
+const (
+	OwnerBackup = "backup" // the base of the next incremental backup
+	OwnerClone  = "clone"  // taken only to be cloned; it is deleted with its last clone
+	OwnerPolicy = "policy"
+	OwnerTask   = "task"
+)
+
+// maxHolds limits the holds of one snapshot.
+const maxHolds = 8
+
+// Before owners were recorded, cairn recognized its own snapshots by their names.
+var (
+	backupName = regexp.MustCompile(`^backup-\d{8}-\d{6}-\d{3}$`)
+	cloneName  = regexp.MustCompile(`^csi-base-[0-9a-f]{40}$`)
+)
+
+// OwnerOf returns the owner of a snapshot, or "" if it is a user's.
+func OwnerOf(l *pb.Layer) string {
+	switch {
+	case l.Owner != "":
+		return l.Owner
+	case strings.HasPrefix(l.Name, "backup-") && backupName.MatchString(l.Name):
+		return OwnerBackup
+	case strings.HasPrefix(l.Name, "csi-base-") && cloneName.MatchString(l.Name):
+		return OwnerClone
+	}
+	return ""
+}
+
+// OwnerKind returns the kind of an owner: "task" for "task:12".
+func OwnerKind(owner string) string {
+	kind, _, _ := strings.Cut(owner, ":")
+	return kind
+}
+
+// usersHold reports whether a holder is a name that a user has chosen.
+func usersHold(holder string) bool { return !strings.Contains(holder, ":") }
+
+func checkOwner(owner string) error {
+	kind, name, named := strings.Cut(owner, ":")
+	known := slices.Contains([]string{OwnerBackup, OwnerClone, OwnerPolicy, OwnerTask}, kind)
+	if owner == "" || known && (!named || name != "" && len(name) <= 2*maxNameBytes) {
+		return nil
+	}
+	return status.Errorf(status.Invalid, "%q is not a valid owner of a snapshot", owner)
+}
+
+func checkHolds(holds []string) error {
+	if len(holds) > maxHolds {
+		return status.Errorf(status.TooBig, "a snapshot can have at most %d holds: release one first", maxHolds)
+	}
+	for _, h := range holds {
+		if usersHold(h) && !validName(h) {
+			return badName("hold", h)
+		}
+		if !usersHold(h) && checkOwner(h) != nil {
+			return badName("hold", h)
+		}
+	}
+	return nil
+}
+
+func (a *apply) updateSnapshot(op *pb.UpdateSnapshot) (*pb.Result, error) {
+	v, err := a.find(op.Volume)
+	if err != nil {
+		return nil, err
+	}
+	l := snapshot(v, op.Name)
+	if l == nil {
+		return nil, noSnapshot(v, op.Name)
+	}
+	l.Holds = slices.DeleteFunc(l.Holds, func(h string) bool { return h == op.Release })
+	if op.Hold != "" && !slices.Contains(l.Holds, op.Hold) {
+		l.Holds = append(l.Holds, op.Hold)
+	}
+	if err := checkHolds(l.Holds); err != nil {
+		return nil, err
+	}
+	if op.Owner != nil {
+		if err := checkOwner(*op.Owner); err != nil {
+			return nil, err
+		}
+		l.Owner = *op.Owner
+	}
+	put(a.kv, key(tVolume, v.Id), v)
+	if op.Release != "" && usersHold(op.Release) {
+		a.event("snapshot %s of %s: hold %s released", l.Name, v.Name, op.Release)
+	}
+	if op.Hold != "" && usersHold(op.Hold) {
+		a.event("snapshot %s of %s: hold %s added", l.Name, v.Name, op.Hold)
+	}
+	return &pb.Result{Volume: v}, nil
+}
+
+// CheckNotHeld refuses to delete a snapshot that has a hold.
+func CheckNotHeld(v *pb.Volume, l *pb.Layer) error {
+	if len(l.Holds) == 0 {
+		return nil
+	}
+	advice := fmt.Sprintf("release it with `cairn snapshot release %s@%s --name %s`", v.Name, l.Name, l.Holds[0])
+	if id, ok := strings.CutPrefix(l.Holds[0], OwnerTask+":"); ok {
+		advice = fmt.Sprintf("wait until the task has ended, or run `cairn task cancel %s`", id)
+	}
+	return status.Errorf(status.Held, "snapshot %s of volume %s is held by %s: %s", l.Name, v.Name, listed(l.Holds), advice)
+}
+
+// checkNoUsersHolds refuses to remove a volume while a user holds one of its snapshots. The holds
+// of tasks and policies do not outlast the volume.
+func checkNoUsersHolds(v *pb.Volume) error {
+	for _, l := range v.Layers {
+		if i := slices.IndexFunc(l.Holds, usersHold); i >= 0 {
+			return CheckNotHeld(v, &pb.Layer{Name: l.Name, Holds: l.Holds[i : i+1]})
+		}
+	}
+	return nil
+}
+
+// dropSnapshot deletes a snapshot that has neither clones nor holds. The caller stores the volume.
+func (a *apply) dropSnapshot(v *pb.Volume, l *pb.Layer) {
+	if OwnerKind(l.Owner) != OwnerPolicy { // as in nameSnapshots
+		a.event("snapshot %s of %s deleted", l.Name, v.Name)
+	}
+	l.State, l.Name, l.Owner = pb.LayerState_LAYER_STATE_DELETED, "", ""
+	reap(v)
+}
+
+// endOwner releases an owner's holds on the snapshots of a volume, and deletes the snapshots that it
+// owns. With keep, or if somebody else holds them, they become users' snapshots instead. One that
+// has clones stays until they are gone.
+func (a *apply) endOwner(volume uint64, owner string, keep bool) {
+	v := VolumeByID(a.kv, volume)
+	changed := false
+	for _, l := range slices.Clone(v.GetLayers()) {
+		if i := slices.Index(l.Holds, owner); i >= 0 {
+			l.Holds, changed = slices.Delete(l.Holds, i, i+1), true
+		}
+		if l.Owner != owner {
+			continue
+		}
+		switch changed = true; {
+		case keep || len(l.Holds) > 0 || v.RestoredUnixNs > 0: // the layers of a closed volume must not change
+			l.Owner = ""
+		case len(a.clonesOf(v, l)) > 0:
+			l.Owner = OwnerClone
+		default:
+			a.dropSnapshot(v, l)
+		}
+	}
+	if changed {
+		put(a.kv, key(tVolume, v.Id), v)
+	}
+}
+
+// dropCloneBase deletes a snapshot that was taken only to be cloned, once its last clone is gone.
+func (a *apply) dropCloneBase(o *pb.Origin) {
+	v := VolumeByID(a.kv, o.VolumeId)
+	if v == nil || FormatOf(a.kv) < ownersFormat || v.RestoredUnixNs > 0 {
+		return
+	}
+	if l := layer(v, o.Layer); l != nil && OwnerOf(l) == OwnerClone && len(l.Holds)+len(a.clonesOf(v, l)) == 0 {
+		a.dropSnapshot(v, l)
+		put(a.kv, key(tVolume, v.Id), v)
+	}
+}
