@@ -66,6 +66,10 @@ func (t *Term) Committed(cmd *pb.Command, p Prepared, res *pb.Result, now time.D
 		}
 	case *pb.Command_DeleteVolume:
 		t.leases.forget(res.Volume.GetId())
+	case *pb.Command_DeleteVm, *pb.Command_RollbackVm, *pb.Command_AssembleVm: // they delete auxiliary volumes
+		for _, v := range res.Volumes {
+			t.leases.forget(v.Id)
+		}
 	}
 	return 0
 }

@@ -244,6 +244,14 @@ func (t *term) answer(kv state.KV, req *pb.QueryRequest, rep *pb.QueryReply) (ro
 		rep.Vms = []*pb.VM{vm}
 	case *pb.QueryRequest_Vms:
 		rows = append(rows, state.VMRows())
+	case *pb.QueryRequest_VmSnapshots:
+		vm := state.VMByName(kv, q.VmSnapshots.GetVm())
+		if vm == nil {
+			return nil, state.NoVM(q.VmSnapshots.GetVm())
+		}
+		rep.VmSnapshots = state.VMSnapshotsNamed(kv, vm, q.VmSnapshots.Name)
+	case *pb.QueryRequest_DeletedVms:
+		rep.DeletedVms = state.DeletedVMs(kv)
 	case *pb.QueryRequest_DeletedVolumes:
 		rows = append(rows, state.VolumeRows(true, ""))
 	case *pb.QueryRequest_Tenants:

@@ -168,6 +168,9 @@ func (a *apply) deleteSnapshot(op *pb.DeleteSnapshot) (*pb.Result, error) {
 	if l == nil {
 		return nil, noSnapshot(v, op.Name)
 	}
+	if err := a.checkNotOfVM(v, l); err != nil {
+		return nil, err
+	}
 	if names := a.clonesOf(v, l); len(names) > 0 {
 		return nil, status.Errorf(status.Held, "snapshot %s of volume %s has clones that read from it: %s: flatten or remove them first", op.Name, v.Name, listed(names))
 	}

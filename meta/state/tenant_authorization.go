@@ -118,6 +118,8 @@ func Narrow(kv KV, tenant string, cmd *pb.Command) error {
 		return s.putVM(op.PutVm)
 	case *pb.Command_DeleteVm:
 		return s.vm(op.DeleteVm.Name)
+	case *pb.Command_SnapshotVm, *pb.Command_DeleteVmSnapshot, *pb.Command_RollbackVm, *pb.Command_AssembleVm, *pb.Command_UndeleteVm:
+		return s.wholeVM(cmd)
 	case *pb.Command_BindVm:
 		return s.bind(op.BindVm)
 	}

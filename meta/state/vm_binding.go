@@ -129,7 +129,7 @@ func checkStep(vm *pb.VM) error {
 	if !ok || len(q.GetReason()) > maxTextBytes || q.GetSliced() && !vm.GetNeeds().GetBatch() {
 		return status.Errorf(status.Invalid, "VM %s cannot be %s on host %q in step %q (sliced: %v): this is a bug in the caller", vm.Name, vm.Desired, vm.Host, q.GetStep(), q.GetSliced())
 	}
-	return nil
+	return checkSeed(vm)
 }
 
 // checkMotion enforces the order of a migration's steps. A switched VM runs nowhere until it has

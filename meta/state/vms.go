@@ -50,6 +50,9 @@ func (a *apply) putVM(op *pb.PutVM) (*pb.Result, error) {
 	if op.Revision != 0 && bound(old) { // a running VM keeps its resources until it is restarted
 		vm.MachineCpus, vm.MachineMemoryBytes = max(old.Cpus, old.MachineCpus), max(old.MemoryBytes, old.MachineMemoryBytes)
 	}
+	if FormatOf(a.kv) >= wholeVMFormat {
+		vm.Id = old.GetId()
+	}
 	a.setOverhead(old, vm)
 	if err := cmp.Or(checkVM(vm), checkStep(vm), checkMotion(old, vm, false), a.checkVMQuota(old, vm), a.setNICs(old, vm), a.checkRoom(old, vm)); err != nil {
 		return nil, err
@@ -72,8 +75,15 @@ func (a *apply) deleteVM(op *pb.DeleteVM) (*pb.Result, error) {
 	if vm.Desired == "running" {
 		return nil, status.Errorf(status.Held, "VM %s is running on host %s: stop it first", vm.Name, vm.Host)
 	}
+	undoable := FormatOf(a.kv) >= wholeVMFormat // an older node ignores keep_seconds
+	if _, err := keepNs(op.KeepSeconds); undoable && err != nil {
+		return nil, err
+	}
 	a.unindexVM(vm)
 	a.kv.Delete(key(tVM, op.Name))
+	if undoable {
+		return a.keepDeletedVM(vm, op.KeepSeconds), nil
+	}
 	a.event("VM %s removed", op.Name)
 	return &pb.Result{Vm: vm}, nil
 }
