@@ -104,6 +104,7 @@ var layers = map[string]int{
 	"chunk/disk":                    1,
 	"meta/access":                   1,
 	"meta/audit":                    1,
+	"meta/policy":                   1,
 	"chunk/qos":                     1,
 	"chunk/cipher":                  1,
 	"chunk/vault":                   1,
