@@ -304,6 +304,8 @@ func (a *attachment) callMeta(c *volume.MetaCall) {
 		return
 	case c.Prune != nil:
 		cmd.Op = &pb.Command_PruneLayer{PruneLayer: c.Prune}
+	case c.Keep != nil:
+		cmd.Op = &pb.Command_KeepLayer{KeepLayer: c.Keep}
 	case c.Change != nil:
 		cmd.Op = &pb.Command_ChangeMembers{ChangeMembers: c.Change}
 	case c.HandOver != nil:

@@ -35,6 +35,7 @@ func (g *Gateway) Diff(ctx context.Context, name, from, to string, emit func([]*
 	if err != nil {
 		return err
 	}
+	emit = v.whileSnapshotsExist(ctx, d.ends, emit)
 	type asked struct {
 		part
 		listing *listing // nil: an origin is visible in the chunk
@@ -74,8 +75,26 @@ func (g *Gateway) Diff(ctx context.Context, name, from, to string, emit func([]*
 	return emit(d.ranges)
 }
 
+// whileSnapshotsExist makes emit fail once one of the snapshots has been deleted. A merge may then
+// have moved blocks out of the layers that were listed.
+func (v *Volume) whileSnapshotsExist(ctx context.Context, snapshots []*pb.Layer, emit func([]*pb.Range) error) func([]*pb.Range) error {
+	return func(ranges []*pb.Range) error {
+		now, err := v.recorded(ctx)
+		if err != nil {
+			return err
+		}
+		for _, s := range snapshots {
+			if !slices.ContainsFunc(now.Layers, func(l *pb.Layer) bool { return l.Id == s.Id && l.State == pb.LayerState_LAYER_STATE_SNAPSHOT }) {
+				return status.Errorf(status.Conflict, "snapshot %s of volume %s was deleted while its changes were being listed; retry with another snapshot", s.Name, v.name)
+			}
+		}
+		return emit(ranges)
+	}
+}
+
 // diff is the state of one Diff call.
 type diff struct {
+	ends   []*pb.Layer // the snapshots among from and to
 	chain  []ids.LayerID
 	size   uint64 // size of to, in bytes
 	todo   []part
@@ -99,6 +118,7 @@ func (v *Volume) diff(from, to string) (*diff, error) {
 	layer := func(snapshot string) (*pb.Layer, error) {
 		for _, l := range all {
 			if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && l.Name == snapshot {
+				d.ends = append(d.ends, l)
 				return l, nil
 			}
 		}

@@ -238,6 +238,8 @@ func (v *Volume) callMeta(c *volume.MetaCall) {
 		res, err = v.g.members.do(ctx, c.Change)
 	case c.Prune != nil:
 		res, err = v.g.cfg.Meta.Do(ctx, &pb.Command{Op: &pb.Command_PruneLayer{PruneLayer: c.Prune}})
+	case c.Keep != nil:
+		res, err = v.g.cfg.Meta.Do(ctx, &pb.Command{Op: &pb.Command_KeepLayer{KeepLayer: c.Keep}})
 	case c.Recover != nil:
 		res, err = v.g.cfg.Meta.Do(ctx, &pb.Command{Op: &pb.Command_RecoverVolume{RecoverVolume: c.Recover}})
 	case c.Look:

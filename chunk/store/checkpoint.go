@@ -259,7 +259,7 @@ func (s *Store) load(r root) error {
 		v.high = max(v.high, p.top)
 		count++
 		sum += p.hash
-		s.countPage(v, p, &lastMark)
+		s.countPage(p, &lastMark)
 		if p.slots != nil {
 			x.addResident(p)
 		}
@@ -286,7 +286,7 @@ func (s *Store) load(r root) error {
 
 // countPage adds a loaded page to the usage counters. The original number of records behind its
 // marks is unknown, so neighbouring marks in the same batch count as one record.
-func (s *Store) countPage(v *vol, p *page, lastMark *uint32) {
+func (s *Store) countPage(p *page, lastMark *uint32) {
 	n := uint32(1)
 	if p.slots != nil {
 		n = pageBlocks
@@ -303,7 +303,7 @@ func (s *Store) countPage(v *vol, p *page, lastMark *uint32) {
 		if n == 1 {
 			s.segOf(e.loc).marks += pageBlocks
 		} else {
-			s.count(v, e, 1)
+			s.count(p.c, e, 1)
 		}
 	}
 }

@@ -56,6 +56,7 @@ type chunk struct {
 	v     *vol
 	id    ids.ChunkID
 	layer ids.LayerID
+	live  uint32  // data blocks
 	pages []*page // indexed by n; nil if never written
 
 	ragged bool // on the defragmenter's list

@@ -20,7 +20,7 @@ import (
 // layerMark describes one live layer.
 type layerMark struct {
 	id       ids.LayerID
-	into     ids.LayerID // merge target, > id (merge.go); 0 if not being merged
+	into     ids.LayerID // the only child of a deleted layer, > id (merge.go); otherwise 0
 	distance uint32      // id minus the parent's ID (survey.go); never decreases; 0 if unknown
 }
 
@@ -134,7 +134,7 @@ func (v *vol) takeLayers(last ids.LayerID, marks []layerMark) bool {
 
 // dropLayers detaches the dropped layers from the volume. forget removes their pages later.
 func (s *Store) dropLayers(v *vol, out *outbox) {
-	s.abortMerges(func(m *merge) bool { return m.v == v && v.layerDropped(m.layer) }, status.NotFound, "the layer was dropped", out)
+	s.abortMerges(func(m *merge) bool { return m.v == v && (v.layerDropped(m.from.layer) || v.layerDropped(m.into.layer)) }, status.NotFound, "the layer was dropped", out)
 	s.leaving = append(s.leaving, v.forget(func(c *chunk) bool { return v.layerDropped(c.layer) })...)
 }
 

@@ -8,21 +8,24 @@ import (
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
-// This file merges one chunk of a layer whose snapshot was deleted into the layer's only child:
+// This file merges one chunk of a layer whose snapshot was deleted with the layer's only child.
+// Merge moves the layer's blocks up, except those that the child hides. MergeDown moves all of the
+// child's blocks down, where they replace the layer's. Either way a read through both layers shows
+// the same at every moment, and the deleted layer cannot be read by itself (checkChain).
 //
-//  1. gather finds the next blocks of the layer for which the child has no entry. Tombstones
-//     and poison are appended to the child immediately.
+//  1. gather finds the next blocks to move. Tombstones and poison are appended to the target
+//     immediately.
 //  2. The data of a window is read. Each block is verified and gets a new checksum for the
-//     child layer. A corrupt block aborts the merge, so that it can be repaired from a peer.
-//  3. Blocks that are still unchanged are appended with their versions. The next window
-//     starts once they are written.
-//  4. The layer's blocks of the chunk are reset to holes. The log preserves order, so after
-//     any crash either the old or the new entry exists. The reply is sent once this is
-//     durable: the metadata then drops the layer, and data that a power loss brought back
+//     target layer. A corrupt block aborts the merge, so that it can be repaired from a peer.
+//  3. Blocks that are still unchanged are appended with their versions, and the others are
+//     examined again. The next window starts once they are written.
+//  4. The source layer's blocks of the chunk are reset to holes. The log preserves order, so
+//     after any crash either the old or the new entry exists. The reply is sent once this is
+//     durable: the metadata may then drop the layer, and data that a power loss brought back
 //     into it would be orphaned.
 //
 // Only one window of one merge is in progress at a time. An interrupted merge is requested again
-// and skips the work already done.
+// and skips the chunks that are done.
 
 const (
 	mergeWindow = 128  // data blocks of one window
@@ -42,7 +45,7 @@ type merge struct {
 	c         *caller
 	id        uint64 // of the request
 	v         *vol
-	layer     ids.LayerID
+	kind      wire.Kind // Merge or MergeDown
 	from      *chunk
 	into      *chunk
 	at        ids.Block // next block to examine
@@ -52,7 +55,7 @@ type merge struct {
 	over      bool // already answered; a pending read is discarded
 }
 
-// merge handles a Merge request.
+// merge handles a Merge or MergeDown request.
 func (s *Store) merge(c *caller, v *vol, q *wire.Request, out *outbox) error {
 	rep := &wire.Reply{Kind: q.Kind, ID: q.ID}
 	if v == nil {
@@ -64,8 +67,15 @@ func (s *Store) merge(c *caller, v *vol, q *wire.Request, out *outbox) error {
 		out.fail(c, q.Kind, q.ID, status.Errorf(status.NotFound, "layer %d of volume %d is not being merged", q.Layer, q.Volume))
 		return nil
 	}
-	from := v.chunk(q.Chunk, q.Layer, false)
-	if from == nil || from.empty() {
+	source, target := q.Layer, mark.into
+	if q.Kind == wire.MergeDown {
+		if source, target = target, source; source != ids.LayerID(q.Block) { // the writer knows only of that child that it is frozen
+			out.fail(c, q.Kind, q.ID, status.Errorf(status.NotFound, "layer %d of volume %d is not the child of layer %d", q.Block, q.Volume, q.Layer))
+			return nil
+		}
+	}
+	from := v.chunk(q.Chunk, source, false)
+	if from == nil || from.empty() && !slices.ContainsFunc(s.merges, func(m *merge) bool { return m.into == from }) {
 		s.durably(c, rep, out)
 		return nil
 	}
@@ -73,7 +83,7 @@ func (s *Store) merge(c *caller, v *vol, q *wire.Request, out *outbox) error {
 		out.fail(c, q.Kind, q.ID, status.Errorf(status.Unavailable, "%d merges are already queued", maxMerges))
 		return nil
 	}
-	m := &merge{c: c, id: q.ID, v: v, layer: q.Layer, from: from, into: v.chunk(q.Chunk, mark.into, true)}
+	m := &merge{c: c, id: q.ID, v: v, kind: q.Kind, from: from, into: v.chunk(q.Chunk, target, true)}
 	s.merges = append(s.merges, m)
 	return nil
 }
@@ -114,7 +124,7 @@ func (s *Store) stepMerges(out *outbox) error {
 			}
 			m.over = true
 			s.merges = s.merges[1:]
-			s.durably(m.c, &wire.Reply{Kind: wire.Merge, ID: m.id}, out)
+			s.durably(m.c, &wire.Reply{Kind: m.kind, ID: m.id}, out)
 		default:
 			m.staged = s.lsn // no data in the scanned range; continue once the log is written
 			if s.written < s.lsn {
@@ -175,8 +185,12 @@ func (s *Store) gather(m *merge) (done bool, err error) {
 	return m.at >= end, nil
 }
 
-// unshadowed reports whether the child has no entry for a block.
+// unshadowed reports whether the source layer's entry of a block is the one that a read through
+// both layers finds.
 func (s *Store) unshadowed(m *merge, b ids.Block) (bool, error) {
+	if m.kind == wire.MergeDown {
+		return true, nil
+	}
 	e, err := s.idx.get(m.into, b)
 	return e.kind == kindHole, err
 }
@@ -209,8 +223,8 @@ func (s *Store) mergeWindowRead(m *merge) {
 	switch {
 	case m.over || s.failed != nil || s.closed:
 	case bad >= 0 || m.failed.Load():
-		rep := &wire.Reply{Kind: wire.Merge, ID: m.id, Status: status.Corrupt, Block: m.blocks[max(bad, 0)]}
-		rep.Detail = status.Errorf(status.Corrupt, "layer %d cannot be merged: its block %d cannot be read", m.layer, rep.Block).Error()
+		rep := &wire.Reply{Kind: m.kind, ID: m.id, Status: status.Corrupt, Block: m.blocks[max(bad, 0)]}
+		rep.Detail = status.Errorf(status.Corrupt, "layer %d cannot be merged: its block %d cannot be read", m.from.layer, rep.Block).Error()
 		s.removeMerge(m)
 		out.reply(m.c, rep)
 	default:
@@ -223,7 +237,7 @@ func (s *Store) mergeWindowRead(m *merge) {
 	s.unlock(&out)
 }
 
-// verify computes the checksums of the window's blocks for the child layer. bad is the index of the
+// verify computes the checksums of the window's blocks for the target layer. bad is the index of the
 // first corrupt block, or -1.
 func (m *merge) verify() (sums []uint32, bad int) {
 	for i, b := range m.blocks {
@@ -260,7 +274,9 @@ func (s *Store) copyMerge(m *merge, sums []uint32) error {
 				break
 			}
 		}
-		if n > 0 {
+		if n == 0 {
+			m.at = min(m.at, m.blocks[i])
+		} else {
 			err := s.appendRun(m.into, run{kind: kindData, block: m.blocks[i], n: uint32(n), version: m.ents[i].version,
 				sums: sums[i : i+n], tags: m.tags.part(i, i+n), data: m.buf[i*blockBytes : (i+n)*blockBytes]})
 			if err != nil {
@@ -273,7 +289,7 @@ func (s *Store) copyMerge(m *merge, sums []uint32) error {
 	return nil
 }
 
-// emptyLayer resets the layer's blocks of the chunk to holes. These records follow the copies in
+// emptyLayer resets the source layer's blocks of the chunk to holes. These records follow the copies in
 // the log.
 func (s *Store) emptyLayer(m *merge) error {
 	for n := 0; n < len(m.from.pages); {
@@ -294,7 +310,7 @@ func (s *Store) emptyLayer(m *merge) error {
 // endMerge fails a merge.
 func (s *Store) endMerge(m *merge, k status.Kind, why string, out *outbox) {
 	s.removeMerge(m)
-	out.reply(m.c, &wire.Reply{Kind: wire.Merge, ID: m.id, Status: k, Detail: why})
+	out.reply(m.c, &wire.Reply{Kind: m.kind, ID: m.id, Status: k, Detail: why})
 }
 
 func (s *Store) removeMerge(m *merge) {

@@ -17,6 +17,9 @@ func (s *Store) query(c *caller, v *vol, q *wire.Request, out *outbox) error {
 	if q.Flags&wire.FlagFrozen != 0 {
 		rep.Incarnation = s.incarnation
 	}
+	if q.Kind == wire.Stat && q.Flags&wire.FlagEntries != 0 {
+		rep.Digests = v.sizes(q.Layer, ids.LayerID(q.Block))
+	}
 	switch {
 	case q.Kind == wire.Digest:
 		rep.Digests, err = s.digests(v, q)
@@ -101,6 +104,25 @@ func (v *vol) layers(id ids.ChunkID) []*chunk {
 		j++
 	}
 	return v.order[i:j]
+}
+
+// sizes counts the data blocks in each of some layers. v may be nil.
+func (v *vol) sizes(layers ...ids.LayerID) []uint64 {
+	out := make([]uint64, len(layers))
+	if v == nil {
+		return out
+	}
+	for rest := v.unlabelled(); len(rest) > 0; {
+		id := rest[0].id
+		for i, l := range layers {
+			if c := v.chunks[chunkKey{id, l}]; c != nil {
+				out[i] += uint64(c.live)
+			}
+		}
+		next, _ := slices.BinarySearchFunc(rest, chunkKey{id + 1, 0}, (*chunk).compare)
+		rest = rest[next:]
+	}
+	return out
 }
 
 // list returns a chunk's entries in a range of blocks, layer by layer.

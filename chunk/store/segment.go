@@ -59,15 +59,16 @@ func (s *Store) base(g *segment) uint32 { return logStart + g.n*s.super.segBlock
 
 func offset(block uint32) int64 { return int64(block) * blockBytes }
 
-// count adds (d = 1) or removes (d = -1) one entry in the counters of its segment and volume.
-func (s *Store) count(v *vol, e entry, d int32) {
+// count adds (d = 1) or removes (d = -1) one entry in the counters of its segment, chunk and volume.
+func (s *Store) count(c *chunk, e entry, d int32) {
 	if e.loc == 0 {
 		return
 	}
 	g := s.segOf(e.loc)
 	if e.kind == kindData {
 		g.live = uint32(int32(g.live) + d)
-		v.live = uint64(int64(v.live) + int64(d))
+		c.live = uint32(int32(c.live) + d)
+		c.v.live = uint64(int64(c.v.live) + int64(d))
 		s.live = uint64(int64(s.live) + int64(d))
 	} else {
 		g.marks = uint32(int32(g.marks) + d)
@@ -97,7 +98,7 @@ func (s *Store) index(c *chunk, r *record, loc uint32) error {
 		first := b % pageBlocks
 		m := min(pageBlocks-first, r.count-i)
 		for j := first; j < first+m; j++ {
-			s.count(c.v, p.at(j), -1)
+			s.count(c, p.at(j), -1)
 		}
 		if m == pageBlocks && e.kind != kindData {
 			s.idx.fill(p, e)
@@ -110,7 +111,7 @@ func (s *Store) index(c *chunk, r *record, loc uint32) error {
 			if e.kind == kindData {
 				at.loc, at.sum = e.loc+i+j, r.sum(i+j)
 			}
-			s.count(c.v, at, 1)
+			s.count(c, at, 1)
 			s.idx.set(p, first+j, at)
 		}
 		s.idx.setTags(p, first, m, r, i)
@@ -131,7 +132,7 @@ func (s *Store) forget(pages int) error {
 					return err
 				}
 				for i := range uint32(pageBlocks) {
-					s.count(c.v, p.at(i), -1)
+					s.count(c, p.at(i), -1)
 				}
 				s.idx.drop(p)
 				pages--

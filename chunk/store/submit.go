@@ -230,6 +230,10 @@ func (s *Store) check(q *wire.Request) error {
 		return checkInstall(q)
 	case wire.Layers:
 		return checkLayers(q)
+	case wire.MergeDown:
+		if q.Chunk == 0 {
+			return status.Errorf(status.Invalid, "%s request without a chunk", q.Kind)
+		}
 	}
 	return nil
 }
@@ -341,7 +345,7 @@ func (s *Store) handle(c *caller, q *wire.Request, out *outbox) error {
 		return s.query(c, v, q, out)
 	case wire.Layers:
 		return s.setLayers(c, v, q, out)
-	case wire.Merge:
+	case wire.Merge, wire.MergeDown:
 		return s.merge(c, v, q, out)
 	}
 	out.fail(c, q.Kind, q.ID, status.Errorf(status.Unsupported, "a store does not support %s requests", q.Kind))
@@ -366,7 +370,7 @@ func errSuperseded(q *wire.Request) error {
 // appends reports whether requests of this kind need space in the log.
 func appends(k wire.Kind) bool {
 	switch k {
-	case wire.Write, wire.Zero, wire.Install, wire.Seal, wire.Settle, wire.Drop, wire.Layers, wire.Merge:
+	case wire.Write, wire.Zero, wire.Install, wire.Seal, wire.Settle, wire.Drop, wire.Layers, wire.Merge, wire.MergeDown:
 		return true
 	}
 	return false

@@ -259,6 +259,9 @@ func (e *Engine) listed() {
 		}
 		lists[g] = append(lists[g], a.best[k])
 	}
+	if len(order) > 0 && len(e.layers.merges) > 0 {
+		e.tellLayers() // a member that receives merged blocks must not serve a deleted layer by itself
+	}
 	for _, g := range order {
 		a.transfers = append(a.transfers, e.attachTransfer(e.chunks.withID(g.chunk), g.have, g.lack, lists[g]))
 	}

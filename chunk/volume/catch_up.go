@@ -68,26 +68,51 @@ func (e *Engine) copyRanges(k *catchUp, c *chunk, sources []*replica, ranges []i
 	first := uint32(ranges[0]) * wire.DigestBlocks
 	q := wire.Request{Kind: wire.List, Chunk: c.id, Block: ids.Block(first), Count: min(wire.DigestBlocks, e.perChunk-first)}
 	e.pair(k, c, sources[0], q, func(mine, theirs *wire.Reply) {
-		t := &transfer{from: sources, to: []*replica{k.r}, limit: k.from, paced: true, placed: k.placed, runs: runs(difference(k.from, mine.Entries, theirs.Entries)),
-			live: k.live,
-			hope: func() bool {
-				for pos, o := range c.replicas {
-					if c.backfills[pos] == nil && o.inSync && !slices.Contains(sources, o) {
-						return true
-					}
-				}
-				return false
-			}}
-		t.ended = func(f *failure) {
-			k.copied(t.bytes)
-			if f != nil {
-				k.fail(f.rep.Err().Error())
-				return
-			}
-			e.copyRanges(k, c, sources, ranges[1:])
-		}
-		e.unlessCut(k, c, func() { e.runTransfer(t) })
+		add, remove := splitRemovals(difference(k.from, mine.Entries, theirs.Entries), mine.Entries)
+		e.unlessCut(k, c, func() {
+			e.copyEntries(k, c, sources, add, func() {
+				e.copyEntries(k, c, sources, remove, func() { e.copyRanges(k, c, sources, ranges[1:]) })
+			})
+		})
 	})
+}
+
+// copyEntries transfers some entries of a chunk, and calls then unless the catch-up fails.
+func (e *Engine) copyEntries(k *catchUp, c *chunk, sources []*replica, es []wire.Entry, then func()) {
+	t := &transfer{from: sources, to: []*replica{k.r}, limit: k.from, paced: true, placed: k.placed, runs: runs(es),
+		live: k.live,
+		hope: func() bool {
+			for pos, o := range c.replicas {
+				if c.backfills[pos] == nil && o.inSync && !slices.Contains(sources, o) {
+					return true
+				}
+			}
+			return false
+		}}
+	t.ended = func(f *failure) {
+		k.copied(t.bytes)
+		if f != nil {
+			k.fail(f.rep.Err().Error())
+			return
+		}
+		then()
+	}
+	e.runTransfer(t)
+}
+
+// splitRemovals separates the changes that replace one of the target's entries with a hole or an
+// older version. They come last. A block that a merge has moved on only one of the replicas thus
+// reaches its other layer before it leaves the first, and the target's snapshots stay readable.
+func splitRemovals(changes, target []wire.Entry) (add, remove []wire.Entry) {
+	has := byPlace(target)
+	for _, en := range changes {
+		if en.Version < has[place{en.Layer, en.Block}].Version {
+			remove = append(remove, en)
+		} else {
+			add = append(add, en)
+		}
+	}
+	return add, remove
 }
 
 // difference returns the survivor's entries below from that the joiner lacks: first those without

@@ -144,6 +144,9 @@ type Engine struct {
 	reclaimWhy   string    // why the last layer merge was abandoned
 	refreshCall  *MetaCall // outstanding request for the volume's current metadata
 
+	reclaimKnown  uint64  // layers from before this revision may list a layer that has been pruned
+	reclaimUpward []merge // merges that must go upward, and wait for an absent member; ⊆ layers.merges
+
 	origins       []*origin // a clone's origins, nearest first
 	originEnd     uint64    // origins are visible only below this offset, which never rises
 	originUpdates int       // number of origin updates received

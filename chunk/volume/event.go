@@ -104,6 +104,7 @@ type MetaCall struct {
 	Detach   *pb.Detach
 	HandOver *pb.HandOver
 	Prune    *pb.PruneLayer
+	Keep     *pb.KeepLayer
 	Recover  *pb.RecoverVolume
 	Look     bool // deliver the volume's current metadata as a Refresh, followed by the MetaDone
 }

@@ -36,7 +36,7 @@ type Info struct {
 	FullOn    []string // hosts of the stores that are full
 	Stats     Stats
 	Merging   bool   // a deleted layer is being merged or waits for it
-	MergeWhy  string // why the last merge was abandoned
+	MergeWhy  string // what it waits for, or why the last merge was abandoned
 	Replicas  []ReplicaInfo
 	Copies    int    // configured replicas per chunk
 	Repairing string // what is being repaired or needs repair; "": nothing
@@ -60,7 +60,7 @@ type ReplicaInfo struct {
 // Info returns the engine's current status.
 func (e *Engine) Info() Info {
 	in := Info{State: e.state, Why: e.why, Epoch: e.epoch, Revision: e.revision, Durable: e.durable,
-		InFlight: e.inFlight.len, Stats: e.stats, Merging: e.reclaiming(), MergeWhy: e.reclaimWhy,
+		InFlight: e.inFlight.len, Stats: e.stats, Merging: e.reclaiming(), MergeWhy: e.mergeWhy(),
 		Repairing: e.repairing(), Share: e.throttle.share, Copies: e.copies, Leased: e.leaseTill}
 	in.Full, in.FullOn = len(e.full.jobs), e.fullOn()
 	if e.State() != e.state {

@@ -11,9 +11,9 @@ import (
 
 // join is the state of an excluded member's resync:
 //
-//	seal → (new writes now go to the joiner too) → per chunk: compare digests and
-//	copy from a member that has accepted all older writes → required →
-//	layers announced → flush and settle → added by a commit → in sync
+//	seal → (new writes now go to the joiner too) → layers announced → per chunk:
+//	compare digests and copy from a member that has accepted all older writes →
+//	required → layers announced again → flush and settle → added by a commit → in sync
 //
 // Below the join's version the joiner takes the source's state, even if that is older or a hole.
 // From that version on, the higher version wins. A write below it that is still in flight, because
@@ -93,13 +93,33 @@ func (e *Engine) beginJoin(r *replica) {
 		r.incarnation = rep.Incarnation
 		r.resetMark(rep)
 		r.sealed = true
-		jn.phase, jn.from = joinCopy, ids.MakeVersion(e.epoch, e.counter+1)
+		jn.from = ids.MakeVersion(e.epoch, e.counter+1)
 		for c := range e.chunks.all() { // chunks allocated later have nothing below from
 			if c.heldBy(r) {
 				jn.queue = append(jn.queue, c)
 			}
 		}
 		jn.chunks, jn.began = len(jn.queue), e.now
+		e.beginCopy(r, jn)
+	})
+}
+
+// beginCopy tells the joiner which layers are deleted before it changes any. A reader that last
+// asked metadata before the exclusion still reads snapshots from the joiner, and must not see what
+// merges have since put into the layer of a deleted one.
+func (e *Engine) beginCopy(r *replica, jn *join) {
+	if len(e.layers.all) == 0 {
+		jn.phase = joinCopy
+		return
+	}
+	e.call(r, &wire.Request{Kind: wire.Layers, Layer: e.layers.last, Entries: e.layerList()}, func(rep *wire.Reply) {
+		switch {
+		case r.join != jn:
+		case rep.Status != status.OK:
+			e.abortJoin(r, rep.Err().Error())
+		default:
+			jn.phase = joinCopy
+		}
 	})
 }
 
@@ -206,7 +226,7 @@ func (e *Engine) settleJoin(r *replica, jn *join) {
 // added handles the commit that makes r in sync.
 func (e *Engine) added(r *replica) {
 	dead := r.join != nil && r.join.dead
-	r.inSync, r.intact, r.join, r.joinTries = true, true, nil, 0
+	r.inSync, r.intact, r.join, r.joinTries, r.mergeFrom = true, true, nil, 0, 0
 	e.stats.Joined++
 	if dead || !r.up || !r.sealed {
 		e.exclude(r, r.why)

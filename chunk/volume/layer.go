@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/cairnstore/cairn/proto/ids"
@@ -16,7 +17,43 @@ type layers struct {
 	all    []*pb.Layer   // as recorded in metadata; empty: only the top exists
 	last   ids.LayerID   // the highest layer id that metadata has assigned
 	pruned []ids.LayerID // an update that still lists one of these is outdated
+
+	merges   []merge // the deleted layers that have one child, newest first
+	revision uint64  // of the update that all comes from
 }
+
+// merge is a deleted layer and its only child (layer_merge.go).
+type merge struct {
+	layer, child ids.LayerID
+	mayStay      bool // the child may move down into the layer
+	kept         bool // it has done so
+}
+
+// mergesOf finds the merges among a volume's layers, which are in ascending order of id.
+func mergesOf(all []*pb.Layer) (out []merge) {
+	children := map[uint32][]uint32{}
+	for _, l := range slices.Backward(all) {
+		if ch := children[l.Id]; l.State == pb.LayerState_LAYER_STATE_DELETED && len(ch) == 1 {
+			out = append(out, merge{layer: ids.LayerID(l.Id), child: ids.LayerID(ch[0]), mayStay: l.MayStay, kept: l.Kept})
+		}
+		if l.HasParent {
+			children[l.Parent] = append(children[l.Parent], l.Id)
+		}
+	}
+	return out
+}
+
+// mergeOf returns the merge of a deleted layer.
+func (l *layers) mergeOf(id ids.LayerID) (merge, bool) {
+	i, ok := slices.BinarySearchFunc(l.merges, id, func(m merge, id ids.LayerID) int { return cmp.Compare(id, m.layer) })
+	if !ok {
+		return merge{}, false
+	}
+	return l.merges[i], true
+}
+
+// pending reports whether a merge has work left.
+func (l *layers) pending(m merge) bool { return !m.kept && m.layer != l.top }
 
 // maxPruned is the number of pruned layers that the engine remembers.
 const maxPruned = 64
@@ -41,8 +78,8 @@ func (l *layers) begin(v *pb.Volume) {
 	l.take(v)
 }
 
-// take applies the layers of a metadata update. It ignores updates that predate a layer switch or a
-// prune by this engine.
+// take applies the layers of a metadata update. It ignores updates that predate a layer switch, a
+// prune by this engine, or a deletion that a merge may have relied on.
 func (l *layers) take(v *pb.Volume) {
 	ids32 := func(x *pb.Layer) ids.LayerID { return ids.LayerID(x.Id) }
 	if ids.LayerID(v.LastLayer) < l.last {
@@ -51,14 +88,14 @@ func (l *layers) take(v *pb.Volume) {
 	hasTop := len(v.Layers) == 0 && ids.LayerID(v.Top) == l.top
 	for _, x := range v.Layers {
 		hasTop = hasTop || ids32(x) == l.top
-		if slices.Contains(l.pruned, ids32(x)) {
+		if _, deleted := l.mergeOf(ids32(x)); deleted && x.State != pb.LayerState_LAYER_STATE_DELETED || slices.Contains(l.pruned, ids32(x)) {
 			return
 		}
 	}
 	if !hasTop {
 		return
 	}
-	l.all, l.last = v.Layers, ids.LayerID(v.LastLayer)
+	l.all, l.last, l.merges, l.revision = v.Layers, ids.LayerID(v.LastLayer), mergesOf(v.Layers), v.Revision
 	if chain := chainOf(l.all, l.top); !slices.Equal(chain, l.chain) {
 		l.chain = chain
 	}

@@ -1,9 +1,11 @@
-// This file merges deleted snapshot layers into their children.
+// This file merges deleted snapshot layers with their children.
 
 package volume
 
 import (
 	"cmp"
+	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -13,85 +15,136 @@ import (
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
-// A deleted layer that its child still reads through is removed as follows:
+// A deleted layer that its only child still reads through is merged with it as follows:
 //
-//  1. Every member is told which layers exist and that this one is being merged.
-//  2. Chunk by chunk, every member moves the layer's blocks to the child.
-//  3. When all members have merged all chunks, metadata prunes the layer. No other merge starts
-//     until that outcome is known, because a layer that may already be gone must not receive
-//     another layer's blocks.
+//  1. Every in-sync member is told which layers exist and that this one is being merged, and
+//     reports the sizes of the two layers.
+//  2. Chunk by chunk, these members move the layer's blocks up to the child. If the child is frozen
+//     and much smaller, they move its blocks down to the layer instead.
+//  3. When all of them have merged all chunks, metadata prunes the layer, or records that it is
+//     kept. No other merge starts until that outcome is known, because a layer that may already be
+//     gone must not receive another layer's blocks.
+//
+// No data depends on the record of a kept layer: a layer disappears only after a merge upward,
+// which moves whatever the layer holds at that time. So the direction may change between attempts.
 //
 // Members may progress at different rates, since a chunk reads the same before, during and after
-// the merge. Only a layer-by-layer comparison would see a difference. So a merge runs only while
-// all members are in sync, and a join never copies from a member with a merge outstanding. A seal
-// stops a store's merging, so an attach also finds the members at rest.
+// the merge. Only a layer-by-layer comparison would see a difference. So no merge runs during a
+// join or a backfill, and these never copy from a member with a merge outstanding. A seal stops a
+// store's merging, so an attach also finds the members at rest.
+//
+// The newest layer is merged first, so a layer never moves down while it has received only a part
+// of its own child. An attach gives each member the newest entry of each layer, and could otherwise
+// put an old entry of that layer on top of a newer one that has passed through it.
+//
+// While a member is out of sync, only layers created since may give up their blocks. Its replicas
+// thus keep all layers that they have data of, in case a recovery needs them.
 
 const (
 	reclaimChunks = 2 // chunks merged concurrently
 	reclaimRetry  = time.Second
 	reclaimSick   = 30 * time.Second // retry delay after a bad block or a full store
+
+	// stayRatio is how many times larger than its child a layer must be to stay. Moving up is worth
+	// some more work, because it shortens the chain.
+	stayRatio = 2
 )
 
 // reclaim is the state of the merge in progress.
 type reclaim struct {
-	layer     ids.LayerID
+	merge
+	down      bool      // the child's blocks move; until announced: they may
+	sizes     [2]uint64 // data blocks of the layer and of its child, on all members together
 	queue     []*chunk
-	active    int // chunks in progress (≤ reclaimChunks), or members being notified
+	active    int // chunks in progress (≤ reclaimChunks), or replies to the announcement
 	announced bool
 	call      *MetaCall
-	asked     uint64        // revision of an earlier prune request whose outcome is unknown; 0: none
-	after     time.Duration // when the prune is requested again
+	revision  uint64        // of call
+	asked     uint64        // revision of an earlier request whose outcome is unknown; 0: none
+	after     time.Duration // when the request is repeated
 }
 
-// quiet reports whether every member is in sync and serving.
+// source returns the layer that gives up its blocks.
+func (rc *reclaim) source() ids.LayerID {
+	if rc.down {
+		return rc.child
+	}
+	return rc.layer
+}
+
+// absent reports whether r is a member that is out of sync.
+func (r *replica) absent() bool { return !r.gone && !r.inSync }
+
+// stopsMerges reports whether r is joining, or is in sync and not serving.
+func (r *replica) stopsMerges() bool { return !r.gone && (r.inSync && !r.readable() || r.join != nil) }
+
+// quiet reports whether every in-sync member is serving, and no replica is being copied. A backfill
+// compares replicas, which a merge would disturb. One that has not started waits for the merge,
+// unless the volume is short of a member.
 func (e *Engine) quiet() bool {
-	return e.state == Serving && e.member.call == nil &&
-		!slices.ContainsFunc(e.replicas, func(r *replica) bool { return !r.gone && (!r.readable() || r.join != nil) }) &&
-		!slices.ContainsFunc(e.relocations.backfills, func(f *backfill) bool { return f.phase != backfillWait }) // a backfill compares replicas, which a merge would disturb
+	return e.state == Serving && e.member.call == nil && !slices.ContainsFunc(e.replicas, (*replica).stopsMerges) &&
+		!slices.ContainsFunc(e.relocations.backfills, func(f *backfill) bool {
+			return f.phase != backfillWait || f.r.readable() && e.now >= f.after && slices.ContainsFunc(e.replicas, (*replica).absent)
+		})
+}
+
+// firstMovable returns the oldest layer that may give up its blocks, and the absent member, if any,
+// for which the older ones wait.
+func (e *Engine) firstMovable() (first ids.LayerID, waitsFor *replica) {
+	for _, r := range e.replicas {
+		if from := cmp.Or(r.mergeFrom, math.MaxUint32); r.absent() && from > first {
+			first, waitsFor = from, r
+		}
+	}
+	return first, waitsFor
 }
 
 // stepReclaim advances the merge as far as possible.
 func (e *Engine) stepReclaim() {
 	rc := e.reclaim
+	if rc == nil && (len(e.layers.merges) == 0 || e.now < e.reclaimAfter) {
+		return
+	}
+	first, _ := e.firstMovable()
 	switch {
 	case rc == nil:
-		if e.now < e.reclaimAfter || !e.quiet() {
-			return
-		}
-		if rc = e.nextReclaim(); rc == nil {
-			return
-		}
-		e.reclaim = rc
-		e.announceMerge(rc)
-	case !e.quiet():
-		if rc.call == nil && rc.asked == 0 { // otherwise the reply to the prune decides
+		e.beginReclaim(first)
+	case !e.quiet() || rc.source() < first:
+		if rc.call == nil && rc.asked == 0 { // otherwise metadata's reply decides
 			e.endReclaim(reclaimRetry)
 		}
 	}
 	e.mergeChunks()
 }
 
-// nextReclaim finds the oldest layer that can be merged.
-func (e *Engine) nextReclaim() *reclaim {
-	var best *pb.Layer
-	for _, l := range e.layers.all {
-		if l.State == pb.LayerState_LAYER_STATE_DELETED && ids.LayerID(l.Id) != e.layers.top && (best == nil || l.Id < best.Id) && len(e.childrenOf(l)) == 1 {
-			best = l
-		}
+// beginReclaim starts the next merge, unless requests of an earlier one, which may have gone in the
+// other direction, are still outstanding.
+func (e *Engine) beginReclaim(first ids.LayerID) {
+	m, down, ok := e.nextMerge(first)
+	switch {
+	case !ok || !e.quiet() || slices.ContainsFunc(e.replicas, func(r *replica) bool { return r.merging > 0 }):
+	case e.layers.revision < e.reclaimKnown:
+		e.requestRefresh()
+		e.endReclaim(reclaimRetry)
+	default:
+		e.reclaim = &reclaim{merge: m, down: down, queue: e.chunks.list()}
+		e.announceMerge(e.reclaim)
 	}
-	if best == nil {
-		return nil
-	}
-	return &reclaim{layer: ids.LayerID(best.Id), queue: e.chunks.list()}
 }
 
-func (e *Engine) childrenOf(p *pb.Layer) (out []*pb.Layer) {
-	for _, l := range e.layers.all {
-		if l.HasParent && l.Parent == p.Id {
-			out = append(out, l)
+// nextMerge finds the newest layer that can be merged, and reports whether its child may move down.
+func (e *Engine) nextMerge(first ids.LayerID) (m merge, down, ok bool) {
+	for _, m := range e.layers.merges {
+		if !e.layers.pending(m) {
+			continue
+		}
+		frozen := m.child < e.layers.top
+		down := m.mayStay && frozen && m.child >= first
+		if m.layer >= first || down && !slices.Contains(e.reclaimUpward, m) {
+			return m, down, true
 		}
 	}
-	return out
+	return merge{}, false, false
 }
 
 // LayerEntries encodes a volume's layers for a wire.Layers request, in ascending order of id.
@@ -116,8 +169,8 @@ func (e *Engine) layerList() []wire.Entry {
 		if l.HasParent {
 			ref.ParentDistance = l.Id - l.Parent
 		}
-		if ch := e.childrenOf(l); l.State == pb.LayerState_LAYER_STATE_DELETED && len(ch) == 1 {
-			ref.Merging, ref.Into = true, ch[0].Id
+		if m, ok := e.layers.mergeOf(ids.LayerID(l.Id)); ok {
+			ref.Merging, ref.Into = true, uint32(m.child)
 		}
 		v.Layers = append(v.Layers, ref)
 	}
@@ -140,57 +193,97 @@ func (e *Engine) tellLayers() {
 	}
 }
 
-// announceMerge notifies every member of the merge, and then starts on the chunks.
+// announceMerge notifies every in-sync member of the merge, and then starts on the chunks.
 func (e *Engine) announceMerge(rc *reclaim) {
 	list := e.layerList()
-	for _, r := range e.replicas {
-		if r.gone {
-			continue
-		}
+	ask := func(r *replica, q *wire.Request) {
 		rc.active++
-		q := &wire.Request{Kind: wire.Layers, Layer: e.layers.last, Entries: list}
 		e.call(r, q, func(rep *wire.Reply) {
-			if e.reclaim != rc {
+			switch {
+			case e.reclaim != rc:
 				return
-			}
-			if rep.Status != status.OK {
+			case rep.Status != status.OK:
 				e.reclaimFailed(r, rep)
 				return
+			case q.Kind == wire.Stat && len(rep.Digests) < len(rc.sizes): // an older store, which merges only upward
+				rc.down = false
+			case q.Kind == wire.Stat:
+				rc.sizes[0], rc.sizes[1] = rc.sizes[0]+rep.Digests[0], rc.sizes[1]+rep.Digests[1]
 			}
 			if rc.active--; rc.active == 0 {
-				rc.announced = true
+				e.chooseDirection(rc)
 				e.mergeChunks()
 			}
 		})
 	}
-	rc.announced = rc.active == 0 // no members
+	for _, r := range e.replicas {
+		if r.gone || r.absent() {
+			continue
+		}
+		ask(r, &wire.Request{Kind: wire.Layers, Layer: e.layers.last, Entries: list})
+		if rc.down {
+			ask(r, &wire.Request{Kind: wire.Stat, Flags: wire.FlagEntries, Layer: rc.layer, Block: ids.Block(rc.child)})
+		}
+	}
+	if rc.active == 0 { // no members
+		e.chooseDirection(rc)
+	}
 }
 
-// mergeChunks keeps up to reclaimChunks merges running, and finally requests the prune.
+// chooseDirection decides which layer moves. If that one must wait for an absent member, the merge
+// is put aside.
+func (e *Engine) chooseDirection(rc *reclaim) {
+	rc.down, rc.announced = rc.down && rc.sizes[0] > stayRatio*rc.sizes[1], true
+	if first, _ := e.firstMovable(); rc.source() < first {
+		e.reclaimUpward = slices.DeleteFunc(e.reclaimUpward, func(m merge) bool { return !slices.Contains(e.layers.merges, m) })
+		e.reclaimUpward = append(e.reclaimUpward, rc.merge)
+		e.endReclaim(0)
+		return
+	}
+	e.compare = nil // its lists would name blocks that have moved
+}
+
+// mergeChunks keeps up to reclaimChunks merges running, and finally reports to metadata.
 func (e *Engine) mergeChunks() {
 	rc := e.reclaim
 	for rc != nil && rc == e.reclaim && rc.announced && rc.active < reclaimChunks && len(rc.queue) > 0 {
 		c := rc.queue[0]
 		rc.queue = rc.queue[1:]
-		if c.id != 0 && c.count() > 0 { // no replicas: a shrink removed the chunk
+		if c.id != 0 {
 			e.mergeChunk(rc, c)
 		}
 	}
-	if rc != nil && rc == e.reclaim && rc.announced && rc.call == nil && e.now >= rc.after && rc.active == 0 && len(rc.queue) == 0 {
-		rc.call = &MetaCall{Prune: &pb.PruneLayer{VolumeId: uint64(e.volume), Epoch: uint32(e.epoch), Revision: e.revision, Layer: uint32(rc.layer), Marks: e.marks()}}
-		e.out.Meta = append(e.out.Meta, rc.call)
+	if rc == nil || rc != e.reclaim || !rc.announced || rc.call != nil || e.now < rc.after || rc.active > 0 || len(rc.queue) > 0 {
+		return
 	}
+	rc.call, rc.revision = &MetaCall{}, e.revision
+	if rc.down {
+		rc.call.Keep = &pb.KeepLayer{VolumeId: uint64(e.volume), Epoch: uint32(e.epoch), Revision: e.revision, Layer: uint32(rc.layer), Child: uint32(rc.child), Marks: e.marks()}
+	} else {
+		rc.call.Prune = &pb.PruneLayer{VolumeId: uint64(e.volume), Epoch: uint32(e.epoch), Revision: e.revision, Layer: uint32(rc.layer), Marks: e.marks()}
+	}
+	e.out.Meta = append(e.out.Meta, rc.call)
 }
 
 func (e *Engine) mergeChunk(rc *reclaim, c *chunk) {
-	rc.active++
-	left := c.count()
+	var who []*replica
 	for pos, r := range c.replicas {
-		if r.index < 0 || c.backfills[pos] != nil {
-			continue
+		if r.index >= 0 && c.backfills[pos] == nil && !r.absent() {
+			who = append(who, r)
+		}
+	}
+	left := len(who)
+	if left == 0 { // a shrink removed the chunk, or only absent members have it
+		return
+	}
+	rc.active++
+	for _, r := range who {
+		q := &wire.Request{Kind: wire.Merge, Chunk: c.id, Layer: rc.layer}
+		if rc.down {
+			q.Kind, q.Block = wire.MergeDown, ids.Block(rc.child)
 		}
 		r.merging++
-		e.call(r, &wire.Request{Kind: wire.Merge, Chunk: c.id, Layer: rc.layer}, func(rep *wire.Reply) {
+		e.call(r, q, func(rep *wire.Reply) {
 			r.merging--
 			if e.reclaim != rc {
 				return
@@ -212,7 +305,7 @@ func (e *Engine) reclaimFailed(r *replica, rep *wire.Reply) {
 	switch rep.Status {
 	case status.Corrupt, status.NoSpace:
 		e.endReclaim(reclaimSick)
-		e.reclaimWhy = rep.Detail
+		e.reclaimWhy = fmt.Sprintf("store %s on host %s: %s", r.store.Short(), r.host, rep.Detail)
 	case status.NotFound: // the store has a newer layer list than this engine
 		e.requestRefresh()
 		e.endReclaim(reclaimRetry)
@@ -228,27 +321,33 @@ func (e *Engine) endReclaim(pause time.Duration) {
 	e.reclaim, e.reclaimAfter = nil, e.now+pause
 }
 
-// prunedLayer handles metadata's reply to a prune. After an unknown outcome the request is
-// repeated. It is also repeated after a subsequent refusal, unless the revision of the first
-// request has been superseded.
-func (e *Engine) prunedLayer(ev *MetaDone) {
+// mergeRecorded handles metadata's reply to the request that ends a merge. After an unknown outcome
+// the request is repeated. It is also repeated after a subsequent refusal, unless the revision of
+// the first request has been superseded. An update of a later revision then shows its outcome.
+func (e *Engine) mergeRecorded(ev *MetaDone) {
 	rc := e.reclaim
 	if ev.Err == nil && ev.Result.GetVolume() != nil {
 		e.reclaim, e.reclaimWhy = nil, ""
-		e.layers.prune(rc.layer)
+		if !rc.down {
+			e.layers.prune(rc.layer)
+		}
 		e.layers.take(ev.Result.Volume)
 		return
 	}
-	e.requestRefresh() // the prune may have happened
+	e.requestRefresh() // the request may have taken effect
 	switch status.Of(ev.Err) {
 	case status.Unavailable, status.Unknown, status.Timeout, status.Shutdown:
-		rc.asked = cmp.Or(rc.asked, ev.Call.Prune.Revision)
+		rc.asked = cmp.Or(rc.asked, rc.revision)
 	}
-	if rc.asked == 0 || rc.asked != ev.Call.Prune.Revision && status.Of(ev.Err) == status.Conflict {
+	switch {
+	case rc.asked == 0:
 		e.endReclaim(reclaimRetry)
-		return
+	case rc.asked != rc.revision && status.Of(ev.Err) == status.Conflict:
+		e.reclaimKnown = rc.revision
+		e.endReclaim(reclaimRetry)
+	default:
+		rc.call, rc.after = nil, e.now+reclaimRetry
 	}
-	rc.call, rc.after = nil, e.now+reclaimRetry
 }
 
 // announceLayers sends r the current layer list before a replica on it is committed. The sources
@@ -318,4 +417,20 @@ func (e *Engine) requestRefresh() {
 }
 
 // reclaiming reports whether a deleted layer is being merged or waits for it.
-func (e *Engine) reclaiming() bool { return e.reclaim != nil || e.nextReclaim() != nil }
+func (e *Engine) reclaiming() bool {
+	return e.reclaim != nil || slices.ContainsFunc(e.layers.merges, e.layers.pending)
+}
+
+// mergeWhy returns the reason why no merge is making progress, or "".
+func (e *Engine) mergeWhy() string {
+	if e.reclaim != nil || !e.reclaiming() {
+		return e.reclaimWhy
+	}
+	first, r := e.firstMovable()
+	if i := slices.IndexFunc(e.replicas, (*replica).stopsMerges); i >= 0 {
+		r = e.replicas[i]
+	} else if _, _, ok := e.nextMerge(first); ok || r == nil {
+		return e.reclaimWhy
+	}
+	return fmt.Sprintf("merging waits until store %s on host %s is in sync", r.store.Short(), r.host)
+}

@@ -26,7 +26,7 @@ func markOf(m *pb.Member) mark { return mark{m.GetMark().GetRun(), m.GetMark().G
 
 // advance raises the mark to the log position in a reply.
 func (r *replica) advance(rep *wire.Reply) {
-	if rep.Status == status.OK && r.sealed && (rep.Kind == wire.Flush || rep.Kind == wire.Settle || rep.Kind == wire.Merge) {
+	if rep.Status == status.OK && r.sealed && (rep.Kind == wire.Flush || rep.Kind == wire.Settle || rep.Kind == wire.Merge || rep.Kind == wire.MergeDown) {
 		r.mark.lsn = max(r.mark.lsn, rep.Count64)
 	}
 }

@@ -216,7 +216,7 @@ func (e *Engine) metaDone(ev *MetaDone) {
 	case e.recovery != nil && ev.Call == e.recovery.call:
 		e.recoveryDone(ev)
 	case e.reclaim != nil && ev.Call == e.reclaim.call:
-		e.prunedLayer(ev)
+		e.mergeRecorded(ev)
 	}
 }
 
@@ -333,5 +333,6 @@ func (e *Engine) adoptMembers(v *pb.Volume) {
 			r.join.asked = false // the addition did not happen and no longer can
 			e.abortJoin(r, r.why)
 		}
+		r.mergeFrom = ids.LayerID(m.MergeFrom)
 	}
 }

@@ -272,6 +272,10 @@ func (e *Engine) recoverDigests() {
 		e.failRecovery(status.Conflict, "the replicas have changed since report %s; request a new report and accept that one", rc.Accept)
 		return
 	}
+	if rc.Accept != "" && len(e.layers.merges) > 0 { // as in a join (beginCopy)
+		e.announceToAll(rc.copies, e.recoverRanges)
+		return
+	}
 	e.recoverRanges()
 }
 
@@ -329,6 +333,7 @@ func (e *Engine) transferGroups(c *chunk, who []*replica, lists []map[place]wire
 			}
 		}
 	}
+	e.dropOvertaken(best, newest)
 	all := make([]wire.Entry, 0, len(newest))
 	for p, v := range newest {
 		en, ok := best[p]
@@ -370,6 +375,25 @@ func (e *Engine) transferGroups(c *chunk, who []*replica, lists []map[place]wire
 		rc.report.Unlike = addRange(rc.report.Unlike, e.bytesOf(c, b, 1))
 	}
 	return out
+}
+
+// dropOvertaken removes the entries that would hide a newer one in a deleted layer below. A replica
+// whose join did not finish may have those, if the newer block has since moved down through their
+// layer on the other replicas.
+func (e *Engine) dropOvertaken(best map[place]wire.Entry, newest map[place]ids.Version) {
+	below := map[ids.LayerID]ids.LayerID{}
+	for _, m := range e.layers.merges {
+		below[m.child] = m.layer
+	}
+	for p, en := range best {
+		for l, ok := below[p.layer]; ok; l, ok = below[l] {
+			if best[place{l, p.block}].Version > en.Version {
+				delete(best, p)
+				newest[p] = 0 // no write is lost with it
+				break
+			}
+		}
+	}
 }
 
 // recoverShare copies one group at a time to the replicas that lack it. A report only reads the

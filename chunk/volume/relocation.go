@@ -39,7 +39,13 @@ func (e *Engine) noteVolume(v *pb.Volume) {
 	}
 	for _, m := range v.Members {
 		for _, r := range e.replicas {
-			if !r.gone && bytes.Equal(m.Store, r.store[:]) && (r.leaving != m.Leaving || r.kept != m.Kept) {
+			if r.gone || !bytes.Equal(m.Store, r.store[:]) {
+				continue
+			}
+			if v.Revision == e.revision { // the reply to an exclusion does not carry it
+				r.mergeFrom = ids.LayerID(m.MergeFrom)
+			}
+			if r.leaving != m.Leaving || r.kept != m.Kept {
 				r.kept = m.Kept
 				r.leaving, e.relocations.rescan, e.relocations.next, e.relocations.wait = m.Leaving, true, e.now, 0
 			}
@@ -309,6 +315,7 @@ func (e *Engine) dropMembers(ms []*pb.Member) {
 func (e *Engine) readmit(r *replica, m *pb.Member) {
 	r.gone, r.inSync, r.leaving, r.kept, r.host, r.addr = false, m.InSync, m.Leaving, m.Kept, m.Host, m.DataAddr
 	r.incarnation, r.outSince, r.joinAfter, r.joinTries = ids.Incarnation(m.Incarnation), e.now, 0, 0
+	r.mergeFrom = ids.LayerID(m.MergeFrom)
 	e.out.Links = append(e.out.Links, LinkAction{r.index, true})
 }
 

@@ -49,6 +49,7 @@ type replica struct {
 	joinedBytes  uint64
 
 	merging     int           // outstanding merge requests
+	mergeFrom   ids.LayerID   // out of sync: the first layer created since; 0 if unknown
 	leaving     bool          // metadata wants its chunks moved elsewhere
 	kept        bool          // metadata wants its return awaited instead of a rebuild
 	gone        bool          // no longer a member; its index stays
@@ -118,7 +119,8 @@ func (e *Engine) addMembers(ms []*pb.Member) {
 			continue
 		}
 		r := &replica{index: len(e.replicas), store: id, host: m.Host, addr: m.DataAddr, local: m.Host == e.cfg.Host,
-			incarnation: ids.Incarnation(m.Incarnation), inSync: m.InSync, leaving: m.Leaving, outSince: e.now, mark: markOf(m)}
+			incarnation: ids.Incarnation(m.Incarnation), inSync: m.InSync, leaving: m.Leaving, outSince: e.now, mark: markOf(m),
+			mergeFrom: ids.LayerID(m.MergeFrom)}
 		e.replicas = append(e.replicas, r)
 		e.byStore[id] = r
 		e.out.Links = append(e.out.Links, LinkAction{r.index, true})

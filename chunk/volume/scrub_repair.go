@@ -42,25 +42,43 @@ func (e *Engine) askDamage() {
 	}
 }
 
-// healBlock repairs one damaged block on r from another replica.
+// healSource is a place that may have a good copy of a block.
+type healSource struct {
+	r     *replica
+	layer ids.LayerID
+}
+
+// healBlock repairs one damaged block on r from another replica. The block may have stopped a merge
+// on r that the others have finished, so they are also asked for the other layer of that merge.
 func (e *Engine) healBlock(r *replica, bad wire.Entry) {
-	var sources []*replica
-	for _, s := range e.chunks.withID(bad.Chunk).members() {
-		if s != r && s.readable() {
-			sources = append(sources, s)
+	layers := []ids.LayerID{bad.Layer}
+	for _, m := range e.layers.merges {
+		switch bad.Layer {
+		case m.layer:
+			layers = append(layers, m.child)
+		case m.child:
+			layers = append(layers, m.layer)
+		}
+	}
+	var sources []healSource
+	for _, l := range layers {
+		for _, s := range e.chunks.withID(bad.Chunk).members() {
+			if s != r && s.readable() {
+				sources = append(sources, healSource{s, l})
+			}
 		}
 	}
 	r.repairing++
 	e.healFrom(r, bad, sources)
 }
 
-func (e *Engine) healFrom(r *replica, bad wire.Entry, sources []*replica) {
+func (e *Engine) healFrom(r *replica, bad wire.Entry, sources []healSource) {
 	if len(sources) == 0 {
 		r.repairing--
 		return
 	}
-	q := &wire.Request{Kind: wire.Read, Flags: wire.FlagEntries, Chunk: bad.Chunk, Layer: bad.Layer, Block: bad.Block, Count: 1}
-	e.call(sources[0], q, func(rep *wire.Reply) {
+	q := &wire.Request{Kind: wire.Read, Flags: wire.FlagEntries | wire.FlagRaw, Chunk: bad.Chunk, Layer: sources[0].layer, Block: bad.Block, Count: 1}
+	e.call(sources[0].r, q, func(rep *wire.Reply) {
 		good := rep.Status == status.OK && len(rep.Entries) == 1 && len(rep.Data) == ids.BlockSize && rep.Entries[0].Version == bad.Version &&
 			entriesMatch(e.volume, q, rep.Entries, rep.Data)
 		if !good { // damaged there too, or overwritten meanwhile
@@ -68,9 +86,11 @@ func (e *Engine) healFrom(r *replica, bad wire.Entry, sources []*replica) {
 			return
 		}
 		en := rep.Entries[0]
+		en.Layer = bad.Layer
 		var data []byte
 		if en.Kind == wire.EntryData {
 			data = append(data, rep.Data...)
+			en.Sum = wire.SealedSum(e.volume, en.Chunk, en.Layer, en.Block, en.Version, data, en.Tag)
 		}
 		fix := &wire.Request{Kind: wire.Install, Flags: wire.FlagRepair | wire.FlagPlaced, Chunk: bad.Chunk, Layer: bad.Layer, Entries: []wire.Entry{en}, Data: data, Limit: en.Version + 1}
 		e.call(r, fix, func(rep *wire.Reply) {

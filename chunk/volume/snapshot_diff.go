@@ -16,8 +16,9 @@ import (
 // in-sync replica, range by range.
 //
 // A block that was overwritten with the same data counts as changed, and a block that is being
-// written may or may not be listed. Merging deleted layers does not affect the result, because
-// their blocks move to a layer on the same side.
+// written may or may not be listed. While both snapshots exist, merges do not affect the
+// result, because blocks move only between layers on the same side. The caller must check that
+// they still existed at the end.
 
 // Between returns the layers that hold the differences between layers from and to: those in the
 // chain of one but not of the other. If from is nil, that is the whole chain of to. chain lists the

@@ -92,8 +92,8 @@ const (
 	// (tombstones; TRIM and WRITE_ZEROES). Otherwise like Write.
 	Zero Kind = 4
 	// Flush makes everything that the store has acknowledged durable, and logs Durable for the
-	// volume. Fenced. For Flush, Seal, Settle and Merge, Reply.Count64 is the position up to which
-	// the store's log is now durable (0: not reported).
+	// volume. Fenced. For Flush, Seal, Settle, Merge and MergeDown, Reply.Count64 is the position up
+	// to which the store's log is now durable (0: not reported).
 	Flush Kind = 5
 	// Read returns Count blocks starting at Block. Each comes from the first layer, of Layer and
 	// then Chain, that has an entry for it (a tombstone counts); blocks without any entry read as
@@ -135,7 +135,8 @@ const (
 	Drop Kind = 12
 	// Stat returns the epoch the volume is sealed at in Reply.Epoch (an older
 	// server: 0) and its live blocks in Reply.Count64 (all volumes and the store's
-	// totals have their own calls in chunk/store). Fenced.
+	// totals have their own calls in chunk/store). With FlagEntries, Reply.Digests holds the numbers
+	// of data blocks in Layer and in layer Block (an older server: none). Fenced.
 	Stat Kind = 13
 	// Settle notifies a store that the volume's in-sync members were made identical and durable up
 	// to Durable, under Epoch. From then on the store is intact again. It is durable when answered.
@@ -153,14 +154,19 @@ const (
 	Merge Kind = 16
 	// Damaged lists up to Count (0: all) blocks of the volume that the store has found unreadable.
 	// Install with FlagRepair replaces them from a good replica. Fenced.
-	Damaged   Kind = 17
-	kindCount Kind = 18
+	Damaged Kind = 17
+	// MergeDown is Merge in the other direction. Layer is being merged into the frozen layer Block,
+	// and Chunk's entries in that layer replace those in Layer. The reply comes when layer Block
+	// holds nothing of Chunk any more. Older servers close the connection, so it is sent only to a
+	// store that has reported the sizes of the layers (see Stat). Fenced.
+	MergeDown Kind = 18
+	kindCount Kind = 19
 )
 
 // Frame flags.
 const (
 	FlagReply   uint16 = 1 << 0 // this frame is a reply
-	FlagEntries uint16 = 1 << 1 // Read: return entries too
+	FlagEntries uint16 = 1 << 1 // Read: return entries too; Stat: return the sizes of two layers
 	FlagMore    uint16 = 1 << 2 // Newer reply: the list was truncated
 	FlagIntact  uint16 = 1 << 3 // Seal reply: nothing accepted was lost
 	FlagRepair  uint16 = 1 << 4 // Install: rewrite a bad block at its own version
@@ -192,7 +198,7 @@ const (
 )
 
 // Room is the kind of data for which a store has free space. Writers check it before they assign a
-// write its version. Zero, Drop and Merge always have space.
+// write its version. Zero, Drop and merges always have space.
 type Room uint16
 
 // The levels of free space, each lower than the one before.
@@ -375,7 +381,7 @@ func mix(x uint64) uint64 {
 // String returns the kind's name.
 func (k Kind) String() string {
 	names := [...]string{"?", "hello", "ping", "write", "zero", "flush", "read", "seal", "newer", "digest",
-		"list", "install", "drop", "stat", "settle", "layers", "merge", "damaged"}
+		"list", "install", "drop", "stat", "settle", "layers", "merge", "damaged", "merge-down"}
 	if int(k) < len(names) {
 		return names[k]
 	}
