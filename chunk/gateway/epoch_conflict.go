@@ -48,7 +48,7 @@ func (g *Gateway) Serve(ctx context.Context, v *Volume, l *Loan) (*Volume, error
 		if err == nil || !g.refusedOnly(ctx, v) {
 			return v, err
 		}
-		again, err := g.take(ctx, &pb.Attach{Volume: v.name}, l)
+		again, err := g.take(ctx, &pb.Attach{Volume: v.name, Task: l.attempt()}, l)
 		if err != nil {
 			return v, err
 		}

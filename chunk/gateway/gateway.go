@@ -173,7 +173,7 @@ func (g *Gateway) take(ctx context.Context, at *pb.Attach, l *Loan) (*Volume, er
 			return nil, status.Errorf(status.Shutdown, "host %s is shutting down; attach volume %s on another host", g.cfg.Host, name)
 		}
 		busy := g.attaching[name]
-		if v := g.volumes[name]; busy == nil && v != nil && v.State() != volume.Ended {
+		if v := g.volumes[name]; busy == nil && v != nil && v.State() != volume.Ended && v.shares(at) {
 			if err := v.opensFor(at); err != nil {
 				g.mu.Unlock()
 				return nil, err
@@ -207,11 +207,14 @@ func (g *Gateway) take(ctx context.Context, at *pb.Attach, l *Loan) (*Volume, er
 
 func (g *Gateway) attach(ctx context.Context, at *pb.Attach, l *Loan) (*Volume, error) {
 	name := at.Volume
-	v, err := g.becomeWriter(ctx, &pb.Attach{Volume: name, Takeover: at.Takeover, PredecessorGone: g.cfg.Alone, Borrow: l != nil, Client: at.Client, AfterEpoch: at.AfterEpoch}, nil)
+	v, err := g.becomeWriter(ctx, &pb.Attach{Volume: name, Takeover: at.Takeover, PredecessorGone: g.cfg.Alone, Borrow: l != nil, Client: at.Client, AfterEpoch: at.AfterEpoch, Task: at.Task}, nil)
 	if err != nil {
 		return nil, err
 	}
 	v.firstChunk()
+	if old, _ := g.Volume(name); old != nil && old.maker != nil { // an earlier attempt may still be connected
+		g.cfg.OnClosed(name)
+	}
 	g.mu.Lock()
 	old := g.volumes[name]
 	v.claim(l, v)
@@ -240,7 +243,11 @@ func (g *Gateway) becomeWriter(ctx context.Context, at *pb.Attach, r *volume.Rec
 			return nil, err
 		}
 	}
-	return newVolume(g, vol, cfg, "", may)
+	v, err := newVolume(g, vol, cfg, "", may)
+	if err == nil && vol.Owner != "" {
+		v.maker = at.Task
+	}
+	return v, err
 }
 
 // Detach drains, flushes and releases a volume. If that takes longer than detachWait, it returns

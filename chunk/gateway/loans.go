@@ -5,6 +5,8 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -29,6 +31,9 @@ const lendWait = 30 * time.Second
 type holding struct {
 	kept  bool // guarded by Gateway.mu, like loans
 	loans map[*Loan]struct{}
+	// maker is the attempt for which an unfinished volume was attached, or nil. It is set before the
+	// volume is listed.
+	maker *pb.TaskAttempt
 
 	noting sync.Mutex // held while metadata is being updated
 	noted  bool       // metadata records the volume as borrowed; guarded by noting
@@ -37,7 +42,20 @@ type holding struct {
 // Loan is a volume or snapshot that a command has borrowed. It must be passed to Return.
 type Loan struct {
 	*Volume
-	by string
+	by   string
+	task *pb.TaskAttempt // nil: a command
+}
+
+// shares reports whether an attach may use this attachment. That of an unfinished volume serves only
+// one attempt of its task: for anybody else the metadata starts a new epoch, or refuses.
+func (h *holding) shares(at *pb.Attach) bool { return h.maker == nil || proto.Equal(h.maker, at.Task) }
+
+// attempt returns the attempt that has the loan, which may be nil.
+func (l *Loan) attempt() *pb.TaskAttempt {
+	if l == nil {
+		return nil
+	}
+	return l.task
 }
 
 // claim records loan l on volume v or, if l is nil, that v is kept. The caller holds Gateway.mu.
@@ -57,14 +75,19 @@ func (h *holding) claim(l *Loan, v *Volume) {
 // Canceling ctx does not interrupt the attach, because metadata would then record the volume on
 // this host and nothing would detach it.
 func (g *Gateway) Borrow(ctx context.Context, name, by string) (*Loan, error) {
+	return g.BorrowFor(ctx, name, by, nil)
+}
+
+// BorrowFor is Borrow for an attempt of a task, or for a command if task is nil.
+func (g *Gateway) BorrowFor(ctx context.Context, name, by string, task *pb.TaskAttempt) (*Loan, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lendWait)
 	defer cancel()
-	l := &Loan{by: by}
+	l := &Loan{by: by, task: task}
 	var err error
 	if ids.IsSnapshot(name) {
 		_, err = g.show(ctx, name, l)
 	} else {
-		_, err = g.take(ctx, &pb.Attach{Volume: name}, l)
+		_, err = g.take(ctx, &pb.Attach{Volume: name, Task: task}, l)
 	}
 	return l, err
 }

@@ -133,6 +133,14 @@ var rights = map[string]Role{
 	"Meta/Query/vm_snapshots":    see | Tenant,
 	"Meta/Query/deleted_vms":     see | Tenant,
 
+	"Meta/Do/create_task":  own, // depending on its kind (task.go)
+	"Meta/Do/cancel_task":  own,
+	"Meta/Do/update_task":  Host,
+	"Meta/Do/resume_tasks": Admin,
+	"Meta/Do/assign_tasks": 0, // only the leader issues it
+	"Meta/Query/tasks":     Host | see | Tenant,
+	"Meta/Query/task_call": Host,
+
 	"Meta/Do/adopt_key":      Admin,
 	"Meta/Do/purge_volume":   Admin,
 	"Meta/Do/trust_volume":   Admin,
@@ -295,7 +303,8 @@ func Check(p keyring.Peer, method string, req any) error {
 	if own, says := p.Name, claims(req); role == Host && says != "" && own != keyring.HostName(says) {
 		return status.Errorf(status.Permission, "%s may not act as host %s", own, says)
 	}
-	return nil
+	cmd, _ := req.(*pb.Command)
+	return checkNewTask(p, cmd.GetCreateTask().GetTask())
 }
 
 // ClosesOwn reports whether a request only revokes the caller's own credential, which every user
@@ -367,7 +376,7 @@ func Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.U
 	if err := pace(ctx); err != nil {
 		return nil, err
 	}
-	err := Check(keyring.Caller(ctx), info.FullMethod, req)
+	err := checkCall(ctx, info.FullMethod, req)
 	if err == nil {
 		return next(ctx, req)
 	}
@@ -415,7 +424,7 @@ func (c *checked) RecvMsg(m any) error {
 	err := c.ServerStream.RecvMsg(m)
 	if err == nil && !c.done {
 		c.done = true
-		err = refusal(Check(keyring.Caller(c.Context()), c.method, m))
+		err = refusal(checkCall(c.Context(), c.method, m))
 	}
 	return err
 }

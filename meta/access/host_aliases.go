@@ -34,7 +34,7 @@ func AliasesOf(t *pb.Trust) Aliases {
 var (
 	hostFields = map[protoreflect.Name]bool{"host": true, "holder_host": true, "next_host": true, "crashed_on": true, "place_host": true, "full_on": true, "except_hosts": true,
 		"hosts": true, "for_host": true}
-	textFields = map[protoreflect.Name]bool{"detail": true, "reason": true, "what": true, "outcome": true, "state": true, "why": true, "error": true}
+	textFields = map[protoreflect.Name]bool{"detail": true, "reason": true, "what": true, "outcome": true, "state": true, "why": true, "error": true, "log": true}
 )
 
 // Hide replaces the host names in a reply with their aliases.

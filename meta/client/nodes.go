@@ -158,7 +158,7 @@ func (c *Client) members(ctx context.Context, nodes []*pb.NodeReply) []*pb.NodeR
 func (c *Client) Backup(ctx context.Context, w io.Writer) error {
 	begun := false
 	return c.ask(ctx, backupWait, func(ctx context.Context, m pb.MetaClient) (status.Kind, string, string, error) {
-		st, err := m.Backup(ctx, &pb.BackupRequest{})
+		st, err := m.Backup(ctx, &pb.BackupRequest{Task: c.cfg.Task})
 		if err != nil {
 			return 0, "", "", err
 		}

@@ -55,6 +55,9 @@ func (c *Client) Each(ctx context.Context, req *pb.QueryRequest, take func(part 
 func (c *Client) read(ctx context.Context, req *pb.QueryRequest, whole func(*pb.QueryReply) error, take func(part []byte, first bool) error) error {
 	req = proto.CloneOf(req)
 	req.Parts = true
+	if req.Task == nil {
+		req.Task = c.cfg.Task
+	}
 	if req.Trust == 0 {
 		req.Trust = c.keys.Asks()
 	}

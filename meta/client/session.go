@@ -31,6 +31,9 @@ func (c *Client) Do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 	if cmd.Who == "" {
 		cmd.Who = c.cfg.Who
 	}
+	if cmd.Task == nil {
+		cmd.Task = c.cfg.Task
+	}
 	wanted := mapApart(cmd)
 	res, err := c.commit(ctx, cmd)
 	if err != nil || !wanted || !res.MapApart {

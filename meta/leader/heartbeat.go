@@ -58,6 +58,7 @@ func (t *Term) Renew(req *pb.RenewRequest, now time.Duration) (*pb.RenewReply, e
 			rep.Wishes = t.relocations.hints(kv, held, rep.Maintain)
 		}
 		rep.Vms, rep.BatchCpuMillis = vmsToDo(kv, req.Host)
+		rep.Tasks = state.TasksOn(kv, req.Host)
 		rep.QuantumMs = state.PlacementOf(kv).QuantumMs
 		rep.NotHere = notHere(kv, req.Host, req.Machines)
 	})
@@ -68,6 +69,7 @@ func (t *Term) Renew(req *pb.RenewRequest, now time.Duration) (*pb.RenewReply, e
 		return nil, status.Errorf(status.NotFound, "host %q is not registered: register it before it renews leases", req.Host)
 	}
 	t.recordHeartbeat(req, attachments{req.Session, held, troubles}, now)
+	t.tasks.heard(req.Tasks, rep.Tasks, now)
 	t.recordHeat(req.Heat, held, now)
 	return rep, nil
 }
@@ -178,6 +180,9 @@ func vmsToDo(kv state.KV, host string) (out []*pb.VM, batchCPU uint64) {
 func notHere(kv state.KV, host string, machines []string) (names []string) {
 	for _, name := range machines {
 		vm := state.VMByName(kv, name)
+		if vm == nil && state.RemovedByTask(kv, name) {
+			names = append(names, name)
+		}
 		if vm == nil || state.HasMachine(vm, host) {
 			continue
 		}

@@ -61,6 +61,7 @@ type Term struct {
 	maintenance maintenance
 	unclaimed   unclaimed
 	assignments assignments
+	tasks       taskTracker
 	session     session
 	census      lastCensus
 	wanting     uint64 // cursor of MoreCopies, which is its only user

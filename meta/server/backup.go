@@ -59,8 +59,12 @@ func (p backupWriter) Write(b []byte) (int, error) {
 }
 
 // Backup implements pb.MetaServer.
-func (s *Server) Backup(_ *pb.BackupRequest, out pb.Meta_BackupServer) error {
-	if err := s.backup(out); err != nil {
+func (s *Server) Backup(req *pb.BackupRequest, out pb.Meta_BackupServer) error {
+	err := s.mayBackUp(out.Context(), req.GetTask())
+	if err == nil {
+		err = s.backup(out)
+	}
+	if err != nil {
 		return out.Send(&pb.BackupPiece{Status: uint32(status.Of(err)), Detail: err.Error(), Leader: s.leaderAPI()})
 	}
 	return nil

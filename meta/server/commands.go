@@ -49,6 +49,7 @@ func (s *Server) Do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 		state.TheirResult(tenant, res)
 		access.AliasesOf(s.cfg.Keys.Trust()).Hide(res)
 	}
+	s.hideFromTask(cmd.Task, res)
 	return res, nil
 }
 
@@ -68,10 +69,7 @@ func (s *Server) do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 	if err := s.checkFormat(cmd); err != nil {
 		return nil, err
 	}
-	if err := s.narrow(access.TenantOf(keyring.Caller(ctx)), t, cmd); err != nil {
-		return nil, err
-	}
-	if err := s.authorizeHost(ctx, t, cmd); err != nil {
+	if err := s.authorize(ctx, t, cmd); err != nil {
 		return nil, err
 	}
 	if err := s.checkLive(t, cmd); err != nil {
@@ -124,7 +122,11 @@ func (s *Server) stampAndCommit(cmd *pb.Command) (*pb.Result, error) {
 	if err != nil {
 		return nil, status.Errorf(status.Invalid, "cannot encode the metadata command: %w", err)
 	}
-	return s.commit(b)
+	res, err := s.commit(b)
+	if err == nil {
+		s.tasksChanged(cmd, res)
+	}
+	return res, err
 }
 
 // checkFree refuses commands when disk space is low. Exclusions, detaches and deletions have a
@@ -140,7 +142,7 @@ func (s *Server) checkFree(cmd *pb.Command) error {
 	}
 	reserve := uint64(freeReserve)
 	switch cmd.Op.(type) {
-	case nil, *pb.Command_Housekeeping, *pb.Command_PurgeVolume, *pb.Command_DroppedCopies, *pb.Command_ChangeMembers, *pb.Command_Detach, *pb.Command_DeleteVolume, *pb.Command_OpenSession:
+	case nil, *pb.Command_Housekeeping, *pb.Command_PurgeVolume, *pb.Command_DroppedCopies, *pb.Command_ChangeMembers, *pb.Command_Detach, *pb.Command_DeleteVolume, *pb.Command_CancelTask, *pb.Command_OpenSession:
 		reserve = freeLastReserve
 	}
 	if free < reserve {

@@ -20,6 +20,7 @@ const (
 	failoverEvery     = 500 * time.Millisecond
 	rebalanceEvery    = 5 * time.Second
 	copiesEvery       = time.Second
+	tasksEvery        = time.Second
 	warnEvery         = time.Second
 )
 
@@ -32,6 +33,7 @@ func (s *Server) runSteps() {
 		defer s.kickQueue()
 		return t.Failover(now)
 	})
+	s.whileLeading(tasksEvery, s.kickTasks, "cannot assign tasks", (*leader.Term).Tasks)
 	s.whileLeading(rebalanceEvery, nil, "cannot rebalance", (*leader.Term).Rebalance)
 	s.whileLeading(copiesEvery, nil, "cannot add replicas to volumes that need more", (*leader.Term).MoreCopies)
 	s.whileLeading(leader.MarkEvery, nil, "cannot record store progress marks", (*leader.Term).SaveMarks)
@@ -104,7 +106,7 @@ func (n node) Commit(cmd *pb.Command) (*pb.Result, error) {
 	return res, err
 }
 
-// notifyHost prompts a host to check its VMs now. If the call fails, the host's next heartbeat has
+// notifyHost prompts a host to check its VMs and tasks now. If the call fails, the host's next heartbeat has
 // the same effect.
 func (s *Server) notifyHost(name string) {
 	addr := ""

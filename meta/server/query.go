@@ -31,7 +31,7 @@ func (s *Server) Query(ctx context.Context, req *pb.QueryRequest) (*pb.QueryRepl
 	if caller != "" {
 		access.AliasesOf(s.cfg.Keys.Trust()).Show(req)
 	}
-	rep, err := s.query(ctx, tenant, req)
+	rep, err := s.query(ctx, req)
 	s.counters.queries.Add(1)
 	if err != nil {
 		rep = &pb.QueryReply{Status: uint32(status.Of(err)), Detail: err.Error(), Leader: s.leaderAPI()}
@@ -46,12 +46,16 @@ func (s *Server) Query(ctx context.Context, req *pb.QueryRequest) (*pb.QueryRepl
 	return rep, nil
 }
 
-func (s *Server) query(ctx context.Context, tenant string, req *pb.QueryRequest) (*pb.QueryReply, error) {
+func (s *Server) query(ctx context.Context, req *pb.QueryRequest) (*pb.QueryReply, error) {
 	t, err := s.lead()
 	if err != nil {
 		return nil, err
 	}
 	if err := s.verifyTerm(t); err != nil {
+		return nil, err
+	}
+	tenant, err := s.viewer(ctx, req)
+	if err != nil {
 		return nil, err
 	}
 	rep := &pb.QueryReply{}
@@ -66,6 +70,9 @@ func (s *Server) query(ctx context.Context, tenant string, req *pb.QueryRequest)
 		rep.Place, err = t.Answer(q.Place, linux.SinceBoot())
 		return rep, err
 	case *pb.QueryRequest_Give:
+		if req.Task != nil {
+			return rep, s.giveForTask(ctx, t, req.Task, q.Give)
+		}
 		return rep, s.give(ctx, tenant, t, q.Give, rep)
 	case *pb.QueryRequest_Cluster:
 		rep.Nodes = s.nodes(ctx)
@@ -145,6 +152,10 @@ func (s *Server) parts(req *pb.QueryRequest, out pb.Meta_PartsServer) error {
 	if err := s.verifyTerm(t); err != nil {
 		return err
 	}
+	tenant, err := s.viewer(out.Context(), req)
+	if err != nil {
+		return err
+	}
 	m, err := s.fsm.openReadSnapshot()
 	if err != nil {
 		return err
@@ -154,7 +165,7 @@ func (s *Server) parts(req *pb.QueryRequest, out pb.Meta_PartsServer) error {
 	if _, is := req.Q.(*pb.QueryRequest_Cluster); is {
 		head.Nodes = s.nodes(out.Context())
 	}
-	if err := m.read(func(kv state.KV) { rows, bad = t.answerTo(tenantOf(out.Context(), req), kv, req, head) }); err != nil || bad != nil {
+	if err := m.read(func(kv state.KV) { rows, bad = t.answerTo(tenant, kv, req, head) }); err != nil || bad != nil {
 		return cmp.Or(err, bad)
 	}
 	if err := s.grantReads(out.Context(), t, req, head); err != nil {
@@ -266,6 +277,10 @@ func (t *term) answer(kv state.KV, req *pb.QueryRequest, rep *pb.QueryReply) (ro
 		rep.Tokens = state.Tokens(kv)
 	case *pb.QueryRequest_Waste:
 		rep.Waste = state.OrphansOf(kv, q.Waste)
+	case *pb.QueryRequest_Tasks:
+		rows, err = t.answerTasks(kv, q.Tasks, rep)
+	case *pb.QueryRequest_TaskCall:
+		err = state.TaskMayCall(kv, q.TaskCall)
 	case *pb.QueryRequest_Cluster:
 	case *pb.QueryRequest_Gone:
 		rep.Gone = state.Gone(kv, q.Gone.GetVolumeIds())
@@ -279,5 +294,5 @@ func (t *term) answer(kv state.KV, req *pb.QueryRequest, rep *pb.QueryReply) (ro
 		return nil, status.Errorf(status.Unsupported, "unknown or missing query: is the client newer than this service?")
 	}
 	rep.ClusterId, rep.ClusterUuid = state.ClusterID(kv), state.ClusterUUID(kv)
-	return rows, nil
+	return rows, err
 }

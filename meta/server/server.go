@@ -79,6 +79,7 @@ type Server struct {
 	counters           counters
 	quorumFree         atomic.Uint64 // free bytes that at least a majority of the nodes has
 	kick               chan struct{} // wakes the VM queue
+	kickTasks          chan struct{} // wakes the assignment of tasks
 
 	mu     sync.Mutex // guards term, err, closed
 	term   *term
@@ -121,7 +122,8 @@ func begin(cfg Config) (_ *Server, err error) {
 	if err := cfg.check(); err != nil {
 		return nil, err
 	}
-	s := &Server{cfg: cfg, log: cfg.Log.With("node", cfg.ID), addrs: map[raft.ServerID]Peer{}, book: newAddressBook(), done: make(chan struct{}), kick: make(chan struct{}, 1)}
+	s := &Server{cfg: cfg, log: cfg.Log.With("node", cfg.ID), addrs: map[raft.ServerID]Peer{}, book: newAddressBook(), done: make(chan struct{}), kick: make(chan struct{}, 1),
+		kickTasks: make(chan struct{}, 1)}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.quorumFree.Store(math.MaxUint64)
 	for _, p := range cfg.Peers {

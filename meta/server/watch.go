@@ -111,7 +111,7 @@ func (s *Server) Watch(req *pb.WatchRequest, out pb.Meta_WatchServer) error {
 	}
 	defer s.watches.Add(-1)
 	after, news := req.After, &s.fsm.news
-	all := access.TenantOf(keyring.Caller(out.Context())) == "" // tenant users are notified of events only, and query their own
+	all := access.TenantOf(keyring.Caller(out.Context())) == "" // tenant users are notified of events and tasks only, and query their own
 	if after == 0 {                                             // a new watcher starts from now, with a resync
 		after, _ = s.fsm.at()
 		if err := out.Send(&pb.WatchReply{Revision: after, Resync: true}); err != nil {
@@ -131,7 +131,7 @@ func (s *Server) Watch(req *pb.WatchRequest, out pb.Meta_WatchServer) error {
 			}
 			full := len(rep.Changes) >= newsBatch
 			if !all {
-				rep.Changes = slices.DeleteFunc(rep.Changes, func(c *pb.Change) bool { return c.GetEvent() == 0 })
+				rep.Changes = slices.DeleteFunc(rep.Changes, func(c *pb.Change) bool { return c.GetEvent() == 0 && c.GetTask() == 0 })
 			}
 			if err := out.Send(rep); err != nil {
 				return err

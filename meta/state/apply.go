@@ -53,7 +53,7 @@ func Apply(kv KV, cmd *pb.Command) *pb.Result {
 		}
 		return res
 	}
-	res, err := a.do(cmd)
+	res, err := a.execute(cmd)
 	if err != nil {
 		res = failed(err)
 		a.refusal(cmd, err)
@@ -79,6 +79,9 @@ type apply struct {
 	now   int64 // the cluster's wall-clock time, used for dates and deadlines
 	told  int64 // wall-clock time according to the nodes' own clocks
 	who   string
+
+	task   *pb.Task // that sent the command, or nil
+	purged uint64   // chunks of the volumes that discardVolume has purged
 }
 
 func failed(err error) *pb.Result {

@@ -10,8 +10,11 @@ import (
 )
 
 func (a *apply) attach(op *pb.Attach) (*pb.Result, error) {
-	v, err := a.find(op.Volume)
+	v, err := a.findAny(op.Volume)
 	if err != nil {
+		return nil, err
+	}
+	if err := a.checkAttachFor(v, op); err != nil {
 		return nil, err
 	}
 	if op.Host == "" || op.Session == "" || len(op.Host) > maxTextBytes || len(op.Session) > maxTextBytes {

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // event appends a formatted message to the event log.
@@ -27,6 +28,12 @@ func counted[N int | int32 | int64 | uint32 | uint64](n N, one string) string {
 // refusal logs a refused command. It skips the commands that gateways and hosts issue and retry
 // automatically.
 func (a *apply) refusal(cmd *pb.Command, err error) {
+	if FormatOf(a.kv) < TaskFormat && isTaskCommand(cmd) { // an older node sees no operation
+		return
+	}
+	if a.task != nil && a.task.Policy != "" || FormatOf(a.kv) >= TaskFormat && cmd.Task != nil && status.Of(err) == status.Fenced {
+		return
+	}
 	switch cmd.Op.(type) {
 	case nil, *pb.Command_Attach, *pb.Command_Detach, *pb.Command_ForceDetach, *pb.Command_Allocate, *pb.Command_ChangeMembers, *pb.Command_MoveChunks, *pb.Command_LendVolume,
 		*pb.Command_BeginRekey, *pb.Command_RecordKeys,

@@ -28,6 +28,9 @@ func (a *apply) handOver(op *pb.HandOver) (*pb.Result, error) {
 		if slices.ContainsFunc(vs, func(x *pb.Volume) bool { return x.Id == v.Id }) {
 			return nil, status.Errorf(status.Invalid, "volume %s is listed twice in a handover", v.Name)
 		}
+		if v.Owner != "" && op.Bind == nil {
+			return nil, unfinished("volume", v.Name, v.Owner)
+		}
 		if err := cmp.Or(a.checkOpens(v, op.Host, false), a.nextEpoch(v)); err != nil {
 			return nil, err
 		}

@@ -80,6 +80,7 @@ func (a *apply) changeTrust(op *pb.ChangeTrust) (*pb.Result, error) {
 	for _, name := range op.Remove {
 		if _, who, _ := strings.Cut(name, "/"); !IsPerson(name) || who != a.who { // a user who logs out may log in again
 			a.voidTokens(name)
+			a.cancelTasksOf(name)
 		}
 	}
 	return &pb.Result{}, nil

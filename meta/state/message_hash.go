@@ -18,8 +18,9 @@ const WordlessFormat = 3
 
 // Fields that hold message texts, directly or in nested messages.
 const (
-	fieldDetail, fieldMembers = 2, 6  // pb.Result
-	fieldWhat, fieldOutcome   = 4, 40 // pb.Event
+	fieldDetail, fieldMembers = 2, 6    // pb.Result
+	fieldWhat, fieldOutcome   = 4, 40   // pb.Event
+	fieldTask, fieldReason    = 800, 13 // pb.Result, and pb.Task
 )
 
 // HashWords returns the part of HashPair that is due to message texts (wrapping). It is 0 for most
@@ -30,7 +31,7 @@ func HashWords(key, val []byte) uint64 {
 	}
 	var m proto.Message
 	switch {
-	case key[0] == tReply && hasField(val, fieldDetail, fieldMembers):
+	case key[0] == tReply && (hasField(val, fieldDetail, fieldMembers) || hasField(val, fieldTask, fieldTask)):
 		r := &pb.Result{}
 		if proto.Unmarshal(val, r) != nil {
 			return 0 // HashPair detects the corruption
@@ -39,7 +40,17 @@ func HashWords(key, val []byte) uint64 {
 		for _, mr := range r.Members {
 			mr.Detail = ""
 		}
+		if r.Task != nil {
+			r.Task.Reason = ""
+		}
 		m = r
+	case key[0] == tTask && hasField(val, fieldReason, fieldReason):
+		t := &pb.Task{}
+		if proto.Unmarshal(val, t) != nil {
+			return 0
+		}
+		t.Reason = ""
+		m = t
 	case key[0] == tEvent && hasField(val, fieldWhat, fieldOutcome):
 		e := &pb.Event{}
 		if proto.Unmarshal(val, e) != nil {

@@ -45,7 +45,7 @@ type run struct {
 // Field numbers in pb.QueryReply, and of the chunks in pb.OriginState.
 const (
 	rowVolumes, rowChunks, rowVMs, rowOrigins = 4, 5, 7, 61
-	rowRuns                                   = 161
+	rowRuns, rowTasks                         = 161, 800
 	originChunks                              = 4
 )
 

@@ -38,6 +38,9 @@ func FormatOf(kv KV) uint32 { return max(1, uint32(u64(kv.Get(formatKey)))) }
 
 // NeedsFormat returns the first state version that understands all of cmd.
 func NeedsFormat(cmd *pb.Command) uint32 {
+	if isTaskCommand(cmd) || cmd.Task != nil || cmd.GetAttach().GetTask() != nil {
+		return TaskFormat
+	}
 	if vm := cmd.GetPutVm().GetVm(); isWholeVMCommand(cmd) || vm.GetId() != 0 || vm.GetStaleSeed() != nil {
 		return wholeVMFormat
 	}

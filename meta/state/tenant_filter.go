@@ -38,6 +38,10 @@ func Theirs(kv KV, tenant string, req *pb.QueryRequest, rep *pb.QueryReply, rows
 		for i, h := range rep.Hosts { // only what is needed to send a request to the host
 			rep.Hosts[i] = &pb.HostState{Up: h.Up, Host: &pb.Host{Name: h.Host.Name, ControlAddr: h.Host.ControlAddr, Drained: h.Host.Drained, AwayUntilUnixNs: h.Host.AwayUntilUnixNs}}
 		}
+	case *pb.QueryRequest_Tasks:
+		if id := q.Tasks.GetId(); id != 0 {
+			return s.task(id)
+		}
 	case *pb.QueryRequest_Events:
 		rep.Events = s.events(q.Events.GetAfter(), int(q.Events.GetLimit()))
 	case *pb.QueryRequest_Networks:
@@ -92,6 +96,11 @@ func theirRow(tenant string, field protowire.Number, row []byte) []byte {
 		}
 		withoutReasons(vm)
 		return encode(vm)
+	case rowTasks:
+		t := &pb.Task{}
+		if decode(row, t); t.Tenant != tenant {
+			return nil
+		}
 	}
 	return row
 }

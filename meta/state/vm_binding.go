@@ -82,6 +82,9 @@ func (a *apply) bind(op *pb.BindVM, handed bool) (*pb.Result, error) {
 	if old.Revision != op.Revision {
 		return nil, status.Errorf(status.Conflict, "VM %s was changed concurrently (revision %d, not %d): retry", old.Name, old.Revision, op.Revision)
 	}
+	if err := a.checkNotOwned("VM", old.Name, old.Owner); err != nil && old.Desired == "stopped" { // once it runs, hosts and the leader bind it
+		return nil, err
+	}
 	vm := proto.Clone(old).(*pb.VM)
 	vm.Host, vm.Desired, vm.Queue = op.Host, op.Desired, proto.Clone(op.Queue).(*pb.VMQueue)
 	a.setOverhead(old, vm)

@@ -54,7 +54,7 @@ func (a *apply) putVM(op *pb.PutVM) (*pb.Result, error) {
 		vm.Id = old.GetId()
 	}
 	a.setOverhead(old, vm)
-	if err := cmp.Or(checkVM(vm), checkStep(vm), checkMotion(old, vm, false), a.checkVMQuota(old, vm), a.setNICs(old, vm), a.checkRoom(old, vm)); err != nil {
+	if err := cmp.Or(a.ownVM(old, vm), checkVM(vm), checkStep(vm), checkMotion(old, vm, false), a.checkVMQuota(old, vm), a.setNICs(old, vm), a.checkRoom(old, vm)); err != nil {
 		return nil, err
 	}
 	a.storeVM(old, vm)
@@ -68,6 +68,9 @@ func (a *apply) deleteVM(op *pb.DeleteVM) (*pb.Result, error) {
 	vm := VMByName(a.kv, op.Name)
 	if vm == nil {
 		return nil, NoVM(op.Name)
+	}
+	if err := a.checkNotOwned("VM", vm.Name, vm.Owner); err != nil {
+		return nil, err
 	}
 	if vm.Desired == "running" && vm.Host == "" {
 		return nil, status.Errorf(status.Held, "VM %s is waiting for a host: remove it from the queue with `cairn vm stop %s` first", vm.Name, vm.Name)

@@ -49,7 +49,17 @@ func NoVolume(name string) error {
 	return status.Errorf(status.NotFound, "there is no volume %q: `cairn volume ls` lists them, and --deleted lists those that can be undeleted", name)
 }
 
+// find returns a volume for a command that changes or uses it.
 func (a *apply) find(name string) (*pb.Volume, error) {
+	v, err := a.findAny(name)
+	if err != nil {
+		return nil, err
+	}
+	return v, a.checkNotOwned("volume", v.Name, v.Owner)
+}
+
+// findAny also returns a volume that belongs to a task.
+func (a *apply) findAny(name string) (*pb.Volume, error) {
 	v := VolumeByName(a.kv, name)
 	switch {
 	case v == nil:

@@ -26,6 +26,11 @@ func Hint(k, old, val []byte) *pb.Change {
 		return &pb.Change{What: &pb.Change_Store{Store: bytes.Clone(k[1:])}, Gone: gone}
 	case tVM:
 		return &pb.Change{What: &pb.Change_Vm{Vm: string(k[1:])}, Gone: gone}
+	case tTask:
+		if old != nil && !gone && onlyProgress(old, val) {
+			return nil
+		}
+		return &pb.Change{What: &pb.Change_Task{Task: u64(k[1:])}, Gone: gone}
 	case tEvent:
 		if gone { // evicted from the log
 			return nil

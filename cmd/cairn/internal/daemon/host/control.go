@@ -12,6 +12,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/gateway"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/build"
+	"github.com/cairnstore/cairn/meta/access"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -87,7 +88,7 @@ func (h *Host) serveOrUndo(ctx context.Context, name string, attach func() (*gat
 // expired.
 func (h *Host) fetchBorrowed(ctx context.Context, name string) {
 	v, err := h.meta.Volume(ctx, name)
-	if err != nil || !v.Borrowed || v.HolderHost == h.cfg.Name {
+	if err != nil || !v.Borrowed || v.Owner != "" || v.HolderHost == h.cfg.Name {
 		return // the attach reports the error, if there is one
 	}
 	err = metaclient.TellHost(ctx, h.meta, v.HolderHost, pb.HostControlClient.HandOverVolume, &pb.HandOverVolumeRequest{Volume: name, Host: h.cfg.Name, Session: h.gw.Session(), Force: true, Borrowed: true})
@@ -108,7 +109,7 @@ func (c *control) BorrowVolume(st grpc.BidiStreamingServer[pb.BorrowRequest, pb.
 	if err != nil {
 		return err
 	}
-	l, err := c.h.gw.Borrow(st.Context(), r.Volume, r.By)
+	l, err := c.h.gw.BorrowFor(st.Context(), r.Volume, r.By, access.CallingTask(st.Context()))
 	if err != nil {
 		return say(err)
 	}

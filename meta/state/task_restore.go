@@ -1,0 +1,77 @@
+// This file pauses tasks after a restore of the metadata. The restored cluster may be a copy that
+// runs beside the original, and must not expire or overwrite the original's backups on its own.
+
+package state
+
+import (
+	"fmt"
+
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// attemptGap keeps new attempts above those that ran after the backup was made.
+const attemptGap = uint32(1) << 16
+
+const pausedReason = "the metadata was restored from a backup; once you are sure that the original cluster no longer runs, use `cairn task resume`"
+
+// UnfinishedTag marks a volume that a task was still creating when a metadata backup was made.
+const UnfinishedTag = "unfinished-task"
+
+var pausedKey = key(tMeta, "tasks-paused")
+
+// TasksPaused reports whether policies, and the tasks of a restored metadata backup, wait for
+// ResumeTasks. Tasks that users have created since are not affected.
+func TasksPaused(kv KV) bool { return kv.Get(pausedKey) != nil }
+
+// pauseTasks is part of the first entry after a restore.
+func (a *apply) pauseTasks() {
+	if FormatOf(a.kv) < TaskFormat {
+		return
+	}
+	a.kv.Set(pausedKey, []byte{1})
+	for _, t := range Tasks(a.kv) {
+		switch {
+		case TaskEnded(t):
+		case len(t.OwnedVolumes)+len(t.OwnedVms) > 0:
+			a.abandonRestored(t)
+		default:
+			t.State, t.Reason, t.Attempt, t.RetryClockNs = taskPaused, pausedReason, t.Attempt+attemptGap, 0
+			a.storeTask(t)
+		}
+	}
+}
+
+// abandonRestored fails a task that was creating volumes, and keeps them. The task may have finished
+// after the backup, and its volumes may hold newer data, which resuming would overwrite and
+// cancelling would remove.
+func (a *apply) abandonRestored(t *pb.Task) {
+	var names []string
+	for _, v := range a.ownedVolumes(t) {
+		if v.Tags == nil {
+			v.Tags = map[string]string{}
+		}
+		v.Tags[UnfinishedTag] = fmt.Sprint(t.Id)
+		put(a.kv, key(tVolume, v.Id), v)
+		names = append(names, v.Name)
+	}
+	a.releaseOwned(t)
+	t.Status = uint32(status.Conflict)
+	a.endTask(t, taskFailed, fmt.Sprintf("the metadata was restored from a backup that was made while this task ran, so what it created may be "+
+		"incomplete, or may have been in use since: check and keep, or remove, %s", listed(append(names, t.OwnedVms...))))
+}
+
+func (a *apply) resumeTasks() (*pb.Result, error) {
+	if !TasksPaused(a.kv) {
+		return &pb.Result{}, nil
+	}
+	a.kv.Delete(pausedKey)
+	for _, t := range Tasks(a.kv) {
+		if t.State == taskPaused {
+			t.State, t.Reason = taskQueued, ""
+			a.storeTask(t)
+		}
+	}
+	a.event("tasks and policies resumed")
+	return &pb.Result{}, nil
+}
