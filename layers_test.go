@@ -105,6 +105,7 @@ var layers = map[string]int{
 	"meta/access":                   1,
 	"meta/audit":                    1,
 	"meta/policy":                   1,
+	"chunk/copier":                  1,
 	"chunk/qos":                     1,
 	"chunk/cipher":                  1,
 	"chunk/vault":                   1,

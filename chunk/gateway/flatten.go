@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -12,9 +13,8 @@ import (
 )
 
 const (
-	// copyBytes and copyDepth are the request size and queue depth of a flatten.
-	copyBytes = 1 << 20
-	copyDepth = 4
+	// flattenFlush is the interval at which a flatten makes its work durable.
+	flattenFlush = 5 * time.Second
 	// flattenPoll is the interval at which a flatten checks whether a shrink has become final.
 	flattenPoll = 100 * time.Millisecond
 )
@@ -34,26 +34,15 @@ func (v *Volume) flatten(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	slots := make(chan error, copyDepth)
-	for range copyDepth {
-		slots <- nil
+	defer v.copyOffset.Store(0)
+	err = copier.Job{
+		End: int64(size), Next: v.leftToFlatten(ctx, todo, size), Copy: v.copyUp,
+		Flush: func() error { return v.flush(ctx) }, Interval: flattenFlush,
+	}.Run(ctx)
+	if ctx.Err() != nil {
+		return status.Errorf(status.Timeout, "clone %s is not flattened yet; run the command again to continue", v.name)
 	}
-	for _, i := range todo {
-		begin := uint64(i) * v.chunkBytes
-		for off := begin; off < min(begin+v.chunkBytes, size); off += copyBytes {
-			if err := <-slots; err != nil {
-				return err
-			}
-			n := min(copyBytes, begin+v.chunkBytes-off, size-off)
-			go func() { slots <- v.copyUp(ctx, off, n) }()
-		}
-	}
-	for range copyDepth {
-		if err := <-slots; err != nil {
-			return err
-		}
-	}
-	if err := v.flush(ctx); err != nil {
+	if err != nil {
 		return err
 	}
 	_, err = v.g.cfg.Meta.Do(ctx, &pb.Command{Op: &pb.Command_FlattenVolume{FlattenVolume: &pb.FlattenVolume{VolumeId: uint64(v.id), Epoch: uint32(v.epoch)}}})
@@ -91,10 +80,41 @@ func (v *Volume) planFlatten(ctx context.Context) (todo []ids.ChunkIndex, size u
 	}
 }
 
+// CopyOffset returns how far a running flatten or rekey has come in the volume, or 0.
+func (v *Volume) CopyOffset() uint64 { return v.copyOffset.Load() }
+
+// leftToFlatten returns a function that finds the next block of the chunks todo that the clone does
+// not have itself. So a repeated flatten does not read again what it has copied. A stored cursor
+// could not do that, because a rollback may have discarded the copies since.
+func (v *Volume) leftToFlatten(ctx context.Context, todo []ids.ChunkIndex, size uint64) func(int64) int64 {
+	var own []volume.BlockRun // of todo[0]
+	listed := false
+	return func(from int64) int64 {
+		for ; len(todo) > 0 && ctx.Err() == nil; todo, listed = todo[1:], false {
+			begin := uint64(todo[0]) * v.chunkBytes
+			off, end := max(uint64(from), begin), min(begin+v.chunkBytes, size)
+			if off < end && !listed {
+				v.mu.Lock()
+				settled := v.engine.Settled()
+				v.mu.Unlock()
+				own, _ = v.listOlder(ctx, todo[0], settled) // without a list, everything is copied
+				listed = true
+			}
+			for ; len(own) > 0 && begin+uint64(own[0].First)*ids.BlockSize <= off; own = own[1:] {
+				off = max(off, begin+(uint64(own[0].First)+uint64(own[0].Count))*ids.BlockSize)
+			}
+			if v.copyOffset.Store(min(off, size)); off < end {
+				return int64(off)
+			}
+		}
+		return int64(size)
+	}
+}
+
 // copyUp copies a range from the origin into the clone.
-func (v *Volume) copyUp(ctx context.Context, off, n uint64) error {
+func (v *Volume) copyUp(ctx context.Context, off, n int64) error {
 	w := make(waiter, 1)
-	v.Submit([]*volume.Op{{Kind: volume.OpCopy, Off: off, Len: n, User: w}})
+	v.Submit([]*volume.Op{{Kind: volume.OpCopy, Off: uint64(off), Len: uint64(n), User: w}})
 	select {
 	case k := <-w:
 		if k != status.OK {
@@ -102,6 +122,6 @@ func (v *Volume) copyUp(ctx context.Context, off, n uint64) error {
 		}
 		return nil
 	case <-ctx.Done():
-		return status.Errorf(status.Timeout, "clone %s is not flattened yet; run the command again to continue", v.name)
+		return ctx.Err()
 	}
 }

@@ -31,10 +31,11 @@ const reconcileAgain = 30 * time.Second
 
 // keyWork is the state of rekeys and reconciliations of one volume.
 type keyWork struct {
-	changing sync.Mutex   // held from reading the header until the result is recorded in metadata
-	running  atomic.Int32 // number of running rekeys and reconciliations
-	differs  atomic.Bool  // the header differs from what metadata recorded at the attach
-	after    atomic.Int64 // no reconciliation begins before then, on CLOCK_BOOTTIME
+	changing  sync.Mutex   // held from reading the header until the result is recorded in metadata
+	rewriting sync.Mutex   // held while older blocks are rewritten; taken before changing
+	running   atomic.Int32 // number of running rekeys and reconciliations
+	differs   atomic.Bool  // the header differs from what metadata recorded at the attach
+	after     atomic.Int64 // no reconciliation begins before then, on CLOCK_BOOTTIME
 }
 
 // workOnKeys runs work in the background until the volume's epoch ends, and passes the result to

@@ -5,6 +5,7 @@ import (
 	"context"
 
 	"github.com/cairnstore/cairn/chunk/cipher"
+	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -29,6 +30,32 @@ import (
 // re-encrypts all data. An unencrypted volume becomes encrypted. Before state version 7, metadata
 // must already name that key; otherwise the result is status.Unsupported.
 func (g *Gateway) Rekey(ctx context.Context, name, wrappedBy string) error {
+	return g.awaitKeyWork(ctx, name, func(life context.Context, v *Volume, _ func()) error {
+		if err := v.changeKey(life, ctx, wrappedBy); err != nil {
+			return err
+		}
+		return v.finishRekey(life)
+	})
+}
+
+// BeginRekey is like Rekey, but returns once the new key is in use.
+func (g *Gateway) BeginRekey(ctx context.Context, name, wrappedBy string) error {
+	return g.awaitKeyWork(ctx, name, func(life context.Context, v *Volume, succeed func()) error {
+		if err := v.changeKey(life, ctx, wrappedBy); err != nil {
+			return err
+		}
+		succeed()
+		return v.finishRekey(life) // after an error, FinishRekey or a reconciliation tries again
+	})
+}
+
+// FinishRekey returns when a rekey that has begun, on any host, is complete. It adds no key.
+func (g *Gateway) FinishRekey(ctx context.Context, name string) error {
+	return g.awaitKeyWork(ctx, name, func(life context.Context, v *Volume, _ func()) error { return v.reconcile(life) })
+}
+
+// awaitKeyWork starts work that outlives ctx, and waits until it returns or calls succeed.
+func (g *Gateway) awaitKeyWork(ctx context.Context, name string, work func(life context.Context, v *Volume, succeed func()) error) error {
 	v, err := g.Volume(name)
 	if err != nil {
 		return err
@@ -36,13 +63,10 @@ func (g *Gateway) Rekey(ctx context.Context, name, wrappedBy string) error {
 	if err := v.WaitServing(ctx); err != nil {
 		return err
 	}
-	done := make(chan error, 1)
+	done := make(chan error, 2)
 	began := v.workOnKeys(func(life context.Context) error {
 		defer v.stayAttached()()
-		if err := v.changeKey(life, ctx, wrappedBy); err != nil {
-			return err
-		}
-		return v.finishRekey(life)
+		return work(life, v, func() { done <- nil })
 	}, func(err error) { done <- err })
 	if !began {
 		return status.Errorf(status.Shutdown, "host %s is shutting down; rekey volume %s on another host", g.cfg.Host, name)
@@ -171,6 +195,9 @@ func (r renewal) Retry(err error) bool {
 
 // finishRekey does steps 4 and 5. It skips blocks that have the newest key.
 func (v *Volume) finishRekey(ctx context.Context) error {
+	v.keys.rewriting.Lock()
+	defer v.keys.rewriting.Unlock()
+	defer v.copyOffset.Store(0)
 	for {
 		if err := v.checkKeys(ctx); err != nil {
 			v.g.log.Warn("cannot record the encryption keys of a volume yet", "volume", v.name, "err", err)
@@ -224,6 +251,7 @@ func (v *Volume) rewrite(ctx context.Context, from ids.Version) error {
 	}
 	var unreadable error
 	err := v.eachOlder(ctx, from, func(off, n uint64) error {
+		v.copyOffset.Store(off)
 		err := v.rewriteRange(ctx, off, n)
 		if status.Of(err) == status.IO {
 			unreadable, err = cmp.Or(unreadable, err), nil
@@ -238,7 +266,7 @@ func (v *Volume) rewrite(ctx context.Context, from ids.Version) error {
 
 var errDetached = status.New(status.Unavailable, "the volume was detached meanwhile")
 
-// eachOlder calls f for each range, of at most copyBytes, in which the volume's own data is older
+// eachOlder calls f for each range, of at most one piece, in which the volume's own data is older
 // than a version. It stops at the first error.
 func (v *Volume) eachOlder(ctx context.Context, than ids.Version, f func(off, n uint64) error) error {
 	v.mu.Lock()
@@ -252,8 +280,8 @@ func (v *Volume) eachOlder(ctx context.Context, than ids.Version, f func(off, n 
 		for _, r := range runs {
 			off := uint64(i)*v.chunkBytes + uint64(r.First)*ids.BlockSize
 			end := min(off+uint64(r.Count)*ids.BlockSize, v.Size())
-			for ; !r.Zero && off < end; off += copyBytes {
-				if err := f(off, min(copyBytes, end-off)); err != nil {
+			for ; !r.Zero && off < end; off += copier.Piece {
+				if err := f(off, min(copier.Piece, end-off)); err != nil {
 					return err
 				}
 			}

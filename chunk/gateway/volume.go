@@ -51,6 +51,8 @@ type Volume struct {
 	leased   atomic.Int64  // end of the metadata lease, on CLOCK_BOOTTIME
 	extended atomic.Int64  // the lease end last given to the engine
 
+	copyOffset atomic.Uint64 // see CopyOffset
+
 	mu         sync.Mutex // guards the engine and the fields below
 	engine     *volume.Engine
 	stale      uint64         // stale blocks already logged

@@ -17,8 +17,8 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// isHTTP reports whether path is an HTTP or HTTPS URL.
-func isHTTP(path string) bool {
+// IsHTTP reports whether path is an HTTP or HTTPS URL.
+func IsHTTP(path string) bool {
 	return strings.HasPrefix(path, "http://") || strings.HasPrefix(path, "https://")
 }
 
@@ -39,7 +39,12 @@ func (o *opener) download(ctx context.Context) (_ *os.File, err error) {
 	if rep.StatusCode != http.StatusOK {
 		return nil, status.Errorf(status.NotFound, "there is no image at %s: the server returned %s", o.name, rep.Status)
 	}
-	return o.spool(ctx, rep.Body)
+	sum := sha256.New()
+	f, err := o.spool(ctx, io.TeeReader(rep.Body, sum))
+	if err == nil {
+		o.sum = sum.Sum(nil)
+	}
+	return f, err
 }
 
 // ParseSHA256 parses a hexadecimal checksum with an optional "sha256:" prefix.
@@ -56,11 +61,15 @@ func (o *opener) verify(ctx context.Context, f *os.File) error {
 	if len(o.SHA256) == 0 {
 		return nil
 	}
-	sum := sha256.New()
-	if _, err := io.CopyBuffer(sum, &contextReader{ctx, io.NewSectionReader(f, 0, 1<<62)}, make([]byte, 1<<20)); err != nil {
-		return fmt.Errorf("cannot read the image: %w", err)
+	is := o.sum
+	if is == nil {
+		sum := sha256.New()
+		if _, err := io.CopyBuffer(sum, &contextReader{ctx, io.NewSectionReader(f, 0, 1<<62)}, make([]byte, 1<<20)); err != nil {
+			return fmt.Errorf("cannot read the image: %w", err)
+		}
+		is = sum.Sum(nil)
 	}
-	if is := sum.Sum(nil); string(is) != string(o.SHA256) {
+	if string(is) != string(o.SHA256) {
 		return status.Errorf(status.Corrupt, "checksum mismatch for %s: its SHA-256 is %x, not %x; nothing was imported", o.name, is, o.SHA256)
 	}
 	return nil

@@ -52,12 +52,15 @@ type Source struct {
 	Say    func(format string, args ...any) // reports slow steps to the user
 	Web    bool                             // Path may be an HTTP or HTTPS URL
 	SHA256 []byte                           // expected checksum of the file as published; optional
+	Busy   func(n int64)                    // called as bytes are downloaded, unpacked or converted; optional
 }
 
 // Image is the raw disk of an image, in a file. It is safe for concurrent reads.
 type Image struct {
 	*os.File
 	Size int64
+	// Downloaded is the SHA-256 of the file as it was downloaded, or nil for a local source.
+	Downloaded []byte
 }
 
 // Open opens an image. The caller must close it.
@@ -68,7 +71,7 @@ func Open(ctx context.Context, s Source) (*Image, error) {
 	}
 	if scheme, rest, ok := strings.Cut(s.Path, "://"); ok && scheme == "file" {
 		s.Path = rest
-	} else if ok && !strings.Contains(scheme, "/") && !(s.Web && isHTTP(s.Path)) {
+	} else if ok && !strings.Contains(scheme, "/") && !(s.Web && IsHTTP(s.Path)) {
 		return nil, status.Errorf(status.Invalid, "%[1]s is not a local file: import it with `curl -sSL %[1]s | cairn volume import NAME -`", ids.ShellWord(s.Path))
 	}
 	o := &opener{Source: s, name: s.Path}
@@ -76,7 +79,7 @@ func Open(ctx context.Context, s Source) (*Image, error) {
 	if err != nil {
 		return nil, err
 	}
-	img := &Image{File: f}
+	img := &Image{File: f, Downloaded: o.sum}
 	if img.Size, err = f.Seek(0, io.SeekEnd); err != nil { // works for block devices too
 		return nil, errors.Join(fmt.Errorf("cannot determine the size of %s: %w", o.name, err), img.Close())
 	}
@@ -112,6 +115,13 @@ type opener struct {
 	dir   string     // directory of the temporary files, chosen on demand
 	temps []*os.File // the temporary files, including closed ones
 	cut   int64      // end of the disk, if before the end of the file
+	sum   []byte     // SHA-256 of a download
+}
+
+func (o *opener) busy(n int64) {
+	if o.Busy != nil {
+		o.Busy(n)
+	}
 }
 
 // open returns a file that holds the raw disk.
@@ -158,7 +168,7 @@ func (o *opener) open(ctx context.Context) (*os.File, error) {
 // openSource opens the source. A pipe or URL is copied to a temporary file.
 func (o *opener) openSource(ctx context.Context) (*os.File, error) {
 	f := o.In
-	if o.Web && isHTTP(o.Path) {
+	if o.Web && IsHTTP(o.Path) {
 		return o.download(ctx)
 	}
 	if o.Path == "-" {
@@ -252,7 +262,7 @@ func (o *opener) spool(ctx context.Context, r io.Reader) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	w := &sparse{f: f}
+	w := &sparse{f: f, busy: o.busy}
 	done := make(chan error, 1)
 	go func() { // a pipe read cannot be canceled, so an interrupted command abandons it
 		_, err := io.CopyBuffer(w, struct{ io.Reader }{r}, make([]byte, 1<<20))
@@ -281,9 +291,10 @@ func (o *opener) spool(ctx context.Context, r io.Reader) (*os.File, error) {
 
 // sparse writes a file sequentially and leaves holes for blocks of zeros.
 type sparse struct {
-	f   *os.File
-	end int64
-	err error
+	f    *os.File
+	busy func(n int64)
+	end  int64
+	err  error
 }
 
 var zeros [4096]byte
@@ -300,5 +311,6 @@ func (s *sparse) Write(p []byte) (int, error) {
 		i += n
 	}
 	s.end += int64(len(p))
+	s.busy(int64(len(p)))
 	return len(p), s.err
 }

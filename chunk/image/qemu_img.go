@@ -14,8 +14,11 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"syscall"
+	"time"
 
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -39,10 +42,24 @@ func (o *opener) convert(ctx context.Context, f *os.File, format string) (*os.Fi
 		return nil, err
 	}
 	o.Say("converting %s from %s", o.name, format)
+	converting, converted := context.WithCancel(ctx)
+	defer converted()
+	go o.reportGrowth(converting, raw)
 	if _, err := o.qemuImg(ctx, f, "convert", "-f", format, "-O", "raw", f.Name(), raw.Name()); err != nil {
 		return nil, errors.Join(err, raw.Close())
 	}
 	return raw, nil
+}
+
+// reportGrowth passes on to Busy how much another program writes to f, until ctx ends.
+func (o *opener) reportGrowth(ctx context.Context, f *os.File) {
+	for seen := int64(0); linux.Sleep(ctx, time.Second) == nil; {
+		if st, err := f.Stat(); err == nil {
+			now := max(seen, st.Sys().(*syscall.Stat_t).Blocks*512)
+			o.busy(now - seen)
+			seen = now
+		}
+	}
 }
 
 // checkIntact rejects a damaged image. qemu-img would silently convert the missing part of a

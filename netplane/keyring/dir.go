@@ -2,3 +2,13 @@ package keyring
 
 // Dir returns the directory of the machine's key. It outlives the data directory of its daemon.
 func (r *Ring) Dir() string { return r.dir }
+
+// OpenShared reads a directory that another process on this machine maintains. The ring never
+// writes to it; Reload picks up that process's changes.
+func OpenShared(dir string) (*Ring, error) {
+	r, err := open(dir)
+	if err == nil {
+		r.shared = true
+	}
+	return r, err
+}

@@ -47,9 +47,10 @@ type Key [sha256.Size]byte
 // Ring holds the key of one machine, user or daemon, and its copy of the trust list. A nil Ring
 // trusts no keys and makes plaintext connections.
 type Ring struct {
-	dir  string
-	own  atomic.Pointer[own]
-	list atomic.Pointer[list] // nil: none
+	dir    string
+	shared bool // another process writes dir
+	own    atomic.Pointer[own]
+	list   atomic.Pointer[list] // nil: none
 
 	unknown atomic.Pointer[func()]                      // called when a peer presents a key that is not in the list
 	refused atomic.Pointer[func(net.Addr, Peer, error)] // called when a peer is rejected
@@ -258,7 +259,7 @@ func (r *Ring) Update(t *pb.Trust) error {
 	if t.Number <= r.Number() {
 		return nil
 	}
-	if r.dir != "" {
+	if r.dir != "" && !r.shared {
 		if err := linux.Replace(filepath.Join(r.dir, listFile), b); err != nil {
 			return fmt.Errorf("cannot save the trust list: %w", err)
 		}

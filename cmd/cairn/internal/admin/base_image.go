@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"path"
+	"slices"
 	"strings"
 	"time"
 
@@ -41,19 +42,27 @@ func OfImages(v *pb.Volume) bool {
 
 // Import creates a base image from a disk image.
 func (s ImageService) Import(ctx context.Context, name string, src image.Source, replicas uint32) error {
-	if err := s.Volumes().importImage(ctx, &pb.CreateVolume{Name: name, Replicas: replicas}, src); err != nil {
-		return err
+	return s.Volumes().startImport(ctx, importArgs{Name: name, Replicas: replicas, Image: true}, src)
+}
+
+// finishImage turns an imported volume into a base image. It can be repeated.
+func (s ImageService) finishImage(ctx context.Context, name, from string) error {
+	if s.run == nil {
+		var cancel context.CancelFunc
+		ctx, cancel = uninterruptible(ctx)
+		defer cancel()
 	}
-	ctx, cancel := uninterruptible(ctx)
-	defer cancel()
-	_, err := s.Snapshots().Create(ctx, imageSnapshot, []string{name})
+	v, err := s.Meta.Volume(ctx, name)
+	if err == nil && !slices.ContainsFunc(v.Layers, func(l *pb.Layer) bool { return l.Name == imageSnapshot }) {
+		_, err = s.Snapshots().Create(ctx, imageSnapshot, []string{name})
+	}
 	if err == nil {
-		err = s.Volumes().tag(ctx, name, imageTag, fileName(src.Path))
+		err = s.Volumes().tag(ctx, name, imageTag, fileName(from))
 	}
-	if err != nil {
+	if err != nil && s.run == nil {
 		return errors.Join(err, s.Volumes().discardVolume(name))
 	}
-	return nil
+	return err
 }
 
 func (s VolumeService) tag(ctx context.Context, volume, name, value string) error {

@@ -27,8 +27,9 @@ func (s SnapshotService) Clone(ctx context.Context, r CloneSnapshot) (*pb.Volume
 }
 
 // Flatten copies the data that a clone still reads from its parent, and makes the clone
-// independent. It refuses a clone that has snapshots.
-func (s VolumeService) Flatten(ctx context.Context, name string) error {
+// independent. It refuses a clone that has snapshots; with dropSnapshots it first deletes those that
+// backups and policies own.
+func (s VolumeService) Flatten(ctx context.Context, name string, dropSnapshots bool) error {
 	v, err := s.Meta.Volume(ctx, name)
 	if err != nil {
 		return err
@@ -37,12 +38,36 @@ func (s VolumeService) Flatten(ctx context.Context, name string) error {
 		s.Say("volume %s is not a clone", name)
 		return nil
 	}
-	for _, l := range v.Layers {
-		if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT {
-			return status.Errorf(status.Held, "snapshot %s of clone %s still depends on the clone's parent: delete the snapshot first", l.Name, name)
-		}
+	if err := s.Snapshots().ClearForFlatten(ctx, v, dropSnapshots); err != nil {
+		return err
 	}
-	return s.flatten(ctx, name)
+	return s.Tasks().Run(ctx, TaskSpec{Kind: "flatten", Arguments: flattenArgs{v.Id}, Summary: "flatten volume " + v.Name,
+		Scope: &pb.TaskScope{WriteVolumes: []uint64{v.Id}}, Join: true}, nil)
+}
+
+// flattenArgs are the arguments of a flatten task.
+type flattenArgs struct {
+	Volume uint64 `json:"volume"`
+}
+
+// runFlatten needs no cursor: the gateway skips what the clone has already.
+func runFlatten(ctx context.Context, run *TaskRun) (any, error) {
+	var args flattenArgs
+	if err := run.Arguments(&args); err != nil {
+		return nil, err
+	}
+	v, err := run.Meta.Volume(ctx, byID(args.Volume))
+	if err != nil || v.Origin == nil {
+		return nil, err
+	}
+	return nil, run.failEarly(run.Volumes().WhileAttached(ctx, v.Name, func(host string) error {
+		if err := run.Commit(ctx, "copy", nil); err != nil {
+			return err
+		}
+		return run.whileCopying(ctx, "flattening", v, host, func() error {
+			return metaclient.TellHost(ctx, run.Meta, host, pb.HostControlClient.FlattenVolume, &pb.VolumeRef{Volume: v.Name})
+		})
+	}))
 }
 
 // flatten runs the flatten on the volume's gateway.

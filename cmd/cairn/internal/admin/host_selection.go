@@ -123,7 +123,11 @@ func (s VolumeService) chooseHost(ctx context.Context, v *pb.Volume, takeover bo
 	if err != nil {
 		return "", err
 	}
-	return hostFor(v, withKeys(inService(hosts), hosts, v, keys...), localHosts(ctx, hosts), takeover)
+	here := []string{s.host}
+	if s.host == "" {
+		here = localHosts(ctx, hosts)
+	}
+	return hostFor(v, withKeys(inService(hosts), hosts, v, keys...), here, takeover)
 }
 
 // Elsewhere returns a notice if an attachment on the host on cannot be used from this machine, with

@@ -13,5 +13,9 @@ type taskFunc func(ctx context.Context, run *TaskRun) (result any, err error)
 // taskKinds returns the function for each kind of task. The names, the arguments, the steps and the
 // cursors are stored in the metadata, so later versions must keep understanding them.
 func taskKinds() map[string]taskFunc {
-	return map[string]taskFunc{}
+	return map[string]taskFunc{
+		"flatten": runFlatten,
+		"import":  runImport,
+		"rekey":   runRekey,
+	}
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/vault"
 	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -30,6 +31,7 @@ const (
 	reportInterval  = 2 * time.Second        // between reports of progress
 	reportGap       = 100 * time.Millisecond // least time between reports that messages cause
 	unsentLinesMax  = 50                     // messages waiting for a report; the oldest is dropped
+	taskLabelSize   = 200                    // bytes of the label of a progress bar
 	taskMessageSize = 1000                   // bytes of a message or reason
 )
 
@@ -72,7 +74,7 @@ func (r *TaskRun) Owner() string {
 	if r.task.Id == 0 {
 		return ""
 	}
-	return fmt.Sprintf("task:%d", r.task.Id)
+	return state.TaskOwner(r.task.Id)
 }
 
 // Arguments decodes the task's arguments into v.
@@ -110,6 +112,19 @@ func (r *TaskRun) Commit(ctx context.Context, step string, cursor any) error {
 		}
 		return r.send(ctx, &pb.UpdateTask{State: pb.TaskState_TASK_STATE_RUNNING, Progress: p})
 	})
+}
+
+// DoStep submits a command and commits a step and cursor with it: either both take effect, or
+// neither does.
+func (r *TaskRun) DoStep(ctx context.Context, c *pb.Command, step string, cursor any) (res *pb.Result, err error) {
+	err = r.advance(step, cursor, func(p *pb.TaskProgress) (err error) {
+		if c = proto.CloneOf(c); r.ID() != 0 {
+			c.TaskProgress = p
+		}
+		res, err = r.Meta.Do(ctx, c)
+		return err
+	})
+	return res, err
 }
 
 // advance adopts a step and cursor if commit succeeds with them.
@@ -179,7 +194,7 @@ type taskProgress struct {
 func (r *TaskRun) startProgress(what string, total int64) Progress {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.progress.DoneBytes, r.progress.TotalBytes = 0, uint64(max(0, total))
+	r.progress.What, r.progress.DoneBytes, r.progress.TotalBytes = strings.ToValidUTF8(what[:min(len(what), taskLabelSize)], "?"), 0, uint64(max(0, total))
 	r.reportSoon()
 	return taskProgress{run: r, what: what, total: r.progress.TotalBytes, began: time.Now()}
 }
@@ -258,6 +273,18 @@ func GiveUp(err error) error {
 	return verdict{err, false}
 }
 
+// failEarly makes an error final if the task has only just started: its command then fails as it
+// would in its own process, instead of waiting for something that may never have worked.
+func (r *TaskRun) failEarly(err error) error {
+	if r.Attempt() <= 1 && r.Step() == "" {
+		return GiveUp(err)
+	}
+	return err
+}
+
+// errNoSummary ends a progress display without a summary line.
+var errNoSummary = errors.New("no summary")
+
 // outcome returns the last report of an attempt whose steps have returned result and err.
 func outcome(result any, err error) *pb.UpdateTask {
 	if err == nil {
@@ -281,21 +308,18 @@ func outcome(result any, err error) *pb.UpdateTask {
 }
 
 // RunAttempt runs one attempt of a task in the worker of a host, and reports how it ended. meta
-// must act for that attempt. If ctx ends first, nothing is reported, and the leader decides what
-// happens to the task. The error is that of the steps or of the last report.
+// must act for that attempt. If ctx ends first, nothing is reported. The error is that of the steps or of the last report.
 func RunAttempt(ctx context.Context, meta *metaclient.Client, host string, keys *vault.Vault, a *pb.TaskAttempt) error {
-	return runAttempt(ctx, &Session{Meta: meta, Who: fmt.Sprintf("task %d", a.Id), Vault: keys, host: host}, a, taskKinds())
+	return runAttempt(ctx, &Session{Meta: meta, Who: fmt.Sprintf("task %d", a.Id), Vault: keys, host: host}, taskKinds())
 }
 
-func runAttempt(ctx context.Context, s *Session, a *pb.TaskAttempt, kinds map[string]taskFunc) error {
-	t, err := s.Tasks().Get(ctx, a.Id)
+func runAttempt(ctx context.Context, s *Session, kinds map[string]taskFunc) error {
+	begin := &pb.UpdateTask{Begin: true, State: pb.TaskState_TASK_STATE_RUNNING}
+	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_UpdateTask{UpdateTask: begin}})
 	if err != nil {
 		return err
 	}
-	if t.Attempt != a.Attempt {
-		return status.Errorf(status.Fenced, "attempt %d of task %d is over", a.Attempt, a.Id)
-	}
-	r := newTaskRun(s, t)
+	r := newTaskRun(s, res.Task)
 	s.Say, s.Progress, s.run = r.say, r.startProgress, r
 
 	steps, stop := context.WithCancelCause(ctx)

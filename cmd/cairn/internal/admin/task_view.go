@@ -3,6 +3,7 @@
 package admin
 
 import (
+	"cmp"
 	"encoding/json"
 	"strings"
 	"time"
@@ -34,7 +35,7 @@ type TaskView struct {
 // ViewTask returns the JSON form of a task.
 func ViewTask(t *pb.Task) TaskView {
 	p := t.GetProgress()
-	v := TaskView{ID: t.Id, Kind: t.Kind, What: t.Summary, State: taskState(t), Reason: t.Reason, Who: t.Creator, Policy: t.Policy, Tenant: t.Tenant,
+	v := TaskView{ID: t.Id, Kind: t.Kind, What: t.Summary, State: taskState(t), Reason: t.Reason, Who: cmp.Or(t.Who, t.Creator), Policy: t.Policy, Tenant: t.Tenant,
 		Host: t.Host, Attempt: t.Attempt, Step: p.GetStep(), DoneBytes: p.GetDoneBytes(), TotalBytes: p.GetTotalBytes(),
 		Began: time.Unix(0, t.CreatedUnixNs), Log: append([]string{}, t.Log...)}
 	end := time.Now()

@@ -12,7 +12,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -43,17 +43,13 @@ type TaskSpec struct {
 	Arguments any    // encoded as JSON; it should name volumes by id
 	Summary   string // one line for listings, such as "flatten volume db"
 	Scope     *pb.TaskScope
-	Tenant    string // whose users may see and cancel it
 	// Join makes an unfinished task of the same kind with the same arguments stand in for a new one,
 	// so that repeating an interrupted command continues it.
 	Join bool
 }
 
-// The state of an awaited task is polled at intervals that grow from the first to the second.
-const (
-	taskPollMin = 20 * time.Millisecond
-	taskPollMax = 500 * time.Millisecond
-)
+// taskPoll is the interval at which an awaited task's progress is read.
+const taskPoll = 500 * time.Millisecond
 
 // Run starts a task, waits for it, and decodes its result into result, which may be nil. If the
 // cluster cannot run tasks yet, or the caller is a task itself, the steps run in this process.
@@ -63,13 +59,16 @@ func (s TaskService) Run(ctx context.Context, spec TaskSpec, result any) error {
 	}
 	t, err := s.Start(ctx, spec)
 	if status.Of(err) == status.Unsupported {
-		return s.RunHere(ctx, spec, result, "this cluster cannot run tasks until all its machines are upgraded")
+		return s.RunHere(ctx, spec, result, notUpgraded)
 	}
 	if err != nil {
 		return err
 	}
 	return s.Follow(ctx, t, result)
 }
+
+// notUpgraded is the reason for running a task's steps in the command's own process.
+const notUpgraded = "this cluster cannot run the task until its machines are upgraded"
 
 // Here returns a run for steps that must stay in this process, for example because they read a
 // local file. If the session is not to wait, it fails with the reason why.
@@ -102,7 +101,7 @@ func (s TaskService) RunHere(ctx context.Context, spec TaskSpec, result any, why
 
 func (spec TaskSpec) row() (*pb.Task, error) {
 	args, err := json.Marshal(spec.Arguments)
-	return &pb.Task{Kind: spec.Kind, Arguments: args, Summary: spec.Summary, Scope: spec.Scope, Tenant: spec.Tenant}, err
+	return &pb.Task{Kind: spec.Kind, Arguments: args, Summary: spec.Summary, Scope: spec.Scope}, err
 }
 
 // Start queues a task, or joins one. The error has the kind Unsupported if the cluster cannot run
@@ -194,10 +193,7 @@ func resultOf(t *pb.Task, result any) error {
 }
 
 // TaskEnded reports whether a task is done, has failed or was cancelled.
-func TaskEnded(t *pb.Task) bool {
-	s := t.GetState()
-	return s == pb.TaskState_TASK_STATE_DONE || s == pb.TaskState_TASK_STATE_FAILED || s == pb.TaskState_TASK_STATE_CANCELLED
-}
+func TaskEnded(t *pb.Task) bool { return t != nil && state.TaskEnded(t) }
 
 // taskWatch shows a task's row to the user of a session.
 type taskWatch struct {
@@ -211,8 +207,10 @@ type taskWatch struct {
 
 // untilEnd polls a task until it has ended. It outlasts any outage of the metadata service.
 func (w *taskWatch) untilEnd(ctx context.Context, id uint64) (*pb.Task, error) {
-	away := false
-	for pause := taskPollMin; ; pause = min(pause+pause/8, taskPollMax) {
+	watching, stop := context.WithCancel(ctx)
+	defer stop()
+	changed := w.s.Meta.WatchTask(watching, id)
+	for away := false; ; {
 		t, err := w.s.Tasks().Get(ctx, id)
 		switch k := status.Of(err); {
 		case err == nil:
@@ -227,8 +225,11 @@ func (w *taskWatch) untilEnd(ctx context.Context, id uint64) (*pb.Task, error) {
 			away = true
 			w.s.Say("still waiting for task %d: %s", id, status.Plain(err))
 		}
-		if err := linux.Sleep(ctx, pause); err != nil {
-			return nil, status.Errorf(status.Of(err), "stopped waiting for task %d, which goes on: follow it with `cairn task wait %[1]d`", id)
+		select {
+		case <-changed:
+		case <-time.After(taskPoll):
+		case <-ctx.Done():
+			return nil, status.Errorf(status.Of(ctx.Err()), "stopped waiting for task %d, which goes on: follow it with `cairn task wait %[1]d`", id)
 		}
 	}
 }
@@ -250,14 +251,14 @@ func (w *taskWatch) relay(t *pb.Task) {
 
 func (w *taskWatch) showProgress(t *pb.Task) {
 	p := t.GetProgress()
-	if p.GetTotalBytes() != w.shown.GetTotalBytes() {
+	if p.GetWhat() != w.shown.GetWhat() || p.GetTotalBytes() != w.shown.GetTotalBytes() {
 		w.endBar()
 	}
 	if w.bar == nil {
 		if w.s.Progress == nil || TaskEnded(t) || p.GetDoneBytes() >= p.GetTotalBytes() {
 			return
 		}
-		w.bar, w.shown = w.s.Progress(t.Summary, int64(p.TotalBytes)), &pb.TaskProgress{TotalBytes: p.TotalBytes}
+		w.bar, w.shown = w.s.Progress(p.What, int64(p.TotalBytes)), &pb.TaskProgress{What: p.What, TotalBytes: p.TotalBytes}
 	}
 	if p.DoneBytes > w.shown.DoneBytes { // a new attempt may fall back a little
 		w.bar.Add(int64(p.DoneBytes - w.shown.DoneBytes))
@@ -271,7 +272,7 @@ func (w *taskWatch) showProgress(t *pb.Task) {
 // endBar ends the progress display without a summary, which is in the task's log.
 func (w *taskWatch) endBar() {
 	if w.bar != nil {
-		w.bar.Finish(context.Canceled)
+		w.bar.Finish(errNoSummary)
 		w.bar = nil
 	}
 }
@@ -279,7 +280,7 @@ func (w *taskWatch) endBar() {
 // Get returns one task.
 func (s TaskService) Get(ctx context.Context, id uint64) (*pb.Task, error) {
 	if id != 0 {
-		tasks, err := s.query(ctx, id)
+		tasks, err := s.query(ctx, &pb.TaskQuery{Id: id})
 		if err != nil {
 			return nil, err
 		}
@@ -287,27 +288,26 @@ func (s TaskService) Get(ctx context.Context, id uint64) (*pb.Task, error) {
 			return tasks[0], nil
 		}
 	}
-	return nil, status.Errorf(status.NotFound, "there is no task %d: `cairn task ls` lists them", id)
+	return nil, state.NoTask(id)
 }
 
 // List returns the tasks that the caller may see, oldest first.
 func (s TaskService) List(ctx context.Context) ([]*pb.Task, error) {
-	tasks, err := s.query(ctx, 0)
-	slices.SortFunc(tasks, func(a, b *pb.Task) int { return cmp.Compare(a.Id, b.Id) })
-	return tasks, err
+	return s.query(ctx, &pb.TaskQuery{})
 }
 
-func (s TaskService) query(ctx context.Context, id uint64) ([]*pb.Task, error) {
-	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tasks{Tasks: &pb.TaskQuery{Id: id}}})
+func (s TaskService) query(ctx context.Context, q *pb.TaskQuery) ([]*pb.Task, error) {
+	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tasks{Tasks: q}})
 	if status.Of(err) == status.Unsupported { // nodes of an older version have none
 		return nil, nil
 	}
+	slices.SortFunc(rep.GetTasks(), func(a, b *pb.Task) int { return cmp.Compare(a.Id, b.Id) })
 	return rep.GetTasks(), err
 }
 
 // Unfinished returns the oldest task that has not ended and that match accepts, or nil.
 func (s TaskService) Unfinished(ctx context.Context, match func(*pb.Task) bool) (*pb.Task, error) {
-	tasks, err := s.List(ctx)
+	tasks, err := s.query(ctx, &pb.TaskQuery{Active: true})
 	for _, t := range tasks {
 		if !TaskEnded(t) && match(t) {
 			return t, nil

@@ -49,9 +49,11 @@ func (s VolumeService) borrow(ctx context.Context, name string, keys ...string) 
 		if base != name {
 			asSnapshot(v, snapshot)
 		}
-		host, err := s.chooseHost(ctx, v, false, keys...)
-		if err != nil {
-			return nil, err
+		host := s.host // a worker can open only the NBD socket of its own host
+		if s.run == nil || base == name && v.Owner != s.run.Owner() {
+			if host, err = s.chooseHost(ctx, v, false, keys...); err != nil {
+				return nil, err
+			}
 		}
 		l, err := s.borrowFrom(ctx, host, name)
 		if status.Of(err) != status.Held || ctx.Err() != nil { // Held: it has just been attached on another host

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cairnstore/cairn/chunk/image"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -51,12 +50,6 @@ func (s VolumeService) CreateMany(ctx context.Context, names []string, r CreateV
 	}
 	res, err := s.create(ctx, &pb.Command{Op: &pb.Command_CreateVolumes{CreateVolumes: &pb.CreateVolumes{Like: r.proto(), Names: names}}})
 	return res.GetVolumes(), err
-}
-
-// Import creates a volume and fills it from a disk image. If r has no size, the volume is as
-// large as the image.
-func (s VolumeService) Import(ctx context.Context, r CreateVolume, src image.Source) error {
-	return s.importImage(ctx, r.proto(), src)
 }
 
 // The first host of a new cluster registers its stores a few seconds after the metadata service

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 	"golang.org/x/term"
 
+	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -75,12 +76,12 @@ func (s VolumeService) exportTo(ctx context.Context, name string, f *os.File, de
 		return fmt.Errorf("cannot set the size of the image: %w", err)
 	}
 	bar := s.Progress("exporting "+name, end)
-	err := copyPieces(ctx, end, skipHoles(dev, bar), bar, func(buf []byte, off int64) error {
+	err := copier.Job{End: end, Next: skipHoles(dev, bar), Copy: copyPiece(bar, func(buf []byte, off int64) error {
 		if _, err := dev.ReadAt(buf, off); err != nil {
 			return err
 		}
 		return writePiece(f, buf, off)
-	})
+	})}.Run(ctx)
 	bar.Finish(err)
 	return err
 }

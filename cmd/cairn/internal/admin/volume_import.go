@@ -14,7 +14,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cairnstore/cairn/chunk/image"
+	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/meta/state"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/nbd/kernel"
@@ -40,40 +40,9 @@ func checkNoDevice(volume string) error {
 
 const (
 	ImageWait    = 24 * time.Hour // timeout of an import or export; the user can interrupt it earlier
-	imagePiece   = 1 << 20        // bytes per request
-	imageWorkers = 4              // requests in flight
+	imagePiece   = copier.Piece
+	imageWorkers = copier.Depth
 )
-
-// importImage creates the volume op from an image. If op has no size, the volume is as large as the
-// image.
-func (s VolumeService) importImage(ctx context.Context, op *pb.CreateVolume, src image.Source) (err error) {
-	if canStream(op, src) {
-		return s.importStream(ctx, op, src.In)
-	}
-	name := op.Name
-	img, err := image.Open(ctx, src)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, img.Close()) }()
-	if op.SizeBytes == 0 {
-		op.SizeBytes = (uint64(img.Size) + ids.BlockSize - 1) / ids.BlockSize * ids.BlockSize
-	}
-	if uint64(img.Size) > op.SizeBytes {
-		return status.Errorf(status.Invalid, "--size %d is smaller than the image, %d bytes", op.SizeBytes, img.Size)
-	}
-	return s.fillVolume(ctx, op, func(dev *nbdclient.Patient, _ bool) error {
-		bar := s.Progress("importing "+name, img.Size)
-		err := copyPieces(ctx, img.Size, img.Data, bar, func(buf []byte, off int64) error {
-			if n, err := img.ReadAt(buf, off); n < len(buf) {
-				return fmt.Errorf("cannot read the image at byte %d: %w", off+int64(n), err)
-			}
-			return writePiece(failFastWriter{dev}, buf, off)
-		})
-		bar.Finish(err)
-		return err
-	})
-}
 
 // failFastWriter aborts all pending writes when one write fails. On a full pool, a write could
 // otherwise wait for free space indefinitely.
@@ -156,6 +125,8 @@ func (s VolumeService) beginFilling(ctx context.Context, op *pb.CreateVolume) (i
 		switch of := v.Tags[partOf]; {
 		case of != name && (of != "" || had[restoredFrom] == ""): // an unrelated volume that happens to have this name
 			continue
+		case v.Owner != "":
+			return 0, false, errOwned(name, v)
 		case len(from) > 0 && hasTags(v, from) && v.SizeBytes == op.SizeBytes && (op.WrappedBy == "" || op.WrappedBy == v.WrappedBy):
 			s.Say("resuming with volume %s", op.Name)
 			return v.Id, true, nil
@@ -192,8 +163,11 @@ func discardHint(name string) string {
 }
 
 // fillVolume creates a volume and calls f to fill it. After a failure it removes the volume, unless
-// the fill can be resumed.
+// the fill can be resumed. In a worker it does what fillOwned says.
 func (s VolumeService) fillVolume(ctx context.Context, op *pb.CreateVolume, f func(dev *nbdclient.Patient, again bool) error) error {
+	if s.run != nil {
+		return s.fillOwned(ctx, op, f)
+	}
 	name, tagged := op.Name, len(op.Tags) > 0
 	if err := s.Unnamed(ctx, name); err != nil {
 		return err
@@ -202,21 +176,11 @@ func (s VolumeService) fillVolume(ctx context.Context, op *pb.CreateVolume, f fu
 	if err != nil {
 		return err
 	}
-	// While the volume is not borrowed, a concurrent import may replace it and reuse its name.
-	// Every step therefore checks its id.
-	l, err := s.borrow(ctx, op.Name)
-	if err == nil {
-		err = s.onDevice(ctx, id, op.Name, l, func(dev *nbdclient.Patient) error {
-			if err := f(dev, again); err != nil {
-				return err
-			}
-			return dev.Flush()
-		})
-		defer l.end()
-	}
+	ret, err := s.writeVolume(ctx, id, op.Name, func(dev *nbdclient.Patient) error { return f(dev, again) })
+	defer ret()
 	switch k := status.Of(err); {
 	case err == nil:
-		l.end()
+		ret()
 		return s.finishFilling(ctx, id, op.Name, name)
 	case errors.Is(err, errReplaced):
 		return err
@@ -224,6 +188,22 @@ func (s VolumeService) fillVolume(ctx context.Context, op *pb.CreateVolume, f fu
 		return fmt.Errorf("%w; the partial data is kept in volume %s: run the same command to resume; %s", err, op.Name, discardHint(op.Name))
 	}
 	return errors.Join(fullPool(name, err), s.discardVolume(byID(id)))
+}
+
+// writeVolume borrows a volume, lets f write to it, and flushes. The caller must call ret, which
+// returns the volume, even after an error. While the volume is not borrowed, a concurrent import may
+// replace it and reuse its name. Every step therefore checks its id.
+func (s VolumeService) writeVolume(ctx context.Context, id uint64, name string, f func(*nbdclient.Patient) error) (ret func(), err error) {
+	l, err := s.borrow(ctx, name)
+	if err != nil {
+		return func() {}, err
+	}
+	return func() { l.end() }, s.onDevice(ctx, id, name, l, func(dev *nbdclient.Patient) error {
+		if err := f(dev); err != nil {
+			return err
+		}
+		return dev.Flush()
+	})
 }
 
 // fullPool adds a remedy to an out-of-space error.
@@ -310,39 +290,21 @@ var zeroBlock [ids.BlockSize]byte
 // IsZero reports whether b, which must not be longer than a block, is all zeros.
 func IsZero(b []byte) bool { return bytes.Equal(b, zeroBlock[:len(b)]) }
 
-// copyPieces calls move concurrently for the pieces of [0, end) and stops at the first error. next
-// returns the first offset with data at or after its argument; the pieces before that are skipped.
-func copyPieces(ctx context.Context, end int64, next func(int64) int64, bar Progress, move func(buf []byte, off int64) error) error {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	offs := make(chan int64)
-	var wg sync.WaitGroup
-	for range imageWorkers {
-		wg.Go(func() {
-			buf := make([]byte, imagePiece)
-			for off := range offs {
-				b := buf[:min(int64(imagePiece), end-off)]
-				clear(b)
-				if err := move(b, off); err != nil {
-					cancel(err)
-					return
-				}
-				bar.Add(int64(len(b)))
-			}
-		})
-	}
-feed:
-	for off := next(0); off < end; off = next(off + imagePiece) {
-		off = off / imagePiece * imagePiece
-		select {
-		case offs <- off:
-		case <-ctx.Done():
-			break feed
+// pieceBuffers holds buffers of imagePiece bytes.
+var pieceBuffers = sync.Pool{New: func() any { return new([imagePiece]byte) }}
+
+// copyPiece returns a copier.Job's Copy, which calls move with a buffer and adds to bar.
+func copyPiece(bar Progress, move func(buf []byte, off int64) error) func(context.Context, int64, int64) error {
+	return func(_ context.Context, off, n int64) error {
+		buf := pieceBuffers.Get().(*[imagePiece]byte)
+		clear(buf[:n])
+		if err := move(buf[:n], off); err != nil {
+			return err // a failed request may still refer to the buffer
 		}
+		pieceBuffers.Put(buf)
+		bar.Add(n)
+		return nil
 	}
-	close(offs)
-	wg.Wait()
-	return context.Cause(ctx)
 }
 
 // onDevice opens a borrowed volume and runs f, whose requests are cancelled with ctx. If the host

@@ -17,14 +17,65 @@ func (s VolumeService) Rekey(ctx context.Context, name, key string) error {
 	if err != nil {
 		return err
 	}
-	r := &pb.RekeyRequest{Volume: name, WrappedBy: cmp.Or(key, v.WrappedBy, vault.Default)}
-	return s.WhileAttached(ctx, name, func(host string) error {
-		err := metaclient.TellHost(ctx, s.Meta, host, pb.HostControlClient.RotateVolumeKey, r)
+	return s.Tasks().Run(ctx, TaskSpec{Kind: "rekey", Arguments: rekeyArgs{v.Id, cmp.Or(key, v.WrappedBy, vault.Default)}, Summary: "rekey volume " + v.Name,
+		Scope: &pb.TaskScope{WriteVolumes: []uint64{v.Id}}, Join: true}, nil)
+}
+
+// rekeyArgs are the arguments of a rekey task.
+type rekeyArgs struct {
+	Volume uint64 `json:"volume"`
+	Key    string `json:"key"`
+}
+
+// stepRewrite is the step of a rekey task once the new key is in use.
+const stepRewrite = "rewrite"
+
+func runRekey(ctx context.Context, run *TaskRun) (any, error) {
+	var args rekeyArgs
+	if err := run.Arguments(&args); err != nil {
+		return nil, err
+	}
+	v, err := run.Meta.Volume(ctx, byID(args.Volume))
+	if err != nil {
+		return nil, err
+	}
+	return nil, run.failEarly(run.Volumes().WhileAttached(ctx, v.Name, func(host string) error {
+		if run.ID() != 0 {
+			return rekeyInHalves(ctx, run, v, host, args.Key)
+		}
+		r := &pb.RekeyRequest{Volume: v.Name, WrappedBy: args.Key}
+		err := metaclient.TellHost(ctx, run.Meta, host, pb.HostControlClient.RotateVolumeKey, r)
 		if status.Of(err) == status.Unsupported {
-			return s.rekeyDuringUpgrade(ctx, v, host, r)
+			return run.Volumes().rekeyDuringUpgrade(ctx, v, host, r)
 		}
 		return err
-	}, r.WrappedBy)
+	}, args.Key))
+}
+
+// rekeyInHalves commits a step between changing the key and rewriting the data. A later attempt
+// that changed the key again would have to rewrite everything again.
+func rekeyInHalves(ctx context.Context, run *TaskRun, v *pb.Volume, host, key string) error {
+	rotate := func(r *pb.RekeyRequest) error {
+		return metaclient.TellHost(ctx, run.Meta, host, pb.HostControlClient.RotateVolumeKey, r)
+	}
+	if run.Step() != stepRewrite {
+		if err := rotate(&pb.RekeyRequest{Volume: v.Name, WrappedBy: key, BeginOnly: true}); err != nil {
+			return err
+		}
+		if err := run.Commit(ctx, stepRewrite, nil); err != nil {
+			return err
+		}
+	}
+	return run.whileCopying(ctx, "rekeying", v, host, func() error {
+		if err := rotate(&pb.RekeyRequest{Volume: v.Name, WrappedBy: key, FinishOnly: true}); err != nil {
+			return err
+		}
+		now, err := run.Meta.Volume(ctx, byID(v.Id))
+		if now.GetRekeying() {
+			return status.Errorf(status.Unavailable, "volume %s has its new key, but host %s stopped before all older blocks were rewritten", v.Name, host)
+		}
+		return err
+	})
 }
 
 // rekeyDuringUpgrade is the fallback for host and state versions in which the gateway cannot record

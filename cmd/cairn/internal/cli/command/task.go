@@ -12,6 +12,15 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 )
 
+// TaskHelp is a paragraph for the help of commands that run as tasks, and ImportHelp one for imports.
+const (
+	TaskHelp = `The cluster runs this as a task (see "cairn task"), which goes on if the terminal is lost. Repeat
+the command to wait for it again. Ctrl-C cancels it.`
+	ImportHelp = `A host downloads a URL as a task (see "cairn task"), which goes on if the terminal is lost. Repeat
+the command to wait for it again. Ctrl-C cancels it. The command does the work itself if the URL has
+a password or a query string, if the host cannot reach it, or if you are not an administrator.`
+)
+
 // AsTask adds --detach to a command whose operation starts a task. Without the flag the command
 // waits for the task, and Ctrl-C cancels it; a command that is killed or loses its terminal leaves
 // it running. With the flag the command prints the task's id, or with -o json the task, and returns.

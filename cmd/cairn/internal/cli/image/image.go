@@ -33,7 +33,9 @@ func imageImport(c *command.Cluster) *cobra.Command {
 The command accepts every format that "cairn volume import" does. --sha256 verifies the file as it
 was published, before it is unpacked.
 
-An image is stored as a volume with a snapshot. VMs get clones of that snapshot, so no data is copied.`,
+An image is stored as a volume with a snapshot. VMs get clones of that snapshot, so no data is copied.
+
+` + command.ImportHelp,
 		Example: "  cairn image import debian-12 debian-12-genericcloud-amd64.qcow2\n  cairn image import alpine https://example.net/alpine.qcow2 --sha256 9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08",
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if src.Path = args[1]; cmd.Flags().Changed("sha256") {
@@ -52,7 +54,7 @@ An image is stored as a volume with a snapshot. VMs get clones of that snapshot,
 	cmd.Flags().StringVar(&sum, "sha256", "", "expected SHA-256 checksum of the file")
 	cmd.Flags().StringVar(&src.Format, "format", "", "required image format, such as qcow2; raw imports the bytes unchanged (default: detected)")
 	cmd.Flags().Uint32Var(&replicas, "replicas", 0, command.ReplicasUsage)
-	return c.WithObject(cmd, func(ctx context.Context, s *admin.Session, args []string) (any, error) {
+	return c.AsTask(c.WithObject(cmd, func(ctx context.Context, s *admin.Session, args []string) (any, error) {
 		var found any
 		err := s.Images().Each(ctx, func(g admin.Golden) {
 			if g.Name == args[0] {
@@ -60,7 +62,7 @@ An image is stored as a volume with a snapshot. VMs get clones of that snapshot,
 			}
 		})
 		return found, err
-	})
+	}))
 }
 
 func imageList(c *command.Cluster) *cobra.Command {

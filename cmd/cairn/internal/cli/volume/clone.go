@@ -68,15 +68,18 @@ clone meanwhile.`,
 }
 
 func volumeFlatten(c *command.Cluster) *cobra.Command {
-	return &cobra.Command{
+	var drop bool
+	cmd := &cobra.Command{
 		Use: "flatten NAME", Short: "Make a clone independent of its parent snapshot", Args: cobra.ExactArgs(1),
 		Long: `Copy all data that a clone still reads from its parent snapshot, and remove the dependency. The clone
-may be in use. If the command is interrupted, run it again to resume.
+may be in use. Delete the clone's own snapshots first, because they also read from the parent.
 
-Delete the clone's own snapshots first, because they also read from the parent.`,
-		Example: "  cairn volume flatten vm1",
+` + command.TaskHelp + ` A flatten that was cancelled keeps what it has copied.`,
+		Example: "  cairn volume flatten vm1\n  cairn volume flatten vm1 --detach",
 		RunE: c.Run(admin.ReclaimWait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.Volumes().Flatten(ctx, args[0])
+			return s.Volumes().Flatten(ctx, args[0], drop)
 		}),
 	}
+	cmd.Flags().BoolVar(&drop, "drop-snapshots", false, "delete the snapshots that backups and policies own; the next backup then reads the whole volume")
+	return c.AsTask(cmd)
 }

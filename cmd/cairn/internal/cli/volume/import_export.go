@@ -40,7 +40,8 @@ func volumeImport(c *command.Cluster) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "import NAME FILE",
 		Short: "Create a volume from a disk image",
-		Long: `Create a volume from a disk image. If FILE is -, the image is read from standard input.
+		Long: `Create a volume from a disk image. FILE may be an HTTP or HTTPS URL. If it is -, the image is read
+from standard input.
 
 The format is detected from the contents: raw, ISO, or any format that qemu-img reads (qcow2, vmdk,
 vdi, vhd, vhdx, …). The image may be compressed (gz, xz, zst, bz2) or in an archive (ova, tar, zip).
@@ -48,19 +49,21 @@ Holes and zeros stay unallocated. An image that refers to other files, such as a
 refused.
 
 --format raw turns off detection, for a raw disk whose contents look like an image. If you also
-give --size, piped input is written directly, without a temporary file.`,
-		Example: "  cairn volume import root debian.raw\n  cairn volume import root debian.qcow2 --size 20G\n  curl -sSL https://example.net/debian.raw.xz | cairn volume import root -",
+give --size, piped input is written directly, without a temporary file.
+
+` + command.ImportHelp,
+		Example: "  cairn volume import root debian.raw\n  cairn volume import root debian.qcow2 --size 20G\n  cairn volume import root https://example.net/debian.raw.xz --detach\n  ssh old cat /dev/vg/root | cairn volume import root -",
 		Args:    cobra.ExactArgs(2),
 		RunE: c.Run(admin.ImageWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			if err := s.Volumes().Unnamed(ctx, args[0]); err != nil { // before anything is unpacked
 				return err
 			}
-			return s.Volumes().Import(ctx, admin.CreateVolume{Name: args[0], SizeBytes: size, Replicas: replicas, WrappedBy: key}, image.Source{Path: args[1], In: os.Stdin, Format: format, Say: command.Say})
+			return s.Volumes().Import(ctx, admin.ImportVolume{Name: args[0], SizeBytes: size, Replicas: replicas, WrappedBy: key}, image.Source{Path: args[1], In: os.Stdin, Format: format, Say: command.Say, Web: true})
 		}),
 	}
 	cmd.Flags().Uint32Var(&replicas, "replicas", 0, command.ReplicasUsage)
 	command.EncryptFlag(cmd, &key, command.EncryptUsage)
 	units.SizeVar(cmd.Flags(), &size, "size", "", "size of the volume (default: the size of the image)")
 	cmd.Flags().StringVar(&format, "format", "", "required image format, such as qcow2; raw imports the bytes unchanged (default: detected)")
-	return c.WithVolume(cmd, command.Arg(0))
+	return c.AsTask(c.WithVolume(cmd, command.Arg(0)))
 }

@@ -20,12 +20,12 @@ use. New writes use the new key, and all existing data is rewritten. Data that s
 reference then takes twice the space. Snapshots are unchanged and still need their old keys, which
 "cairn volume show" lists.
 
-If this command is interrupted, the rekey either has not begun or finishes in the background.`,
+` + command.TaskHelp + ` A rekey that was cancelled either has not begun or finishes in the background.`,
 		Example: "  cairn volume rekey db\n  cairn volume rekey db --encrypt=acme   # switch to another [[key]]",
 		RunE: c.Run(admin.ReclaimWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			return s.Volumes().Rekey(ctx, args[0], key)
 		}),
 	}
 	command.EncryptFlag(cmd, &key, "name of the [[key]] that wraps the volume's keys (default: the current one, or \"default\")")
-	return cmd
+	return c.AsTask(cmd)
 }

@@ -80,6 +80,7 @@ type Host struct {
 	vms                 *agent.Agent
 	keeper              *keeper.Keeper
 	migrations          *migrations
+	worker              *supervisor
 	grpc                *grpc.Server
 	gone                chan struct{}   // signals that there is garbage to collect
 	adopted             chan struct{}   // closed when the VMs of the previous process have been adopted
@@ -295,11 +296,12 @@ func defaultVMMemory(total uint64) uint64 { return total - min(max(2<<30, total/
 
 func (h *Host) startGateway() error {
 	h.keeper = keeper.New(keeper.Config{Host: h.cfg.Name, Machines: keptVMs{h}, Migrator: migrator{h}, Meta: h.meta, Epoch: h.epoch, Look: func() { h.gw.RenewNow() }, Log: h.log})
+	h.worker = newSupervisor(workerSetup{Host: h.cfg.Name, Identity: h.keys.Dir(), Keys: h.cfg.Wraps}, h.metaAddrs, h.log)
 	var leaseCap func() time.Duration
 	if h.guard != nil {
 		leaseCap = h.guard.LeaseCap
 	}
-	h.gw = gateway.New(gateway.Config{LeaseCap: leaseCap, Host: h.cfg.Name, Cluster: h.cfg.Cluster, Meta: h.meta, Local: h.localStore, Usage: h.usage, Resized: h.resized, FillRenew: h.fillHeartbeat, OnRenewed: h.keeper.Heard, Dialer: link.Dialer{Paths: h.paths, DSCP: h.cfg.Network.DSCP}, Keys: h.keys, Vault: h.vault,
+	h.gw = gateway.New(gateway.Config{LeaseCap: leaseCap, Host: h.cfg.Name, Cluster: h.cfg.Cluster, Meta: h.meta, Local: h.localStore, Usage: h.usage, Resized: h.resized, FillRenew: h.fillHeartbeat, OnRenewed: h.heard, Dialer: link.Dialer{Paths: h.paths, DSCP: h.cfg.Network.DSCP}, Keys: h.keys, Vault: h.vault,
 		OnClosed: h.volumeClosed, Users: func(name string) int { return h.nbd.Conns(name) }, Grace: h.cfg.ReplaceWait, Views: filepath.Join(h.cfg.Dir, "views.json"), Alone: true, Retries: h.retries, Log: h.log})
 	h.keys.OnUnknown(h.gw.RenewNow)
 	return h.serveNBD()
@@ -357,6 +359,7 @@ func (h *Host) serveControl(ctx context.Context) error {
 	h.background(h.labelStores)
 	h.background(h.watchServices)
 	h.background(h.watchKeyFiles)
+	h.background(h.worker.run)
 	return nil
 }
 

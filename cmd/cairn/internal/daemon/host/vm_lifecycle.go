@@ -133,6 +133,13 @@ func (h *Host) reportExit(name string, note func(context.Context) error) {
 func (h *Host) fillHeartbeat(req *pb.RenewRequest) {
 	req.Machines, _ = h.machines()
 	req.AuditEnd = h.audit.End()
+	req.Tasks = h.worker.tasks()
+}
+
+// heard passes on the work that a heartbeat's reply assigns.
+func (h *Host) heard(rep *pb.RenewReply) {
+	h.keeper.Heard(rep)
+	h.worker.assign(rep.Tasks)
 }
 
 // machines returns the VMs that run here. known is false until those of the previous process have

@@ -96,6 +96,12 @@ func (c *control) FlattenVolume(ctx context.Context, r *pb.VolumeRef) (*pb.HostR
 
 // RotateVolumeKey implements pb.HostControlServer.
 func (c *control) RotateVolumeKey(ctx context.Context, r *pb.RekeyRequest) (*pb.HostReply, error) {
+	switch {
+	case r.BeginOnly:
+		return reply(c.h.gw.BeginRekey(ctx, r.Volume, r.WrappedBy)), nil
+	case r.FinishOnly:
+		return reply(c.h.gw.FinishRekey(ctx, r.Volume)), nil
+	}
 	return c.RekeyVolume(ctx, r)
 }
 

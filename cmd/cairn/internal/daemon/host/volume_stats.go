@@ -16,11 +16,12 @@ import (
 
 // VolumeStats implements pb.HostControlServer.
 func (c *control) VolumeStats(_ context.Context, r *pb.VolumeRef) (*pb.VolumeStatsReply, error) {
-	if _, err := c.h.gw.Volume(r.Volume); err != nil {
+	v, err := c.h.gw.Volume(r.Volume)
+	if err != nil {
 		return &pb.VolumeStatsReply{Status: uint32(status.Of(err)), Detail: err.Error()}, nil
 	}
 	x := c.h.nbd.Stats(r.Volume)
-	rep := &pb.VolumeStatsReply{Connections: uint32(x.Connections), InFlight: uint64(x.InFlight), InFlightBytes: uint64(x.InFlightBytes)}
+	rep := &pb.VolumeStatsReply{Connections: uint32(x.Connections), InFlight: uint64(x.InFlight), InFlightBytes: uint64(x.InFlightBytes), CopyOffset: v.CopyOffset()}
 	for class := range nbd.ClassCount {
 		o := &x.Ops[class]
 		if o.Done == 0 {

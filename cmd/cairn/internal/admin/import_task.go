@@ -1,0 +1,219 @@
+// This file imports a disk image: as a task if a host can download it, and otherwise in the
+// command's own process.
+
+package admin
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"net/url"
+
+	"github.com/cairnstore/cairn/chunk/copier"
+	"github.com/cairnstore/cairn/chunk/image"
+	nbdclient "github.com/cairnstore/cairn/nbd/client"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// ImportVolume describes the volume that an import creates.
+type ImportVolume struct {
+	Name      string
+	SizeBytes uint64 // 0: as large as the image
+	Replicas  uint32 // as in CreateVolume
+	WrappedBy string // likewise
+}
+
+// Import creates a volume and fills it from a disk image.
+func (s VolumeService) Import(ctx context.Context, r ImportVolume, src image.Source) error {
+	return s.startImport(ctx, importArgs{Name: r.Name, SizeBytes: r.SizeBytes, Replicas: r.Replicas, Key: r.WrappedBy}, src)
+}
+
+// importArgs are the arguments of an import task.
+type importArgs struct {
+	Name      string `json:"name"`
+	SizeBytes uint64 `json:"sizeBytes,omitempty"`
+	Replicas  uint32 `json:"replicas,omitempty"`
+	Key       string `json:"key,omitempty"`
+	Image     bool   `json:"image,omitempty"` // the volume becomes a base image
+	URL       string `json:"url"`
+	Format    string `json:"format,omitempty"`
+	SHA256    []byte `json:"sha256,omitempty"`
+}
+
+// importCursor is the cursor of stepCopy.
+type importCursor struct {
+	SHA256 []byte `json:"sha256"` // of the download
+	Volume uint64 `json:"volume"` // that Offset refers to
+	Offset int64  `json:"offset"`
+}
+
+// The steps of an import, after the download.
+const (
+	stepCopy   = "copy"
+	stepFinish = "finish"
+)
+
+func (s VolumeService) startImport(ctx context.Context, args importArgs, src image.Source) error {
+	why, err := s.whyImportHere(ctx, args.Name, src)
+	if err != nil {
+		return err
+	}
+	if why == "" {
+		args.URL, args.Format, args.SHA256 = src.Path, src.Format, src.SHA256
+		if why, err = s.importAsTask(ctx, args); why == "" {
+			return err
+		}
+	}
+	run, err := s.Tasks().Here(why)
+	if err != nil {
+		return err
+	}
+	return importSteps(ctx, run, args, src)
+}
+
+// whyImportHere returns why an import cannot be a task, or "".
+func (s VolumeService) whyImportHere(ctx context.Context, name string, src image.Source) (string, error) {
+	u, err := url.Parse(src.Path)
+	switch {
+	case err != nil || !src.Web || !image.IsHTTP(src.Path):
+		return "only this command can read the image", nil
+	case u.User != nil || u.RawQuery != "":
+		return "the URL may contain a secret, which the cluster would store", nil
+	}
+	if v, _ := s.Meta.Volume(ctx, partName(name, 1)); v.GetTags()[partOf] == name && v.Owner == "" { // a task could not replace it
+		return "an earlier import has left volume " + v.Name, nil
+	}
+	if addr, _ := netip.ParseAddr(u.Hostname()); !addr.IsLoopback() && u.Hostname() != "localhost" {
+		return "", nil
+	}
+	hosts, err := s.Meta.Hosts(ctx)
+	if len(localHosts(ctx, hosts)) < len(hosts) {
+		return "the URL refers to this machine", nil
+	}
+	return "", err
+}
+
+// importAsTask runs an import task. If the command has to do the work instead, it returns why.
+func (s VolumeService) importAsTask(ctx context.Context, args importArgs) (why string, err error) {
+	spec := TaskSpec{Kind: "import", Arguments: args, Summary: fmt.Sprintf("import %s from %s", args.Name, fileName(args.URL)), Scope: &pb.TaskScope{Creates: true}, Join: true}
+	if args.Key != "" {
+		spec.Scope.Keys = []string{args.Key}
+	}
+	t, err := s.Tasks().Start(ctx, spec)
+	switch status.Of(err) {
+	case status.OK:
+	case status.Unsupported:
+		return notUpgraded, nil
+	case status.Permission:
+		return "only administrators may have a host download a URL", nil
+	default:
+		return "", err
+	}
+	// Only a first download fails with this kind; later, the task waits.
+	if err = s.Tasks().Follow(ctx, t, nil); status.Of(err) == status.Unavailable && ctx.Err() == nil {
+		s.Say("a host %s; trying from this machine", status.Plain(err))
+		return "the hosts cannot reach the URL", nil
+	}
+	return "", err
+}
+
+func runImport(ctx context.Context, run *TaskRun) (any, error) {
+	var args importArgs
+	if err := run.Arguments(&args); err != nil {
+		return nil, err
+	}
+	if !image.IsHTTP(args.URL) { // never a file of the host
+		return nil, status.Errorf(status.Invalid, "%q is not an HTTP or HTTPS URL", args.URL)
+	}
+	// Its size is unknown, but the bytes show that the task is alive.
+	bar := run.Progress("downloading "+fileName(args.URL), 0)
+	return nil, importSteps(ctx, run, args, image.Source{Path: args.URL, Web: true, Format: args.Format, SHA256: args.SHA256, Say: run.Say, Busy: bar.Add})
+}
+
+func importSteps(ctx context.Context, run *TaskRun, args importArgs, src image.Source) error {
+	if run.Step() != stepFinish {
+		op := CreateVolume{Name: args.Name, SizeBytes: args.SizeBytes, Replicas: args.Replicas, WrappedBy: args.Key}.proto()
+		if err := importImage(ctx, run, op, src); err != nil || !args.Image {
+			return err
+		}
+		if err := run.Commit(ctx, stepFinish, nil); err != nil {
+			return err
+		}
+	}
+	return run.Images().finishImage(ctx, args.Name, src.Path)
+}
+
+// importImage creates the volume op from an image. If op has no size, the volume is as large as the
+// image. A later attempt downloads the image again, and then continues the copy.
+func importImage(ctx context.Context, run *TaskRun, op *pb.CreateVolume, src image.Source) (err error) {
+	if canStream(op, src) {
+		return run.Volumes().importStream(ctx, op, src.In)
+	}
+	var at importCursor
+	if err := run.Cursor(&at); err != nil {
+		return err
+	}
+	img, err := image.Open(ctx, src)
+	if err != nil {
+		return run.failEarly(err)
+	}
+	defer func() { err = errors.Join(err, img.Close()) }()
+	if at.SHA256 != nil && !bytes.Equal(at.SHA256, img.Downloaded) {
+		return status.Errorf(status.Conflict, "the file at %s has changed during the import, so nothing was imported: run the command again", src.Path)
+	}
+	if op.SizeBytes == 0 {
+		op.SizeBytes = (uint64(img.Size) + ids.BlockSize - 1) / ids.BlockSize * ids.BlockSize
+	}
+	if uint64(img.Size) > op.SizeBytes {
+		return status.Errorf(status.Invalid, "--size %d is smaller than the image, %d bytes", op.SizeBytes, img.Size)
+	}
+	at.SHA256 = img.Downloaded
+	if err := run.Commit(ctx, stepCopy, at); err != nil {
+		return err
+	}
+	name := op.Name
+	return run.Volumes().fillVolume(ctx, op, func(dev *nbdclient.Patient, _ bool) error {
+		v, err := run.Meta.Volume(ctx, op.Name) // by now the temporary name
+		if err != nil {
+			return err
+		}
+		if at.Volume != v.Id {
+			at.Volume, at.Offset = v.Id, 0
+		}
+		bar := run.Progress("importing "+name, img.Size)
+		bar.Add(at.Offset)
+		job := copyImage(img, dev, bar)
+		if run.ID() != 0 { // a command starts over
+			job.Start, job.Flush, job.Interval = at.Offset, dev.Flush, CommitInterval
+			job.Commit = func(cursor int64) error {
+				at.Offset = cursor
+				return run.Commit(ctx, stepCopy, at)
+			}
+		}
+		err = job.Run(ctx)
+		bar.Finish(err)
+		return err
+	})
+}
+
+// copyImage returns the job that writes an image's data to a new volume.
+func copyImage(img *image.Image, dev *nbdclient.Patient, bar Progress) copier.Job {
+	return copier.Job{
+		End: img.Size,
+		Next: func(from int64) int64 {
+			off := img.Data(from)
+			bar.Add(max(0, off-off%copier.Piece-from))
+			return off
+		},
+		Copy: copyPiece(bar, func(buf []byte, off int64) error {
+			if n, err := img.ReadAt(buf, off); n < len(buf) {
+				return fmt.Errorf("cannot read the image at byte %d: %w", off+int64(n), err)
+			}
+			return writePiece(failFastWriter{dev}, buf, off)
+		}),
+	}
+}

@@ -1,0 +1,92 @@
+// This file fills a new volume in a task, which owns the volume until it is done.
+
+package admin
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"strings"
+
+	nbdclient "github.com/cairnstore/cairn/nbd/client"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// fillOwned is fillVolume for a worker. It continues with the volume of an earlier attempt, and does
+// not call f if that one is complete. After an error the volume stays: the next attempt needs it, and
+// the metadata service removes it if there is none.
+func (s VolumeService) fillOwned(ctx context.Context, op *pb.CreateVolume, f func(dev *nbdclient.Patient, again bool) error) error {
+	name := op.Name
+	v, err := s.ownedVolume(ctx, name)
+	again := v != nil
+	if err == nil && !again {
+		v, err = s.createOwned(ctx, op)
+	}
+	if err != nil {
+		return err
+	}
+	if op.Name = v.Name; v.Name != name {
+		ret, err := s.writeVolume(ctx, v.Id, v.Name, func(dev *nbdclient.Patient) error { return f(dev, again) })
+		if ret(); err != nil {
+			return fullPool(name, err)
+		}
+		err = s.Do(ctx, &pb.Command{Op: &pb.Command_RenameVolume{RenameVolume: &pb.RenameVolume{Volume: byID(v.Id), Name: name}}})
+		if status.Of(err) == status.Held { // its host could not detach it, and the end of the attempt does
+			err = Postpone(err)
+		}
+		if err != nil {
+			return fmt.Errorf("cannot rename volume %s to %s: %w", v.Name, name, err)
+		}
+	}
+	// The tag goes last, because ownedVolume finds a volume by it or by its final name.
+	return s.Do(ctx, &pb.Command{Op: &pb.Command_UpdateVolume{UpdateVolume: &pb.UpdateVolume{Volume: byID(v.Id), RemoveTags: []string{partOf}}}})
+}
+
+// ownedVolume returns the volume of an earlier attempt that has, or is to get, this name. It returns
+// nil if there is none.
+func (s VolumeService) ownedVolume(ctx context.Context, name string) (*pb.Volume, error) {
+	for _, id := range s.run.task.OwnedVolumes {
+		v, err := s.Meta.Volume(ctx, byID(id))
+		switch {
+		case status.Of(err) == status.NotFound:
+		case err != nil:
+			return nil, err
+		case v.Name == name || v.Tags[partOf] == name:
+			return v, nil
+		}
+	}
+	return nil, nil
+}
+
+// createOwned creates the volume op under a temporary name.
+func (s VolumeService) createOwned(ctx context.Context, op *pb.CreateVolume) (_ *pb.Volume, err error) {
+	name, tags := op.Name, map[string]string{partOf: op.Name}
+	maps.Copy(tags, op.Tags)
+	op.Tags = tags
+	for try := 1; try <= partTries; try++ {
+		if err := s.Unnamed(ctx, name); err != nil {
+			return nil, err
+		}
+		op.Name = partName(name, try)
+		var res *pb.Result
+		if res, err = s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: op}}); status.Of(err) != status.Exists {
+			return res.GetVolume(), err
+		}
+		other, _ := s.Meta.Volume(ctx, op.Name) // one that the task may not see is unrelated
+		switch {
+		case other.GetTags()[partOf] != name:
+		case other.Owner != "":
+			return nil, errOwned(name, other)
+		default:
+			return nil, status.Errorf(status.Exists, "volume %s is being filled by a command, or that was interrupted; %s", op.Name, discardHint(op.Name))
+		}
+	}
+	return nil, err
+}
+
+// errOwned returns the error for a name that a task is about to give to its volume v.
+func errOwned(name string, v *pb.Volume) error {
+	id := strings.TrimPrefix(v.Owner, "task:")
+	return status.Errorf(status.Exists, "task %s is creating volume %s: choose another name, or stop it with `cairn task cancel %[1]s`", id, name)
+}

@@ -1,0 +1,43 @@
+// This file reports the progress of the copies that a gateway makes for a task.
+
+package admin
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// gatewayPoll is the interval at which a gateway is asked for its progress.
+const gatewayPoll = time.Second
+
+// whileCopying calls wait, which returns when host has flattened or rekeyed v. Meanwhile it reports
+// how far the host has come.
+func (r *TaskRun) whileCopying(ctx context.Context, doing string, v *pb.Volume, host string, wait func() error) error {
+	if r.ID() == 0 { // the host may be too old to tell
+		return wait()
+	}
+	bar, shown := r.Progress(doing+" "+v.Name, int64(v.SizeBytes)), uint64(0)
+	defer bar.Finish(errNoSummary)
+	ctx, stop := context.WithCancel(ctx)
+	var polling sync.WaitGroup
+	polling.Go(func() {
+		for linux.Sleep(ctx, gatewayPoll) == nil {
+			rep, _ := metaclient.OnHost(ctx, r.Meta, host, pb.HostControlClient.VolumeStats, &pb.VolumeRef{Volume: v.Name}) // wait reports what is wrong
+			if at := min(rep.GetCopyOffset(), v.SizeBytes); at > shown {
+				bar.Add(int64(at - shown))
+				shown = at
+			}
+		}
+	})
+	err := wait()
+	stop()
+	if polling.Wait(); err == nil {
+		bar.Add(int64(v.SizeBytes - shown))
+	}
+	return err
+}
