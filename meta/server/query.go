@@ -74,6 +74,8 @@ func (s *Server) query(ctx context.Context, req *pb.QueryRequest) (*pb.QueryRepl
 			return rep, s.giveForTask(ctx, t, req.Task, q.Give)
 		}
 		return rep, s.give(ctx, tenant, t, q.Give, rep)
+	case *pb.QueryRequest_Repositories:
+		return rep, s.repositories(ctx, tenant, t, req, rep)
 	case *pb.QueryRequest_Cluster:
 		rep.Nodes = s.nodes(ctx)
 	}

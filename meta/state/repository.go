@@ -176,6 +176,9 @@ func (a *apply) deleteRepository(op *pb.DeleteRepository) (*pb.Result, error) {
 	if r == nil {
 		return nil, NoRepository(op.Name)
 	}
+	if err := a.endRepositoryTasks(r.Name); err != nil {
+		return nil, err
+	}
 	a.kv.Delete(repositoryKey(r.Name))
 	a.event("repository %s removed; its backups stay in %s", r.Name, r.Url)
 	return &pb.Result{}, nil
@@ -192,13 +195,15 @@ func (a *apply) doRepository(cmd *pb.Command) (res *pb.Result, ok bool, err erro
 		res, err = a.putRepository(op.PutRepository)
 	case *pb.Command_DeleteRepository:
 		res, err = a.deleteRepository(op.DeleteRepository)
+	case *pb.Command_SweepRepository:
+		res, err = a.sweepRepository(op.SweepRepository)
 	}
 	return res, true, err
 }
 
 func isRepositoryCommand(cmd *pb.Command) bool {
 	switch cmd.Op.(type) {
-	case *pb.Command_PutRepository, *pb.Command_DeleteRepository:
+	case *pb.Command_PutRepository, *pb.Command_DeleteRepository, *pb.Command_SweepRepository:
 		return true
 	}
 	return false
