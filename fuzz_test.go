@@ -40,6 +40,7 @@ var fuzzed = map[string]string{
 	"netplane/keyring FuzzRecords": "encrypted records of a data connection",
 	"vmhook/dhcp FuzzAnswer":       "DHCP requests from guests",
 	"proto/wire FuzzDecode":        "frames between gateways and stores",
+	"vmhook/seed FuzzRenew":        "the directory of a cloud-init seed",
 	"vmhook/qga FuzzDo":            "guest agent replies",
 }
 

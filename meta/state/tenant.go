@@ -39,11 +39,11 @@ func (a *apply) checkTenant(name string) error {
 func (a *apply) removeTenant(op *pb.RemoveTenant) (*pb.Result, error) {
 	k := key(tTenant, op.Tenant)
 	t := one[pb.Tenant](a.kv, k)
-	who := a.usersOfTenant(op.Tenant)
+	who, leftovers := a.usersOfTenant(op.Tenant), a.leftoversOf(t)
 	switch {
 	case t == nil || op.Tenant == "":
 		return nil, status.Errorf(status.NotFound, "there is no tenant %q: `cairn tenant ls` lists them", op.Tenant)
-	case t.Volumes > 0:
+	case t.Volumes > uint64(len(leftovers)):
 		return nil, status.Errorf(status.Held, "tenant %s has %s, including deleted ones: remove and purge them first, or move them to "+
 			"another tenant with `cairn volume set --tenant`", t.Name, counted(t.Volumes, "volume"))
 	case len(who) > 0:
@@ -52,6 +52,7 @@ func (a *apply) removeTenant(op *pb.RemoveTenant) (*pb.Result, error) {
 	if r := repositoryThat(a.kv, func(r *pb.Repository) bool { return r.Tenant == t.Name }); r != nil {
 		return nil, status.Errorf(status.Held, "repository %s belongs to tenant %s: remove it first with `cairn repo rm %[1]s`", r.Name, t.Name)
 	}
+	a.purgeLeftovers(leftovers)
 	a.kv.Delete(k)
 	a.event("tenant %s removed", t.Name)
 	return &pb.Result{}, nil

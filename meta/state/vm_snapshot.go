@@ -57,7 +57,7 @@ func vmRecords(kv KV, vm *pb.VM) []*pb.VMSnapshot {
 	return records
 }
 
-// markMissing sets VMVolume.missing in records, and gives them the VM's present name.
+// markMissing sets VMVolume.missing in records, and gives them their present owner and VM name.
 func markMissing(kv KV, vm *pb.VM, records ...*pb.VMSnapshot) {
 	volumes := map[uint64]*pb.Volume{}
 	for _, snap := range records {
@@ -68,7 +68,9 @@ func markMissing(kv KV, vm *pb.VM, records ...*pb.VMSnapshot) {
 				v = VolumeByID(kv, m.VolumeId)
 				volumes[m.VolumeId] = v
 			}
-			m.Missing = v == nil || !hasSnapshotAt(v, snap.Name, m.Layer)
+			if m.Missing = v == nil || !hasSnapshotAt(v, snap.Name, m.Layer); !m.Missing {
+				snap.Owner = OwnerOf(layer(v, m.Layer))
+			}
 		}
 	}
 }
@@ -120,13 +122,13 @@ func (a *apply) snapshotVM(op *pb.SnapshotVM) (*pb.Result, error) {
 		}
 		snap.Volumes = append(snap.Volumes, &pb.VMVolume{Name: name, VolumeId: id, Layer: cuts.Cuts[at].Layer, SizeBytes: cuts.Cuts[at].SizeBytes})
 	}
-	named, err := a.nameSnapshots(cuts)
-	if err != nil {
+	if _, err := a.nameSnapshots(cuts); err != nil {
 		return nil, err
 	}
-	snap.Owner = snapshot(named.Volumes[0], snap.Name).Owner
 	put(a.kv, key(tVMSnapshot, vm.Id, snap.Name), snap)
-	a.event("snapshot %s of VM %s taken", snap.Name, vm.Name)
+	if markMissing(a.kv, vm, snap); snap.Owner == "" {
+		a.event("snapshot %s of VM %s taken", snap.Name, vm.Name)
+	}
 	return &pb.Result{VmSnapshot: snap}, nil
 }
 
@@ -180,13 +182,15 @@ func (a *apply) deleteVMSnapshot(op *pb.DeleteVMSnapshot) (*pb.Result, error) {
 			return nil, err
 		}
 	}
-	a.event("snapshot %s of VM %s deleted", snap.Name, vm.Name)
+	if snap.Owner == "" {
+		a.event("snapshot %s of VM %s deleted", snap.Name, vm.Name)
+	}
 	return &pb.Result{VmSnapshot: snap}, nil
 }
 
 // checkNotOfVM refuses to delete one disk's part of a snapshot that a user took of its VM.
 func (a *apply) checkNotOfVM(v *pb.Volume, l *pb.Layer) error {
-	if l.Owner != "" || a.kv.Get(key(tMeta, "vm")) == nil { // no VM has ever had a snapshot
+	if OwnerOf(l) != "" || a.kv.Get(key(tMeta, "vm")) == nil { // no VM has ever had a snapshot
 		return nil
 	}
 	for _, vm := range vmsUsing(a.kv, v) {

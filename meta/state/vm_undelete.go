@@ -116,10 +116,14 @@ func (a *apply) undeleteVM(op *pb.UndeleteVM) (*pb.Result, error) {
 	return res, nil
 }
 
-// undeleteDisk returns a volume to a VM that had the name was, and returns the volume's name.
+// undeleteDisk returns a volume to a VM that had the name was, and returns the volume's name, or
+// "" for a disc that is gone.
 func (a *apply) undeleteDisk(vm *pb.VM, was string, m *pb.VMVolume) (string, error) {
 	v := VolumeByID(a.kv, m.VolumeId)
 	if v == nil || a.beingPurged(v) {
+		if vm.Roles[m.Name] == RoleCDROM { // its image was removed
+			return "", nil
+		}
 		return "", status.Errorf(status.NotFound, "volume %s of VM %s has been removed permanently: add --without %[1]s to undelete the rest", m.Name, was)
 	}
 	if _, auxiliary := v.Tags[AuxiliaryTag]; !auxiliary {

@@ -79,12 +79,17 @@ func (a *apply) deleteVolume(op *pb.DeleteVolume) (*pb.Result, error) {
 	if err := a.checkNotInUse(v); err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(a.checkNoClones(v), checkNoUsersHolds(v)); err != nil {
+	leftovers := a.leftoverClones(v)
+	if err := a.checkNoClones(v); err != nil && leftovers == nil {
 		return nil, err
 	}
 	keep, err := keepNs(op.KeepSeconds)
-	if err != nil {
+	if err := cmp.Or(checkNoUsersHolds(v), err); err != nil {
 		return nil, err
+	}
+	if leftovers != nil {
+		a.purgeLeftovers(leftovers)
+		v = VolumeByID(a.kv, v.Id) // it may have lost a snapshot with its last clone
 	}
 	a.kv.Delete(key(tName, v.Name))
 	v.DeletedUnixNs, v.PurgeUnixNs = max(a.now, 1), max(a.now+keep, 1)

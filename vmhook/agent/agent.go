@@ -114,6 +114,9 @@ type vm struct {
 	stopReason atomic.Pointer[string] // why this agent is stopping it; nil: it is not
 	served     atomic.Bool            // it has been given its disks, and no other writer has had them since it started
 
+	savingTPM sync.Mutex // guards savedTPM, and serialises the writes of the TPM's volume
+	savedTPM  []byte     // the TPM state that its volume is known to have
+
 	attaching sync.Mutex // guards detached, and serialises Attach and Detach
 	detached  bool       // it has exited, so nothing more may be attached for it
 }

@@ -112,17 +112,10 @@ func loadTPM(ctx context.Context, uri string) (state []byte, err error) {
 }
 
 // keepTPM saves each change of a machine's TPM state, and returns when the machine exits or the
-// agent is closed. It writes nothing for a machine that has not been given its disks.
+// agent is closed.
 func (a *Agent) keepTPM(e *vm) error {
-	uri := ""
-	for _, d := range e.m.Spec().Disks {
-		if d.Kind == machine.TPM {
-			uri = d.URI
-		}
-	}
-	var kept []byte
 	var failed error
-	for last := uri == ""; !last; {
+	for last := e.tpmDisk().URI == ""; !last; {
 		select {
 		case <-time.After(tpmEvery):
 		case <-e.m.Done():
@@ -130,19 +123,50 @@ func (a *Agent) keepTPM(e *vm) error {
 		case <-a.ctx.Done():
 			return failed // the next host process continues
 		}
-		if !e.served.Load() || e.m.Arriving() {
-			continue
-		}
-		state, err := e.m.TPMState()
-		if err == nil && len(state) > 0 && !bytes.Equal(state, kept) {
-			if err = onTPM(a.ctx, uri, func(dev tpmVolume) error { return writeTPM(dev, state) }); err == nil {
-				kept = state
-			}
-		}
+		err := e.saveTPM(a.ctx)
 		if err != nil && failed == nil {
 			a.cfg.Log.Warn("cannot save a VM's TPM state yet", "vm", e.name, "err", err)
 		}
 		failed = err
 	}
 	return failed
+}
+
+// tpmDisk returns the volume of a machine's TPM, or the zero Disk.
+func (e *vm) tpmDisk() machine.Disk {
+	for _, d := range e.m.Spec().Disks {
+		if d.Kind == machine.TPM {
+			return d
+		}
+	}
+	return machine.Disk{}
+}
+
+// saveTPM writes a machine's TPM state to its volume if it has changed. It writes nothing for a
+// machine that has not been given its disks.
+func (e *vm) saveTPM(ctx context.Context) error {
+	e.savingTPM.Lock()
+	defer e.savingTPM.Unlock()
+	if !e.served.Load() || e.m.Arriving() {
+		return nil
+	}
+	state, err := e.m.TPMState()
+	if err == nil && len(state) > 0 && !bytes.Equal(state, e.savedTPM) {
+		e.savedTPM = nil // a failed write may have reached the volume
+		if err = onTPM(ctx, e.tpmDisk().URI, func(dev tpmVolume) error { return writeTPM(dev, state) }); err == nil {
+			e.savedTPM = state
+		}
+	}
+	return err
+}
+
+// SaveTPM brings a volume up to date if it holds the TPM state of a running machine. Without this, a
+// snapshot could lack the changes of the last tpmEvery, or all since the volume last accepted a write.
+func (a *Agent) SaveTPM(ctx context.Context, volume string) error {
+	for _, e := range a.running() {
+		if e.volumes.has(volume) && e.tpmDisk().Name == volume {
+			return e.saveTPM(ctx)
+		}
+	}
+	return nil
 }

@@ -108,6 +108,9 @@ func (m *Machine) Freeze(ctx context.Context) error {
 	if m.joinFreeze() {
 		return nil
 	}
+	if state := m.Status().State; state == "paused" || state == "io-error" {
+		return status.Errorf(status.Unsupported, "the agent of VM %s cannot answer while the guest's vCPUs are stopped", m.spec.Name)
+	}
 	if err := m.thawed(quick); err != nil { // wait for the previous thaw
 		return err
 	}

@@ -41,6 +41,8 @@ type groupMember struct {
 	volume, host string
 	conn         *grpc.ClientConn // opened in advance, so that held writes never wait for a connection
 	cut          *pb.Cut
+	last         bool // its writes are held after those of the others
+	prepared     bool
 	frozen       string // the VM that uses the volume, if its file systems were frozen
 }
 
@@ -62,37 +64,51 @@ func (s SnapshotService) Create(ctx context.Context, name string, volumes []stri
 // CreateOwned takes a crash-consistent snapshot of one or more volumes: it cuts each volume's layer
 // and then names all cuts in one metadata command. Before state version 7 the owner is not recorded,
 // and holds are refused.
-func (s SnapshotService) CreateOwned(ctx context.Context, name string, volumes []string, owner string, holds ...string) (taken *Taken, err error) {
-	name = cmp.Or(name, time.Now().UTC().Format("s-20060102-150405"))
-	if slices.Sort(volumes); len(slices.Compact(slices.Clone(volumes))) != len(volumes) {
+func (s SnapshotService) CreateOwned(ctx context.Context, name string, volumes []string, owner string, holds ...string) (*Taken, error) {
+	return s.take(ctx, groupSnapshot{volumes: volumes, op: &pb.NameSnapshots{Name: cmp.Or(name, defaultSnapshotName()), Owner: owner, Holds: holds},
+		commit: func(op *pb.NameSnapshots, _ []string) error {
+			return s.Do(ctx, &pb.Command{Op: &pb.Command_NameSnapshots{NameSnapshots: op}})
+		}})
+}
+
+func defaultSnapshotName() string { return time.Now().UTC().Format("s-20060102-150405") }
+
+// groupSnapshot describes a snapshot of one or more volumes.
+type groupSnapshot struct {
+	volumes []string
+	tpm     string            // the one that holds a TPM's state, if any
+	op      *pb.NameSnapshots // without the cuts
+	// commit names the cuts. frozen lists the VMs whose file systems were frozen for them.
+	commit func(op *pb.NameSnapshots, frozen []string) error
+}
+
+func (s SnapshotService) take(ctx context.Context, g groupSnapshot) (taken *Taken, err error) {
+	if slices.Sort(g.volumes); len(slices.Compact(slices.Clone(g.volumes))) != len(g.volumes) {
 		return nil, status.Errorf(status.Invalid, "a volume is specified twice")
 	}
 	var group []*groupMember
 	taken = &Taken{}
-	for _, n := range volumes {
+	for _, n := range g.volumes {
 		l, err := s.Volumes().borrow(ctx, n)
 		if err != nil {
 			return nil, err
 		}
 		defer l.end()
-		group = append(group, &groupMember{volume: n, host: l.host})
-		taken.Snapshots = append(taken.Snapshots, ids.SnapshotName(n, name))
+		group = append(group, &groupMember{volume: n, host: l.host, last: n == g.tpm})
+		taken.Snapshots = append(taken.Snapshots, ids.SnapshotName(n, g.op.Name))
 	}
-	op := &pb.NameSnapshots{Name: name, Owner: owner, Holds: holds}
-	began, cut, held, err := s.cutGroup(ctx, group, state.OwnerOf(&pb.Layer{Name: name, Owner: owner}))
+	began, cut, held, err := s.cutGroup(ctx, group, state.OwnerOf(&pb.Layer{Name: g.op.Name, Owner: g.op.Owner}))
 	for _, m := range group {
-		op.Cuts = append(op.Cuts, m.cut)
-	}
-	if err == nil {
-		err = s.Do(ctx, &pb.Command{Op: &pb.Command_NameSnapshots{NameSnapshots: op}})
-	}
-	if err != nil {
-		return nil, errors.Join(err, s.abandonCuts(ctx, group))
-	}
-	for _, m := range group {
+		g.op.Cuts = append(g.op.Cuts, m.cut)
 		if m.frozen != "" && !slices.Contains(taken.Frozen, m.frozen) {
 			taken.Frozen = append(taken.Frozen, m.frozen)
 		}
+	}
+	if err == nil {
+		err = g.commit(g.op, taken.Frozen)
+	}
+	if err != nil {
+		return nil, errors.Join(err, s.abandonCuts(ctx, group))
 	}
 	ms := func(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 	taken.FlushedMs, taken.CutMs, taken.HeldMs = ms(cut.Sub(began)), ms(time.Since(cut)), ms(held)
@@ -141,9 +157,11 @@ func (s SnapshotService) cutGroup(ctx context.Context, group []*groupMember, own
 	go func() { opened <- s.Meta.Open(ctx) }() // connect now, so that naming the cuts does not wait for it
 	err = together.Do(group, func(m *groupMember) error {
 		_, err := metaclient.AskHost(ctx, addr[m.host], m.conn, pb.HostControlClient.PrepareCut, &pb.CutRequest{Volume: m.volume, Owner: &owner})
+		m.prepared = err == nil
 		return err
 	})
 	if err = errors.Join(err, <-opened); err != nil {
+		thawPrepared(ctx, addr, group)
 		return began, cut, 0, err
 	}
 	cut = time.Now()
@@ -157,7 +175,7 @@ func (s SnapshotService) cutGroup(ctx context.Context, group []*groupMember, own
 		longest = max(longest, time.Duration(us)*time.Microsecond)
 		mu.Unlock()
 	}
-	err = together.Do(group, func(m *groupMember) error {
+	err = holdInOrder(group, func(m *groupMember) error {
 		rep, err := metaclient.AskHost(ctx, addr[m.host], m.conn, pb.HostControlClient.HoldCut, &pb.CutRequest{Volume: m.volume, HoldMs: hold})
 		if err == nil {
 			m.cut = &pb.Cut{VolumeId: rep.VolumeId, Layer: rep.Layer, SizeBytes: rep.SizeBytes, Marks: rep.Marks}
@@ -181,6 +199,31 @@ func (s SnapshotService) cutGroup(ctx context.Context, group []*groupMember, own
 		}
 		return nil
 	}))
+}
+
+// holdInOrder calls hold for all members, and for the last ones after the others. A host saves a
+// TPM's state to its volume when that is held. If the disks are held by then, the snapshot shows them
+// and the TPM as a power cut at that moment would.
+func holdInOrder(group []*groupMember, hold func(*groupMember) error) error {
+	for _, last := range []bool{false, true} {
+		if err := together.Do(slices.DeleteFunc(slices.Clone(group), func(m *groupMember) bool { return m.last != last }), hold); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// thawPrepared ends the freeze of guests' file systems for a snapshot that could not be prepared on
+// all volumes. A host that it does not reach thaws them after a timeout.
+func thawPrepared(ctx context.Context, hosts map[string]*pb.Host, group []*groupMember) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), GroupHold)
+	defer cancel()
+	_ = together.Do(group, func(m *groupMember) (err error) { // the caller reports why the snapshot failed
+		if m.prepared {
+			_, err = metaclient.AskHost(ctx, hosts[m.host], m.conn, pb.HostControlClient.ReleaseCut, &pb.CutRequest{Volume: m.volume})
+		}
+		return err
+	})
 }
 
 // Clones returns the names of all clones, by parent snapshot.

@@ -42,6 +42,9 @@ func (s VMService) setDesired(ctx context.Context, name, desired, host string, q
 // capacity, the VM is queued, unless noWait is set.
 func (s VMService) Start(ctx context.Context, name, host string, noWait bool) error {
 	vm, err := s.Get(ctx, name)
+	if err == nil {
+		err = s.renewSeed(ctx, vm)
+	}
 	if err != nil {
 		return err
 	}

@@ -56,9 +56,14 @@ func nonEmpty(words []string) []string {
 	return slices.DeleteFunc(slices.Clone(words), func(w string) bool { return w == "" })
 }
 
-// Update copies the settings that flags names from to into a VM's definition. They take effect
-// immediately where possible.
-func (s VMService) Update(ctx context.Context, name string, to *pb.VM, flags []string) error {
+// Update copies the settings that flags names from to into a VM's definition, after it has changed
+// the devices. The settings take effect immediately where possible.
+func (s VMService) Update(ctx context.Context, name string, to *pb.VM, flags []string, devices VMDevices) error {
+	if devices != (VMDevices{}) {
+		if err := s.setDevices(ctx, name, devices); err != nil || !slices.ContainsFunc(flags, func(f string) bool { return vmSetters[f] != nil }) {
+			return err
+		}
+	}
 	return s.changeVM(ctx, name, func(vm *pb.VM) error {
 		if vm.Needs == nil {
 			vm.Needs = &pb.VMNeeds{}
@@ -114,8 +119,12 @@ func (s VMService) changeVM(ctx context.Context, name string, change func(vm *pb
 	return nil
 }
 
-// AddDisk adds a volume to a VM, and hot-plugs it if the VM is running.
-func (s VMService) AddDisk(ctx context.Context, name, volume string) error {
+// AddDisk adds a volume to a VM, and hot-plugs it if the VM is running. With a role, the volume
+// becomes a device of a stopped VM instead.
+func (s VMService) AddDisk(ctx context.Context, name, volume, role string) error {
+	if role != "" {
+		return s.addDevice(ctx, name, volume, role)
+	}
 	volume, err := s.diskName(ctx, volume)
 	if err != nil {
 		return err
@@ -173,5 +182,5 @@ func (s VMService) RemoveDisk(ctx context.Context, name, volume string) error {
 	}); err != nil {
 		return err
 	}
-	return s.removeOwn(ctx, name, volume)
+	return s.removeOwn(ctx, vm, volume, DefaultKeep)
 }

@@ -1,14 +1,13 @@
-// This file creates and removes the volumes that belong to a single VM.
+// This file creates the volumes that belong to a single VM.
 
 package admin
 
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
-	"strings"
 
+	"github.com/cairnstore/cairn/meta/state"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -18,9 +17,8 @@ import (
 	"github.com/cairnstore/cairn/vmhook/seed"
 )
 
-// seedTag marks a VM's auxiliary volumes: the cloud-init seed, the UEFI variables, the TPM state
-// and the CD-ROM. Its value is the VM's name, and the volume is removed with that VM.
-const seedTag = "cairn.seed"
+// seedTag marks a VM's auxiliary volumes.
+const seedTag = state.AuxiliaryTag
 
 // VMFrom describes the volumes to create for a new VM.
 type VMFrom struct {
@@ -35,8 +33,8 @@ type VMFrom struct {
 // and grown to size, a cloud-init seed with a new instance ID, a CD-ROM, and the UEFI and TPM
 // state. If a step fails, the earlier steps are rolled back.
 func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from VMFrom) (_ *pb.VM, err error) {
-	if _, err := s.Get(ctx, vm.Name); status.Of(err) != status.NotFound {
-		return nil, cmp.Or(err, status.Errorf(status.Exists, "VM %s already exists: choose another name or remove it first", vm.Name))
+	if err := s.checkNameFree(ctx, vm.Name); err != nil {
+		return nil, err
 	}
 	var made []string
 	defer func() {
@@ -59,8 +57,8 @@ func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from VMFrom
 		return nil, err
 	}
 	vm.Roles = map[string]string{}
-	own := func(to *pb.VM, suffix string, role machine.Kind, make func(name string) error) error {
-		name := withSuffix(vm.Name, suffix)
+	own := func(to *pb.VM, role machine.Kind, make func(name string) error) error {
+		name := withSuffix(vm.Name, roleSuffixes[string(role)])
 		if err := make(name); err != nil {
 			return err
 		}
@@ -71,16 +69,16 @@ func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from VMFrom
 		return s.Volumes().tag(ctx, name, seedTag, vm.Name)
 	}
 	if from.CDROM != "" {
-		err = own(vm, "-cdrom", machine.CDROM, func(name string) error {
+		err = own(vm, machine.CDROM, func(name string) error {
 			_, err := s.Images().clone(ctx, from.CDROM, name, disk.Tenant, 0)
 			return err
 		})
 	}
 	if err == nil && vm.Firmware != "" {
-		err = own(vm, "-uefi", machine.Firmware, s.stateVolumeCreator(ctx, disk, machine.MemoryOfUEFI))
+		err = own(vm, machine.Firmware, s.stateVolumeCreator(ctx, disk, machine.MemoryOfUEFI))
 	}
 	if err == nil && from.TPM {
-		err = own(vm, "-tpm", machine.TPM, s.stateVolumeCreator(ctx, disk, agent.TPMVolumeBytes))
+		err = own(vm, machine.TPM, s.stateVolumeCreator(ctx, disk, agent.TPMVolumeBytes))
 	}
 	if err != nil {
 		return nil, err
@@ -93,11 +91,11 @@ func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from VMFrom
 	}
 	// The seed contains the NICs' addresses, which are known only now.
 	first := *from.Seed
-	first.Instance, first.Cards = vm.Name+"-"+strings.ToLower(rand.Text()[:8]), seedCards(def)
+	first.Instance, first.Cards = vm.Name+"-"+randomWord(), seedCards(def)
 	if def.Roles == nil {
 		def.Roles = map[string]string{}
 	}
-	err = own(def, "-seed", machine.Seed, func(name string) error {
+	err = own(def, machine.Seed, func(name string) error {
 		return s.fillSeed(ctx, &pb.CreateVolume{Name: name, Tenant: disk.Tenant}, first)
 	})
 	whole, cancel = uninterruptible(ctx)
@@ -161,30 +159,4 @@ func (s VMService) fillSeed(ctx context.Context, op *pb.CreateVolume, first seed
 		_, err := dev.WriteAt(img, 0)
 		return err
 	})
-}
-
-// Remove removes a VM's definition and its auxiliary volumes. Its other volumes are kept.
-func (s VMService) Remove(ctx context.Context, name string) error {
-	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_DeleteVm{DeleteVm: &pb.DeleteVM{Name: name}}})
-	if err != nil {
-		return err
-	}
-	for _, disk := range res.GetVm().GetDisks() {
-		if err := s.removeOwn(ctx, name, disk); err != nil {
-			return status.Errorf(status.Of(err), "VM %s has been removed, but its auxiliary volume %s could not be: %w", name, disk, err)
-		}
-	}
-	return nil
-}
-
-// removeOwn removes disk if it is an auxiliary volume of this VM, and otherwise does nothing.
-func (s VMService) removeOwn(ctx context.Context, vm, disk string) error {
-	v, err := s.Meta.Volume(ctx, disk)
-	if status.Of(err) == status.NotFound || err == nil && v.Tags[seedTag] != vm {
-		return nil
-	}
-	if err == nil {
-		err = s.Volumes().Remove(ctx, disk, 0, false)
-	}
-	return err
 }

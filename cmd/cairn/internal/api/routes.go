@@ -8,7 +8,7 @@ import (
 
 // table lists all operations except logins, tasks and streams. Nothing else is exposed. Permission
 // to run an operation follows from the cluster calls that it makes.
-var table = slices.Concat(clusterOps, volumeOps, snapshotOps, backupOps, vmOps, hostOps)
+var table = slices.Concat(clusterOps, volumeOps, snapshotOps, backupOps, vmOps, vmSnapshotOps, hostOps)
 
 // Cluster calls that several operations require.
 var (

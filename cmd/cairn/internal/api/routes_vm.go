@@ -3,15 +3,27 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
 	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
+
+type vmRemoval struct {
+	named
+	Keep string `json:"-" query:"keep" sample:"24h" doc:"how long the VM can be undeleted, such as 12h or 7d; default 24h"`
+}
+
+type newDevice struct {
+	newDisk
+	Role string `json:"as,omitempty" doc:"role in which the volume replaces a stopped VM's own: tpm, firmware, seed or cdrom"`
+}
 
 var putVM = []rpc{commandRPC(&pb.Command_PutVm{PutVm: &pb.PutVM{}})}
 
@@ -22,11 +34,7 @@ var vmOps = []op{
 	get("/vms/{name}", "vm", "Show a VM", seeVMs, func(in named) []string { return []string{"vm", "show", in.Name, "-o", "json"} },
 		func(ctx context.Context, s *admin.Session, in named) (*admin.VM, error) {
 			vm, err := s.VMs().Get(ctx, in.Name)
-			if err != nil {
-				return nil, err
-			}
-			w := s.VMs().View(ctx, vm)
-			return &w, nil
+			return viewVM(ctx, s, vm, err)
 		}),
 	mutate(http.MethodPost, "/vms", "createVM", "Create a VM", putVM, createVMCommandLine, createVM),
 	mutate(http.MethodPost, "/vms/{name}/start", "startVM", "Start a VM", bindVM,
@@ -42,19 +50,20 @@ var vmOps = []op{
 			return none{}, s.VMs().Stop(ctx, in.Name, in.Force, 0)
 		}),
 	mutate(http.MethodDelete, "/vms/{name}", "removeVM", "Remove a VM and keep its volumes", []rpc{commandRPC(&pb.Command_DeleteVm{DeleteVm: &pb.DeleteVM{}})},
-		func(in named) []string { return []string{"vm", "rm", in.Name} },
-		func(ctx context.Context, s *admin.Session, in named) (none, error) {
-			return none{}, s.VMs().Remove(ctx, in.Name)
-		}),
+		func(in vmRemoval) []string {
+			return appendIf([]string{"vm", "rm", in.Name}, in.Keep != "", "--keep", in.Keep)
+		}, removeVM),
 	mutate(http.MethodPost, "/vms/{name}/reboot", "rebootVM", "Reboot a VM", bindVM,
 		func(in named) []string { return []string{"vm", "reboot", in.Name} },
 		func(ctx context.Context, s *admin.Session, in named) (none, error) {
 			return none{}, s.VMs().Reboot(ctx, in.Name, admin.DefaultShutdownTimeout)
 		}),
 	mutate(http.MethodPost, "/vms/{name}/disks", "addDisk", "Add a disk to a VM, with hot-plug if it is running", putVM,
-		func(in newDisk) []string { return []string{"vm", "disk", "add", in.Name, in.Volume} },
-		func(ctx context.Context, s *admin.Session, in newDisk) (none, error) {
-			return none{}, s.VMs().AddDisk(ctx, in.Name, in.Volume)
+		func(in newDevice) []string {
+			return appendIf([]string{"vm", "disk", "add", in.Name, in.Volume}, in.Role != "", "--as", in.Role)
+		},
+		func(ctx context.Context, s *admin.Session, in newDevice) (none, error) {
+			return none{}, s.VMs().AddDisk(ctx, in.Name, in.Volume, in.Role)
 		}),
 	mutate(http.MethodDelete, "/vms/{name}/disks/{volume}", "removeDisk", "Remove a disk from a VM, even while it is running, and keep the volume", putVM,
 		func(in oldDisk) []string { return []string{"vm", "disk", "rm", in.Name, in.Volume} },
@@ -79,6 +88,14 @@ func vms(ctx context.Context, s *admin.Session, _ none) ([]admin.VM, error) {
 	return out, err
 }
 
+func removeVM(ctx context.Context, s *admin.Session, in vmRemoval) (none, error) {
+	keep, err := units.ParseSpan(cmp.Or(in.Keep, "24h"))
+	if err != nil {
+		return none{}, status.Errorf(status.Invalid, "keep: %w", err)
+	}
+	return none{}, s.VMs().Remove(ctx, in.Name, keep)
+}
+
 func createVMCommandLine(in newVM) []string {
 	cmd := []string{"vm", "create", in.Name, "--volume", strings.Join(in.Disks[:min(1, len(in.Disks))], "")}
 	for _, d := range in.Disks[min(1, len(in.Disks)):] {
@@ -97,9 +114,5 @@ func createVM(ctx context.Context, s *admin.Session, in newVM) (*admin.VM, error
 		vm.Display = "vnc"
 	}
 	vm, err := s.VMs().Create(ctx, vm, admin.VMFrom{})
-	if err != nil {
-		return nil, err
-	}
-	w := s.VMs().View(ctx, vm)
-	return &w, nil
+	return viewVM(ctx, s, vm, err)
 }

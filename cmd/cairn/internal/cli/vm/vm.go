@@ -24,6 +24,7 @@ import (
 func Command(c *command.Cluster) *cobra.Command {
 	return command.Group(&cobra.Command{Use: "vm", Short: "Manage virtual machines"},
 		create(c), list(c), show(c), start(c), stop(c), reboot(c), reset(c), remove(c), set(c), disk(c), console(c), exec(c), display(c), logs(c), migrate(c), nic(c), network(c),
+		snapshot(c), rollback(c), clone(c), undelete(c),
 		simple(c, "pause", "Pause a VM, keeping its memory", admin.VMService.Pause),
 		simple(c, "resume", "Resume a paused VM", admin.VMService.Resume))
 }
@@ -95,30 +96,58 @@ func create(c *command.Cluster) *cobra.Command {
 
 func set(c *command.Cluster) *cobra.Command {
 	var v vmFlags
+	var firmware, cdrom string
+	var tpm bool
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Change a VM, immediately where possible and otherwise at its next start", Args: cobra.ExactArgs(1),
-		Example: "  cairn vm set web --cpus 4 --memory 4G\n  cairn vm set web --apart db --label rack=r1 --label zone=\n  cairn vm set web --restart never --priority 5",
+		Example: "  cairn vm set web --cpus 4 --memory 4G\n  cairn vm set web --apart db --label rack=r1 --label zone=\n  cairn vm set web --restart never --priority 5\n  cairn vm set web --firmware uefi-secure --tpm --cdrom ''",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := v.into(args[0], 1); err != nil {
 				return err
 			}
 			var flags []string
 			cmd.Flags().Visit(func(f *pflag.Flag) { flags = append(flags, f.Name) })
-			return c.With(cmd.Context(), 2*command.Wait, func(ctx context.Context, s *admin.Session) error { return s.VMs().Update(ctx, args[0], v.vm, flags) })
+			if firmware == "bios" {
+				firmware = ""
+			}
+			devices := admin.VMDevices{Firmware: ifChanged(cmd, "firmware", firmware), TPM: ifChanged(cmd, "tpm", tpm), CDROM: ifChanged(cmd, "cdrom", cdrom)}
+			return c.With(cmd.Context(), 2*command.Wait, func(ctx context.Context, s *admin.Session) error {
+				return s.VMs().Update(ctx, args[0], v.vm, flags, devices)
+			})
 		},
 	}
 	v.register(cmd)
+	f := cmd.Flags()
+	f.StringVar(&firmware, "firmware", "", "firmware of a stopped VM: bios, uefi or uefi-secure; another firmware starts with new UEFI variables")
+	f.BoolVar(&tpm, "tpm", false, "add a TPM 2.0 device to a stopped VM; --tpm=false removes it")
+	f.StringVar(&cdrom, "cdrom", "", "ISO image for the CD-ROM drive of a stopped VM; empty removes the drive")
 	return cmd
+}
+
+// ifChanged returns a pointer to value if the flag was given, even with an empty value.
+func ifChanged[T any](cmd *cobra.Command, flag string, value T) *T {
+	if !cmd.Flags().Changed(flag) {
+		return nil
+	}
+	return &value
+}
+
+func diskAdd(c *command.Cluster) *cobra.Command {
+	var role string
+	cmd := &cobra.Command{
+		Use: "add NAME VOLUME", Short: "Add a volume to a VM as a disk, even while the VM runs", Args: cobra.ExactArgs(2),
+		Example: "  cairn vm disk add web data\n  cairn vm disk add web old-tpm --as tpm",
+		RunE: c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
+			return s.VMs().AddDisk(ctx, args[0], args[1], role)
+		}),
+	}
+	cmd.Flags().StringVar(&role, "as", "", "role in which the volume replaces a stopped VM's own, and is deleted with the VM: tpm, firmware, seed or cdrom")
+	return withVM(c, cmd)
 }
 
 func disk(c *command.Cluster) *cobra.Command {
 	return command.Group(&cobra.Command{Use: "disk", Short: "Add and remove a VM's disks"},
-		withVM(c, &cobra.Command{
-			Use: "add NAME VOLUME", Short: "Add a volume to a VM as a disk, even while the VM runs", Args: cobra.ExactArgs(2), Example: "  cairn vm disk add web data",
-			RunE: c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-				return s.VMs().AddDisk(ctx, args[0], args[1])
-			}),
-		}),
+		diskAdd(c),
 		&cobra.Command{
 			Use: "rm NAME VOLUME", Short: "Remove a disk from a VM, even while the VM runs; the volume is kept", Args: cobra.ExactArgs(2), Example: "  cairn vm disk rm web data",
 			RunE: c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
@@ -183,20 +212,16 @@ func simple(c *command.Cluster, use, short string, run func(admin.VMService, con
 	}
 }
 
-func remove(c *command.Cluster) *cobra.Command {
-	return &cobra.Command{
-		Example: "  cairn vm rm web",
-		Use:     "rm NAME", Short: "Delete a VM; its volumes are kept", Args: cobra.ExactArgs(1),
-		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error { return s.VMs().Remove(ctx, args[0]) }),
-	}
-}
-
 func list(c *command.Cluster) *cobra.Command {
 	var out output.Flag
-	return out.On(&cobra.Command{
-		Example: "  cairn vm ls",
+	var deleted bool
+	cmd := out.On(&cobra.Command{
+		Example: "  cairn vm ls\n  cairn vm ls --deleted",
 		Use:     "ls", Short: "List VMs", Args: cobra.NoArgs,
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
+			if deleted {
+				return listDeleted(ctx, s, &out)
+			}
 			all, err := s.VMs().List(ctx)
 			if err != nil {
 				return err
@@ -209,6 +234,8 @@ func list(c *command.Cluster) *cobra.Command {
 			return l.End(nil)
 		}),
 	})
+	cmd.Flags().BoolVar(&deleted, "deleted", false, "list the deleted VMs that can be undeleted")
+	return cmd
 }
 
 func show(c *command.Cluster) *cobra.Command {

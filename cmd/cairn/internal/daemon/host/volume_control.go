@@ -59,7 +59,10 @@ func cutReply(c *gateway.Frozen, err error) *pb.CutReply {
 // file systems stay frozen until the last step of the snapshot.
 func (c *control) PrepareCut(ctx context.Context, r *pb.CutRequest) (*pb.CutReply, error) {
 	c.h.freeze(ctx, r.Volume)
-	err := c.h.gw.PrepareFreeze(ctx, r.Volume, r.Owner)
+	err := c.h.vms.SaveTPM(ctx, r.Volume) // now, so that HoldCut rarely has to while other volumes wait
+	if err == nil {
+		err = c.h.gw.PrepareFreeze(ctx, r.Volume, r.Owner)
+	}
 	if err != nil {
 		c.h.thaw(r.Volume)
 	}
@@ -68,7 +71,11 @@ func (c *control) PrepareCut(ctx context.Context, r *pb.CutRequest) (*pb.CutRepl
 
 // HoldCut implements pb.HostControlServer.
 func (c *control) HoldCut(ctx context.Context, r *pb.CutRequest) (*pb.CutReply, error) {
-	cut, err := c.h.gw.Freeze(ctx, r.Volume, time.Duration(r.HoldMs)*time.Millisecond)
+	var cut *gateway.Frozen
+	err := c.h.vms.SaveTPM(ctx, r.Volume)
+	if err == nil {
+		cut, err = c.h.gw.Freeze(ctx, r.Volume, time.Duration(r.HoldMs)*time.Millisecond)
+	}
 	rep := cutReply(cut, err)
 	if r.HoldMs == 0 || err != nil {
 		rep.FrozenVm = c.h.thaw(r.Volume)

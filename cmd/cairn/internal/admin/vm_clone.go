@@ -1,0 +1,231 @@
+// This file creates a VM as a clone of another.
+
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cairnstore/cairn/chunk/vault"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/vmhook/seed"
+)
+
+// CloneVM describes a new VM that starts as a copy-on-write clone of another.
+type CloneVM struct {
+	VM       string
+	Snapshot string // "": the VM as it is now
+	Name     string // of the clone
+	Hostname string // of its guest, if it has a cloud-init seed; default: derived from Name
+	Tenant   *string
+	NewTPM   bool      // an empty TPM, instead of a copy of the original's state
+	Without  []string  // volumes to leave out
+	NICs     []*pb.NIC // replace the original's NICs
+	NoNICs   bool
+}
+
+// Clone creates a stopped VM with clones of another's volumes, and with its own MACs, addresses,
+// host name and cloud-init instance ID. The VM and its volumes are created in one metadata command.
+func (s VMService) Clone(ctx context.Context, r CloneVM) (vm *pb.VM, err error) {
+	r.Hostname = cmp.Or(r.Hostname, seed.HostnameOf(r.Name))
+	if err := cmp.Or(s.checkNameFree(ctx, r.Name), seed.Seed{Hostname: r.Hostname}.Possible()); err != nil {
+		return nil, err
+	}
+	var snap *pb.VMSnapshot
+	if r.Snapshot != "" {
+		snap, err = s.SnapshotNamed(ctx, r.VM, r.Snapshot)
+	} else if snap, err = s.Snapshot(ctx, SnapshotVM{VM: r.VM, Name: "clone-" + randomWord(), Owner: state.OwnerClone}); err == nil {
+		defer s.dropUncloned(ctx, snap)
+	}
+	if err != nil {
+		return nil, err
+	}
+	op, err := s.planClone(ctx, snap, r)
+	if err != nil {
+		return nil, err
+	}
+	res, err := s.assemble(ctx, op)
+	if err != nil {
+		return nil, err
+	}
+	if err := errors.Join(s.renewSeed(ctx, res.Vm), s.flattenAuxiliary(ctx, res.Vm)); err != nil {
+		return nil, fmt.Errorf("VM %s has been created, but: %w", r.Name, err)
+	}
+	return s.Get(ctx, r.Name)
+}
+
+// checkNameFree returns an error unless a new VM can have a name.
+func (s VMService) checkNameFree(ctx context.Context, name string) error {
+	if err := state.CheckName("VM", name); err != nil {
+		return err
+	}
+	if _, err := s.Get(ctx, name); status.Of(err) != status.NotFound {
+		return cmp.Or(err, status.Errorf(status.Exists, "VM %s already exists: choose another name or remove it first", name))
+	}
+	return nil
+}
+
+// assemble commits an AssembleVM. It is not interrupted, so that the caller knows the outcome.
+func (s VMService) assemble(ctx context.Context, op *pb.AssembleVM) (*pb.Result, error) {
+	ctx, cancel := uninterruptible(ctx)
+	defer cancel()
+	return s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_AssembleVm{AssembleVm: op}})
+}
+
+// planClone returns the command that creates a clone of snap.
+func (s VMService) planClone(ctx context.Context, snap *pb.VMSnapshot, r CloneVM) (*pb.AssembleVM, error) {
+	now, err := s.Get(ctx, r.VM)
+	if err = cmp.Or(err, checkComplete(snap, r.Without)); err != nil {
+		return nil, err
+	}
+	vm := proto.CloneOf(snap.Vm)
+	vm.Name, vm.Id, vm.Needs = r.Name, 0, cmp.Or(now.Needs, &pb.VMNeeds{})
+	vm.Needs.Tenant = valueOr(r.Tenant, vm.Needs.Tenant)
+	op := &pb.AssembleVM{Put: &pb.PutVM{Vm: vm, Create: true}}
+	names := volumeNamesFor(snap.Vm, r.Name)
+	for _, m := range snap.Volumes {
+		if m.Missing || slices.Contains(r.Without, m.Name) {
+			delete(names, m.Name)
+		} else if err := s.planVolume(ctx, op, snap, m, names[m.Name], r); err != nil {
+			return nil, err
+		}
+	}
+	if err := state.RenameVolumes(vm, names); err != nil {
+		return nil, err
+	}
+	op.Updates = auxiliaryTags(vm)
+	s.giveNewIdentity(vm, r.Hostname)
+	if r.NoNICs || len(r.NICs) > 0 {
+		vm.Nics = r.NICs
+	}
+	return op, s.resolveNetworks(ctx, vm.Nics)
+}
+
+// planVolume adds to op the volume that takes the place of m.
+func (s VMService) planVolume(ctx context.Context, op *pb.AssembleVM, snap *pb.VMSnapshot, m *pb.VMVolume, name string, r CloneVM) error {
+	v, err := s.Meta.Volume(ctx, byID(m.VolumeId))
+	if err != nil {
+		return err
+	}
+	tenant, role := valueOr(r.Tenant, v.Tenant), snap.Vm.Roles[m.Name]
+	if role == state.RoleTPM && r.NewTPM {
+		key, err := s.keyFor(ctx, v, tenant)
+		op.Creates = append(op.Creates, &pb.CreateVolume{Name: name, SizeBytes: m.SizeBytes, Tenant: tenant, WrappedBy: key})
+		return err
+	}
+	source, snapshot := &pb.Cut{VolumeId: v.Id, Layer: m.Layer}, snap.Name
+	if role == state.RoleCDROM && v.Origin != nil && v.ChunkCount == 0 { // clone the image itself, so that the original can eject its disc
+		if image, err := s.Meta.Volume(ctx, byID(v.Origin.VolumeId)); err == nil && image.Tags[imageTag] != "" { // a tenant's user may not see it
+			source, snapshot = &pb.Cut{VolumeId: image.Id, Layer: v.Origin.Layer}, imageSnapshot
+		}
+	}
+	op.Sources = append(op.Sources, source)
+	op.Clones = append(op.Clones, &pb.CloneVolume{Volume: byID(source.VolumeId), Snapshot: snapshot, Name: name, Tenant: &tenant})
+	return nil
+}
+
+// keyFor returns the key for a tenant's new volume that must be as well protected as like.
+func (s VMService) keyFor(ctx context.Context, like *pb.Volume, tenant string) (string, error) {
+	if tenant == like.Tenant || like.WrappedBy == "" {
+		return like.WrappedBy, nil
+	}
+	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}})
+	for _, t := range rep.GetTenants() {
+		if t.Name == tenant && t.WrappedBy != "" {
+			return t.WrappedBy, nil
+		}
+	}
+	return vault.Default, err
+}
+
+// volumeNamesFor maps the names of a VM's volumes to those for a copy of it with another name: web
+// and web-data become copy and copy-data, and logs becomes copy-logs.
+func volumeNamesFor(vm *pb.VM, copyName string) map[string]string {
+	names, taken := map[string]string{}, map[string]bool{}
+	for i, was := range state.VolumesOf(vm) {
+		name := copyName + "-" + strings.TrimPrefix(was, vm.GetNeeds().GetTenant()+".")
+		if rest, ok := strings.CutPrefix(was, vm.Name); ok && (rest == "" || strings.ContainsAny(rest[:1], "-._")) {
+			name = copyName + rest
+		}
+		for n := i; taken[name] || state.CheckName("volume", name) != nil && n == i; n++ {
+			name = withSuffix(copyName, fmt.Sprintf("-disk%d", n))
+		}
+		names[was], taken[name] = name, true
+	}
+	return names
+}
+
+// auxiliaryTags returns the updates that make the volumes with a role a VM's own.
+func auxiliaryTags(vm *pb.VM) (updates []*pb.UpdateVolume) {
+	for _, name := range vm.Disks {
+		if vm.Roles[name] != "" {
+			updates = append(updates, &pb.UpdateVolume{Volume: name, SetTags: map[string]string{state.AuxiliaryTag: vm.Name}})
+		}
+	}
+	return updates
+}
+
+// giveNewIdentity changes the definition of a copy of a VM, so that both can run at the same time.
+func (s VMService) giveNewIdentity(vm *pb.VM, hostname string) {
+	for _, n := range vm.Nics {
+		if n.Network == "" && len(n.Addrs) > 0 && n.Addrs[0] != state.NoAddress {
+			s.Say("%s gets no IP address, because the original's (%s) is not from a network: specify one with --nic", n.Name, strings.Join(n.Addrs, ", "))
+		}
+		if len(n.Forwards) > 0 {
+			s.Say("%s does not get the original's forwarded ports: specify others with --nic", n.Name)
+		}
+		n.Forwards = nil
+	}
+	if state.ForgetAddresses(vm); vm.StaleSeed != nil {
+		vm.StaleSeed.Hostname = hostname
+	} else if vm.Kernel == "" {
+		s.Say("VM %s has no cloud-init seed, so its guest keeps the original's host name and any static address: change them in the guest", vm.Name)
+	}
+}
+
+// flattenAuxiliary copies a clone's seed, UEFI variables and TPM state, which are small. Otherwise
+// the original's could not be deleted with the original.
+func (s VMService) flattenAuxiliary(ctx context.Context, vm *pb.VM) error {
+	for _, name := range vm.Disks {
+		if role := vm.Roles[name]; role == "" || role == state.RoleCDROM {
+			continue
+		}
+		v, err := s.Meta.Volume(ctx, name)
+		if err == nil && v.Origin != nil {
+			err = s.Volumes().flatten(ctx, name)
+		}
+		if err != nil {
+			return fmt.Errorf("volume %s still depends on the original's; run `cairn volume flatten %[1]s`: %w", name, err)
+		}
+	}
+	return nil
+}
+
+// dropUncloned deletes the parts of a snapshot that was taken only to be cloned, but have no clone.
+// The others go with their clones.
+func (s VMService) dropUncloned(ctx context.Context, snap *pb.VMSnapshot) {
+	ctx, cancel := uninterruptible(ctx)
+	defer cancel()
+	left, err := s.SnapshotNamed(ctx, snap.Vm.Name, snap.Name)
+	if status.Of(err) == status.NotFound {
+		return
+	}
+	clones, cerr := s.Snapshots().Clones(ctx)
+	err = errors.Join(err, cerr)
+	for _, m := range left.GetVolumes() {
+		if !m.Missing && cerr == nil && len(clones[SnapshotKey{m.VolumeId, m.Layer}]) == 0 {
+			err = errors.Join(err, s.Snapshots().MarkDeleted(ctx, byID(m.VolumeId), snap.Name))
+		}
+	}
+	if err != nil {
+		s.Say("warning: snapshots named %s may be left on the volumes of VM %s: %v", snap.Name, snap.Vm.Name, err)
+	}
+}

@@ -1,0 +1,94 @@
+// This file removes VMs and undeletes them.
+
+package admin
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// Remove removes a VM's definition and its auxiliary volumes, which can be undeleted for keep. Its
+// other volumes stay.
+func (s VMService) Remove(ctx context.Context, name string, keep time.Duration) error {
+	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_DeleteVm{DeleteVm: &pb.DeleteVM{Name: name, KeepSeconds: units.Seconds(keep)}}})
+	if err != nil {
+		return err
+	}
+	if d := res.DeletedVm; d != nil {
+		s.Say("VM %s has been removed; you can restore it with `cairn vm undelete id:%d` until %s", name, d.Vm.Id, units.Time(d.PurgeUnixNs))
+	} else if keep > 0 {
+		s.Say("VM %s has been removed; a VM can be undeleted only after every metadata node has been upgraded", name)
+	}
+	for _, disk := range res.GetVm().GetDisks() {
+		if slices.ContainsFunc(res.Volumes, func(v *pb.Volume) bool { return v.Name == disk }) {
+			continue
+		}
+		if err := s.removeOwn(ctx, res.Vm, disk, keep); err != nil {
+			return status.Errorf(status.Of(err), "VM %s has been removed, but its auxiliary volume %s could not be: %w", name, disk, err)
+		}
+	}
+	return nil
+}
+
+// removeOwn removes disk if it is an auxiliary volume of this VM, and otherwise does nothing. A disc
+// is not kept: it has no data of its own, and would keep its image from being removed.
+func (s VMService) removeOwn(ctx context.Context, vm *pb.VM, disk string, keep time.Duration) error {
+	v, err := s.Meta.Volume(ctx, disk)
+	if status.Of(err) == status.NotFound || err == nil && v.Tags[state.AuxiliaryTag] != vm.Name {
+		return nil
+	}
+	if vm.Roles[disk] == state.RoleCDROM && vm.Id == 0 { // a VM with an id may have snapshots with the disc
+		keep = 0
+	}
+	if err == nil {
+		err = s.Volumes().Remove(ctx, disk, keep, false)
+	}
+	return err
+}
+
+// UndeleteVM describes the return of a deleted VM.
+type UndeleteVM struct {
+	VM           string   // its name, or id:N
+	Name         string   // "" for its old name
+	Without      []string // volumes to leave out
+	NewAddresses bool     // its NICs get new MAC and IP addresses
+}
+
+// Undelete restores a deleted VM as a stopped VM, with its snapshots and its deleted volumes.
+func (s VMService) Undelete(ctx context.Context, r UndeleteVM) (*pb.VM, error) {
+	op := &pb.UndeleteVM{Vm: r.VM, Name: r.Name, Without: r.Without, NewAddresses: r.NewAddresses}
+	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_UndeleteVm{UndeleteVm: op}})
+	if err != nil {
+		return nil, err
+	}
+	return res.Vm, s.renewSeed(ctx, res.Vm)
+}
+
+// DeletedVM is the JSON form of a VM that can be undeleted.
+type DeletedVM struct {
+	ID      uint64   `json:"id"`
+	Name    string   `json:"name"`
+	Tenant  string   `json:"tenant,omitempty"`
+	CPUs    uint32   `json:"cpus"`
+	Memory  uint64   `json:"memoryBytes"`
+	Disks   []string `json:"disks"`
+	Deleted string   `json:"deleted"`
+	Until   string   `json:"until"` // when it is removed permanently
+}
+
+// Deleted returns the VMs that can be undeleted.
+func (s VMService) Deleted(ctx context.Context) ([]DeletedVM, error) {
+	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_DeletedVms{DeletedVms: true}})
+	views := []DeletedVM{}
+	for _, d := range rep.GetDeletedVms() {
+		views = append(views, DeletedVM{ID: d.Vm.Id, Name: d.Vm.Name, Tenant: d.Vm.GetNeeds().GetTenant(), CPUs: d.Vm.Cpus, Memory: d.Vm.MemoryBytes,
+			Disks: state.VolumesOf(d.Vm), Deleted: units.Time(d.DeletedUnixNs), Until: units.Time(d.PurgeUnixNs)})
+	}
+	return views, needsUpgrade(err)
+}

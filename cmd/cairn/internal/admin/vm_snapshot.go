@@ -1,0 +1,264 @@
+// This file creates, lists and removes the snapshots of VMs, and rolls a VM back to one.
+
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// SnapshotVM describes a snapshot of a VM to take.
+type SnapshotVM struct {
+	VM    string
+	Name  string // default: the current time
+	Owner string // as in pb.Layer; "" for a user's
+}
+
+// WantVMSnapshot parses VM@SNAPSHOT.
+func WantVMSnapshot(s string) (vm, snapshot string, err error) {
+	if vm, snapshot = ids.ParseName(s); vm == "" || snapshot == "" {
+		return "", "", status.Errorf(status.Invalid, "%q is not a valid name of a VM's snapshot: use VM@SNAPSHOT", s)
+	}
+	return vm, snapshot, nil
+}
+
+// Snapshot takes a snapshot of a VM's definition and of all its volumes at one instant. If the VM is
+// changed meanwhile, the volumes are cut again.
+func (s VMService) Snapshot(ctx context.Context, r SnapshotVM) (*pb.VMSnapshot, error) {
+	r.Name = cmp.Or(r.Name, defaultSnapshotName())
+	if err := state.CheckName("snapshot", r.Name); err != nil {
+		return nil, err
+	}
+	for try := 1; ; try++ {
+		snap, err := s.snapshotOnce(ctx, r)
+		if !errors.Is(err, status.Conflict) || try == maxConflictRetries || linux.Sleep(ctx, time.Duration(try)*retryDelay) != nil {
+			return snap, err
+		}
+	}
+}
+
+func (s VMService) snapshotOnce(ctx context.Context, r SnapshotVM) (*pb.VMSnapshot, error) {
+	switch _, err := s.SnapshotNamed(ctx, r.VM, r.Name); { // refuse before the guest is frozen
+	case err == nil:
+		return nil, status.Errorf(status.Exists, "VM %s: snapshot %s already exists: choose another name", r.VM, r.Name)
+	case status.Of(err) != status.NotFound:
+		return nil, err
+	}
+	vm, err := s.Get(ctx, r.VM)
+	if err != nil {
+		return nil, err
+	}
+	var res *pb.Result
+	_, err = s.Snapshots().take(ctx, groupSnapshot{
+		volumes: state.VolumesOf(vm), tpm: state.VolumeWithRole(vm, state.RoleTPM), op: &pb.NameSnapshots{Name: r.Name, Owner: r.Owner},
+		commit: func(op *pb.NameSnapshots, frozen []string) (err error) {
+			whole := &pb.SnapshotVM{Vm: vm.Name, Revision: vm.Revision, Snapshots: op, Frozen: slices.Contains(frozen, vm.Name)}
+			res, err = s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_SnapshotVm{SnapshotVm: whole}})
+			return err
+		}})
+	if err != nil {
+		return nil, err
+	}
+	return res.VmSnapshot, nil
+}
+
+// SnapshotsOf returns the snapshots of a VM, oldest first.
+func (s VMService) SnapshotsOf(ctx context.Context, vm string) ([]*pb.VMSnapshot, error) {
+	return s.querySnapshots(ctx, vm, "")
+}
+
+// SnapshotNamed returns one snapshot of a VM.
+func (s VMService) SnapshotNamed(ctx context.Context, vm, name string) (*pb.VMSnapshot, error) {
+	list, err := s.querySnapshots(ctx, vm, name)
+	if err != nil {
+		return nil, err
+	}
+	if name == "" || len(list) == 0 {
+		return nil, state.NoVMSnapshot(vm, name)
+	}
+	return list[0], nil
+}
+
+func (s VMService) querySnapshots(ctx context.Context, vm, name string) ([]*pb.VMSnapshot, error) {
+	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_VmSnapshots{VmSnapshots: &pb.VMSnapshotQuery{Vm: vm, Name: name}}})
+	return rep.GetVmSnapshots(), needsUpgrade(err)
+}
+
+// needsUpgrade explains the refusal of a query by a metadata node of an earlier release.
+func needsUpgrade(err error) error {
+	if status.Of(err) == status.Unsupported {
+		return status.Errorf(status.Unsupported, "this cluster has no snapshots or deleted VMs yet: upgrade every metadata node first (`cairn meta ls` shows their versions)")
+	}
+	return err
+}
+
+// VMSnapshot is the JSON form of a snapshot of a VM.
+type VMSnapshot struct {
+	VM      string   `json:"vm"`
+	Name    string   `json:"name"`
+	Created string   `json:"created"`
+	Frozen  bool     `json:"frozen"` // the guest agent had frozen the file systems
+	Owner   string   `json:"owner,omitempty"`
+	CPUs    uint32   `json:"cpus"`
+	Memory  uint64   `json:"memoryBytes"`
+	Disks   []string `json:"disks"`             // by their names at that time
+	Missing []string `json:"missing,omitempty"` // disks that were deleted since, or whose snapshot was
+}
+
+// ViewVMSnapshot converts a snapshot of a VM to its JSON form.
+func ViewVMSnapshot(snap *pb.VMSnapshot) VMSnapshot {
+	w := VMSnapshot{VM: snap.Vm.Name, Name: snap.Name, Created: units.Time(snap.CreatedUnixNs), Frozen: snap.Frozen, Owner: snap.Owner,
+		CPUs: snap.Vm.Cpus, Memory: snap.Vm.MemoryBytes, Disks: state.VolumesOf(snap.Vm)}
+	for _, m := range snap.Volumes {
+		if m.Missing {
+			w.Missing = append(w.Missing, m.Name)
+		}
+	}
+	return w
+}
+
+// ListSnapshots returns the snapshots of a VM, or of all VMs if vm is "". It omits those that exist
+// only as the parents of a clone's disks.
+func (s VMService) ListSnapshots(ctx context.Context, vm string) ([]VMSnapshot, error) {
+	vms := []*pb.VM{{Name: vm}}
+	if vm == "" {
+		all, err := s.List(ctx)
+		if err != nil {
+			return nil, err
+		}
+		vms = slices.DeleteFunc(all, func(vm *pb.VM) bool { return vm.Id == 0 }) // it never had a snapshot
+	}
+	views := []VMSnapshot{}
+	for _, each := range vms {
+		list, err := s.SnapshotsOf(ctx, each.Name)
+		if err != nil && (vm != "" || status.Of(err) != status.NotFound) {
+			return nil, err
+		}
+		for _, snap := range list {
+			if snap.Owner != state.OwnerClone {
+				views = append(views, ViewVMSnapshot(snap))
+			}
+		}
+	}
+	return views, nil
+}
+
+// RemoveSnapshot deletes a snapshot of a VM with those of its volumes, and starts to reclaim their
+// space. It refuses if a client is reading one of them.
+func (s VMService) RemoveSnapshot(ctx context.Context, vm, name string) error {
+	snap, err := s.SnapshotNamed(ctx, vm, name)
+	if err != nil {
+		return err
+	}
+	var volumes []string
+	for _, m := range snap.Volumes {
+		v, err := s.Meta.Volume(ctx, byID(m.VolumeId))
+		if m.Missing || status.Of(err) == status.NotFound || v.GetDeletedUnixNs() > 0 {
+			continue
+		}
+		if err == nil {
+			err = s.Meta.Unused(ctx, ids.SnapshotName(v.Name, name), "")
+		}
+		if err != nil {
+			return err
+		}
+		volumes = append(volumes, v.Name)
+	}
+	if err := s.markSnapshotDeleted(ctx, vm, name); err != nil {
+		return err
+	}
+	for _, volume := range volumes {
+		if err := s.Snapshots().Reclaim(ctx, volume, false); err != nil {
+			return fmt.Errorf("the snapshot is deleted, but its space has not been reclaimed: %w", err)
+		}
+	}
+	return nil
+}
+
+func (s VMService) markSnapshotDeleted(ctx context.Context, vm, name string) error {
+	return s.Do(ctx, &pb.Command{Op: &pb.Command_DeleteVmSnapshot{DeleteVmSnapshot: &pb.DeleteVMSnapshot{Vm: vm, Name: name}}})
+}
+
+// RollbackVM describes a rollback of a VM.
+type RollbackVM struct {
+	VM, Snapshot string
+	Without      []string // volumes of the snapshot that stay as they are
+	NewAddresses bool     // the NICs get new MAC and IP addresses
+	Restart      bool     // shut the VM down if it is not stopped, and start it afterwards
+}
+
+// Rollback reverts a VM's definition and volumes to a snapshot, all of them or none.
+func (s VMService) Rollback(ctx context.Context, r RollbackVM) (err error) {
+	snap, err := s.SnapshotNamed(ctx, r.VM, r.Snapshot)
+	if err == nil {
+		err = checkComplete(snap, r.Without)
+	}
+	if err != nil {
+		return err
+	}
+	old, err := s.Get(ctx, r.VM)
+	if err != nil {
+		return err
+	}
+	if old.Desired != "stopped" {
+		if !r.Restart {
+			return status.Errorf(status.Held, "VM %s is %s: stop it first with `cairn vm stop %[1]s`, or add --restart", r.VM, old.Desired)
+		}
+		if err := s.Stop(ctx, r.VM, old.Desired == "paused", DefaultShutdownTimeout); err != nil { // a paused guest cannot shut down
+			return err
+		}
+		defer func() { err = errors.Join(err, s.Start(ctx, r.VM, "", false)) }()
+	}
+	op := &pb.RollbackVM{Vm: r.VM, Snapshot: r.Snapshot, Without: r.Without, NewAddresses: r.NewAddresses}
+	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_RollbackVm{RollbackVm: op}})
+	if err != nil {
+		return err
+	}
+	s.reportRollback(old, res)
+	return s.renewSeed(ctx, res.Vm)
+}
+
+// checkComplete returns an error if a snapshot lacks a volume that is needed: one that is neither in
+// without nor a disc.
+func checkComplete(snap *pb.VMSnapshot, without []string) error {
+	for _, m := range snap.Volumes {
+		if m.Missing && !slices.Contains(without, m.Name) && snap.Vm.Roles[m.Name] != state.RoleCDROM {
+			return state.IncompleteSnapshot(snap, m)
+		}
+	}
+	return state.CheckWithout(snap.Volumes, without)
+}
+
+// reportRollback tells the user which volumes have left the VM or returned to it.
+func (s VMService) reportRollback(old *pb.VM, res *pb.Result) {
+	had, has := state.VolumesOf(old), state.VolumesOf(res.Vm)
+	for _, v := range res.Volumes {
+		had = slices.DeleteFunc(had, func(name string) bool { return name == v.Name })
+	}
+	s.reportRetired(res.Volumes)
+	if left := slices.DeleteFunc(slices.Clone(had), func(name string) bool { return slices.Contains(has, name) }); len(left) > 0 {
+		s.Say("no longer disks of VM %s, and kept unchanged: %s", old.Name, strings.Join(left, ", "))
+	}
+	if back := slices.DeleteFunc(has, func(name string) bool { return slices.Contains(had, name) }); len(back) > 0 {
+		s.Say("disks of VM %s again: %s", old.Name, strings.Join(back, ", "))
+	}
+}
+
+// reportRetired tells the user about auxiliary volumes that were deleted.
+func (s VMService) reportRetired(volumes []*pb.Volume) {
+	for _, v := range volumes {
+		s.Say("volume %s has been removed; you can restore it with `cairn volume undelete id:%d` until %s", v.Name, v.Id, units.Time(v.PurgeUnixNs))
+	}
+}

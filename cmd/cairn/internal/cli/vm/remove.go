@@ -1,0 +1,71 @@
+// This file implements `cairn vm rm`, `undelete` and `ls --deleted`.
+
+package vm
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+)
+
+func remove(c *command.Cluster) *cobra.Command {
+	var keep time.Duration
+	var now bool
+	cmd := &cobra.Command{
+		Use: "rm NAME", Short: "Delete a VM and keep its disks; it can be undeleted for a day", Args: cobra.ExactArgs(1),
+		Long: `Delete a stopped VM, with its UEFI variables, TPM state, cloud-init seed and disc. Its disks are kept.
+The VM's name and addresses are free at once. "cairn vm undelete" brings it back, with its snapshots.`,
+		Example: "  cairn vm rm web\n  cairn vm undelete web\n  cairn vm rm scratch --now",
+		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
+			if now {
+				keep = 0
+			}
+			return s.VMs().Remove(ctx, args[0], keep)
+		}),
+	}
+	units.SpanVar(cmd.Flags(), &keep, "keep", command.Keep, "period during which the VM can be undeleted, such as 12h or 7d")
+	cmd.Flags().BoolVar(&now, "now", false, "delete immediately and permanently")
+	return cmd
+}
+
+func undelete(c *command.Cluster) *cobra.Command {
+	var r admin.UndeleteVM
+	var out output.Flag
+	cmd := out.On(&cobra.Command{
+		Use: "undelete NAME|id:N", Short: "Undelete a VM", Args: cobra.ExactArgs(1),
+		Long:    "Bring a deleted VM back as a stopped VM, with its snapshots and addresses. Its deleted volumes are undeleted too.",
+		Example: "  cairn vm ls --deleted\n  cairn vm undelete web\n  cairn vm undelete id:7 --name web-old --new-addresses",
+		RunE: c.Run(wholeWait, func(ctx context.Context, s *admin.Session, args []string) error {
+			r.VM = args[0]
+			vm, err := s.VMs().Undelete(ctx, r)
+			if err != nil {
+				return err
+			}
+			return showResult(ctx, s, &out, vm.Name)
+		}),
+	})
+	f := cmd.Flags()
+	f.StringVar(&r.Name, "name", "", "new name of the VM (default: its old name)")
+	f.StringSliceVar(&r.Without, "without", nil, "volumes to leave out")
+	f.BoolVar(&r.NewAddresses, "new-addresses", false, newAddressesUsage)
+	return cmd
+}
+
+func listDeleted(ctx context.Context, s *admin.Session, out *output.Flag) error {
+	all, err := s.VMs().Deleted(ctx)
+	if err != nil {
+		return err
+	}
+	l := out.List("VM", "ID", "DELETED", "UNTIL", "DISKS")
+	for _, w := range all {
+		l.Add(w, w.Name, fmt.Sprintf("id:%d", w.ID), w.Deleted, w.Until, fmt.Sprint(w.Disks))
+	}
+	return l.End(nil)
+}
