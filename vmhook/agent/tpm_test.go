@@ -105,6 +105,34 @@ func TestTPMStatePersistsInVolume(t *testing.T) {
 	}
 }
 
+// A snapshot does not wait for the periodic save: when SaveTPM returns, the volume has the state.
+func TestSaveTPMWritesAtOnce(t *testing.T) {
+	testenv.Programs(t, "swtpm")
+	ctx := testContext(t)
+	x := newExports(t, "a", "t")
+	vm := vmOf("vm", "a", "t")
+	vm.Roles, vm.Desired = map[string]string{"t": "tpm"}, "paused" // so that only the test changes the state
+	f := newFixture(t, x)
+	if err := f.Start(ctx, vm); err != nil {
+		t.Fatal(err)
+	}
+	for _, state := range []string{"one", "two", "three"} {
+		if err := errors.Join(os.WriteFile(filepath.Join(x.dir, "vm", "vm", "tpm", "tpm2-00.permall"), []byte(state), 0o600), f.SaveTPM(ctx, "t")); err != nil {
+			t.Fatal(err)
+		}
+		data, err := os.ReadFile(filepath.Join(x.dir, "disks", "t"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if is, _, err := readTPM(bytes.NewReader(data)); err != nil || string(is) != state {
+			t.Errorf("the volume has %.20q, not %q: %v", is, state, err)
+		}
+	}
+	if err := f.SaveTPM(ctx, "a"); err != nil {
+		t.Errorf("a disk: %v", err)
+	}
+}
+
 // A QEMU that exits before connecting to its TPM leaves no swtpm process behind.
 func TestTPMIsStoppedAfterFailedStart(t *testing.T) {
 	testenv.Programs(t, "swtpm")
