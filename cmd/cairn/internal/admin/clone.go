@@ -61,8 +61,10 @@ func runFlatten(ctx context.Context, run *TaskRun) (any, error) {
 		return nil, err
 	}
 	return nil, run.failEarly(run.Volumes().WhileAttached(ctx, v.Name, func(host string) error {
-		if err := run.Commit(ctx, "copy", nil); err != nil {
-			return err
+		if run.Step() != stepCopy {
+			if err := run.Commit(ctx, stepCopy, nil); err != nil {
+				return err
+			}
 		}
 		return run.whileCopying(ctx, "flattening", v, host, func() error {
 			return metaclient.TellHost(ctx, run.Meta, host, pb.HostControlClient.FlattenVolume, &pb.VolumeRef{Volume: v.Name})

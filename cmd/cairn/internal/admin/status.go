@@ -108,7 +108,12 @@ func (s ClusterService) statusFrom(ctx context.Context, heard *hostReports) (*he
 	if !slices.ContainsFunc(w.Meta, func(m health.MetaNode) bool { return m.Leader }) {
 		w.Meta = s.MetaNodes().List(ctx) // the first list predates the leader that has since replied
 	}
-	w.Work = health.WorkOf(w.Meta)
+	tasks, err := s.Tasks().query(ctx, &pb.TaskQuery{})
+	if err != nil {
+		return nil, err
+	}
+	w.Tasks, w.TasksPaused = tasks.GetTasks(), tasks.GetTasksPaused()
+	w.Work = append(health.WorkOf(w.Meta), health.WorkOfTasks(w.Tasks, time.Now())...)
 	w.Volumes = slices.Grow(w.Volumes, len(rep.Volumes))
 	for i, v := range rep.Volumes {
 		rep.Volumes[i] = nil // there may be a million volumes: do not keep them in memory twice

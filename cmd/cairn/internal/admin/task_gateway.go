@@ -23,14 +23,22 @@ func (r *TaskRun) whileCopying(ctx context.Context, doing string, v *pb.Volume, 
 	}
 	bar, shown := r.Progress(doing+" "+v.Name, int64(v.SizeBytes)), uint64(0)
 	defer bar.Finish(errNoSummary)
-	ctx, stop := context.WithCancel(ctx)
+	// Nothing resumes from the cursor. A new one only tells that a crash was not in vain.
+	var furthest uint64
+	if err := r.Cursor(&furthest); err != nil {
+		return err
+	}
+	polls, stop := context.WithCancel(ctx)
 	var polling sync.WaitGroup
 	polling.Go(func() {
-		for linux.Sleep(ctx, gatewayPoll) == nil {
-			rep, _ := metaclient.OnHost(ctx, r.Meta, host, pb.HostControlClient.VolumeStats, &pb.VolumeRef{Volume: v.Name}) // wait reports what is wrong
+		for committed := time.Now(); linux.Sleep(polls, gatewayPoll) == nil; {
+			rep, _ := metaclient.OnHost(polls, r.Meta, host, pb.HostControlClient.VolumeStats, &pb.VolumeRef{Volume: v.Name}) // wait reports what is wrong
 			if at := min(rep.GetCopyOffset(), v.SizeBytes); at > shown {
 				bar.Add(int64(at - shown))
 				shown = at
+			}
+			if shown > furthest && time.Since(committed) >= CommitInterval && r.Commit(ctx, r.Step(), shown) == nil {
+				furthest, committed = shown, time.Now()
 			}
 		}
 	})

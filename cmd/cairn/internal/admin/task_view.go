@@ -5,6 +5,7 @@ package admin
 import (
 	"cmp"
 	"encoding/json"
+	"slices"
 	"strings"
 	"time"
 
@@ -47,6 +48,17 @@ func ViewTask(t *pb.Task) TaskView {
 		v.Result = t.Result
 	}
 	return v
+}
+
+// RecentTasks returns those of tasks that have not ended, and the n that ended last, in their order.
+func RecentTasks(tasks []*pb.Task, n int) []*pb.Task {
+	ended := slices.DeleteFunc(slices.Clone(tasks), func(t *pb.Task) bool { return !TaskEnded(t) })
+	slices.SortStableFunc(ended, func(a, b *pb.Task) int { return cmp.Compare(a.EndedUnixNs, b.EndedUnixNs) })
+	old := map[uint64]bool{}
+	for _, t := range ended[:max(0, len(ended)-n)] {
+		old[t.Id] = true
+	}
+	return slices.DeleteFunc(slices.Clone(tasks), func(t *pb.Task) bool { return old[t.Id] })
 }
 
 // taskState returns the word for a task's state.

@@ -279,13 +279,13 @@ func (w *taskWatch) endBar() {
 
 // Get returns one task.
 func (s TaskService) Get(ctx context.Context, id uint64) (*pb.Task, error) {
-	if id != 0 {
-		tasks, err := s.query(ctx, &pb.TaskQuery{Id: id})
+	if id != 0 { // which would select all
+		rep, err := s.query(ctx, &pb.TaskQuery{Id: id})
 		if err != nil {
 			return nil, err
 		}
-		if len(tasks) == 1 {
-			return tasks[0], nil
+		if len(rep.GetTasks()) == 1 {
+			return rep.Tasks[0], nil
 		}
 	}
 	return nil, state.NoTask(id)
@@ -293,25 +293,24 @@ func (s TaskService) Get(ctx context.Context, id uint64) (*pb.Task, error) {
 
 // List returns the tasks that the caller may see, oldest first.
 func (s TaskService) List(ctx context.Context) ([]*pb.Task, error) {
-	return s.query(ctx, &pb.TaskQuery{})
+	rep, err := s.query(ctx, &pb.TaskQuery{})
+	return rep.GetTasks(), err
 }
 
-func (s TaskService) query(ctx context.Context, q *pb.TaskQuery) ([]*pb.Task, error) {
+// query returns a nil reply if the cluster is too old to have tasks.
+func (s TaskService) query(ctx context.Context, q *pb.TaskQuery) (*pb.QueryReply, error) {
 	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tasks{Tasks: q}})
-	if status.Of(err) == status.Unsupported { // nodes of an older version have none
+	if status.Of(err) == status.Unsupported {
 		return nil, nil
 	}
-	slices.SortFunc(rep.GetTasks(), func(a, b *pb.Task) int { return cmp.Compare(a.Id, b.Id) })
-	return rep.GetTasks(), err
+	return rep, err
 }
 
 // Unfinished returns the oldest task that has not ended and that match accepts, or nil.
 func (s TaskService) Unfinished(ctx context.Context, match func(*pb.Task) bool) (*pb.Task, error) {
-	tasks, err := s.query(ctx, &pb.TaskQuery{Active: true})
-	for _, t := range tasks {
-		if !TaskEnded(t) && match(t) {
-			return t, nil
-		}
+	rep, err := s.query(ctx, &pb.TaskQuery{Active: true})
+	if i := slices.IndexFunc(rep.GetTasks(), match); i >= 0 {
+		return rep.Tasks[i], nil
 	}
 	return nil, err
 }
@@ -321,7 +320,16 @@ func (s TaskService) Cancel(ctx context.Context, id uint64) error {
 	return s.Do(ctx, &pb.Command{Op: &pb.Command_CancelTask{CancelTask: &pb.CancelTask{Id: id}}})
 }
 
+// Resumed is the result of Resume.
+type Resumed struct {
+	WasPaused bool `json:"wasPaused"`
+}
+
 // Resume lets the tasks and policies run again that a restore of the metadata has paused.
-func (s TaskService) Resume(ctx context.Context) error {
-	return s.Do(ctx, &pb.Command{Op: &pb.Command_ResumeTasks{ResumeTasks: &pb.ResumeTasks{}}})
+func (s TaskService) Resume(ctx context.Context) (Resumed, error) {
+	rep, err := s.query(ctx, &pb.TaskQuery{Active: true})
+	if err != nil {
+		return Resumed{}, err
+	}
+	return Resumed{rep.GetTasksPaused()}, s.Do(ctx, &pb.Command{Op: &pb.Command_ResumeTasks{ResumeTasks: &pb.ResumeTasks{}}})
 }

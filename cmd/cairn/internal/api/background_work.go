@@ -18,9 +18,9 @@ const (
 	maxWork         = 20 // entries; running work comes first
 )
 
-// Work returns the rebuilds that this node observes, and its tasks that copy data.
+// Work returns the rebuilds that this node observes, and its own tasks that copy data.
 func (s *Server) Work() []*pb.Work {
-	return workOf(s.rates.Rebuilds(), s.tasks.list(func(t *Task) bool { return t.Progress != nil }), time.Now())
+	return workOf(s.rates.Rebuilds(), s.tasks.list(func(t *Task) bool { return t.Progress != nil && t.ID > firstRequestID }), time.Now())
 }
 
 func workOf(rebuilds []history.Rebuild, tasks []Task, now time.Time) []*pb.Work {

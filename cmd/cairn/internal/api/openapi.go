@@ -43,7 +43,12 @@ var Document = sync.OnceValue(func() object {
 	me := answer("me", "Show the caller's identity and permissions", Me{})
 	me["parameters"] = []any{object{"name": "maybe", "in": "query", "description": "return an empty role instead of 401 if the caller is not logged in", "schema": object{"type": "boolean"}}}
 	add("GET", "/me", me)
-	add("GET", "/tasks", answer("tasks", "List this node's tasks, newest first", []Task{}))
+	list := answer("tasks", "List the cluster's tasks and this node's requests, newest first", []Task{})
+	list["x-command"] = "cairn task ls -o json"
+	add("GET", "/tasks", list)
+	task := answer("task", "Show a task", Task{})
+	task["x-command"], task["parameters"] = "cairn task show 1 -o json", []any{object{"name": "id", "in": "path", "required": true, "schema": object{"type": "integer"}}}
+	add("GET", "/tasks/{id}", task)
 	past := answer("history", "Show the I/O history of a volume or of the cluster; gaps are periods without samples", []history.Rate{})
 	past["parameters"] = []any{object{"name": "volume", "in": "query", "schema": object{"type": "string"}}, object{"name": "seconds", "in": "query", "description": "time range in seconds; default 3600", "schema": object{"type": "integer"}}}
 	add("GET", "/history", past)

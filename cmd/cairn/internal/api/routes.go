@@ -6,9 +6,9 @@ import (
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
-// table lists all operations except logins, tasks and streams. Nothing else is exposed. Permission
+// table lists all operations except logins, streams and reading tasks. Nothing else is exposed. Permission
 // to run an operation follows from the cluster calls that it makes.
-var table = slices.Concat(clusterOps, volumeOps, snapshotOps, backupOps, vmOps, vmSnapshotOps, hostOps)
+var table = slices.Concat(clusterOps, volumeOps, snapshotOps, backupOps, vmOps, vmSnapshotOps, hostOps, taskOps)
 
 // Cluster calls that several operations require.
 var (

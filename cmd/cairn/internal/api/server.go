@@ -123,6 +123,7 @@ func (s *Server) Handler(secure bool) http.Handler {
 	mux.HandleFunc("POST "+prefix+"/logout", strict(nil, func(w http.ResponseWriter, r *http.Request) { s.logout(w, secure) }))
 	mux.HandleFunc("GET "+prefix+"/me", s.me)
 	mux.HandleFunc("GET "+prefix+"/tasks", s.listTasks)
+	mux.HandleFunc("GET "+prefix+"/tasks/{id}", s.showTask)
 	mux.HandleFunc("GET "+prefix+"/changes", s.changes)
 	mux.HandleFunc("GET "+prefix+"/history", s.history)
 	mux.HandleFunc("GET "+prefix+"/rebuilds", s.rebuilds)

@@ -1,4 +1,5 @@
-// This file runs changing operations as tasks, and keeps their logs and progress.
+// This file runs changing operations as tasks of this node, and keeps their logs and progress. An
+// operation may in turn start a task of the cluster (routes_task.go).
 
 package api
 
@@ -14,6 +15,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
 	"github.com/cairnstore/cairn/meta/access"
+	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -24,8 +26,12 @@ const (
 	maxRuns  = 64  // concurrent tasks
 )
 
-// Task is an operation that this node is running or has run. It continues if its caller
-// disconnects.
+// firstRequestID is where this node's own task IDs begin, far above those of the cluster's tasks,
+// and below 2^53, up to which JavaScript's numbers are exact.
+const firstRequestID = 1 << 52
+
+// Task is an operation that this node or the cluster is running or has run. It continues if its
+// caller disconnects.
 type Task struct {
 	ID       uint64    `json:"id"`
 	Who      string    `json:"who"`
@@ -37,7 +43,11 @@ type Task struct {
 	Log      []string  `json:"log"`
 	Error    string    `json:"error,omitempty"`
 	Progress *Progress `json:"progress,omitempty"`
+	// Cluster is the task as `cairn task show` prints it, with its exact state. It is nil for a
+	// request that only this node runs.
+	Cluster *admin.TaskView `json:"cluster,omitempty"`
 
+	told   bool // the caller knows the ID
 	tenant string
 	out    any
 	err    error
@@ -84,7 +94,7 @@ type tasks struct {
 	news    chan struct{}
 }
 
-func newTasks() *tasks { return &tasks{news: make(chan struct{})} }
+func newTasks() *tasks { return &tasks{next: firstRequestID, news: make(chan struct{})} }
 
 // add registers a task as running.
 func (ts *tasks) add(t *Task) error {
@@ -127,6 +137,16 @@ func (t *Task) say(format string, args ...any) {
 	defer t.mu.Unlock()
 	if len(t.Log) < maxLines {
 		t.Log = append(t.Log, fmt.Sprintf(format, args...))
+	}
+}
+
+// link makes t stand for the first task of the cluster that it starts or joins, unless its caller
+// already knows it by its own ID.
+func (t *Task) link(row *pb.Task) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !t.told && t.ID > firstRequestID {
+		t.ID = row.Id
 	}
 }
 
@@ -193,7 +213,9 @@ func (s *Server) runTask(w http.ResponseWriter, r *http.Request, who *caller, o 
 		defer done()
 		ctx, cancel := context.WithTimeout(s.ctx, taskWait)
 		defer cancel()
-		out, err := o.run(ctx, session(again, t.say, t.progress), in)
+		sess := session(again, t.say, t.progress)
+		sess.TaskOptions = admin.TaskOptions{Keep: true, Started: t.link} // the cluster's tasks outlive this node
+		out, err := o.run(ctx, sess, in)
 		s.tasks.finish(t, out, err)
 	})
 	late := time.NewTimer(answerWait)
@@ -207,8 +229,9 @@ func (s *Server) runTask(w http.ResponseWriter, r *http.Request, who *caller, o 
 		w.Header().Set("Cairn-Task", fmt.Sprint(t.ID))
 		writeJSON(w, http.StatusOK, t.out)
 	case <-late.C:
-		w.Header().Set("Cairn-Task", fmt.Sprint(t.ID))
-		writeJSON(w, http.StatusAccepted, s.tasks.one(t))
+		running := s.tasks.one(t)
+		w.Header().Set("Cairn-Task", fmt.Sprint(running.ID))
+		writeJSON(w, http.StatusAccepted, running)
 	case <-r.Context().Done():
 	}
 }
@@ -218,17 +241,10 @@ type Line struct {
 	Command string `json:"command"`
 }
 
+// one returns a copy of a task for its caller. From then on the task keeps its ID.
 func (ts *tasks) one(t *Task) Task {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
+	t.told = true
 	return t.snapshot()
-}
-
-func (s *Server) listTasks(w http.ResponseWriter, r *http.Request) {
-	who, done := s.authenticate(w, r)
-	if who == nil {
-		return
-	}
-	defer done()
-	writeJSON(w, http.StatusOK, s.tasks.visibleTo(who))
 }

@@ -18,13 +18,14 @@ var withoutRoute = map[string][]string{
 		"net run", "place simulate", "repo", "store dump", "store verify", "support", "up", "version",
 		"image import", "volume backup export", "volume export", "volume import",
 	},
+	"a client polls GET /tasks/{id}":          {"task wait"},
 	"served by a login or streaming endpoint": {"api token", "vm console", "vm display"},
 	"no route yet": {
 		"host ban", "host witnesses", "image ls", "image rm", "key", "meta add", "meta remove", "meta token",
 		"place explain", "place policy", "route", "secure", "store format", "store grow", "store ls", "store resume", "store scrub",
 		"tenant rm", "tenant set", "user add", "user rm", "vm exec", "vm logs", "vm network", "vm nic", "vm pause",
 		"vm reset", "vm resume", "vm set", "vm xml", "volume backup rm", "volume backup show", "volume backup verify",
-		"volume diff", "volume flatten", "volume purge", "volume recover", "volume rekey", "volume trust",
+		"volume diff", "volume purge", "volume recover", "volume trust",
 		"volume undo-shrink", "volume xml",
 	},
 }

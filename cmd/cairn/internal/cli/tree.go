@@ -21,6 +21,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/place"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/snapshot"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/store"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/task"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/tenant"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/user"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/vm"
@@ -44,7 +45,7 @@ func addCommands(c *command.Cluster, root *cobra.Command) {
 	}
 	add("Storage", volumes, snapshots, backup.Command(c), backup.Repo(), device.Command(c))
 	add("Virtual machines", command.Group(vm.Command(c), libvirt.DomainXML(c)), image.Command(c), command.Group(place.Command(c), bench.Simulate()))
-	add("Monitoring", cluster.Status(c), cluster.DF(c), cluster.Events(c), cluster.Top(c), cluster.Why(c), cluster.Support(c))
+	add("Monitoring", cluster.Status(c), task.Command(c), cluster.DF(c), cluster.Events(c), cluster.Top(c), cluster.Why(c), cluster.Support(c))
 	add("Cluster", cluster.Up(c), cluster.Down(c), config.Command(), host.Command(c), host.Guard(), store.Command(c), meta.Command(c),
 		command.Group(net.Command(c), chaoscmd.NetLab(c.LocalDir)), net.Route(c))
 	add("Users and security", user.Command(c), user.Login(), user.Logout(c), user.API(c), user.Secure(c), tenant.Command(c), key.Command(c))

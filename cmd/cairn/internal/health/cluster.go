@@ -206,9 +206,12 @@ type Cluster struct {
 	Hosts     []Host     `json:"hosts"`
 	Volumes   []Volume   `json:"volumes"`
 	Tenants   []Tenant   `json:"tenants"`
-	Work      []Work     `json:"work"` // background tasks, as reported by the nodes that serve the console
+	Work      []Work     `json:"work"` // running and recent tasks, resyncs and rebuilds
 
 	DownVMs []DownVM `json:"-"`
+
+	Tasks       []*pb.Task `json:"-"` // oldest first
+	TasksPaused bool       `json:"-"` // the metadata was restored, and nobody has resumed them
 
 	Keys *pb.Trust `json:"-"` // the cluster's list of credentials
 	Open bool      `json:"-"` // authentication is off

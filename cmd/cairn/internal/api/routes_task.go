@@ -1,0 +1,165 @@
+// This file defines the operations on the cluster's tasks, and lists those tasks together with the
+// requests that this node runs itself.
+
+package api
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+type taskID struct {
+	ID uint64 `json:"-" path:"id" doc:"task ID"`
+}
+
+type flatten struct {
+	named
+	DropSnapshots bool `json:"dropSnapshots,omitempty" doc:"delete the snapshots that backups and policies own"`
+}
+
+type rekey struct {
+	named
+	Key string `json:"key,omitempty" doc:"name of the encryption key that wraps the volume's keys; default: the current one"`
+}
+
+var taskOps = []op{
+	mutate(http.MethodPost, "/tasks/{id}/cancel", "cancelTask", "Cancel a task, and remove what it has created", []rpc{commandRPC(&pb.Command_CancelTask{CancelTask: &pb.CancelTask{}})},
+		func(in taskID) []string { return []string{"task", "cancel", fmt.Sprint(in.ID)} },
+		func(ctx context.Context, s *admin.Session, in taskID) (*admin.TaskView, error) {
+			if in.ID > firstRequestID {
+				return nil, status.Errorf(status.Invalid, "task %d is a request that a node runs itself, and cannot be cancelled", in.ID)
+			}
+			if err := s.Tasks().Cancel(ctx, in.ID); err != nil {
+				return nil, err
+			}
+			t, err := s.Tasks().Get(ctx, in.ID)
+			if err != nil {
+				return nil, err
+			}
+			v := admin.ViewTask(t)
+			return &v, nil
+		}),
+	mutate(http.MethodPost, "/tasks/resume", "resumeTasks", "Resume tasks and policies after a metadata restore", []rpc{commandRPC(&pb.Command_ResumeTasks{ResumeTasks: &pb.ResumeTasks{}})},
+		fixedCommand[none]("task", "resume"),
+		func(ctx context.Context, s *admin.Session, _ none) (admin.Resumed, error) {
+			return s.Tasks().Resume(ctx)
+		}),
+	mutate(http.MethodPost, "/volumes/{name}/flatten", "flattenVolume", "Make a clone independent of its parent snapshot", []rpc{hostRPC("FlattenVolume")},
+		func(in flatten) []string {
+			return appendIf([]string{"volume", "flatten", in.Name}, in.DropSnapshots, "--drop-snapshots")
+		},
+		func(ctx context.Context, s *admin.Session, in flatten) (none, error) {
+			return none{}, s.Volumes().Flatten(ctx, in.Name, in.DropSnapshots)
+		}),
+	mutate(http.MethodPost, "/volumes/{name}/rekey", "rekeyVolume", "Rotate a volume's encryption key, or encrypt it", []rpc{hostRPC("RotateVolumeKey")},
+		func(in rekey) []string {
+			return appendIf([]string{"volume", "rekey", in.Name}, in.Key != "", "--encrypt="+in.Key)
+		},
+		func(ctx context.Context, s *admin.Session, in rekey) (none, error) {
+			return none{}, s.Volumes().Rekey(ctx, in.Name, in.Key)
+		}),
+}
+
+// tasksWait is how long a list waits for the cluster's tasks. Without a quorum it then shows only
+// this node's requests.
+const tasksWait = 5 * time.Second
+
+func (s *Server) listTasks(w http.ResponseWriter, r *http.Request) {
+	who, done := s.authenticate(w, r)
+	if who == nil {
+		return
+	}
+	defer done()
+	ctx, cancel := context.WithTimeout(r.Context(), tasksWait)
+	defer cancel()
+	requests := s.tasks.visibleTo(who)
+	rows, _ := session(who, nil, nil).Tasks().List(ctx)
+	writeJSON(w, http.StatusOK, merged(requests, admin.RecentTasks(rows, maxTasks)))
+}
+
+func (s *Server) showTask(w http.ResponseWriter, r *http.Request) {
+	who, done := s.authenticate(w, r)
+	if who == nil {
+		return
+	}
+	defer done()
+	id, err := strconv.ParseUint(r.PathValue("id"), 10, 64)
+	if err != nil {
+		writeError(w, status.Errorf(status.Invalid, "%q is not a valid task ID", r.PathValue("id")))
+		return
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), readWait)
+	defer cancel()
+	requests := slices.DeleteFunc(s.tasks.visibleTo(who), func(t Task) bool { return t.ID != id })
+	var rows []*pb.Task
+	if id <= firstRequestID {
+		t, err := session(who, nil, nil).Tasks().Get(ctx, id)
+		if err != nil {
+			writeError(w, err)
+			return
+		}
+		rows = append(rows, t)
+	}
+	if all := merged(requests, rows); len(all) > 0 {
+		writeJSON(w, http.StatusOK, all[0])
+	} else {
+		writeError(w, state.NoTask(id))
+	}
+}
+
+// merged returns one list, newest first, of this node's requests and the cluster's tasks. A request
+// that has started a task appears as that task.
+func merged(requests []Task, rows []*pb.Task) []Task {
+	all, at := []Task{}, map[uint64]int{}
+	for _, row := range slices.Backward(rows) {
+		at[row.Id] = len(all)
+		all = append(all, clusterTask(row))
+	}
+	for _, r := range requests {
+		i, listed := at[r.ID]
+		if !listed {
+			at[r.ID] = len(all)
+			all = append(all, r)
+			continue
+		}
+		t := &all[i]
+		if t.Command = r.Command; t.State == "done" { // the request may have more to do
+			t.State, t.Error = r.State, r.Error
+		}
+	}
+	slices.SortStableFunc(all, func(a, b Task) int { return b.Began.Compare(a.Began) })
+	return all
+}
+
+// clusterTask converts a task of the cluster. Its state is one of the three that clients know.
+func clusterTask(row *pb.Task) Task {
+	v := admin.ViewTask(row)
+	t := Task{ID: v.ID, Who: v.Who, What: v.What, Command: fmt.Sprintf("cairn task show %d", v.ID), State: "running", Began: v.Began, TookMs: v.TookMs, Log: v.Log, Cluster: &v}
+	if v.Policy != "" {
+		t.Who = "policy " + v.Policy
+	}
+	switch row.State {
+	case pb.TaskState_TASK_STATE_DONE:
+		t.State = "done"
+	case pb.TaskState_TASK_STATE_FAILED:
+		t.State, t.Error = "failed", v.Reason
+	case pb.TaskState_TASK_STATE_CANCELLED:
+		t.State, t.Error = "failed", cmp.Or(v.Reason, "the task was cancelled")
+	}
+	if v.TotalBytes > 0 {
+		w := health.TaskWork(row, time.Now())
+		t.Progress = &Progress{What: row.Progress.What, DoneBytes: int64(v.DoneBytes), TotalBytes: int64(v.TotalBytes), LeftMs: cmp.Or(w.LeftMs, -1), Rate: int64(w.Rate), TookMs: w.TookMs}
+	}
+	return t
+}

@@ -1,0 +1,109 @@
+// This file reports the cluster's tasks: their progress, and those that need attention.
+
+package health
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+const (
+	failureShown  = 24 * time.Hour   // how long a failed task is reported
+	queuedTooLong = 10 * time.Minute // until a user's queued task is reported
+	tasksShown    = 5                // of each state; the others are counted
+
+	// An ended task is listed as work for workShown, if it took at least workWorthShowing.
+	workShown        = time.Hour
+	workWorthShowing = 10 * time.Second
+	workMax          = 20
+
+	estimateAfter = 3 * time.Second
+)
+
+// TaskWork returns the rate and outlook of a task. The rate is the average since its first attempt.
+func TaskWork(t *pb.Task, now time.Time) Work {
+	w, p := Work{What: t.Summary, State: "running"}, t.GetProgress()
+	if state.TaskEnded(t) {
+		if w.State, now = "failed", time.Unix(0, t.EndedUnixNs); t.State == pb.TaskState_TASK_STATE_DONE {
+			w.State = "done"
+		}
+	}
+	took := now.Sub(time.Unix(0, t.StartedUnixNs))
+	if t.StartedUnixNs == 0 || took <= 0 {
+		return w
+	}
+	rate := float64(p.GetDoneBytes()) / took.Seconds()
+	w.TookMs, w.Rate = took.Milliseconds(), uint64(rate)
+	if t.State == pb.TaskState_TASK_STATE_RUNNING && p.GetDoneBytes() < p.GetTotalBytes() {
+		if w.LeftBytes = p.TotalBytes - p.DoneBytes; w.Rate > 0 && took >= estimateAfter {
+			w.LeftMs = int64(min(1000*float64(w.LeftBytes)/rate, 1e12))
+		}
+	}
+	return w
+}
+
+// WorkOfTasks returns the running tasks, and then the long ones of users that have just finished.
+// tasks are in the order of creation.
+func WorkOfTasks(tasks []*pb.Task, now time.Time) []Work {
+	var running, done []Work
+	for _, t := range slices.Backward(tasks) {
+		switch w := TaskWork(t, now); {
+		case t.State == pb.TaskState_TASK_STATE_RUNNING:
+			running = append(running, w)
+		case w.State == "done" && t.Policy == "" && w.TookMs >= workWorthShowing.Milliseconds() && now.Sub(time.Unix(0, t.EndedUnixNs)) < workShown:
+			done = append(done, w)
+		}
+	}
+	all := append(running, done...)
+	return all[:min(len(all), workMax)]
+}
+
+// taskHealth reports tasks that are paused, wait, or have failed. A failure is only information: it
+// is over, and its command has usually reported it already.
+func taskHealth(w *Cluster, now time.Time) (out []Finding) {
+	var waiting, queued, failed []Finding
+	paused, succeeded := 0, map[string]bool{}
+	for _, t := range slices.Backward(w.Tasks) {
+		name := fmt.Sprintf("task %d (%s)", t.Id, t.Summary)
+		cancel := fmt.Sprintf("`cairn task cancel %d`", t.Id)
+		switch {
+		case t.State == pb.TaskState_TASK_STATE_DONE:
+			succeeded[t.Summary] = true
+		case t.State == pb.TaskState_TASK_STATE_FAILED && !succeeded[t.Summary] && now.Sub(time.Unix(0, t.EndedUnixNs)) < failureShown:
+			failed = append(failed, Finding{Severity: Info, What: name + " has failed: " + t.Reason, Since: units.Time(t.EndedUnixNs),
+				Next: fmt.Sprintf("see `cairn task show %d`, remove the cause and start it again", t.Id)})
+		case state.TaskEnded(t):
+		case t.State == pb.TaskState_TASK_STATE_PAUSED:
+			paused++
+		case t.State == pb.TaskState_TASK_STATE_WAITING, t.Waits > 0 && t.Reason != "": // also during a retry
+			waiting = append(waiting, Finding{Severity: Warning, What: name + " is waiting: " + t.Reason,
+				Next: "remove the cause, and the task resumes automatically; or stop it with " + cancel})
+		case t.State == pb.TaskState_TASK_STATE_QUEUED && t.Policy == "" && t.Reason != "" && now.Sub(time.Unix(0, t.CreatedUnixNs)) >= queuedTooLong:
+			queued = append(queued, Finding{Severity: Notice, What: name + " is queued: " + t.Reason,
+				Next: "it starts when a host can run it; or stop it with " + cancel})
+		}
+	}
+	if w.TasksPaused {
+		f := Finding{Severity: Info, What: "policies are paused, because the metadata was restored from a backup", Means: "no scheduled snapshot or backup is made",
+			Next: "make sure that the original cluster no longer runs, then run `cairn task resume`"}
+		if paused > 0 {
+			f.Severity, f.What = Warning, units.Count(paused, "task")+" and all "+f.What
+		}
+		out = append(out, f)
+	}
+	return slices.Concat(out, firstOf(waiting, "waiting"), firstOf(queued, "queued"), firstOf(failed, "failed"))
+}
+
+// firstOf shortens a long list of findings about tasks in one state.
+func firstOf(fs []Finding, is string) []Finding {
+	if len(fs) <= tasksShown {
+		return fs
+	}
+	more := Finding{Severity: fs[0].Severity, What: "and " + units.Count(len(fs)-tasksShown, "more "+is+" task"), Next: "see `cairn task ls --all`"}
+	return append(fs[:tasksShown], more)
+}
