@@ -24,6 +24,9 @@ type Census struct {
 	FillBytesPerSecond                      float64 // recent rate; negative if the pool is emptying
 	Pool                                    *pb.Pool
 	VMs                                     map[string]int // VMs by state
+
+	Policies    *pb.PolicyReport
+	Protections []*pb.ProtectionStatus
 }
 
 // lastCensus caches a census, because taking one reads every volume.
@@ -52,6 +55,9 @@ func (t *Term) Census(now time.Duration) (*Census, error) {
 	err := t.cfg.State.Read(func(kv state.KV) {
 		var a *Assessor
 		if a, early = t.Assessor(kv, now); early != nil {
+			return
+		}
+		if c.Policies, c.Protections, early = t.Protection(kv, "", nil, now); early != nil {
 			return
 		}
 		c.Pool = state.PoolOf(kv)

@@ -63,6 +63,7 @@ type Term struct {
 	assignments assignments
 	tasks       taskTracker
 	session     session
+	passes      policyPasses
 	census      lastCensus
 	wanting     uint64 // cursor of MoreCopies, which is its only user
 

@@ -48,6 +48,8 @@ type Run struct {
 	Metadata bool   `json:"metadata,omitempty"`
 	// Repository is empty if no backup is due.
 	Repository string `json:"repository,omitempty"`
+	// NoBackup says why a backup that is due cannot be made. The run then fails after its snapshot.
+	NoBackup string `json:"noBackup,omitempty"`
 }
 
 // Drill is the arguments of a restore drill. The drill has passed if its task is done. It has found
@@ -73,6 +75,24 @@ func Check(p *pb.ProtectionPolicy) error {
 	if err := cmp.Or(checkSelector(p), checkKeep(p.Keep, "--keep", MaxSnapshots), checkKeep(p.KeepBackups, "--keep-backups", MaxBackups),
 		checkBackups(p), checkIntervals(p)); err != nil {
 		return status.Errorf(status.Of(err), "policy %s: %w", p.Name, err)
+	}
+	return nil
+}
+
+// CheckEncryption refuses to put a subject into an unencrypted repository if that would reveal what
+// the cluster keeps encrypted or secret.
+func CheckEncryption(s Subject, repository string, encrypted bool) error {
+	const advice = "use an encrypted repository, or leave it out of the policy"
+	if encrypted {
+		return nil
+	}
+	if s.ID.Metadata {
+		return status.Errorf(status.Permission, "repository %s is not encrypted, and the metadata describes every tenant's volumes, VMs and users: %s", repository, advice)
+	}
+	for _, v := range s.Volumes {
+		if v.WrappedBy != "" || len(v.OriginKeys) > 0 {
+			return status.Errorf(status.Permission, "repository %s is not encrypted, and volume %s is: %s", repository, v.Name, advice)
+		}
 	}
 	return nil
 }

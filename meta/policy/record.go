@@ -154,6 +154,9 @@ func EndDrill(r *pb.Protection, o *pb.PolicyOutcome, now Now) {
 				vacate(r.Backups, later)
 			}
 		}
+		if r.Passed == r.Drilled {
+			r.Passed = 0
+		}
 		r.NeedsFull, r.Run.Slot = true, nil
 	}
 }

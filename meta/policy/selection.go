@@ -28,6 +28,25 @@ type Subject struct {
 	Volumes []*pb.Volume // those that a snapshot covers
 }
 
+// String names the subject in a message.
+func (s Subject) String() string {
+	switch {
+	case s.ID.Metadata:
+		return "the metadata"
+	case s.ID.Vm != "":
+		return "VM " + s.Name
+	}
+	return "volume " + s.Name
+}
+
+// VolumeIDs returns the ids of the subject's volumes.
+func (s Subject) VolumeIDs() (out []uint64) {
+	for _, v := range s.Volumes {
+		out = append(out, v.Id)
+	}
+	return out
+}
+
 // Metadata returns the subject that stands for the cluster's metadata.
 func Metadata() Subject { return Subject{ID: &pb.PolicySubject{Metadata: true}, Name: "metadata"} }
 

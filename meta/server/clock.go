@@ -34,7 +34,7 @@ type dayTime struct {
 const (
 	clocksAgree = 10 * time.Second // tolerated spread among a majority's clocks
 	dayOff      = time.Second      // distance from the majority's range at which the cluster's time is adjusted
-	keepTime    = time.Minute      // interval between entries while a deadline is pending; a restarted node counts from the last entry
+	keepTime    = time.Minute      // interval between entries while a deadline or a schedule is pending; a restarted node counts from the last entry
 )
 
 // applied records an entry's cluster time and offset. mine is true if this node stamped the entry
@@ -125,7 +125,7 @@ func (c *clock) due(kv state.KV, now time.Duration) *pb.Housekeeping {
 	case agreed && (today < lo-int64(dayOff) || today > hi+int64(dayOff)):
 		to := lo + (hi-lo)/2 - c.measured(now)
 		return &pb.Housekeeping{OffsetNs: &to}
-	case next > 0 && (next <= today || c.measured(now)-state.Clock(kv) >= int64(keepTime)):
+	case next > 0 && next <= today, c.measured(now)-state.Clock(kv) >= int64(keepTime) && (next > 0 || state.HasSchedules(kv)):
 		return &pb.Housekeeping{}
 	}
 	return nil

@@ -20,6 +20,8 @@ const (
 	failoverEvery     = 500 * time.Millisecond
 	rebalanceEvery    = 5 * time.Second
 	copiesEvery       = time.Second
+	policiesEvery     = time.Second
+	sweepsEvery       = 10 * time.Second
 	tasksEvery        = time.Second
 	warnEvery         = time.Second
 )
@@ -33,6 +35,8 @@ func (s *Server) runSteps() {
 		defer s.kickQueue()
 		return t.Failover(now)
 	})
+	s.whileLeading(policiesEvery, nil, "cannot run policies", (*leader.Term).Protect)
+	s.whileLeading(sweepsEvery, nil, "cannot start the sweep of a repository", (*leader.Term).Sweep)
 	s.whileLeading(tasksEvery, s.kickTasks, "cannot assign tasks", (*leader.Term).Tasks)
 	s.whileLeading(rebalanceEvery, nil, "cannot rebalance", (*leader.Term).Rebalance)
 	s.whileLeading(copiesEvery, nil, "cannot add replicas to volumes that need more", (*leader.Term).MoreCopies)

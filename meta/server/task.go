@@ -38,7 +38,7 @@ func (s *Server) authorize(ctx context.Context, t *term, cmd *pb.Command) error 
 		if err := s.narrow(tenant, t, cmd); err != nil {
 			return err
 		}
-		return s.authorizeHost(ctx, t, cmd)
+		return cmp.Or(s.authorizePolicy(ctx, cmd), s.authorizeHost(ctx, t, cmd))
 	}
 	err := s.asTask(ctx, cmd.Task, func(kv state.KV, task *pb.Task) error {
 		tenant = state.ActsAsTenant(task, cmd)

@@ -61,6 +61,9 @@ func (s *Server) placeTheirs(tenant string, t *term, q *pb.PlaceVM, rep *pb.Quer
 
 // answerTo is like answer, but filters the reply for a tenant and adds volume health.
 func (t *term) answerTo(tenant string, kv state.KV, req *pb.QueryRequest, rep *pb.QueryReply) ([]*state.Rows, error) {
+	if q := req.GetPolicies(); q != nil {
+		return nil, t.answerPolicies(tenant, kv, q, rep)
+	}
 	rows, err := t.answer(kv, req, rep)
 	if err == nil && tenant != "" {
 		err = state.Theirs(kv, tenant, req, rep, rows)

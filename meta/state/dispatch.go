@@ -13,6 +13,9 @@ var errNoOp = errors.New("unknown or missing operation in command")
 
 // do calls the handler of a command.
 func (a *apply) do(cmd *pb.Command) (*pb.Result, error) {
+	if isPolicyCommand(cmd) && FormatOf(a.kv) >= policyFormat {
+		return a.doPolicy(cmd)
+	}
 	if isWholeVMCommand(cmd) && FormatOf(a.kv) >= wholeVMFormat {
 		return a.doWholeVM(cmd)
 	}

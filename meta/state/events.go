@@ -31,6 +31,9 @@ func (a *apply) refusal(cmd *pb.Command, err error) {
 	if FormatOf(a.kv) < TaskFormat && isTaskCommand(cmd) { // an older node sees no operation
 		return
 	}
+	if FormatOf(a.kv) < policyFormat && isPolicyCommand(cmd) || cmd.GetSchedulePolicy() != nil { // the leader records its own refusals
+		return
+	}
 	if a.task != nil && a.task.Policy != "" || FormatOf(a.kv) >= TaskFormat && cmd.Task != nil && status.Of(err) == status.Fenced {
 		return
 	}

@@ -44,6 +44,9 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 	if vm := cmd.GetPutVm().GetVm(); isWholeVMCommand(cmd) || vm.GetId() != 0 || vm.GetStaleSeed() != nil {
 		return wholeVMFormat
 	}
+	if isPolicyCommand(cmd) {
+		return policyFormat
+	}
 	if isRepositoryCommand(cmd) {
 		return repositoryFormat
 	}

@@ -299,6 +299,7 @@ func (a *apply) endTask(t *pb.Task, how pb.TaskState, reason string) {
 	a.storeTask(t)
 	a.countTask(t, -1)
 	a.keepEnded(t)
+	a.policyTaskEnded(t)
 	switch {
 	case how == taskFailed:
 		a.log(&pb.Event{What: fmt.Sprintf("task %d failed: %s", t.Id, t.Summary), Outcome: reason})

@@ -171,7 +171,7 @@ func (r taskRights) assembleVM(op *pb.AssembleVM) error {
 func TaskMay(kv KV, t *pb.Task, cmd *pb.Command) error {
 	r := taskRights{kv, t}
 	switch op := cmd.Op.(type) {
-	case *pb.Command_UpdateTask, *pb.Command_Note:
+	case *pb.Command_UpdateTask, *pb.Command_Note, *pb.Command_ReportRun: // a report concerns only the task's own run
 		return nil
 	case *pb.Command_CreateVolume, *pb.Command_CreateVolumes:
 		return r.creates()
@@ -214,7 +214,7 @@ func TaskMay(kv KV, t *pb.Task, cmd *pb.Command) error {
 // ActsAsTenant returns the tenant whose restrictions apply to a task's command (Narrow), or "".
 // Commands about snapshots are exempt: TaskMay is stricter, and they name owners that users cannot.
 func ActsAsTenant(t *pb.Task, cmd *pb.Command) string {
-	if cmd.GetUpdateTask() != nil || cmd.GetUpdateSnapshot() != nil || snapshotsIn(cmd) != nil {
+	if cmd.GetUpdateTask() != nil || cmd.GetReportRun() != nil || cmd.GetUpdateSnapshot() != nil || snapshotsIn(cmd) != nil {
 		return ""
 	}
 	return t.Tenant

@@ -35,6 +35,8 @@ func (a *apply) pauseTasks() {
 		case TaskEnded(t):
 		case len(t.OwnedVolumes)+len(t.OwnedVms) > 0:
 			a.abandonRestored(t)
+		case t.Policy != "":
+			a.abandonRun(t)
 		default:
 			t.State, t.Reason, t.Attempt, t.RetryClockNs = taskPaused, pausedReason, t.Attempt+attemptGap, 0
 			a.storeTask(t)

@@ -53,6 +53,9 @@ func (a *apply) removeTenant(op *pb.RemoveTenant) (*pb.Result, error) {
 		return nil, status.Errorf(status.Held, "repository %s belongs to tenant %s: remove it first with `cairn repo rm %[1]s`", r.Name, t.Name)
 	}
 	a.purgeLeftovers(leftovers)
+	if err := a.checkNoPolicy("tenant "+t.Name, func(p *pb.ProtectionPolicy) bool { return p.Tenant == t.Name }); err != nil {
+		return nil, err
+	}
 	a.kv.Delete(k)
 	a.event("tenant %s removed", t.Name)
 	return &pb.Result{}, nil

@@ -114,6 +114,8 @@ func Narrow(kv KV, tenant string, cmd *pb.Command) error {
 		return cmp.Or(s.volume(op.DeleteSnapshot.Volume), s.othersClones(op.DeleteSnapshot.Volume, op.DeleteSnapshot.Name))
 	case *pb.Command_RollbackVolume:
 		return s.volume(op.RollbackVolume.Volume)
+	case *pb.Command_PutPolicy, *pb.Command_DeletePolicy, *pb.Command_RequestRun:
+		return s.policyCommand(cmd)
 	case *pb.Command_CreateTask:
 		return s.taskScope(op.CreateTask.GetTask().GetScope())
 	case *pb.Command_CancelTask:

@@ -127,7 +127,9 @@ func (a *apply) snapshotVM(op *pb.SnapshotVM) (*pb.Result, error) {
 	}
 	put(a.kv, key(tVMSnapshot, vm.Id, snap.Name), snap)
 	if markMissing(a.kv, vm, snap); snap.Owner == "" {
-		a.event("snapshot %s of VM %s taken", snap.Name, vm.Name)
+		if OwnerKind(snap.Owner) != OwnerPolicy { // as in nameSnapshots
+			a.event("snapshot %s of VM %s taken", snap.Name, vm.Name)
+		}
 	}
 	return &pb.Result{VmSnapshot: snap}, nil
 }

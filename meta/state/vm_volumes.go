@@ -41,27 +41,35 @@ func isWholeVMCommand(cmd *pb.Command) bool {
 	return false
 }
 
-// doWholeVM runs a command that consists of other commands. Their writes are collected, and take
-// effect only if all of them succeed.
+// doWholeVM runs a command that consists of other commands, and that takes effect only if all of
+// them succeed.
 func (a *apply) doWholeVM(cmd *pb.Command) (res *pb.Result, err error) {
+	err = a.atomically(func(a *apply) (err error) {
+		switch op := cmd.Op.(type) {
+		case *pb.Command_SnapshotVm:
+			res, err = a.snapshotVM(op.SnapshotVm)
+		case *pb.Command_DeleteVmSnapshot:
+			res, err = a.deleteVMSnapshot(op.DeleteVmSnapshot)
+		case *pb.Command_RollbackVm:
+			res, err = a.rollbackVM(op.RollbackVm)
+		case *pb.Command_AssembleVm:
+			res, err = a.assembleVM(op.AssembleVm)
+		case *pb.Command_UndeleteVm:
+			res, err = a.undeleteVM(op.UndeleteVm)
+		}
+		return err
+	})
+	return res, err
+}
+
+// atomically collects the writes of f, and keeps them only if it succeeds.
+func (a *apply) atomically(f func(a *apply) error) error {
 	changes, inner := NewOverlay(a.kv), *a
 	inner.kv = changes
-	switch op := cmd.Op.(type) {
-	case *pb.Command_SnapshotVm:
-		res, err = inner.snapshotVM(op.SnapshotVm)
-	case *pb.Command_DeleteVmSnapshot:
-		res, err = inner.deleteVMSnapshot(op.DeleteVmSnapshot)
-	case *pb.Command_RollbackVm:
-		res, err = inner.rollbackVM(op.RollbackVm)
-	case *pb.Command_AssembleVm:
-		res, err = inner.assembleVM(op.AssembleVm)
-	case *pb.Command_UndeleteVm:
-		res, err = inner.undeleteVM(op.UndeleteVm)
+	if err := f(&inner); err != nil {
+		return err
 	}
-	if err != nil {
-		return nil, err
-	}
-	return res, changes.Changes(func(k, val []byte) error {
+	return changes.Changes(func(k, val []byte) error {
 		if val == nil {
 			a.kv.Delete(k)
 		} else {

@@ -97,6 +97,9 @@ func (s ClusterService) statusFrom(ctx context.Context, heard *hostReports) (*he
 	if w.Tenants, err = s.Tenants().List(ctx); err != nil {
 		return nil, err
 	}
+	if w.Protection, err = s.Policies().forStatus(ctx); err != nil {
+		return nil, err
+	}
 	if heard == nil {
 		if heard, err = s.Hosts().collectReports(ctx, hosts); err != nil {
 			return nil, err

@@ -208,6 +208,8 @@ type Cluster struct {
 	Tenants   []Tenant   `json:"tenants"`
 	Work      []Work     `json:"work"` // running and recent tasks, resyncs and rebuilds
 
+	Protection *Protection `json:"protection,omitempty"` // absent if the cluster has no policies
+
 	DownVMs []DownVM `json:"-"`
 
 	Tasks       []*pb.Task `json:"-"` // oldest first

@@ -99,6 +99,7 @@ func Findings(w *Cluster, now time.Time) (out []Finding) {
 	out = append(out, replicaCountHealth(w)...)
 	out = append(out, volumeFindings(w, now)...)
 	out = append(out, taskHealth(w, now)...)
+	out = append(out, w.Protection.Findings()...)
 	for _, d := range w.DownVMs {
 		out = append(out, d.finding())
 	}

@@ -94,11 +94,28 @@ func printStatus(w *health.Cluster) error {
 		return nil
 	}
 	fmt.Println()
-	var vols [][]string
-	for _, v := range w.Volumes {
-		vols = append(vols, []string{v.Name, ids.FormatSize(v.SizeBytes), ids.FormatSize(v.Allocated), v.State, units.Dash(v.Holder), v.Health})
+	return printVolumes(w)
+}
+
+// printVolumes adds the ages of the newest good recovery points if the cluster has policies.
+func printVolumes(w *health.Cluster) error {
+	header := []string{"VOLUME", "SIZE", "ALLOCATED", "STATE", "ATTACHED ON", "HEALTH"}
+	if w.Protection != nil {
+		header = append(header, "LAST SNAPSHOT", "LAST BACKUP")
 	}
-	return output.Table([]string{"VOLUME", "SIZE", "ALLOCATED", "STATE", "ATTACHED ON", "HEALTH"}, vols)
+	var rows [][]string
+	for _, v := range w.Volumes {
+		row := []string{v.Name, ids.FormatSize(v.SizeBytes), ids.FormatSize(v.Allocated), v.State, units.Dash(v.Holder), v.Health}
+		if w.Protection != nil {
+			ages := []string{"no policy", "-"}
+			if p := w.Protection.Volume(v.ID); p != nil {
+				ages = []string{p.Snapshot.String(), p.Backup.String()}
+			}
+			row = append(row, ages...)
+		}
+		rows = append(rows, row)
+	}
+	return output.Table(header, rows)
 }
 
 func printWork(all []health.Work) error {

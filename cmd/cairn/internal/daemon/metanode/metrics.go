@@ -50,5 +50,6 @@ func metaMetrics(m *Node) metrics.Collect {
 		emit(metrics.ClusterToFull.Of(left))
 		emit(metrics.ClusterLogical.Of(float64(k.Pool.LogicalBytes)))
 		emit(metrics.ClusterPlaced.Of(float64(k.Pool.PlacedBytes)))
+		policyMetrics(k.Policies, k.Protections, emit)
 	}
 }

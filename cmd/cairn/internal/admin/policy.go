@@ -1,0 +1,301 @@
+// This file creates, changes, lists and removes protection policies.
+
+package admin
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/policy"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// PolicyService manages the policies that schedule snapshots, backups and restore drills.
+type PolicyService struct{ *Session }
+
+// Policies returns the session's PolicyService.
+func (s *Session) Policies() PolicyService { return PolicyService{s} }
+
+const (
+	hourSeconds = 3600
+	daySeconds  = 24 * hourSeconds
+)
+
+// SetPolicy describes changes to a policy. A nil field keeps its value, and an empty one clears it.
+type SetPolicy struct {
+	Volumes            []string          `json:"volumes,omitempty" doc:"names of the volumes to protect"`
+	VMs                []string          `json:"vms,omitempty" doc:"names of the VMs to protect"`
+	Tags               map[string]string `json:"tags,omitempty" doc:"protect the volumes that have all these tags, and the VMs that have such a disk"`
+	Tenant             *string           `json:"tenant,omitempty" doc:"protect this tenant's volumes and VMs; with tags, only those that match both"`
+	All                *bool             `json:"all,omitempty" doc:"protect all volumes and VMs"`
+	Metadata           *bool             `json:"metadata,omitempty" doc:"also back up the cluster's metadata"`
+	EverySeconds       *int64            `json:"everySeconds,omitempty" doc:"time between runs; default: an hour with keep, otherwise the time between backups"`
+	Keep               map[string]uint32 `json:"keep,omitempty" doc:"snapshots to keep, by tier: last, hourly, daily, weekly, monthly, yearly"`
+	Repository         *string           `json:"repository,omitempty" doc:"registered repository for backups; an empty string ends backups and drills"`
+	BackupEverySeconds *int64            `json:"backupEverySeconds,omitempty" doc:"time between backups; default: a day with backupAt, otherwise every run"`
+	BackupAt           *string           `json:"backupAt,omitempty" doc:"time of day at which backups start, as HH:MM in UTC"`
+	KeepBackups        map[string]uint32 `json:"keepBackups,omitempty" doc:"backups to keep, by tier"`
+	DrillEverySeconds  *int64            `json:"drillEverySeconds,omitempty" doc:"time between restore drills; 0 for none"`
+	Boot               *bool             `json:"boot,omitempty" doc:"a drill of a VM also boots it, without NICs"`
+}
+
+func (s PolicyService) query(ctx context.Context, name string, points bool) (*pb.QueryReply, error) {
+	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Policies{Policies: &pb.PolicyQuery{Name: name, WithPoints: points}}})
+	if status.Of(err) == status.Unsupported {
+		return nil, status.Errorf(status.Unsupported, "this cluster's version has no policies: upgrade every metadata node first")
+	}
+	return rep, err
+}
+
+// one is query for exactly one policy.
+func (s PolicyService) one(ctx context.Context, name string, points bool) (*pb.QueryReply, error) {
+	if name == "" {
+		return nil, status.Errorf(status.Invalid, "specify the name of a policy")
+	}
+	return s.query(ctx, name, points)
+}
+
+// List returns all policies, and the recovery points of the volumes that they select.
+func (s PolicyService) List(ctx context.Context) (*health.Protection, error) {
+	rep, err := s.query(ctx, "", false)
+	if err != nil {
+		return nil, err
+	}
+	return health.ViewProtection(rep), nil
+}
+
+// ListVolumes returns every volume that holds users' data or has a policy, with its newest good
+// recovery points.
+func (s PolicyService) ListVolumes(ctx context.Context) ([]health.ProtectedVolume, error) {
+	w, err := s.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	out := []health.ProtectedVolume{}
+	err = s.Volumes().Each(ctx, AllVolumes(), func(v *pb.Volume) error {
+		if x := w.Volume(v.Id); x != nil {
+			out = append(out, *x)
+		} else if v.Owner == "" && policy.HoldsUserData(v) {
+			out = append(out, health.ProtectedVolume{ID: v.Id, Name: v.Name, Policies: []string{}})
+		}
+		return nil
+	})
+	return out, err
+}
+
+// forStatus is List for `cairn status`. It returns nil if there are no policies, or if the metadata
+// leader is too old to have any.
+func (s PolicyService) forStatus(ctx context.Context) (*health.Protection, error) {
+	w, err := s.List(ctx)
+	if k := status.Of(err); k == status.Unsupported || k == status.OK && len(w.Policies) == 0 {
+		return nil, nil
+	}
+	return w, err
+}
+
+// Get returns a policy with its subjects, and with points also their recovery points.
+func (s PolicyService) Get(ctx context.Context, name string, points bool) (*health.Policy, error) {
+	rep, err := s.one(ctx, name, points)
+	if err != nil {
+		return nil, err
+	}
+	return &health.ViewProtection(rep).Policies[0], nil
+}
+
+// Set changes a policy, and creates it if it does not exist.
+func (s PolicyService) Set(ctx context.Context, name string, r SetPolicy) (*health.Policy, error) {
+	p := &pb.ProtectionPolicy{Name: name, Selector: &pb.PolicySelector{}}
+	switch rep, err := s.one(ctx, name, false); status.Of(err) {
+	case status.OK:
+		p = rep.Policies.Policies[0]
+	case status.NotFound:
+	default:
+		return nil, err
+	}
+	if err := r.applyTo(p); err != nil {
+		return nil, err
+	}
+	if err := s.put(ctx, p); err != nil {
+		return nil, err
+	}
+	w, err := s.Get(ctx, name, false)
+	if err != nil {
+		return nil, err
+	}
+	s.describe(w)
+	return w, nil
+}
+
+func (s PolicyService) put(ctx context.Context, p *pb.ProtectionPolicy) error {
+	return s.Do(ctx, &pb.Command{Op: &pb.Command_PutPolicy{PutPolicy: &pb.PutPolicy{Policy: p}}})
+}
+
+// describe tells the user what a policy that was just set selects, and what may be a mistake.
+func (s PolicyService) describe(w *health.Policy) {
+	var labels []string
+	for _, subject := range w.Subjects {
+		if subject.Selected {
+			labels = append(labels, subject.Label())
+		}
+	}
+	if len(labels) == 0 {
+		s.Say("warning: policy %s selects nothing yet", w.Name)
+	} else {
+		s.Say("policy %s protects %s", w.Name, units.Some(labels))
+	}
+	if len(w.Missing) > 0 {
+		s.Say("warning: it names what does not exist: %s", units.Some(w.Missing))
+	}
+	if len(w.FormerKeep)+len(w.FormerKeepBackups) > 0 {
+		s.Say("the shorter retention takes effect 24 hours after it was set; until then you can undo it")
+	}
+}
+
+// applyTo changes p, and derives the intervals that were never given.
+func (r SetPolicy) applyTo(p *pb.ProtectionPolicy) error {
+	sel := p.Selector
+	if r.Volumes != nil {
+		sel.Volumes = slices.Compact(slices.Sorted(slices.Values(r.Volumes)))
+	}
+	if r.VMs != nil {
+		sel.Vms = slices.Compact(slices.Sorted(slices.Values(r.VMs)))
+	}
+	if r.Tags != nil {
+		sel.Tags = r.Tags
+	}
+	sel.Tenant, sel.All, sel.Metadata = valueOr(r.Tenant, sel.Tenant), valueOr(r.All, sel.All), valueOr(r.Metadata, sel.Metadata)
+	if p.Repository = valueOr(r.Repository, p.Repository); p.Repository == "" {
+		p.BackupEverySeconds, p.BackupAtSeconds, p.KeepBackups, p.DrillEverySeconds, p.Boot = 0, nil, nil, 0, false
+	}
+	if r.Keep != nil {
+		p.Keep = r.Keep
+	}
+	if r.KeepBackups != nil {
+		p.KeepBackups = r.KeepBackups
+	}
+	p.DrillEverySeconds, p.Boot = valueOr(r.DrillEverySeconds, p.DrillEverySeconds), valueOr(r.Boot, p.Boot)
+	everyRun := p.BackupAtSeconds == nil && p.BackupEverySeconds == p.EverySeconds
+	if r.BackupAt != nil {
+		var err error
+		if p.BackupAtSeconds, err = parseTimeOfDay(*r.BackupAt); err != nil {
+			return err
+		}
+	}
+	r.applyIntervals(p, everyRun)
+	return nil
+}
+
+// applyIntervals sets the times between runs and between backups. everyRun reports that each run has
+// made a backup so far; that stays so unless the request says otherwise.
+func (r SetPolicy) applyIntervals(p *pb.ProtectionPolicy, everyRun bool) {
+	switch {
+	case r.EverySeconds != nil:
+		p.EverySeconds = *r.EverySeconds
+	case len(p.Keep) == 0 && r.BackupEverySeconds != nil: // such a policy runs only for its backups
+		p.EverySeconds = *r.BackupEverySeconds
+	case len(p.Keep) == 0:
+		p.EverySeconds = cmp.Or(p.EverySeconds, daySeconds)
+	default:
+		p.EverySeconds = cmp.Or(p.EverySeconds, hourSeconds)
+	}
+	switch {
+	case r.BackupEverySeconds != nil:
+		p.BackupEverySeconds = *r.BackupEverySeconds
+	case p.Repository == "":
+	case p.BackupAtSeconds != nil && (everyRun || p.BackupEverySeconds < daySeconds):
+		p.BackupEverySeconds = max(daySeconds, p.EverySeconds)
+	case everyRun || p.BackupEverySeconds == 0:
+		p.BackupEverySeconds = p.EverySeconds
+	}
+}
+
+// parseTimeOfDay converts HH:MM to seconds, and "" to nil.
+func parseTimeOfDay(text string) (*uint32, error) {
+	if text == "" {
+		return nil, nil
+	}
+	t, err := time.Parse("15:04", text)
+	if err != nil {
+		return nil, status.Errorf(status.Invalid, "%q is not a valid time of day: use HH:MM in UTC, as in 02:00", text)
+	}
+	seconds := uint32(t.Hour()*hourSeconds + t.Minute()*60)
+	return &seconds, nil
+}
+
+// Pause stops or resumes a policy's schedule. Tasks that are under way continue.
+func (s PolicyService) Pause(ctx context.Context, name string, paused bool) (*health.Policy, error) {
+	rep, err := s.one(ctx, name, false)
+	if err != nil {
+		return nil, err
+	}
+	if p := rep.Policies.Policies[0]; p.Paused != paused {
+		p.Paused = paused
+		if err := s.put(ctx, p); err != nil {
+			return nil, err
+		}
+	}
+	if !paused && rep.Policies.Paused {
+		return nil, status.Errorf(status.Held, "all policies are still paused, because the metadata was restored from a backup: resume them with `cairn task resume`")
+	}
+	return s.Get(ctx, name, false)
+}
+
+// Remove removes a policy, and returns it as it was. Its backups stay, and so do its snapshots unless
+// deleteSnapshots is set. Those go first, so that an interrupted command can be repeated.
+func (s PolicyService) Remove(ctx context.Context, name string, deleteSnapshots bool) (*health.Policy, error) {
+	w, err := s.Get(ctx, name, false)
+	if err != nil {
+		return nil, err
+	}
+	if deleteSnapshots {
+		if err := s.deleteSnapshots(ctx, name); err != nil {
+			return nil, err
+		}
+	}
+	if err := s.Do(ctx, &pb.Command{Op: &pb.Command_DeletePolicy{DeletePolicy: &pb.DeletePolicy{Name: name}}}); err != nil {
+		return nil, err
+	}
+	if !deleteSnapshots {
+		s.Say("the snapshots and backups of policy %s stay, and no longer expire", name)
+	} else if w.Repository != "" {
+		s.Say("the backups of policy %s stay, and no longer expire", name)
+	}
+	return w, nil
+}
+
+// deleteSnapshots pauses a policy, cancels its tasks and deletes its snapshots.
+func (s PolicyService) deleteSnapshots(ctx context.Context, name string) error {
+	w, err := s.Pause(ctx, name, true)
+	if err != nil {
+		return err
+	}
+	for _, subject := range w.Subjects {
+		for _, id := range slices.DeleteFunc([]uint64{subject.Task, subject.DrillTask}, func(id uint64) bool { return id == 0 }) {
+			if err := s.Tasks().Cancel(ctx, id); err != nil && !slices.Contains([]status.Kind{status.Conflict, status.NotFound}, status.Of(err)) {
+				return err
+			}
+		}
+	}
+	var snapshots []string
+	err = s.Volumes().Each(ctx, AllVolumes(), func(v *pb.Volume) error {
+		for _, l := range v.Layers {
+			if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && l.Owner == policy.Owner(name) {
+				snapshots = append(snapshots, ids.SnapshotName(v.Name, l.Name))
+			}
+		}
+		return nil
+	})
+	if err == nil {
+		err = s.Snapshots().Remove(ctx, snapshots, false, false)
+	}
+	if err != nil {
+		return status.Errorf(status.Of(err), "policy %s is paused but not removed: %w", name, err)
+	}
+	return nil
+}

@@ -1,0 +1,95 @@
+// Package protect implements `cairn protect`.
+package protect
+
+import (
+	"context"
+	"errors"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
+)
+
+// Command returns `cairn protect`.
+func Command(c *command.Cluster) *cobra.Command {
+	return command.Group(&cobra.Command{Use: "protect", Short: "Schedule snapshots, backups and restore drills"},
+		set(c), list(c), show(c), remove(c), run(c), drill(c),
+		pause(c, true, &cobra.Command{Use: "pause POLICY", Short: "Pause a policy's schedule", Example: "  cairn protect pause prod",
+			Long: "Pause a policy's schedule. Runs that are under way continue, and nothing expires afterwards."}),
+		pause(c, false, &cobra.Command{Use: "resume POLICY", Short: "Resume a paused policy", Example: "  cairn protect resume prod",
+			Long: "Resume a paused policy. One run takes the place of all that were missed."}))
+}
+
+func pause(c *command.Cluster, paused bool, cmd *cobra.Command) *cobra.Command {
+	var out output.Flag
+	cmd.Args = cobra.ExactArgs(1)
+	cmd.RunE = c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
+		w, err := s.Policies().Pause(ctx, args[0], paused)
+		if err != nil {
+			return err
+		}
+		return out.Result(w, "")
+	})
+	return out.On(cmd)
+}
+
+func remove(c *command.Cluster) *cobra.Command {
+	var out output.Flag
+	var snapshots bool
+	cmd := &cobra.Command{
+		Use: "rm POLICY", Short: "Remove a policy", Args: cobra.ExactArgs(1),
+		Long: `Remove a policy, and cancel its tasks. Its backups stay, and so do its snapshots unless you add
+--drop-snapshots. They no longer expire, not even under a new policy of the same name.`,
+		Example: "  cairn protect rm prod\n  cairn protect rm prod --drop-snapshots",
+		RunE: c.Run(command.Long, func(ctx context.Context, s *admin.Session, args []string) error {
+			w, err := s.Policies().Remove(ctx, args[0], snapshots)
+			if err != nil {
+				return err
+			}
+			return out.Result(w, "")
+		}),
+	}
+	cmd.Flags().BoolVar(&snapshots, "drop-snapshots", false, "also delete the policy's snapshots")
+	return out.On(cmd)
+}
+
+func run(c *command.Cluster) *cobra.Command {
+	return request(c, false, &cobra.Command{
+		Use: "run POLICY [NAME...]", Short: "Run a policy now",
+		Long: `Run a policy now, for all its volumes and VMs or for the named ones. Each gets a snapshot and, if
+the policy has a repository, a backup. The command waits for the runs, and fails if one of them does.
+
+The runs belong to the policy, so Ctrl-C does not cancel them. They do not move its schedule.`,
+		Example: "  cairn protect run prod\n  cairn protect run prod db metadata",
+	})
+}
+
+func drill(c *command.Cluster) *cobra.Command {
+	return request(c, true, &cobra.Command{
+		Use: "drill POLICY [NAME...]", Short: "Test now that a policy's newest backups can be restored",
+		Long: `Restore the newest backup of each volume and VM of a policy, or of the named ones, to temporary
+volumes, and compare it with the snapshot that it was made from. If the policy has --boot, VMs are
+also started without NICs. The command waits for the drills, and fails if one of them does.
+
+Drills run one at a time, and only while the pool is less than 70 % full. Ctrl-C does not cancel them.`,
+		Example: "  cairn protect drill prod\n  cairn protect drill prod web",
+	})
+}
+
+func request(c *command.Cluster, drill bool, cmd *cobra.Command) *cobra.Command {
+	var out output.Flag
+	var detach bool
+	cmd.Args = cobra.MinimumNArgs(1)
+	cmd.RunE = c.Run(command.Long, func(ctx context.Context, s *admin.Session, args []string) error {
+		subjects, err := s.Policies().Request(ctx, admin.RequestRuns{Policy: args[0], Names: args[1:], Drill: drill, Detach: detach})
+		if subjects == nil || detach && !out.JSON() {
+			return err
+		}
+		header, rows := subjectTable(subjects)
+		return errors.Join(out.Show(subjects, header, rows), err)
+	})
+	cmd.Flags().BoolVar(&detach, "detach", false, "return at once, instead of waiting for the results")
+	return out.On(cmd)
+}

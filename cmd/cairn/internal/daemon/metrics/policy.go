@@ -1,0 +1,12 @@
+// This file defines the metrics of protection policies.
+
+package metrics
+
+var (
+	RecoveryPointAge = gauge("recovery_point_age_seconds", "Age of a volume's newest good snapshot or backup; +Inf if the policy has none; from the leader only.", "policy", "volume", "kind")
+	MetaBackupAge    = gauge("meta_backup_age_seconds", "Age of a policy's newest backup of the metadata; +Inf if it has none; from the leader only.", "policy")
+	PolicySubjects   = gauge("policy_subjects", "A policy's volumes and VMs that are selected, overdue, failed, drill_overdue, drill_failed or bad_backup; from the leader only.", "policy", "state")
+	PolicyMissed     = counter("policy_missed_runs_total", "Scheduled runs that were skipped; from the leader only.", "policy")
+	PolicyPaused     = gauge("policy_paused", "1 if a policy is paused, by a user or by a restore of the metadata; from the leader only.", "policy")
+	Unprotected      = gauge("volumes_without_policy", "Volumes that no policy selects, if there is any policy; from the leader only.")
+)

@@ -1,0 +1,318 @@
+// This file defines policies and the state of their subjects as `-o json` prints them.
+
+package health
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/policy"
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// Protection is how policies protect a cluster.
+type Protection struct {
+	Policies []Policy `json:"policies"`
+	// Volumes lists the volumes that a policy selects, with their newest good points of any policy.
+	Volumes          []ProtectedVolume `json:"volumes"`
+	Unprotected      []string          `json:"unprotected"` // the first 100 volumes that no policy selects
+	UnprotectedCount uint64            `json:"unprotectedCount"`
+	Paused           bool              `json:"pausedByRestore"`
+}
+
+// Policy is a protection policy.
+type Policy struct {
+	Name               string            `json:"name"`
+	Owner              string            `json:"owner,omitempty"` // the tenant whose policy it is
+	Volumes            []string          `json:"volumes,omitempty"`
+	VMs                []string          `json:"vms,omitempty"`
+	Tags               map[string]string `json:"tags,omitempty"`
+	Tenant             string            `json:"tenant,omitempty"` // whose volumes and VMs it selects
+	All                bool              `json:"all"`
+	Metadata           bool              `json:"metadata"`
+	EverySeconds       int64             `json:"everySeconds"`
+	Keep               map[string]uint32 `json:"keep,omitempty"`
+	Repository         string            `json:"repository,omitempty"`
+	BackupEverySeconds int64             `json:"backupEverySeconds,omitempty"`
+	BackupAt           string            `json:"backupAt,omitempty"` // HH:MM in UTC
+	KeepBackups        map[string]uint32 `json:"keepBackups,omitempty"`
+	DrillEverySeconds  int64             `json:"drillEverySeconds,omitempty"`
+	Boot               bool              `json:"boot"`
+	Paused             bool              `json:"paused"`
+	// The longer retention that still applies during the 24 hours after a change.
+	FormerKeep        map[string]uint32 `json:"formerKeep,omitempty"`
+	FormerKeepBackups map[string]uint32 `json:"formerKeepBackups,omitempty"`
+
+	State    string    `json:"state"`             // ok, paused, or its problems
+	Missing  []string  `json:"missing,omitempty"` // volumes and VMs that it names, and that do not exist
+	Subjects []Subject `json:"subjects"`
+}
+
+// Subject is a volume, a VM or the metadata under one policy.
+type Subject struct {
+	Kind     string `json:"kind"` // volume, vm, metadata
+	Name     string `json:"name"`
+	Selected bool   `json:"selected"` // otherwise the policy only has points from earlier
+	State    string `json:"state"`
+	// The newest good points.
+	Snapshot *PointAge `json:"snapshot,omitempty"`
+	Backup   *PointAge `json:"backup,omitempty"`
+
+	SnapshotOverdue bool     `json:"snapshotOverdue"`
+	BackupOverdue   bool     `json:"backupOverdue"`
+	Task            uint64   `json:"task,omitempty"`    // of the run that is under way
+	Waiting         string   `json:"waiting,omitempty"` // why that run makes no progress
+	LastRun         *Outcome `json:"lastRun,omitempty"`
+	Runs            uint64   `json:"runs"`
+	MissedRuns      uint64   `json:"missedRuns"`
+
+	DrillOverdue bool     `json:"drillOverdue"`
+	DrillBlocked string   `json:"drillBlocked,omitempty"` // why a drill cannot start now
+	DrillTask    uint64   `json:"drillTask,omitempty"`
+	LastDrill    *Outcome `json:"lastDrill,omitempty"`
+	LastPassed   string   `json:"lastPassed,omitempty"` // when a drill last passed
+	NeedsFull    bool     `json:"needsFullBackup"`      // a drill found a wrong backup, and no good one has followed
+
+	Points []RecoveryPoint `json:"points,omitempty"` // only from `cairn protect show`
+}
+
+// PointAge is a recovery point with its age.
+type PointAge struct {
+	Name       string `json:"name"`
+	Created    string `json:"created"`
+	AgeSeconds int64  `json:"ageSeconds"`
+}
+
+// Outcome is how a run or a drill has ended.
+type Outcome struct {
+	Task     uint64 `json:"task,omitempty"`
+	Ended    string `json:"ended"`
+	Failed   bool   `json:"failed"`
+	Reason   string `json:"reason,omitempty"`
+	Point    string `json:"point,omitempty"`    // the backup that a drill restored
+	Mismatch bool   `json:"mismatch,omitempty"` // that backup is wrong
+}
+
+// RecoveryPoint is a snapshot or a backup that a policy keeps.
+type RecoveryPoint struct {
+	Kind     string   `json:"kind"` // snapshot, backup
+	Name     string   `json:"name"` // with the subject's name at the time, as NAME@POINT
+	Sequence uint64   `json:"sequence"`
+	Created  string   `json:"created"`
+	Tiers    []string `json:"tiers"`
+	State    string   `json:"state"` // good, drilled, bad, incomplete
+}
+
+// ProtectedVolume has a volume's newest good recovery points.
+type ProtectedVolume struct {
+	ID       uint64    `json:"id"`
+	Name     string    `json:"name"`
+	Policies []string  `json:"policies"`
+	Snapshot *PointAge `json:"snapshot,omitempty"`
+	Backup   *PointAge `json:"backup,omitempty"`
+}
+
+// ViewProtection converts the reply to a query about policies.
+func ViewProtection(rep *pb.QueryReply) *Protection {
+	report := rep.GetPolicies()
+	w := &Protection{Policies: []Policy{}, Volumes: []ProtectedVolume{}, Unprotected: append([]string{}, report.GetUnprotected()...),
+		UnprotectedCount: report.GetUnprotectedCount(), Paused: report.GetPaused()}
+	subjects, volumes := map[string][]Subject{}, map[uint64]*ProtectedVolume{}
+	for _, st := range rep.GetProtections() {
+		name := st.Record.Policy
+		subjects[name] = append(subjects[name], ViewSubject(st))
+		for _, v := range st.Volumes {
+			if st.Selected {
+				x := cmp.Or(volumes[v.Id], &ProtectedVolume{ID: v.Id, Name: v.Name})
+				x.Policies, x.Snapshot, x.Backup = append(x.Policies, name), younger(x.Snapshot, viewAge(v.Snapshot)), younger(x.Backup, viewAge(v.Backup))
+				volumes[v.Id] = x
+			}
+		}
+	}
+	for _, id := range slices.Sorted(maps.Keys(volumes)) {
+		w.Volumes = append(w.Volumes, *volumes[id])
+	}
+	for _, p := range report.GetPolicies() {
+		x := viewPolicy(p)
+		x.Subjects = append([]Subject{}, subjects[p.Name]...)
+		for _, m := range report.Missing {
+			if m.Policy == p.Name {
+				x.Missing = append(x.Missing, map[bool]string{false: "volume ", true: "VM "}[m.Vm]+m.Name)
+			}
+		}
+		x.State = x.state(w.Paused)
+		w.Policies = append(w.Policies, x)
+	}
+	return w
+}
+
+// Volume returns a volume's recovery points, or nil if no policy selects it.
+func (w *Protection) Volume(id uint64) *ProtectedVolume {
+	if i, found := slices.BinarySearchFunc(w.Volumes, id, func(v ProtectedVolume, id uint64) int { return cmp.Compare(v.ID, id) }); found {
+		return &w.Volumes[i]
+	}
+	return nil
+}
+
+func viewPolicy(p *pb.ProtectionPolicy) Policy {
+	s := p.GetSelector()
+	w := Policy{Name: p.Name, Owner: p.Tenant, Volumes: s.GetVolumes(), VMs: s.GetVms(), Tags: s.GetTags(), Tenant: s.GetTenant(), All: s.GetAll(), Metadata: s.GetMetadata(),
+		EverySeconds: p.EverySeconds, Keep: p.Keep, Repository: p.Repository, BackupEverySeconds: p.BackupEverySeconds, KeepBackups: p.KeepBackups,
+		DrillEverySeconds: p.DrillEverySeconds, Boot: p.Boot, Paused: p.Paused, FormerKeep: p.Former.GetKeep(), FormerKeepBackups: p.Former.GetKeepBackups()}
+	if at := p.BackupAtSeconds; at != nil {
+		w.BackupAt = fmt.Sprintf("%02d:%02d", *at/3600, *at/60%60)
+	}
+	return w
+}
+
+// ViewSubject converts the status of one subject.
+func ViewSubject(st *pb.ProtectionStatus) Subject {
+	r := st.Record
+	w := Subject{Kind: "volume", Name: st.Name, Selected: st.Selected, Snapshot: viewAge(st.Snapshot), Backup: viewAge(st.Backup),
+		SnapshotOverdue: st.SnapshotOverdue, BackupOverdue: st.BackupOverdue, Task: r.Run.GetTask(), Waiting: st.Waiting, LastRun: viewOutcome(r.Run.GetLast()),
+		Runs: r.Sequence, MissedRuns: r.Missed, DrillOverdue: st.DrillOverdue, DrillBlocked: st.DrillBlocked, DrillTask: r.Drill.GetTask(),
+		LastDrill: viewOutcome(r.Drill.GetLast()), NeedsFull: r.NeedsFull}
+	switch {
+	case r.Subject.GetMetadata():
+		w.Kind = "metadata"
+	case r.Subject.GetVm() != "":
+		w.Kind = "vm"
+	}
+	if r.Passed > 0 {
+		w.LastPassed = units.Time(r.PassedUnixNs)
+	}
+	for _, point := range r.Snapshots.GetPoints() {
+		w.Points = append(w.Points, viewPoint("snapshot", st.Name, point, 0))
+	}
+	for _, point := range r.Backups.GetPoints() {
+		w.Points = append(w.Points, viewPoint("backup", point.StoredAs, point, r.Passed))
+	}
+	w.State = w.state()
+	return w
+}
+
+func viewPoint(kind, of string, point *pb.RecoveryPoint, passed uint64) RecoveryPoint {
+	w := RecoveryPoint{Kind: kind, Name: of + "@" + point.Name, Sequence: point.Sequence, Created: units.Time(point.UnixNs), State: "good",
+		Tiers: slices.DeleteFunc(append([]string{}, point.Tiers...), func(tier string) bool { return tier == policy.Last })}
+	switch {
+	case !point.Complete:
+		w.State = "incomplete"
+	case point.Bad:
+		w.State = "bad"
+	case point.Sequence == passed:
+		w.State = "drilled"
+	}
+	return w
+}
+
+func viewAge(a *pb.PointAge) *PointAge {
+	if a == nil {
+		return nil
+	}
+	return &PointAge{Name: a.Name, Created: units.Time(a.UnixNs), AgeSeconds: a.AgeMs / 1000}
+}
+
+func younger(a, b *PointAge) *PointAge {
+	if a == nil || b != nil && b.AgeSeconds < a.AgeSeconds {
+		return b
+	}
+	return a
+}
+
+// String formats the age for a table. a may be nil.
+func (a *PointAge) String() string {
+	if a == nil {
+		return "-"
+	}
+	switch d := time.Duration(a.AgeSeconds) * time.Second; {
+	case d < 2*time.Minute:
+		return fmt.Sprintf("%ds", a.AgeSeconds)
+	case d < 2*time.Hour:
+		return fmt.Sprintf("%dm", d/time.Minute)
+	case d < 48*time.Hour:
+		return fmt.Sprintf("%dh", d/time.Hour)
+	default:
+		return fmt.Sprintf("%dd", d/(24*time.Hour))
+	}
+}
+
+func viewOutcome(o *pb.PolicyOutcome) *Outcome {
+	if o == nil {
+		return nil
+	}
+	w := &Outcome{Task: o.Task, Ended: units.Time(o.UnixNs), Failed: o.Failed, Reason: o.Reason, Point: o.Point, Mismatch: o.Mismatch}
+	if o.Failed && o.Reason == "" {
+		w.Reason = "its task was cancelled"
+	}
+	return w
+}
+
+func (o *Outcome) failed() bool { return o != nil && o.Failed }
+
+// Label names the subject in a message or a table.
+func (s Subject) Label() string {
+	switch s.Kind {
+	case "metadata":
+		return s.Name
+	case "vm":
+		return "VM " + s.Name
+	}
+	return "volume " + s.Name
+}
+
+func (s Subject) state() string {
+	if !s.Selected {
+		return "not selected"
+	}
+	for _, t := range protectionTroubles {
+		if t.has(s) {
+			return t.state
+		}
+	}
+	if s.Snapshot == nil && s.Backup == nil {
+		return "pending"
+	}
+	return "ok"
+}
+
+// troubled returns the policy's selected subjects that have a trouble.
+func (p Policy) troubled(t protectionTrouble) (out []Subject) {
+	for _, s := range p.Subjects {
+		if s.Selected && t.has(s) {
+			out = append(out, s)
+		}
+	}
+	return out
+}
+
+func (p Policy) state(restored bool) string {
+	var words []string
+	if p.Paused || restored {
+		words = append(words, "paused")
+	}
+	for _, t := range protectionTroubles {
+		if n := len(p.troubled(t)); n > 0 {
+			words = append(words, fmt.Sprintf("%d %s", n, t.state))
+		}
+	}
+	if n := len(p.Missing); n > 0 {
+		words = append(words, fmt.Sprintf("%d missing", n))
+	}
+	return cmp.Or(strings.Join(words, ", "), "ok")
+}
+
+// FormatKeep formats a retention as --keep takes it.
+func FormatKeep(keep map[string]uint32) string {
+	var parts []string
+	for _, tier := range policy.Tiers() {
+		if keep[tier] > 0 {
+			parts = append(parts, fmt.Sprintf("%s=%d", tier, keep[tier]))
+		}
+	}
+	return strings.Join(parts, ",")
+}

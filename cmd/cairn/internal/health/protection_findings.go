@@ -1,0 +1,112 @@
+// This file reports failed and overdue runs and drills of policies, and volumes without a policy.
+
+package health
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+)
+
+// protectionTrouble is one thing that can be wrong with a subject.
+type protectionTrouble struct {
+	state    string // for tables
+	severity string
+	has      func(Subject) bool
+	what     string // the subjects follow
+	means    string
+	why      func(Subject) string
+	next     string // POLICY stands for the policy's name
+}
+
+// protectionTroubles is ordered from the worst to the mildest.
+var protectionTroubles = []protectionTrouble{
+	{"bad backup", Critical, func(s Subject) bool { return s.NeedsFull },
+		"a restore drill found a wrong backup of", "that backup and the later ones cannot be trusted", drillReason,
+		"the next backup reads and writes everything; then check it with `cairn protect drill POLICY`"},
+	{"failed", Warning, func(s Subject) bool { return s.LastRun.failed() },
+		"the last run failed for", "the newest recovery point is older than planned", func(s Subject) string { return s.LastRun.Reason },
+		"fix the cause, then wait for the next run or start it with `cairn protect run POLICY`"},
+	{"waiting", Warning, func(s Subject) bool { return s.Waiting != "" },
+		"the run makes no progress for", "the newest recovery point is older than planned", func(s Subject) string { return s.Waiting },
+		"fix the cause; the run then resumes automatically"},
+	{"overdue", Warning, func(s Subject) bool { return s.SnapshotOverdue || s.BackupOverdue },
+		"recovery points are overdue for", "a restore would lose more than two intervals of changes", overdueReason,
+		"`cairn protect show POLICY` has the details, and `cairn task ls` the runs that are under way"},
+	{"drill failed", Warning, func(s Subject) bool { return s.LastDrill.failed() && !s.NeedsFull },
+		"the last restore drill failed for", "it is not proven that the backups can be restored", drillReason,
+		"fix the cause, then repeat the drill with `cairn protect drill POLICY`"},
+	{"drill overdue", Warning, func(s Subject) bool { return s.DrillOverdue && !s.LastDrill.failed() },
+		"the restore drill is overdue for", "it is not proven that the recent backups can be restored", func(s Subject) string { return s.DrillBlocked },
+		"run it with `cairn protect drill POLICY`"},
+}
+
+func drillReason(s Subject) string {
+	if s.LastDrill == nil {
+		return ""
+	}
+	return s.LastDrill.Reason
+}
+
+func overdueReason(s Subject) string {
+	kind, age := "snapshot", s.Snapshot
+	if s.BackupOverdue {
+		kind, age = "backup", s.Backup
+	}
+	if age == nil {
+		return "it has no good " + kind
+	}
+	return fmt.Sprintf("its newest good %s is %v old", kind, age)
+}
+
+// Findings returns the problems of the policies. A cluster without policies has none. w may be nil.
+func (w *Protection) Findings() (out []Finding) {
+	if w == nil || len(w.Policies) == 0 {
+		return nil
+	}
+	if w.Paused {
+		out = append(out, Finding{Severity: Warning, What: "all policies are paused, because the metadata was restored from a backup",
+			Means: "no snapshots or backups are made, and none expire", Next: "if no other copy of this cluster is running, resume them with `cairn task resume`"})
+	}
+	for _, p := range w.Policies {
+		out = append(out, p.findings()...)
+	}
+	if n := w.UnprotectedCount; n > 0 {
+		names := strings.Join(w.Unprotected[:min(len(w.Unprotected), 5)], ", ")
+		if n > 5 {
+			names += fmt.Sprintf(" and %d more", n-5)
+		}
+		out = append(out, Finding{Severity: Info, What: "volumes without a policy: " + names, Next: "select them with `cairn protect set`, if they hold data that you need"})
+	}
+	return out
+}
+
+func (p Policy) findings() (out []Finding) {
+	for _, t := range protectionTroubles {
+		subjects := p.troubled(t)
+		if len(subjects) == 0 {
+			continue
+		}
+		var labels []string
+		for _, s := range subjects {
+			labels = append(labels, s.Label())
+		}
+		f := Finding{Severity: t.severity, What: fmt.Sprintf("policy %s: %s %s", p.Name, t.what, units.Some(labels)), Means: t.means, Next: strings.ReplaceAll(t.next, "POLICY", p.Name)}
+		if why := t.why(subjects[0]); why != "" && len(subjects) == 1 {
+			f.What += ": " + why
+		} else if why != "" {
+			f.What += fmt.Sprintf("; %s: %s", labels[0], why)
+		}
+		out = append(out, f)
+	}
+	if len(p.Missing) > 0 {
+		out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("policy %s names what does not exist: %s", p.Name, units.Some(p.Missing)),
+			Means: "a volume or VM that was renamed is no longer protected", Next: fmt.Sprintf("correct the names with `cairn protect set %s`", p.Name)})
+	}
+	if p.Paused {
+		out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("policy %s is paused", p.Name), Means: "it makes no snapshots or backups, and none expire",
+			Next: fmt.Sprintf("`cairn protect resume %s` resumes it", p.Name)})
+	}
+	return out
+}

@@ -1,0 +1,338 @@
+// This file starts the runs and restore drills of protection policies, and the sweeps of
+// repositories, when they are due.
+
+package leader
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cairnstore/cairn/meta/policy"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+const (
+	// A pass reads every volume and record. The pause after it grows with their number and size, so
+	// that the passes take well under a percent of a core.
+	restPerRow, restPerLayer = 5 * time.Millisecond, 250 * time.Microsecond
+	maxRest                  = 5 * time.Minute
+
+	// maxQueuedRuns limits the runs that wait for a worker. One that has been queued for stuckAfter is
+	// probably waiting for something else, and does not count.
+	maxQueuedRuns = 32
+	stuckAfter    = 5 * time.Minute
+	// stuckWaits is the number of attempts without progress after which a task gives way to the next.
+	stuckWaits = 5
+
+	// DrillPoolPercent is the usage of the pool from which on no drill starts.
+	DrillPoolPercent = 70
+	// Near these limits a policy takes only the snapshots that its backups need.
+	scarceStorePercent, scarceLayersPercent = 90, 90
+)
+
+// policyPasses is the state of Protect, which is its only user.
+type policyPasses struct {
+	next    time.Duration
+	changes uint64 // state.PolicyChanges at the last pass
+}
+
+// protected is one subject under one policy.
+type protected struct {
+	policy.Subject
+	policy   *pb.ProtectionPolicy
+	record   *pb.Protection
+	selected bool
+	exists   bool
+}
+
+// policyView is what one pass or query knows about the cluster.
+type policyView struct {
+	kv        state.KV
+	now       policy.Now
+	inventory policy.Inventory
+	subjects  []protected
+	missing   []*pb.MissingName
+
+	up          map[string]bool // hosts
+	fullStores  map[string]bool // by id
+	poolPercent uint64
+	layerLimit  int
+}
+
+// viewPolicies pairs the subjects of policies with their records.
+func (t *Term) viewPolicies(kv state.KV, policies []*pb.ProtectionPolicy, now time.Duration) *policyView {
+	w := &policyView{kv: kv, inventory: state.Inventory(kv), up: map[string]bool{}, fullStores: map[string]bool{}, layerLimit: state.LayerLimit(kv)}
+	w.now = policy.Now{Unix: t.cfg.Today(now), Clock: t.clusterTime(kv, now)}
+	var used, capacity uint64
+	for _, h := range t.Hosts(kv, now) {
+		w.up[h.Host.Name] = h.Up
+		for _, st := range h.Stores {
+			if size := st.Usage.GetCapacityBytes(); st.Up && size > 0 && !st.Store.Retired {
+				w.fullStores[string(st.Store.Id)] = inUse(st.Usage)*100 >= size*scarceStorePercent
+				used, capacity = used+inUse(st.Usage), capacity+size
+			}
+		}
+	}
+	w.poolPercent = used * 100 / max(capacity, 1)
+	for _, p := range policies {
+		w.add(p)
+	}
+	return w
+}
+
+func (w *policyView) add(p *pb.ProtectionPolicy) {
+	records := state.Protections(w.kv, p.Name)
+	unpaired := map[string]*pb.Protection{}
+	for _, r := range records {
+		unpaired[policy.Key(r.Subject)] = r
+	}
+	subjects, missing := policy.Select(p, w.inventory)
+	w.missing = append(w.missing, missing...)
+	for _, s := range subjects {
+		k := policy.Key(s.ID)
+		w.subjects = append(w.subjects, protected{s, p, cmp.Or(unpaired[k], policy.NewRecord(p.Name, s.ID, w.now.Clock)), true, true})
+		delete(unpaired, k)
+	}
+	for _, r := range records {
+		if unpaired[policy.Key(r.Subject)] != nil {
+			s, exists := state.SubjectOf(w.kv, r.Subject)
+			w.subjects = append(w.subjects, protected{s, p, r, false, exists})
+		}
+	}
+}
+
+// Protect starts what is due. Most calls only find that the next pass is not due yet.
+func (t *Term) Protect(now time.Duration) error {
+	var ops []*pb.SchedulePolicy
+	err := t.cfg.State.Read(func(kv state.KV) {
+		changes := state.PolicyChanges(kv)
+		if changes == t.passes.changes && now < t.passes.next || !state.HasPolicies(kv) || state.TasksPaused(kv) {
+			return
+		}
+		w := t.viewPolicies(kv, state.Policies(kv), now)
+		runs, more := w.dueRuns()
+		ops = slices.Concat(w.forgotten(), runs, w.dueDrill())
+		t.passes = policyPasses{now + w.rest(more), changes}
+	})
+	for _, op := range ops {
+		if err == nil {
+			err = t.schedule(op)
+		}
+	}
+	if err != nil {
+		t.passes.next = 0
+	}
+	return err
+}
+
+// schedule commits a decision. If its task is refused, the record says why. After a conflict the
+// next pass decides again.
+func (t *Term) schedule(op *pb.SchedulePolicy) error {
+	res, err := t.do(Name, &pb.Command{Op: &pb.Command_SchedulePolicy{SchedulePolicy: op}})
+	switch kind := status.Kind(res.GetStatus()); {
+	case err != nil, kind == status.OK, kind == status.Conflict:
+		return err
+	case op.Task == nil || kind == status.Expired:
+		return status.New(kind, res.Detail)
+	}
+	op.Task, op.Reason = nil, res.Detail
+	return t.schedule(op)
+}
+
+// rest returns the pause until the next pass. more reports that runs are waiting to be started.
+func (w *policyView) rest(more bool) time.Duration {
+	rest, most := time.Duration(len(w.inventory.Volumes)+len(w.subjects))*restPerRow, maxRest
+	for _, v := range w.inventory.Volumes {
+		rest += time.Duration(len(v.Layers)) * restPerLayer
+	}
+	for _, s := range w.subjects {
+		rest += time.Duration(len(s.record.Snapshots.Points)+len(s.record.Backups.Points)) * restPerLayer
+		most = min(most, time.Duration(s.policy.EverySeconds)*time.Second/8)
+	}
+	if more {
+		rest /= 16
+	}
+	return min(rest, most)
+}
+
+func (s protected) decision(action pb.SchedulePolicy_Action) *pb.SchedulePolicy {
+	return &pb.SchedulePolicy{Action: action, Policy: s.policy.Name, PolicyRevision: s.policy.Revision, Subject: s.record.Subject, Revision: s.record.Revision}
+}
+
+func (w *policyView) forgotten() (ops []*pb.SchedulePolicy) {
+	for _, s := range w.subjects {
+		if !s.exists && len(ops) < maxQueuedRuns {
+			ops = append(ops, s.decision(pb.SchedulePolicy_FORGET))
+		}
+	}
+	return ops
+}
+
+// longestWaiting orders jobs: those on request first, and then by their last start.
+func longestWaiting(a, b *pb.PolicyJob) int {
+	switch {
+	case a.Requested == b.Requested:
+		return cmp.Compare(a.StartedClockNs, b.StartedClockNs)
+	case a.Requested:
+		return -1
+	}
+	return 1
+}
+
+// dueRuns returns the runs to start now, and whether more are due.
+func (w *policyView) dueRuns() (ops []*pb.SchedulePolicy, more bool) {
+	var due []protected
+	room := maxQueuedRuns
+	for _, s := range w.subjects {
+		var last *pb.Task
+		if id := s.record.Run.Task; id != 0 {
+			last = state.TaskByID(w.kv, id)
+		}
+		if last.GetState() == pb.TaskState_TASK_STATE_QUEUED && time.Duration(w.now.Clock-s.record.Run.StartedClockNs) < stuckAfter {
+			room--
+		}
+		if s.selected && (last == nil || w.stuck(last)) && policy.RunDue(s.policy, s.record, w.now) {
+			due = append(due, s)
+		}
+	}
+	slices.SortStableFunc(due, func(a, b protected) int { return longestWaiting(a.record.Run, b.record.Run) })
+	for _, s := range due[:max(0, min(room, len(due)))] {
+		ops = append(ops, w.planRun(s))
+	}
+	return ops, len(ops) < len(due)
+}
+
+// stuck reports whether a task should give way. Otherwise an unreachable repository would also stop
+// a subject's snapshots, and all other drills.
+func (w *policyView) stuck(t *pb.Task) bool {
+	switch t.State {
+	case pb.TaskState_TASK_STATE_WAITING:
+		return t.Waits >= stuckWaits
+	case pb.TaskState_TASK_STATE_QUEUED:
+		return t.Scope.GetRepository() != "" && w.reachable(t.Scope.Repository) != nil && time.Duration(w.now.Clock-t.ProgressClockNs) >= stuckAfter
+	}
+	return false
+}
+
+func (w *policyView) reachable(repository string) error {
+	for _, host := range state.RepositoryByName(w.kv, repository).GetHosts() {
+		if w.up[host] && state.CheckRepositoryHost(w.kv, repository, host) == nil {
+			return nil
+		}
+	}
+	return status.Errorf(status.Unavailable, "no host of repository %s is up and has its key: start one, or name others with `cairn repo set %[1]s --hosts`", repository)
+}
+
+// scarcity says why a subject should get no snapshot that its backups do not need, or returns "".
+func (w *policyView) scarcity(s protected) string {
+	for _, v := range s.Volumes {
+		if len(v.Layers)*100 >= w.layerLimit*scarceLayersPercent {
+			return fmt.Sprintf("no snapshot was taken, because volume %s has %d of at most %d layers: delete some of its snapshots", v.Name, len(v.Layers), w.layerLimit)
+		}
+		if slices.ContainsFunc(v.Members, func(m *pb.Member) bool { return w.fullStores[string(m.Store)] }) {
+			return fmt.Sprintf("no snapshot was taken, because a store of volume %s is nearly full: free or add space", v.Name)
+		}
+	}
+	return ""
+}
+
+func (w *policyView) planRun(s protected) *pb.SchedulePolicy {
+	op := s.decision(pb.SchedulePolicy_RUN)
+	op.Replaces = s.record.Run.Task
+	args := policy.Run{Policy: s.policy.Name, Point: policy.NextName(s.record, w.now), VM: s.ID.Vm, VolumeID: s.ID.VolumeId, Metadata: s.ID.Metadata}
+	what := "snapshot"
+	if policy.BackupDue(s.policy, s.record, w.now) {
+		if err := cmp.Or(state.CheckBackupOf(w.kv, s.policy, s.Subject), w.reachable(s.policy.Repository)); err != nil {
+			args.NoBackup = "no backup was made: " + err.Error()
+		} else {
+			args.Repository, what = s.policy.Repository, "back up"
+		}
+	}
+	scarce := w.scarcity(s)
+	if args.Repository == "" && (scarce != "" || s.ID.Metadata) {
+		op.Reason = cmp.Or(args.NoBackup, scarce)
+		return op
+	}
+	op.Run = &pb.PolicyRun{Name: args.Point, StoredAs: s.Name, Volumes: s.VolumeIDs(), Backup: args.Repository != "", OnlyForBackup: scarce != ""}
+	op.Task = s.task(policy.RunKind, what, args, &pb.TaskScope{ReadVolumes: s.VolumeIDs(), Vm: s.ID.Vm, Repository: args.Repository, Metadata: s.ID.Metadata})
+	return op
+}
+
+func (s protected) task(kind, what string, args any, scope *pb.TaskScope) *pb.Task {
+	encoded, err := json.Marshal(args)
+	if err != nil {
+		panic(fmt.Sprintf("leader: encoding %T: %v", args, err)) // it has only strings and numbers
+	}
+	return &pb.Task{Kind: kind, Arguments: encoded, Summary: fmt.Sprintf("%s %v (policy %s)", what, s.Subject, s.policy.Name), Scope: scope, Policy: s.policy.Name, Tenant: s.policy.Tenant}
+}
+
+// drillBlocked says why a subject cannot be drilled now, or returns "".
+func (w *policyView) drillBlocked(s protected) string {
+	point := policy.Drillable(s.policy, s.record)
+	switch {
+	case s.ID.Metadata:
+		return "a backup of the metadata is verified when it is made"
+	case point == nil || slices.ContainsFunc(point.Volumes, func(id uint64) bool { return state.PolicySnapshot(s.volume(id), s.policy.Name, point.Name) == nil }):
+		return fmt.Sprintf("it has no good backup whose snapshot still exists: make one with `cairn protect run %s`", s.policy.Name)
+	case w.poolPercent >= DrillPoolPercent:
+		return fmt.Sprintf("drills run only while the pool is less than %d %% full: free or add space", DrillPoolPercent)
+	}
+	if err := w.reachable(s.policy.Repository); err != nil {
+		return err.Error()
+	}
+	return ""
+}
+
+// volume returns one of a subject's present volumes, or nil.
+func (s protected) volume(id uint64) *pb.Volume {
+	if i := slices.IndexFunc(s.Volumes, func(v *pb.Volume) bool { return v.Id == id }); i >= 0 {
+		return s.Volumes[i]
+	}
+	return nil
+}
+
+// dueDrill returns the drill to start now, if there is one.
+func (w *policyView) dueDrill() []*pb.SchedulePolicy {
+	current := state.Drilling(w.kv)
+	if current != nil && !w.stuck(current) {
+		return nil
+	}
+	var due []protected
+	for _, s := range w.subjects {
+		if s.selected && policy.DrillDue(s.policy, s.record, w.now) != nil && w.drillBlocked(s) == "" {
+			due = append(due, s)
+		}
+	}
+	if len(due) == 0 {
+		return nil
+	}
+	s := slices.MinFunc(due, func(a, b protected) int { return longestWaiting(a.record.Drill, b.record.Drill) })
+	point := policy.Drillable(s.policy, s.record)
+	args := policy.Drill{Policy: s.policy.Name, Repository: s.policy.Repository, Volume: point.StoredAs, Volumes: point.Volumes, Point: point.Name}
+	if s.ID.Vm != "" {
+		args.VM, args.Volume, args.Boot = point.StoredAs, "", s.policy.Boot
+	}
+	op := s.decision(pb.SchedulePolicy_DRILL)
+	op.Point, op.Replaces = point.Sequence, current.GetId()
+	op.Task = s.task(policy.DrillKind, "drill the restore of", args, &pb.TaskScope{ReadVolumes: point.Volumes, Vm: s.ID.Vm, Repository: s.policy.Repository, Creates: true})
+	return []*pb.SchedulePolicy{op}
+}
+
+// Sweep starts the sweeps of repositories that are due. They also renew Object Locks.
+func (t *Term) Sweep(now time.Duration) error {
+	var names []string
+	err := t.cfg.State.Read(func(kv state.KV) { names = state.SweepsDue(kv, t.clusterTime(kv, now)) })
+	for _, name := range names {
+		res, derr := t.do(Name, &pb.Command{Op: &pb.Command_SweepRepository{SweepRepository: &pb.SweepRepository{Name: name}}})
+		if derr != nil {
+			return derr
+		}
+		err = cmp.Or(err, status.New(status.Kind(res.Status), res.Detail))
+	}
+	return err
+}

@@ -1,0 +1,235 @@
+// This file starts the tasks of policies, and records what they achieve. A task's start and end
+// change its subject's record in the same entry, so the two always agree.
+
+package state
+
+import (
+	"slices"
+
+	"github.com/cairnstore/cairn/meta/policy"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// drillKey holds the id of the cluster's one unfinished drill.
+var drillKey = key(tMeta, "drill")
+
+// policyTaskKey holds the key of the record that an unfinished task belongs to.
+func policyTaskKey(id uint64) []byte { return key(tMeta, "policy-task/", id) }
+
+// Drilling returns the unfinished drill, or nil.
+func Drilling(kv KV) *pb.Task { return TaskByID(kv, u64(kv.Get(drillKey))) }
+
+func (a *apply) policyNow() policy.Now { return policy.Now{Unix: a.now, Clock: a.clock} }
+
+func (a *apply) protectionOfTask(id uint64) *pb.Protection {
+	if k := a.kv.Get(policyTaskKey(id)); k != nil {
+		return one[pb.Protection](a.kv, k)
+	}
+	return nil
+}
+
+// schedulePolicy returns the task that it has started, if any.
+func (a *apply) schedulePolicy(op *pb.SchedulePolicy) (*pb.Task, error) {
+	p := PolicyByName(a.kv, op.Policy)
+	if p == nil || op.Subject == nil || p.Revision != op.PolicyRevision || a.protection(p.Name, op.Subject).Revision != op.Revision {
+		return nil, status.Errorf(status.Conflict, "policy %s or one of its records has changed since the leader read it", op.Policy)
+	}
+	if TasksPaused(a.kv) {
+		return nil, status.Errorf(status.Conflict, "policy %s is paused: %s", p.Name, pausedReason)
+	}
+	if t := TaskByID(a.kv, op.Replaces); !TaskEnded(t) {
+		a.endTask(t, taskCancelled, t.Reason)
+	}
+	switch r := a.protection(p.Name, op.Subject); op.Action {
+	case pb.SchedulePolicy_RUN:
+		err := a.startRun(p, r, op)
+		return TaskByID(a.kv, r.Run.Task), err
+	case pb.SchedulePolicy_DRILL:
+		err := a.startDrill(p, r, op)
+		return TaskByID(a.kv, r.Drill.Task), err
+	case pb.SchedulePolicy_FORGET:
+		a.forgetProtection(r)
+		return nil, nil
+	}
+	return nil, status.Errorf(status.Unsupported, "unknown action %d for policy %s", op.Action, p.Name)
+}
+
+func (a *apply) startRun(p *pb.ProtectionPolicy, r *pb.Protection, op *pb.SchedulePolicy) error {
+	if r.Run.Task != 0 {
+		return status.Errorf(status.Conflict, "task %d of policy %s has not ended", r.Run.Task, p.Name)
+	}
+	a.dropLostSnapshots(r)
+	if op.Task == nil || op.Run == nil {
+		policy.Skip(p, r, op.Reason, a.policyNow())
+	} else {
+		id, err := a.startPolicyTask(r, op.Task)
+		if err != nil {
+			return err
+		}
+		policy.Begin(p, r, op.Run, id, a.policyNow())
+	}
+	a.putProtection(r)
+	return nil
+}
+
+func (a *apply) startDrill(p *pb.ProtectionPolicy, r *pb.Protection, op *pb.SchedulePolicy) error {
+	if t := Drilling(a.kv); t != nil {
+		return status.Errorf(status.Conflict, "the drill in task %d has not ended", t.Id)
+	}
+	if op.Task == nil {
+		policy.BeginDrill(p, r, op.Point, 0, a.policyNow())
+		policy.EndDrill(r, &pb.PolicyOutcome{UnixNs: a.now, Failed: true, Reason: op.Reason}, a.policyNow())
+	} else {
+		id, err := a.startPolicyTask(r, op.Task)
+		if err != nil {
+			return err
+		}
+		a.kv.Set(drillKey, put64(id))
+		policy.BeginDrill(p, r, op.Point, id, a.policyNow())
+	}
+	a.putProtection(r)
+	return nil
+}
+
+func (a *apply) startPolicyTask(r *pb.Protection, spec *pb.Task) (uint64, error) {
+	t, err := a.startTask(spec)
+	if err != nil {
+		return 0, err
+	}
+	a.kv.Set(policyTaskKey(t.Id), protectionKey(r.Policy, r.Subject))
+	return t.Id, nil
+}
+
+// forgetProtection cancels a record's tasks and removes it. Its recovery points stay.
+func (a *apply) forgetProtection(r *pb.Protection) {
+	for _, id := range []uint64{r.Run.Task, r.Drill.Task} {
+		if t := TaskByID(a.kv, id); !TaskEnded(t) {
+			a.endTask(t, taskCancelled, "")
+		}
+	}
+	a.kv.Delete(protectionKey(r.Policy, r.Subject))
+}
+
+// policyTaskEnded records the outcome of a task that has just ended, if it is a policy's.
+func (a *apply) policyTaskEnded(t *pb.Task) {
+	r := a.protectionOfTask(t.Id)
+	if r == nil {
+		return
+	}
+	a.kv.Delete(policyTaskKey(t.Id))
+	o := &pb.PolicyOutcome{Task: t.Id, UnixNs: a.now, Failed: t.State != taskDone, Reason: t.Reason}
+	if t.Id == r.Drill.Task {
+		a.kv.Delete(drillKey)
+		o.Mismatch = t.State == taskFailed && status.Kind(t.Status) == status.Corrupt
+		policy.EndDrill(r, o, a.policyNow())
+	} else {
+		policy.EndRun(r, o)
+	}
+	a.putProtection(r)
+}
+
+// abandonRun ends a policy's task that was under way when a metadata backup was made. It may have
+// finished since, so resuming it could pass the backup that it made then off as a new one. That
+// backup is forgotten, like all later ones, and never expires.
+func (a *apply) abandonRun(t *pb.Task) {
+	if r := a.protectionOfTask(t.Id); r != nil && r.Run.Task == t.Id {
+		if point := policy.Find(r.Backups, r.Sequence); point != nil && !point.Complete {
+			policy.Drop(r.Backups, r.Sequence, false)
+			a.putProtection(r)
+		}
+	}
+	a.endTask(t, taskCancelled, "the metadata was restored from a backup that was made while it ran")
+}
+
+// reportRun returns the record as it is afterwards. From that the worker learns which points have
+// expired.
+func (a *apply) reportRun(task uint64, op *pb.ReportRun) (*pb.Result, error) {
+	r := a.protectionOfTask(task)
+	if r == nil || r.Run.Task != task {
+		return nil, status.Errorf(status.Fenced, "task %d is not an unfinished run of a policy", task)
+	}
+	p := PolicyByName(a.kv, r.Policy)
+	if len(op.SnapshotOf) > 0 {
+		if err := a.takeSnapshotReport(p, r, op.SnapshotOf); err != nil {
+			return nil, err
+		}
+	}
+	if op.BackedUp && !policy.BackedUp(p, r) {
+		return nil, status.Errorf(status.Invalid, "task %d reports a backup that it was not to make", task)
+	}
+	expired := policy.ExpiredBackups(p, r, a.clock)
+	for _, sequence := range op.GoneBackups {
+		policy.Drop(r.Backups, sequence, !slices.Contains(expired, policy.Find(r.Backups, sequence)))
+	}
+	a.dropLostSnapshots(r)
+	for _, point := range policy.ExpiredSnapshots(p, r, a.clock) {
+		if slices.Contains(op.ExpireSnapshots, point.Sequence) && a.deletePoint(r, point) {
+			policy.Drop(r.Snapshots, point.Sequence, false)
+		}
+	}
+	a.putProtection(r)
+	return &pb.Result{Protection: r, Policy: p}, nil
+}
+
+// takeSnapshotReport believes only in a snapshot that exists.
+func (a *apply) takeSnapshotReport(p *pb.ProtectionPolicy, r *pb.Protection, volumes []uint64) error {
+	var l *pb.Layer
+	for _, id := range volumes {
+		if l = PolicySnapshot(VolumeByID(a.kv, id), p.Name, r.Current.Name); l == nil {
+			return status.Errorf(status.NotFound, "snapshot %s was deleted before its run had ended", r.Current.Name)
+		}
+	}
+	since := min(max(0, a.now-l.CreatedUnixNs), a.clock-r.Run.StartedClockNs) // the wall clock may have jumped meanwhile
+	policy.TookSnapshot(p, r, volumes, policy.Now{Unix: l.CreatedUnixNs, Clock: a.clock - since})
+	return nil
+}
+
+// PolicySnapshot returns a volume's snapshot of a name if the policy owns it, or nil. v may be nil.
+func PolicySnapshot(v *pb.Volume, policyName, name string) *pb.Layer {
+	if v == nil {
+		return nil
+	}
+	if l := snapshot(v, name); l != nil && l.Owner == policy.Owner(policyName) {
+		return l
+	}
+	return nil
+}
+
+// dropLostSnapshots forgets the snapshots that a user has deleted and those that were never taken, so
+// that they take no other's place in a tier.
+func (a *apply) dropLostSnapshots(r *pb.Protection) {
+	volumes := map[uint64]*pb.Volume{}
+	for _, point := range slices.Clone(r.Snapshots.Points) {
+		exists := slices.ContainsFunc(point.Volumes, func(id uint64) bool {
+			if _, read := volumes[id]; !read {
+				volumes[id] = VolumeByID(a.kv, id)
+			}
+			return PolicySnapshot(volumes[id], r.Policy, point.Name) != nil
+		})
+		if underWay := r.Run.Task != 0 && point.Sequence == r.Sequence; !exists && !underWay {
+			policy.Drop(r.Snapshots, point.Sequence, true)
+		}
+	}
+}
+
+// deletePoint deletes a snapshot on all of its volumes, or on none if one has a hold or a clone. A
+// deleted volume keeps its part until it is purged or undeleted. gone reports that no part is left.
+func (a *apply) deletePoint(r *pb.Protection, point *pb.RecoveryPoint) (gone bool) {
+	gone = true
+	err := a.atomically(func(a *apply) error {
+		for _, id := range point.Volumes {
+			switch v := VolumeByID(a.kv, id); {
+			case PolicySnapshot(v, r.Policy, point.Name) == nil:
+			case v.DeletedUnixNs > 0:
+				gone = false
+			default:
+				if _, err := a.deleteSnapshot(&pb.DeleteSnapshot{Volume: idName(id), Name: point.Name}); err != nil {
+					return err
+				}
+			}
+		}
+		return nil
+	})
+	return gone && err == nil // the next run tries again
+}
