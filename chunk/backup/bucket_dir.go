@@ -32,6 +32,7 @@ const tempStale = 24 * time.Hour
 // Dir is a Bucket in a directory, for example on a mounted disk or network share.
 type Dir struct {
 	path     string
+	device   uint64                  // of the file system that held path when it was opened
 	writing  bool                    // opened for writing backups
 	syncName func(path string) error // linux.SyncName
 	synced   sync.Map                // directories whose existing entries are durable; a few hundred
@@ -47,12 +48,14 @@ func OpenDir(path string, create bool) (*Dir, error) {
 			return nil, fmt.Errorf("cannot create the backup directory: %w", err)
 		}
 	}
-	if st, err := os.Stat(path); err != nil {
-		return nil, status.Errorf(status.NotFound, "there is no backup directory %s: %v", path, err)
-	} else if !st.IsDir() {
+	st, err := os.Stat(path)
+	if err != nil {
+		return nil, outside(Missing, status.Errorf(status.NotFound, "there is no backup directory %s: %v", path, err))
+	}
+	if !st.IsDir() {
 		return nil, status.Errorf(status.Invalid, "%s is not a directory", path)
 	}
-	d := &Dir{path: path, writing: create, syncName: linux.SyncName}
+	d := &Dir{path: path, device: deviceOf(st), writing: create, syncName: linux.SyncName}
 	if create {
 		return d, d.removeStaleTemps()
 	}
@@ -102,8 +105,27 @@ func (d *Dir) removeStaleTemps() error {
 
 func (d *Dir) String() string { return d.path }
 
+func deviceOf(st fs.FileInfo) uint64 { return st.Sys().(*syscall.Stat_t).Dev }
+
+// checkMounted fails if the directory is no longer on the file system on which it was opened. An
+// unmounted share leaves an empty directory, which must neither take objects nor seem to lack them.
+func (d *Dir) checkMounted() error {
+	if st, err := os.Stat(d.path); err != nil || deviceOf(st) != d.device {
+		return errVanished(d)
+	}
+	return nil
+}
+
 // Put implements Bucket. It writes a temporary file, syncs it and renames it.
-func (d *Dir) Put(_ context.Context, name string, data []byte) (err error) {
+func (d *Dir) Put(_ context.Context, name string, data []byte) error {
+	if err := d.checkMounted(); err != nil {
+		return err
+	}
+	err := d.put(name, data)
+	return cmp.Or(d.checkMounted(), fileError(err, Unreachable))
+}
+
+func (d *Dir) put(name string, data []byte) error {
 	at := filepath.Join(d.path, filepath.FromSlash(name))
 	if err := d.makeDirs(filepath.Dir(at)); err != nil {
 		return fmt.Errorf("cannot write the backup: %w", err)
@@ -165,13 +187,23 @@ func (d *Dir) makeDirs(path string) error {
 	return linux.SyncName(path)
 }
 
+// makeEmptyDirs creates directories of the repository.
+func (d *Dir) makeEmptyDirs(names ...string) error {
+	for _, name := range names {
+		if err := d.makeDirs(filepath.Join(d.path, filepath.FromSlash(name))); err != nil {
+			return fileError(fmt.Errorf("cannot write to the backup directory: %w", err), Unreachable)
+		}
+	}
+	return nil
+}
+
 // Get implements Bucket.
 func (d *Dir) Get(_ context.Context, name string) ([]byte, error) {
 	b, err := os.ReadFile(filepath.Join(d.path, filepath.FromSlash(name)))
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, status.Errorf(status.NotFound, "there is no %s/%s", d.path, name)
+		return nil, cmp.Or(d.checkMounted(), status.Errorf(status.NotFound, "there is no %s/%s", d.path, name))
 	}
-	return b, err
+	return b, fileError(err, "")
 }
 
 // Has implements Bucket. A backup relies on the objects that it finds, so Has makes their directory
@@ -179,23 +211,27 @@ func (d *Dir) Get(_ context.Context, name string) ([]byte, error) {
 func (d *Dir) Has(_ context.Context, name string) (bool, error) {
 	_, err := os.Stat(filepath.Join(d.path, filepath.FromSlash(name)))
 	if errors.Is(err, fs.ErrNotExist) {
-		return false, nil
+		return false, d.checkMounted()
 	}
 	if err == nil && d.writing {
 		err = d.syncPath(filepath.FromSlash(name))
 	}
-	return err == nil, err
+	return err == nil, fileError(err, Unreachable)
 }
 
 // List implements Bucket. It follows symbolic links, and skips the temporary and system files at the
 // top of the directory.
 func (d *Dir) List(ctx context.Context, prefix string, each func(string) error) error {
-	return d.walk(ctx, prefix[:strings.LastIndex(prefix, "/")+1], func(name string) error {
+	if err := d.checkMounted(); err != nil {
+		return err
+	}
+	err := d.walk(ctx, prefix[:strings.LastIndex(prefix, "/")+1], func(name string) error {
 		if !strings.HasPrefix(name, prefix) {
 			return nil
 		}
 		return each(name)
 	})
+	return cmp.Or(d.checkMounted(), fileError(err, ""))
 }
 
 // walk calls each for every file below dir, which is empty or ends with a slash.
@@ -239,11 +275,16 @@ func (d *Dir) checkNoBrokenLink(dir string) error {
 	return nil
 }
 
-// Remove implements Bucket.
+// Remove implements Bucket. The removal of anything but data is durable, so that a power loss cannot
+// bring back an index whose objects are gone.
 func (d *Dir) Remove(_ context.Context, name string) error {
 	at := filepath.Join(d.path, filepath.FromSlash(name))
-	if err := os.Remove(at); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
+	err := os.Remove(at)
+	if errors.Is(err, fs.ErrNotExist) {
+		return d.checkMounted()
 	}
-	return nil
+	if err == nil && !strings.HasPrefix(name, dataDir) {
+		err = d.syncName(at)
+	}
+	return fileError(err, Unreachable)
 }

@@ -19,12 +19,13 @@ import (
 //	volumes/NAME/ID   as sealed/volumes/…/… with encrypted names; likewise all others
 //
 // An object is a nonce (12 bytes), the content in AES-256-GCM, and its tag (16). Its key is derived
-// from its name, so one object cannot be substituted for another. A name under data/ only ever has
-// one content, so its nonce is zero and concurrent writers write identical bytes.
+// from its name, so one object cannot be substituted for another. In format 2, a name under data/
+// only ever has one content, so its nonce is zero. In format 3 it can have several encodings.
 type encryptedBucket struct {
 	Bucket
 	key
 	pieces, contents, names, nameSums []byte // subkeys of key
+	randomNonces                      bool   // under data/ too
 }
 
 const (
@@ -33,7 +34,7 @@ const (
 )
 
 func newEncryptedBucket(b Bucket, k key) *encryptedBucket {
-	return &encryptedBucket{b, k, k.derive("names of pieces"), k.derive("contents"), k.derive("names"), k.derive("sums of names")}
+	return &encryptedBucket{b, k, k.derive("names of pieces"), k.derive("contents"), k.derive("names"), k.derive("sums of names"), false}
 }
 
 // nameText encodes names with characters that every file system accepts.
@@ -85,12 +86,17 @@ func (s *encryptedBucket) stored(name string) string {
 
 // Put implements Bucket.
 func (s *encryptedBucket) Put(ctx context.Context, name string, data []byte) error {
+	return s.Bucket.Put(ctx, s.stored(name), s.seal(nil, name, data))
+}
+
+// seal encrypts an object, into buf if that is large enough.
+func (s *encryptedBucket) seal(buf []byte, name string, data []byte) []byte {
 	gcm := newGCM(mac(s.contents, []byte(name)))
-	out := make([]byte, gcm.NonceSize(), gcm.NonceSize()+len(data)+gcm.Overhead())
-	if !strings.HasPrefix(name, dataDir) {
+	out := append(buf[:0], make([]byte, gcm.NonceSize())...)
+	if s.randomNonces || !strings.HasPrefix(name, dataDir) {
 		rand.Read(out) // never fails
 	}
-	return s.Bucket.Put(ctx, s.stored(name), gcm.Seal(out, out, data, nil))
+	return gcm.Seal(out, out, data, nil)
 }
 
 // Get implements Bucket.
@@ -99,8 +105,14 @@ func (s *encryptedBucket) Get(ctx context.Context, name string) ([]byte, error) 
 	if err != nil {
 		return nil, err
 	}
+	return s.unseal(name, raw)
+}
+
+// unseal decrypts an object in place.
+func (s *encryptedBucket) unseal(name string, raw []byte) ([]byte, error) {
 	if gcm := newGCM(mac(s.contents, []byte(name))); len(raw) > gcm.NonceSize() {
-		if data, err := gcm.Open(nil, raw[:gcm.NonceSize()], raw[gcm.NonceSize():], nil); err == nil {
+		nonce, text := raw[:gcm.NonceSize()], raw[gcm.NonceSize():]
+		if data, err := gcm.Open(text[:0], nonce, text, nil); err == nil {
 			return data, nil
 		}
 	}

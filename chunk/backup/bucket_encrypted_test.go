@@ -139,7 +139,7 @@ func TestEncryptedPiecesAreDeterministic(t *testing.T) {
 	ctx, k := t.Context(), newKey()
 	a, b, other := newMemory(), newMemory(), newMemory()
 	for bucket, k := range map[*memory]key{a: k, b: k, other: newKey()} {
-		if _, _, err := (&Repo{newEncryptedBucket(bucket, k)}).put(ctx, []byte(markContent)); err != nil {
+		if _, _, err := (&objectWriter{r: &Repo{b: newEncryptedBucket(bucket, k)}}).put(ctx, []byte(markContent)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -153,7 +153,7 @@ func TestEncryptedPiecesAreDeterministic(t *testing.T) {
 func TestVerifyReportsDamagedEncryptedObjects(t *testing.T) {
 	ctx := t.Context()
 	b := newMemory()
-	r := &Repo{newEncryptedBucket(b, newKey())}
+	r := &Repo{b: newEncryptedBucket(b, newKey())}
 	marked(t, r, 2*PieceBytes+4096)
 	all := func() error {
 		l, err := r.List(ctx, "")

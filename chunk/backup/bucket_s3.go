@@ -3,9 +3,12 @@ package backup
 import (
 	"bytes"
 	"context"
+	"crypto/md5"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"strings"
 
 	"github.com/minio/minio-go/v7"
@@ -19,14 +22,19 @@ type S3 struct {
 	bucket, prefix string // prefix ends with a slash, or is empty
 }
 
-var _ Bucket = (*S3)(nil)
+var _ VersionedBucket = (*S3)(nil)
 
 // defaultEndpoint is used when none is set.
 const defaultEndpoint = "https://s3.amazonaws.com"
 
 // OpenS3 opens an existing bucket, given as s3://BUCKET[/PREFIX]. The endpoint and credentials come
 // from the standard AWS environment variables and files.
-func OpenS3(repo string) (*S3, error) {
+func OpenS3(repo string) (*S3, error) { return openS3(repo, readS3Config) }
+
+// OpenS3With is OpenS3 with the given endpoint and credentials. It does not read the environment.
+func OpenS3With(repo string, c S3Config) (*S3, error) { return openS3(repo, c.parse) }
+
+func openS3(repo string, config func() (s3Config, error)) (*S3, error) {
 	bucket, prefix, _ := strings.Cut(strings.TrimPrefix(repo, "s3://"), "/")
 	if bucket == "" {
 		return nil, status.Errorf(status.Invalid, "%q does not name a bucket: use s3://BUCKET/PREFIX", repo)
@@ -34,11 +42,16 @@ func OpenS3(repo string) (*S3, error) {
 	if prefix = strings.Trim(prefix, "/"); prefix != "" {
 		prefix += "/"
 	}
-	cfg, err := readS3Config()
+	cfg, err := config()
 	if err != nil {
 		return nil, err
 	}
-	c, err := minio.New(cfg.endpoint.Host, &minio.Options{Creds: cfg.keys, Secure: cfg.endpoint.Scheme == "https", Region: cfg.region})
+	secure := cfg.endpoint.Scheme == "https"
+	transport, err := minio.DefaultTransport(secure)
+	var c *minio.Client
+	if err == nil {
+		c, err = minio.New(cfg.endpoint.Host, &minio.Options{Creds: cfg.keys, Secure: secure, Region: cfg.region, Transport: dateReader{transport}})
+	}
 	if err != nil {
 		return nil, fmt.Errorf("cannot use the S3 endpoint %s: %w", cfg.endpoint, err)
 	}
@@ -50,43 +63,72 @@ func (s *S3) String() string { return strings.TrimSuffix("s3://"+s.bucket+"/"+s.
 // translateError turns an S3 error into a one-sentence status error.
 func (s *S3) translateError(name string, err error) error {
 	var r minio.ErrorResponse
-	if errors.As(err, &r) {
-		switch r.Code {
-		case minio.NoSuchKey:
-			return status.Errorf(status.NotFound, "there is no %s/%s", s, name)
-		case minio.NoSuchBucket:
-			return status.Errorf(status.Unavailable, "there is no bucket %s at %s: create it first", s.bucket, s.c.EndpointURL())
-		case minio.AccessDenied, "InvalidAccessKeyId", "SignatureDoesNotMatch":
-			return status.Errorf(status.Permission, "the S3 endpoint %s rejected the credentials for bucket %s (%s)", s.c.EndpointURL(), s.bucket, r.Code)
-		case "RequestTimeTooSkewed":
-			return status.Errorf(status.Unavailable, "the S3 endpoint %s reports that this machine's clock is wrong: check it with `date -u`", s.c.EndpointURL())
-		case "AuthorizationHeaderMalformed", "PermanentRedirect":
-			return status.Errorf(status.Invalid, "bucket %s is in another region (%s): set AWS_REGION to it", s.bucket, r.Message)
-		}
+	errors.As(err, &r)
+	switch r.Code {
+	case minio.NoSuchKey, minio.NoSuchVersion:
+		return status.Errorf(status.NotFound, "there is no %s/%s", s, name)
+	case minio.NoSuchBucket:
+		return outside(Missing, status.Errorf(status.Unavailable, "there is no bucket %s at %s: create it first", s.bucket, s.c.EndpointURL()))
+	case minio.AccessDenied, "InvalidAccessKeyId", "SignatureDoesNotMatch", "ExpiredToken", "InvalidToken", "TokenRefreshRequired", "AllAccessDisabled", "AccountProblem":
+		return outside(Denied, status.Errorf(status.Permission, "the S3 endpoint %s rejected the credentials for bucket %s (%s)", s.c.EndpointURL(), s.bucket, r.Code))
+	case "RequestTimeTooSkewed":
+		return outside(WrongClock, status.Errorf(status.Unavailable, "the S3 endpoint %s reports that this machine's clock is wrong: check it with `date -u`", s.c.EndpointURL()))
+	case "AuthorizationHeaderMalformed", "PermanentRedirect":
+		return status.Errorf(status.Invalid, "bucket %s is in another region (%s): set AWS_REGION to it", s.bucket, r.Message)
 	}
-	return status.Errorf(status.Unavailable, "S3 request to %s failed for %s: %v", s.c.EndpointURL(), name, err)
+	if r.StatusCode == http.StatusInsufficientStorage || strings.Contains(r.Code, "QuotaExceeded") || strings.Contains(r.Code, "StorageFull") {
+		return outside(Full, status.Errorf(status.NoSpace, "bucket %s at %s is full (%s): free some space or raise its quota", s.bucket, s.c.EndpointURL(), r.Code))
+	}
+	return outside(Unreachable, status.Errorf(status.Unavailable, "S3 request to %s failed for %s: %v", s.c.EndpointURL(), name, err))
 }
 
-// Put implements Bucket. S3 writes objects atomically. The checksum is sent because buckets with
-// object lock require it.
+// Put implements Bucket. S3 writes objects atomically.
 func (s *S3) Put(ctx context.Context, name string, data []byte) error {
-	if _, err := s.c.PutObject(ctx, s.bucket, s.prefix+name, bytes.NewReader(data), int64(len(data)), minio.PutObjectOptions{SendContentMd5: true}); err != nil {
+	if err := s.put(ctx, name, data, minio.PutObjectOptions{}); err != nil {
 		return s.translateError(name, err)
 	}
 	return nil
 }
 
+// put sends a signed checksum, which buckets with object lock require. It makes a second one for the
+// signature unnecessary.
+func (s *S3) put(ctx context.Context, name string, data []byte, o minio.PutObjectOptions) error {
+	sum := md5.Sum(data)
+	o.DisableContentSha256 = true
+	_, err := minio.Core{Client: s.c}.PutObject(ctx, s.bucket, s.prefix+name, bytes.NewReader(data), int64(len(data)), base64.StdEncoding.EncodeToString(sum[:]), "", o)
+	return err
+}
+
 // Get implements Bucket.
 func (s *S3) Get(ctx context.Context, name string) ([]byte, error) {
-	o, err := s.c.GetObject(ctx, s.bucket, s.prefix+name, minio.GetObjectOptions{})
+	return s.GetVersion(ctx, name, "")
+}
+
+// The largest objects that are read. A larger one is not cairn's, and must not exhaust the memory.
+const (
+	maxDataBytes  = 2 * PieceBytes
+	maxIndexBytes = 1 << 30
+)
+
+// GetVersion implements VersionedBucket.
+func (s *S3) GetVersion(ctx context.Context, name, id string) ([]byte, error) {
+	body, info, _, err := minio.Core{Client: s.c}.GetObject(ctx, s.bucket, s.prefix+name, minio.GetObjectOptions{VersionID: id})
 	if err != nil {
 		return nil, s.translateError(name, err)
 	}
-	b, err := io.ReadAll(o)
-	if err = errors.Join(err, o.Close()); err != nil {
+	limit := int64(maxIndexBytes)
+	if strings.HasPrefix(name, dataDir) {
+		limit = maxDataBytes
+	}
+	if info.Size > limit {
+		return nil, errors.Join(status.Errorf(status.Corrupt, "%s/%s is damaged: it has %d bytes", s, name, info.Size), body.Close())
+	}
+	b := bytes.NewBuffer(make([]byte, 0, max(info.Size, 0)+bytes.MinRead))
+	_, err = b.ReadFrom(io.LimitReader(body, limit))
+	if err = errors.Join(err, body.Close()); err != nil {
 		return nil, s.translateError(name, err)
 	}
-	return b, nil
+	return b.Bytes(), nil
 }
 
 // Has implements Bucket.
@@ -112,7 +154,7 @@ func (s *S3) List(ctx context.Context, prefix string, each func(string) error) e
 			return err
 		}
 	}
-	return nil
+	return ctx.Err() // a canceled listing may just end
 }
 
 // Remove implements Bucket.

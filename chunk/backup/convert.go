@@ -1,7 +1,9 @@
 package backup
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -9,6 +11,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -31,10 +34,13 @@ type Conversion struct {
 // Convert prepares the encryption of a bucket. If the bucket is already encrypted, passphrase must
 // be its passphrase.
 func Convert(ctx context.Context, b Bucket, passphrase string) (*Conversion, error) {
-	now, err := readRecord(ctx, b, formatName)
-	if err == nil && now.Version != Version {
+	now, err := findRecord(ctx, b)
+	if err == nil && now.encrypted() {
 		k, err := now.open(b.String(), passphrase)
-		return &Conversion{nil, &Repo{newEncryptedBucket(b, k)}, b, now}, err
+		return &Conversion{nil, newRepo(b, now, k), b, now}, err
+	}
+	if err == nil && now.LockSeconds > 0 {
+		return nil, status.Errorf(status.Conflict, "%s is immutable, so its unencrypted data cannot be removed: create a new, encrypted repository", b)
 	}
 	if err != nil && status.Of(err) != status.NotFound {
 		return nil, err
@@ -49,6 +55,10 @@ func Convert(ctx context.Context, b Bucket, passphrase string) (*Conversion, err
 	if nerr == nil {
 		k, nerr = next.open(b.String(), passphrase)
 	}
+	current := now == nil || now.Version == CurrentFormat // an older repository keeps its generation
+	if nerr == nil && now != nil && current != (next.Version == CurrentFormat) {
+		nerr = status.NotFound // it was upgraded after an interrupted conversion
+	}
 	switch status.Of(nerr) {
 	case status.OK:
 	case status.NotFound, status.Permission, status.Corrupt: // no valid data uses another key yet
@@ -56,13 +66,35 @@ func Convert(ctx context.Context, b Bucket, passphrase string) (*Conversion, err
 		if next, err = newRecord(k, passphrase); err != nil {
 			return nil, err
 		}
+		if current {
+			next.upgrade()
+		}
 		if err := next.put(ctx, b, nextName); err != nil {
 			return nil, err
 		}
 	default:
 		return nil, nerr
 	}
-	return &Conversion{&Repo{b}, &Repo{newEncryptedBucket(b, k)}, b, next}, nil
+	c := &Conversion{&Repo{b: b}, newRepo(b, next, k), b, next}
+	if now != nil {
+		c.Plain.rec = *now
+	}
+	c.Encrypted.lost = true // until Run has replaced the record
+	return c, nil
+}
+
+// checkNotConverting fails while the repository is being encrypted. Tasks take no lock, so they
+// check this after they have written their entry. A conversion looks for entries after it has
+// written the new record.
+func (r *Repo) checkNotConverting(ctx context.Context) error {
+	if r.Encrypted() || r.versioned() {
+		return nil
+	}
+	has, err := r.b.Has(ctx, nextName)
+	if err == nil && has {
+		err = status.Errorf(status.Held, "%s is being encrypted: wait, or finish that with `cairn backup repo encrypt %s`", r.b, ids.ShellWord(r.b.String()))
+	}
+	return cmp.Or(err, r.checkRecord(ctx))
 }
 
 // Bytes returns an upper bound on the number of bytes that Run reads.
@@ -70,8 +102,8 @@ func (c *Conversion) Bytes(ctx context.Context) (n int64, err error) {
 	if c.Plain == nil {
 		return 0, nil
 	}
-	xs, err := c.Plain.all(ctx)
-	for _, x := range xs {
+	l, err := c.Plain.everyIndex(ctx)
+	for _, x := range l.all() {
 		n += 2 * x.Bytes()
 	}
 	return n, err
@@ -80,7 +112,10 @@ func (c *Conversion) Bytes(ctx context.Context) (n int64, err error) {
 // Run performs the remaining steps of the conversion. The caller must hold the locks of both
 // repositories.
 func (c *Conversion) Run(ctx context.Context, step func(int64)) error {
-	gone := []string{"volumes/", "running/"}
+	if c.Encrypted.versioned() { // it was never unencrypted since it became immutable
+		return nil
+	}
+	gone := []string{"volumes/", "running/", condemnedDir}
 	if c.Plain == nil {
 		gone = append(gone, "locks/") // stale: the unencrypted repository no longer exists
 	} else {
@@ -91,6 +126,7 @@ func (c *Conversion) Run(ctx context.Context, step func(int64)) error {
 			return err
 		}
 	}
+	c.Encrypted.lost = false
 	if err := c.next.put(ctx, c.bucket, copyName); err != nil {
 		return err
 	}
@@ -102,7 +138,10 @@ func (c *Conversion) Run(ctx context.Context, step func(int64)) error {
 	if err := c.bucket.Remove(ctx, nextName); err != nil {
 		return err
 	}
-	_, err := c.Encrypted.removeOrphans(ctx)
+	if err := c.Encrypted.prepare(ctx); err != nil {
+		return err
+	}
+	_, err := c.Encrypted.freeSpace(ctx)
 	return err
 }
 
@@ -129,15 +168,19 @@ func (c *Conversion) copy(ctx context.Context, step func(int64)) error {
 	if err != nil {
 		return err
 	}
+	if i := slices.IndexFunc(plain.Running, func(x *Index) bool { return x.Task != 0 }); i >= 0 {
+		x := plain.Running[i]
+		return errors.Join(status.Errorf(status.Held, "task %d is making backup %s: wait for it, or cancel it and delete that backup", x.Task, x.Name()), c.bucket.Remove(ctx, nextName))
+	}
 	var all []*Index
-	for i, xs := range [][]*Index{plain.Complete, plain.Running} {
-		where := []string{"volumes", "running"}[i]
-		if err := removeAll(ctx, c.bucket, sealedDir+where+"/"); err != nil { // left by an interrupted conversion
+	for state, xs := range [][]*Index{stateRunning: plain.Running, stateComplete: slices.Concat(plain.Complete, plain.Documents)} {
+		where := fileState(state)
+		if err := removeAll(ctx, c.bucket, sealedDir+where.dir()); err != nil { // left by an interrupted conversion
 			return err
 		}
 		for _, x := range xs {
 			y := *x
-			y.Chunks = map[uint32]string{}
+			y.Chunks, y.Avoids = map[uint32]string{}, nil
 			for _, chunk := range slices.Sorted(maps.Keys(x.Chunks)) {
 				old := x.Chunks[chunk]
 				if lists[old] == "" {
@@ -170,16 +213,17 @@ func (c *Conversion) copyChunk(ctx context.Context, x *Index, chunk uint32, piec
 		return "", err
 	}
 	var mu sync.Mutex // guards pieces
-	err = forEachPiece(ctx, nonZeroPieces(names), func(ctx context.Context, p int) error {
+	w := &objectWriter{r: c.Encrypted}
+	err = c.Plain.forEachPiece(ctx, nonZeroPieces(names), func(ctx context.Context, p int) error {
 		mu.Lock()
 		name, ok := pieces[names[p]]
 		mu.Unlock()
 		if !ok {
-			data, err := c.Plain.object(ctx, names[p])
+			data, err := c.Plain.object(ctx, names[p], nil)
 			if err != nil {
 				return err
 			}
-			if name, _, err = c.Encrypted.put(ctx, data); err != nil {
+			if name, _, err = w.put(ctx, data); err != nil {
 				return err
 			}
 		}
@@ -192,5 +236,5 @@ func (c *Conversion) copyChunk(ctx context.Context, x *Index, chunk uint32, piec
 	if err != nil {
 		return "", err
 	}
-	return c.Encrypted.putList(ctx, names)
+	return w.putList(ctx, names)
 }

@@ -1,4 +1,4 @@
-// This file implements creating, restoring and verifying backups.
+// This file creates backups.
 
 package backup
 
@@ -12,304 +12,352 @@ import (
 	"math/bits"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-const (
-	workers   = 4               // pieces processed concurrently
-	saveEvery = 2 * time.Second // interval between saves of a running backup's index
-)
+// backupRun is one call of Create. It works in rounds of about saveEvery. Between rounds nothing is
+// in flight, and the entry is saved.
+type backupRun struct {
+	r         *Repo
+	x         *Index
+	from      io.ReaderAt
+	step      func(int64)
+	condemned condemned
+	now       int64 // the storage's time before this round; only in an immutable repository
 
-// Begin records that a backup has started, so that it can be resumed. The caller must hold the
-// volume's lock.
-func (r *Repo) Begin(ctx context.Context, x *Index) error {
-	x.Version = Version
-	if x.Chunks == nil {
-		x.Chunks = map[uint32]string{}
-	}
-	if x.Done == nil {
-		x.Done = map[uint32]bool{}
-	}
-	return r.putIndex(ctx, "running", x)
-}
-
-// Drop deletes the index of an incomplete backup.
-func (r *Repo) Drop(ctx context.Context, x *Index) error {
-	return r.b.Remove(ctx, "running/"+x.Volume+"/"+x.ID)
-}
-
-// Dirty is the set of pieces that a backup must read: a bitmap of pieces for each chunk.
-type Dirty map[uint32]uint64
-
-// Add marks the pieces that overlap n bytes at off.
-func (d Dirty) Add(off, n uint64) {
-	if n == 0 {
-		return
-	}
-	for p := off / PieceBytes; p <= (off+n-1)/PieceBytes; p++ {
-		d[uint32(p/ChunkPieces)] |= 1 << (p % ChunkPieces)
-	}
-}
-
-// Bytes returns an upper bound on the number of bytes to read.
-func (d Dirty) Bytes() (n int64) {
-	for _, m := range d {
-		n += int64(bits.OnesCount64(m)) * PieceBytes
-	}
-	return n
+	mu sync.Mutex // guards x and step during a round
 }
 
 // Create completes backup x, which Begin has recorded. It reads the dirty pieces from the snapshot
-// and takes all others from base, or treats them as zeros if base is nil. Chunks that x has already
-// finished are skipped. step receives the number of bytes processed.
+// and takes all others from base, or treats them as zeros if base is nil. It continues where an
+// earlier call or attempt has stopped. step receives the number of bytes processed, and 0 for other
+// progress.
 func (r *Repo) Create(ctx context.Context, x, base *Index, dirty Dirty, from io.ReaderAt, step func(int64)) error {
-	if base != nil && base.SizeBytes != x.SizeBytes { // a piece that spans either size changes
-		end := min(base.SizeBytes, x.SizeBytes)
-		if end%PieceBytes != 0 {
-			dirty.Add(end, 1)
-		}
-		for c := range base.Chunks { // pieces beyond a smaller size are dropped, not read
-			if x.SizeBytes == end && uint64(c)*ChunkBytes < end && uint64(c+1)*ChunkBytes > end {
-				dirty.Add(end, uint64(c+1)*ChunkBytes-end)
-			}
+	b := &backupRun{r: r, x: x, from: from, step: step, condemned: condemned{}}
+	if r.Format() == CurrentFormat {
+		if complete, err := b.resume(ctx); err != nil || complete {
+			return err
 		}
 	}
-	if base != nil {
-		for c, list := range base.Chunks {
-			if _, read := dirty[c]; !read && uint64(c)*ChunkBytes < x.SizeBytes {
-				x.Chunks[c] = list
-			}
+	if x.Left == nil {
+		if err := b.plan(ctx, base, dirty); err != nil {
+			return err
 		}
 	}
-	saved := time.Now()
-	for _, c := range slices.Sorted(maps.Keys(dirty)) {
-		todo := int64(bits.OnesCount64(dirty[c])) * PieceBytes
-		if !x.Done[c] && uint64(c)*ChunkBytes < x.SizeBytes {
-			if err := r.createChunk(ctx, x, base, c, dirty[c], from); err != nil {
+	step(max(0, dirty.Bytes()-x.Left.Read.Bytes()))
+	for first := true; ; first = false {
+		if err := b.prepareRound(ctx); err != nil {
+			return err
+		}
+		round := b.copyRound
+		if len(x.Left.Read) == 0 {
+			if round = b.lockRound; len(x.Left.Lock) == 0 {
+				return b.publish(ctx)
+			}
+		}
+		if !first || len(b.condemned) > 0 { // a sweep may be waiting
+			if err := r.putIndex(ctx, stateRunning, x); err != nil {
 				return err
 			}
-			x.Done[c] = true
 		}
-		step(todo)
-		if time.Since(saved) >= saveEvery {
-			if err := r.putIndex(ctx, "running", x); err != nil {
-				return err
-			}
-			saved = time.Now()
+		if err := round(ctx); err != nil {
+			return err
 		}
 	}
-	full := *x
-	full.Done = nil
-	if err := r.putIndex(ctx, "volumes", &full); err != nil {
-		return err
-	}
-	return r.Drop(ctx, x)
 }
 
-// createChunk reads the marked pieces of a chunk, then writes the new pieces and the chunk's list.
-func (r *Repo) createChunk(ctx context.Context, x, base *Index, c uint32, marked uint64, from io.ReaderAt) error {
-	names, err := r.list(ctx, base, c)
-	if err != nil {
-		return fmt.Errorf("cannot use backup %s as the base of an incremental backup: %w; use `--full` to make a full backup", base.Name(), err)
+// takeProgress replaces the work that x has done with that of another attempt.
+func (x *Index) takeProgress(from *Index) {
+	x.Chunks, x.Done, x.Left, x.Avoids = from.Chunks, from.Done, from.Left, from.Avoids
+	x.Read, x.Written, x.Stored, x.LockedUntilUnix = from.Read, from.Written, from.Stored, from.LockedUntilUnix
+	if x.Chunks == nil {
+		x.Chunks = map[uint32]string{}
 	}
-	var mu sync.Mutex // guards x.Written and x.Read
-	// Of identical pieces, only the first is written. If that fails, the list is not written either.
-	var claimed sync.Map
-	err = forEachPiece(ctx, marked, func(ctx context.Context, p int) error {
-		off := uint64(c)*ChunkBytes + uint64(p)*PieceBytes
-		if off >= x.SizeBytes {
-			names[p] = ""
-			return nil
+}
+
+// resume takes over the progress of the highest attempt that has made any. Sweeps have respected that
+// attempt's files, but not those of the attempts below it. It reports whether this attempt is
+// complete already.
+func (b *backupRun) resume(ctx context.Context) (complete bool, err error) {
+	r, x := b.r, b.x
+	if err := b.condemned.load(ctx, r); err != nil { // first, so that no sweep begins and ends unseen
+		return false, err
+	}
+	a, err := r.attemptsOf(ctx, x.Volume, x.ID)
+	if err != nil {
+		return false, err
+	}
+	complete = a.top() == x.file(stateComplete)
+	if !complete && a.top() != x.file(stateRunning) {
+		return false, r.errOutranked(x, a.top())
+	}
+	x.takeProgress(&Index{})
+	for _, f := range a {
+		if f.state == stateDropped {
+			break
 		}
-		buf := make([]byte, min(PieceBytes, x.SizeBytes-off))
-		if _, err := from.ReadAt(buf, int64(off)); err != nil {
-			return fmt.Errorf("snapshot %s of volume %s cannot be read at byte %d: %w", x.Snapshot, x.Volume, off, err)
+		was, err := r.getIndex(ctx, f.path())
+		if kind := status.Of(err); !complete && (kind == status.NotFound || kind == status.Corrupt) {
+			break
 		}
-		name, fresh := "", false
-		if !isZero(buf) {
-			name = r.nameOf(buf)
-			if _, taken := claimed.LoadOrStore(name, true); !taken {
-				var err error
-				if fresh, err = r.putNamed(ctx, name, buf); err != nil {
-					return err
-				}
+		if err != nil {
+			return false, err
+		}
+		if complete {
+			*x = *was
+			return true, nil
+		}
+		if f.state == stateComplete {
+			was.Left = &Work{Read: Dirty{}, Lock: map[uint32]bool{}, SafeUntilUnix: was.LockedUntilUnix}
+		}
+		if was.Left != nil || len(was.Done) > 0 {
+			if x.sameSource(was) {
+				x.takeProgress(was)
+			}
+			break
+		}
+	}
+	return false, nil
+}
+
+// sameSource reports whether two attempts copy the same data in the same way. The content of a
+// document may differ between attempts.
+func (x *Index) sameSource(y *Index) bool {
+	return x.VolumeID == y.VolumeID && x.CutUnixNs == y.CutUnixNs && x.SizeBytes == y.SizeBytes && x.Base == y.Base && x.Rewrite == y.Rewrite && !isDocument(x.Volume)
+}
+
+// plan starts x as a copy of base in which the dirty pieces are yet to be read. It keeps the chunks
+// that an earlier release has finished.
+func (b *backupRun) plan(ctx context.Context, base *Index, dirty Dirty) error {
+	x, read := b.x, Dirty{}
+	maps.Copy(read, dirty)
+	maps.DeleteFunc(x.Chunks, func(c uint32, _ string) bool { return !x.Done[c] })
+	x.Avoids, x.LockedUntilUnix = nil, 0
+	if base != nil {
+		usable, err := b.canShare(ctx, base)
+		if err != nil {
+			return err
+		}
+		if end := min(base.SizeBytes, x.SizeBytes); base.SizeBytes != x.SizeBytes {
+			read.Add(end, min(1, end%PieceBytes)) // a piece that spans either size changes
+			if base.Chunks[uint32(end/ChunkBytes)] != "" && end == x.SizeBytes {
+				read.Add(end, -end%ChunkBytes) // pieces beyond a smaller size are dropped
 			}
 		}
-		names[p] = name
-		mu.Lock()
-		defer mu.Unlock()
-		x.Read += uint64(len(buf))
-		if fresh {
-			x.Written += uint64(len(buf))
+		for c, list := range base.Chunks {
+			switch {
+			case x.Done[c] || uint64(c)*ChunkBytes >= x.SizeBytes:
+			case usable:
+				x.Chunks[c] = list
+			default:
+				read[c] = wholeChunk
+			}
 		}
-		return nil
-	})
-	if err != nil {
+		if usable && len(x.Done) == 0 {
+			x.Avoids, x.LockedUntilUnix = base.Avoids, base.LockedUntilUnix
+		}
+	}
+	maps.DeleteFunc(read, func(c uint32, m uint64) bool { return m == 0 || x.Done[c] || uint64(c)*ChunkBytes >= x.SizeBytes })
+	x.Left = &Work{Read: read, Lock: map[uint32]bool{}, SafeUntilUnix: x.LockedUntilUnix}
+	return nil
+}
+
+// canShare reports whether the backup may use the objects of its base. If the base has expired, they
+// may be gone, and its chunks are read from the snapshot instead.
+func (b *backupRun) canShare(ctx context.Context, base *Index) (bool, error) {
+	if b.x.Rewrite || b.r.Format() < CurrentFormat {
+		return !b.x.Rewrite, nil
+	}
+	a, err := b.r.attemptsOf(ctx, base.Volume, base.ID)
+	return a.top() == base.file(stateComplete), err
+}
+
+// prepareRound checks that the backup may go on, and adds the work that sweeps and the passing of time
+// have caused.
+func (b *backupRun) prepareRound(ctx context.Context) error {
+	r, x := b.r, b.x
+	if r.Format() < CurrentFormat {
+		return r.checkRecord(ctx)
+	}
+	if _, err := b.checkCounts(ctx, stateRunning); err != nil {
 		return err
 	}
-	list, err := r.putList(ctx, names)
-	if err != nil {
+	if x.Task != 0 {
+		if err := r.checkNotConverting(ctx); err != nil {
+			return err
+		}
+	}
+	if err := b.avoidCondemned(ctx); err != nil {
 		return err
 	}
+	return b.chooseDate(ctx)
+}
+
+// checkCounts fails unless this attempt's file is the highest, in the repository that was opened.
+func (b *backupRun) checkCounts(ctx context.Context, state fileState) (attempts, error) {
+	a, err := b.r.attemptsOf(ctx, b.x.Volume, b.x.ID)
+	if err = cmp.Or(err, b.r.checkRecord(ctx)); err == nil && a.top() != b.x.file(state) {
+		err = b.r.errOutranked(b.x, a.top())
+	}
+	return a, err
+}
+
+// readAgain plans to read pieces of a chunk from the snapshot, although they are backed up.
+func (b *backupRun) readAgain(c uint32, pieces uint64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if pieces == wholeChunk { // its list may be gone
+		delete(b.x.Chunks, c)
+	}
+	if pieces != 0 {
+		b.x.Left.Read[c] |= pieces
+		delete(b.x.Done, c)
+	}
+}
+
+// listOf reads the list that the backup has for a chunk so far.
+func (b *backupRun) listOf(ctx context.Context, c uint32) ([]string, error) {
+	b.mu.Lock()
+	only := &Index{Chunks: map[uint32]string{c: b.x.Chunks[c]}}
+	b.mu.Unlock()
+	names, err := b.r.list(ctx, only, c)
+	if status.Of(err) == status.Corrupt && b.x.Base != "" {
+		err = fmt.Errorf("cannot use backup %s@%s as the base of an incremental backup: %w; use `--full` to make a full backup", b.x.Volume, b.x.Base, err)
+	}
+	return names, err
+}
+
+// chunkCopy is the part of a chunk that one round reads.
+type chunkCopy struct {
+	chunk  uint32
+	pieces uint64
+	names  [ChunkPieces]string
+}
+
+// copyRound stores pieces until it is time to save the entry, and then the lists of their chunks.
+func (b *backupRun) copyRound(ctx context.Context) error {
+	x, due := b.x, b.r.newTimer()
+	w := &objectWriter{r: b.r, condemned: b.condemned, rewrite: x.Rewrite, lockUntil: x.LockedUntilUnix}
+	var copies []*chunkCopy
+	g, stop := b.r.newGroup(ctx), false
+	for _, c := range slices.Sorted(maps.Keys(x.Left.Read)) {
+		cc := &chunkCopy{chunk: c}
+		copies = append(copies, cc)
+		for m := x.Left.Read[c]; m != 0 && !stop; m &= m - 1 {
+			p := bits.TrailingZeros64(m)
+			cc.pieces |= 1 << p
+			g.start(func(ctx context.Context) (err error) {
+				cc.names[p], err = b.copyPiece(ctx, w, uint64(c)*ChunkBytes+uint64(p)*PieceBytes)
+				return err
+			})
+			stop = g.failed() || due()
+		}
+		if stop {
+			break
+		}
+	}
+	if err := g.wait(); err != nil {
+		return err
+	}
+	g = b.r.newGroup(ctx)
+	lists := make([]string, len(copies))
+	for i, cc := range copies {
+		g.start(func(ctx context.Context) (err error) {
+			lists[i], err = b.updateList(ctx, w, cc)
+			return err
+		})
+	}
+	if err := g.wait(); err != nil {
+		return err
+	}
+	for i, cc := range copies {
+		x.recordCopy(cc, lists[i])
+	}
+	return nil
+}
+
+func (x *Index) recordCopy(cc *chunkCopy, list string) {
+	c := cc.chunk
 	if delete(x.Chunks, c); list != "" {
 		x.Chunks[c] = list
 	}
-	return nil
+	if x.Left.Read[c] &^= cc.pieces; x.Left.Read[c] == 0 {
+		delete(x.Left.Read, c)
+		if x.Done == nil {
+			x.Done = map[uint32]bool{}
+		}
+		x.Done[c] = true
+	}
+}
+
+// copyPiece stores the piece at off and returns its name, or "" if it is all zeros.
+func (b *backupRun) copyPiece(ctx context.Context, w *objectWriter, off uint64) (name string, err error) {
+	x, stored := b.x, 0
+	size := min(PieceBytes, x.SizeBytes-min(off, x.SizeBytes))
+	if size > 0 {
+		err = withBuffer(func(buf []byte) error {
+			n, err := b.from.ReadAt(buf[:size], int64(off))
+			if uint64(n) < size || err != nil && err != io.EOF {
+				return fmt.Errorf("snapshot %s of volume %s cannot be read at byte %d: %w", x.Snapshot, x.Volume, off, cmp.Or(err, io.ErrUnexpectedEOF))
+			}
+			if bytes.Equal(buf[:size], zeros[:size]) {
+				return nil
+			}
+			name, stored, err = w.put(ctx, buf[:size])
+			return err
+		})
+	}
+	if err != nil {
+		return "", err
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if x.Read += size; stored > 0 {
+		x.Written += size
+		x.Stored += uint64(stored)
+	}
+	b.step(PieceBytes)
+	return name, nil
 }
 
 var zeros [PieceBytes]byte
 
-func isZero(b []byte) bool { return bytes.Equal(b, zeros[:len(b)]) }
-
-// forEachPiece calls do concurrently for every marked piece and stops at the first error.
-func forEachPiece(ctx context.Context, marked uint64, do func(ctx context.Context, piece int) error) error {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	slots := make(chan struct{}, workers)
-	var wg sync.WaitGroup
-	for m := marked; m != 0 && ctx.Err() == nil; m &= m - 1 {
-		slots <- struct{}{}
-		wg.Go(func() {
-			defer func() { <-slots }()
-			if err := do(ctx, bits.TrailingZeros64(m)); err != nil {
-				cancel(err)
-			}
-		})
-	}
-	wg.Wait()
-	return context.Cause(ctx)
-}
-
-// Restore writes the non-zero pieces of a backup. Each object is verified against its checksum
-// before any of it is written, and the first failure stops the restore. To resume an interrupted
-// restore of the same backup, pass its target as there (otherwise nil): pieces that already have
-// the right checksum are not fetched or written again.
-func (r *Repo) Restore(ctx context.Context, x *Index, there io.ReaderAt, to io.WriterAt, step func(int64)) error {
-	err := r.restore(ctx, x, there, to, step)
-	if status.Of(err) == status.Corrupt {
-		if _, ferr := r.Find(ctx, x.Name()); status.Of(ferr) == status.NotFound {
-			return status.Errorf(status.NotFound, "backup %s was deleted from %s while it was being restored: restore another one", x.Name(), r.b)
-		}
-	}
-	return err
-}
-
-func (r *Repo) restore(ctx context.Context, x *Index, there io.ReaderAt, to io.WriterAt, step func(int64)) error {
-	for _, c := range slices.Sorted(maps.Keys(x.Chunks)) {
-		names, err := r.list(ctx, x, c)
+// updateList writes a chunk's list with the pieces that were read, and returns its name.
+func (b *backupRun) updateList(ctx context.Context, w *objectWriter, cc *chunkCopy) (string, error) {
+	if cc.pieces != wholeChunk {
+		old, err := b.listOf(ctx, cc.chunk)
 		if err != nil {
-			return fmt.Errorf("backup %s cannot be restored: %w", x.Name(), err)
+			return "", err
 		}
-		err = forEachPiece(ctx, nonZeroPieces(names), func(ctx context.Context, p int) error {
-			off := uint64(c)*ChunkBytes + uint64(p)*PieceBytes
-			if there != nil && off < x.SizeBytes {
-				old := make([]byte, min(PieceBytes, x.SizeBytes-off))
-				if _, err := there.ReadAt(old, int64(off)); err != nil {
-					return fmt.Errorf("cannot read previously restored data at byte %d: %w", off, err)
-				}
-				if r.nameOf(old) == names[p] {
-					step(int64(len(old)))
-					return nil
-				}
-			}
-			data, err := r.piece(ctx, x, names[p], off)
-			if err != nil {
-				return fmt.Errorf("backup %s cannot be restored at byte %d: %w", x.Name(), off, err)
-			}
-			_, err = to.WriteAt(data, int64(off))
-			step(int64(len(data)))
-			return err
-		})
+		for m := ^cc.pieces; m != 0; m &= m - 1 {
+			p := bits.TrailingZeros64(m)
+			cc.names[p] = old[p]
+		}
+	}
+	return w.putList(ctx, cc.names[:])
+}
+
+// publish writes the index of the complete backup, and removes the entry.
+func (b *backupRun) publish(ctx context.Context) error {
+	r, x := b.r, b.x
+	if err := r.secureDependencies(ctx, x, x.LockedUntilUnix, b.now, b.step); err != nil {
+		return err
+	}
+	full := *x
+	full.Done, full.Left = nil, nil
+	if err := r.putIndex(ctx, stateComplete, &full); err != nil {
+		return err
+	}
+	*x = full
+	if r.Format() == CurrentFormat {
+		a, err := b.checkCounts(ctx, stateComplete)
+		if err == nil {
+			err = r.removeOutranked(ctx, a)
+		}
 		if err != nil {
 			return err
 		}
 	}
-	return nil
-}
-
-// nonZeroPieces returns the bitmap of the pieces that are not all zeros.
-func nonZeroPieces(names []string) (m uint64) {
-	for i, n := range names {
-		if n != "" {
-			m |= 1 << i
-		}
-	}
-	return m
-}
-
-// piece reads a piece and checks that its length is right for offset off.
-func (r *Repo) piece(ctx context.Context, x *Index, name string, off uint64) ([]byte, error) {
-	data, err := r.object(ctx, name)
-	if err != nil {
-		return nil, err
-	}
-	if off >= x.SizeBytes || uint64(len(data)) != min(PieceBytes, x.SizeBytes-off) {
-		return nil, status.Errorf(status.Corrupt, "%s/%s has %d bytes, which is the wrong size for its offset", r.b, objectPath(name), len(data))
-	}
-	return data, nil
-}
-
-// Bytes returns an upper bound on the non-zero bytes in the backup.
-func (x *Index) Bytes() int64 { return int64(len(x.Chunks)) * ChunkBytes }
-
-// Bad describes a missing or damaged object that a backup needs.
-type Bad struct {
-	Backup string // VOLUME@ID
-	Offset uint64 // within the volume
-	Why    string // names the object
-}
-
-// Verify reads every object that the backups need, once each, and returns those that are missing or
-// damaged. An error means that the bucket could not be read.
-func (r *Repo) Verify(ctx context.Context, xs []*Index, step func(int64)) (bad []Bad, objects int, err error) {
-	if err := r.checkCopy(ctx); err != nil {
-		return nil, 0, err
-	}
-	seen := map[string]error{} // result for each object read; nil if intact
-	var mu sync.Mutex          // guards bad, seen
-	look := func(x *Index, off uint64, name string, read func() error) error {
-		mu.Lock()
-		was, ok := seen[name]
-		mu.Unlock()
-		if !ok {
-			if was = read(); was != nil && status.Of(was) != status.Corrupt {
-				return was
-			}
-		}
-		mu.Lock()
-		defer mu.Unlock()
-		seen[name] = was
-		if was != nil {
-			bad = append(bad, Bad{x.Name(), off, was.Error()})
-		}
-		return nil
-	}
-	for _, x := range xs {
-		for _, c := range slices.Sorted(maps.Keys(x.Chunks)) {
-			var names []string
-			begin := uint64(c) * ChunkBytes
-			if err := look(x, begin, "list "+x.Chunks[c], func() error { _, err := r.list(ctx, x, c); return err }); err != nil {
-				return bad, len(seen), err
-			}
-			if seen["list "+x.Chunks[c]] == nil {
-				if names, err = r.list(ctx, x, c); err != nil {
-					return bad, len(seen), err
-				}
-			}
-			err := forEachPiece(ctx, nonZeroPieces(names), func(ctx context.Context, p int) error {
-				off := begin + uint64(p)*PieceBytes
-				return look(x, off, names[p], func() error { _, err := r.piece(ctx, x, names[p], off); return err })
-			})
-			if err != nil {
-				return bad, len(seen), err
-			}
-			step(ChunkBytes)
-		}
-	}
-	slices.SortFunc(bad, func(a, b Bad) int {
-		return cmp.Or(cmp.Compare(a.Backup, b.Backup), cmp.Compare(a.Offset, b.Offset))
-	})
-	return bad, len(seen), nil
+	return r.remove(ctx, x.file(stateRunning).path())
 }

@@ -57,10 +57,11 @@ func (r *Repo) Seal(ctx context.Context, to io.Writer) (io.WriteCloser, error) {
 	if err != nil {
 		return nil, err
 	}
-	rec, err := readRecord(ctx, s.Bucket, formatName)
+	rec, err := findRecord(ctx, s.Bucket)
 	if err != nil {
 		return nil, err
 	}
+	rec.Version, rec.ID, rec.LockSeconds = encryptedVersion, "", 0 // the file's format is the same for all repositories
 	head, err := rec.encode()
 	if err != nil {
 		return nil, err

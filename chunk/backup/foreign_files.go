@@ -13,10 +13,10 @@ import (
 
 var (
 	// indexPath matches the names that can be an index. A listing does not read other files.
-	indexPath = regexp.MustCompile(`^(volumes|running)/[^/]+/[a-z0-9-]+$`)
+	indexPath = regexp.MustCompile(`^(volumes|running)/([^/]+)/([a-z0-9][a-z0-9._-]*)(?:@([0-9]+)(-dropped)?)?$`)
 	// backupID matches the IDs that cairn gives to backups. An invalid index with such a name is a
 	// damaged backup, and with any other name it is a foreign file.
-	backupID = regexp.MustCompile(`^[0-9][0-9-]*$`)
+	backupID = regexp.MustCompile(`(^[0-9]|[0-9]{8}-[0-9]{6})[0-9-]*$`)
 	// lockPath matches the names that Lock generates.
 	lockPath = regexp.MustCompile(`^locks/[A-Z2-7]{26,}$`)
 	// dataPath matches the names of pieces and lists.
@@ -40,48 +40,63 @@ func isSystemFile(path string) bool {
 	})
 }
 
-// checkNoStrayIndex fails if a file among the indexes may be a backup that l lacks, because the file
-// was renamed or moved, or is a broken link. That backup's objects must not be deleted.
-func (r *Repo) checkNoStrayIndex(ctx context.Context, l Listing) error {
-	listed := map[string]bool{}
-	for _, x := range slices.Concat(l.Complete, l.Running) {
-		listed[x.Volume+"/"+x.ID] = true
+// strayIndexes returns an error for each index that was renamed or moved.
+func (r *Repo) strayIndexes(ctx context.Context) ([]error, error) {
+	l, err := r.List(ctx, "")
+	if err != nil {
+		return nil, err
 	}
-	stray := func(path string) error {
-		return status.Errorf(status.Conflict, "%s/%s may be the index of a backup that was renamed or moved: put it back, or move it out of the repository", r.b, path)
-	}
+	l.unreadable = slices.DeleteFunc(l.unreadable, func(path string) bool { // reported as damaged
+		f, _ := parseIndexFile(path)
+		return slices.ContainsFunc(l.Damaged, func(d Damaged) bool { return d.Volume == f.volume && d.ID == f.id })
+	})
+	return r.straysBeside(ctx, l)
+}
+
+// straysBeside returns an error for each file among the indexes that may be a backup that l lacks,
+// because the file was renamed or moved, or is a broken link. That backup's objects must not be
+// deleted.
+func (r *Repo) straysBeside(ctx context.Context, l Listing) (strays []error, err error) {
+	suspects := slices.Concat(l.misplaced, l.unreadable)
 	for _, where := range []string{"volumes/", "running/"} {
-		var err error
-		if s, ok := r.b.(*encryptedBucket); ok { // an index cannot be decrypted under another name
-			err = s.Bucket.List(ctx, s.stored(where), func(path string) error {
-				name, own := s.plainPath(path)
-				isIndex := own && indexPath.MatchString(name)
-				if isIndex && listed[strings.TrimPrefix(name, where)] || isSystemFile(path) {
-					return nil
-				}
-				if _, err := s.Bucket.Get(ctx, path); status.Of(err) == status.NotFound || !isIndex && onceEncrypted.MatchString(path) {
-					return stray(path)
-				}
-				return nil
-			})
-		} else {
-			err = r.b.List(ctx, where, func(path string) error {
-				if listed[strings.TrimPrefix(path, where)] || isSystemFile(path) && !indexPath.MatchString(path) {
-					return nil
-				}
-				switch x, err := r.getIndex(ctx, path); {
-				case err == nil && !listed[x.Volume+"/"+x.ID], status.Of(err) == status.NotFound:
-					return stray(path)
-				case status.Of(err) == status.Corrupt:
-					return nil
-				default:
-					return err
-				}
-			})
-		}
+		err := r.raw().List(ctx, r.stored(where), func(path string) error {
+			name, _ := r.plainPath(path)
+			if _, own := parseIndexFile(name); !own && !isSystemFile(path) {
+				suspects = append(suspects, path)
+			}
+			return nil
+		})
 		if err != nil {
-			return err
+			return nil, err
 		}
 	}
-	return nil
+	slices.Sort(suspects)
+	for _, path := range suspects {
+		stray, err := r.isStray(ctx, path, l)
+		if err != nil {
+			return nil, err
+		}
+		if stray {
+			strays = append(strays, status.Errorf(status.Conflict, "%s/%s may be the index of a backup that was renamed or moved: put it back, or move it out of the repository", r.b, path))
+		}
+	}
+	return strays, nil
+}
+
+// isStray examines a file that is not at the place of an index.
+func (r *Repo) isStray(ctx context.Context, path string, l Listing) (bool, error) {
+	raw, err := r.raw().Get(ctx, path)
+	switch kind := status.Of(err); {
+	case kind == status.NotFound:
+		return true, nil
+	case r.Encrypted(): // an index cannot be decrypted under another name
+		return onceEncrypted.MatchString(path), nil
+	case err != nil && kind != status.Corrupt:
+		return false, err
+	}
+	x, err := r.decodeIndex(path, raw)
+	if status.Of(err) == status.Corrupt {
+		return false, nil
+	}
+	return err == nil && !slices.ContainsFunc(l.all(), func(y *Index) bool { return y.Name() == x.Name() }), err
 }

@@ -24,9 +24,9 @@ func forBothFormats(t *testing.T, test func(t *testing.T, r *Repo, dir string)) 
 			if err != nil {
 				t.Fatal(err)
 			}
-			r := &Repo{d}
+			r := &Repo{b: d}
 			if format == "encrypted" {
-				r = &Repo{newEncryptedBucket(d, newKey())}
+				r = &Repo{b: newEncryptedBucket(d, newKey())}
 			}
 			test(t, r, dir)
 		})
@@ -271,9 +271,9 @@ func (f fullDisk) Put(ctx context.Context, name string, data []byte) error {
 func TestRemoveOnAFullDisk(t *testing.T) {
 	forBothFormats(t, func(t *testing.T, r *Repo, _ string) {
 		backUpText(t, r, "1", "one")
-		full := &Repo{fullDisk{r.b}}
+		full := &Repo{b: fullDisk{r.b}}
 		if s, ok := r.b.(*encryptedBucket); ok {
-			full = &Repo{newEncryptedBucket(fullDisk{s.Bucket}, s.key)}
+			full = &Repo{b: newEncryptedBucket(fullDisk{s.Bucket}, s.key)}
 		}
 		ctx, l, err := full.Lock(t.Context(), "", "test", false)
 		if err != nil {

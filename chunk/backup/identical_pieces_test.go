@@ -3,6 +3,7 @@ package backup
 import (
 	"bytes"
 	"context"
+	"errors"
 	"testing"
 )
 
@@ -13,10 +14,10 @@ func (uploading) Has(context.Context, string) (bool, error) { return false, nil 
 
 // Identical pieces of a chunk are read concurrently, but written and counted once.
 func TestIdenticalPiecesAreWrittenOnce(t *testing.T) {
-	r := &Repo{uploading{newMemory()}}
+	r := &Repo{b: uploading{newMemory()}}
 	data := bytes.Repeat([]byte{0x11}, 8*PieceBytes)
-	x := &Index{SizeBytes: uint64(len(data)), Chunks: map[uint32]string{}}
-	if err := r.createChunk(t.Context(), x, &Index{}, 0, 0xff, bytes.NewReader(data)); err != nil {
+	x := &Index{Volume: "v", ID: "1", SizeBytes: uint64(len(data))}
+	if err := errors.Join(r.Begin(t.Context(), x), r.Create(t.Context(), x, nil, Dirty{0: 0xff}, bytes.NewReader(data), func(int64) {})); err != nil {
 		t.Fatal(err)
 	}
 	if x.Read != 8*PieceBytes || x.Written != PieceBytes {
@@ -27,7 +28,7 @@ func TestIdenticalPiecesAreWrittenOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	for p, name := range names[:8] {
-		if piece, err := r.object(t.Context(), name); err != nil || !bytes.Equal(piece, data[:PieceBytes]) {
+		if piece, err := r.object(t.Context(), name, nil); err != nil || !bytes.Equal(piece, data[:PieceBytes]) {
 			t.Errorf("piece %d has %d bytes: %v", p, len(piece), err)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/binary"
+	"encoding/hex"
 	"encoding/json"
 	"fmt"
 	"strings"
@@ -102,6 +103,28 @@ type record struct {
 	Argon2  *argon `json:"argon2id,omitempty"` // derives a key from the passphrase
 	Key     []byte `json:"key,omitempty"`      // master key, encrypted with the derived key
 	Check   []byte `json:"check,omitempty"`    // derived from the master key; detects a wrong key
+
+	ID          string `json:"id,omitempty"`          // from format 3 on
+	LockSeconds int64  `json:"lockSeconds,omitempty"` // how long backups are immutable
+
+	first *record // in an immutable repository: the oldest version, which cannot be forged
+}
+
+func (rec *record) encrypted() bool {
+	return rec.Version == encryptedVersion || rec.Version == CurrentFormat && rec.Argon2 != nil
+}
+
+// upgrade turns the record into one of format 3. The ID of an encrypted repository follows from its
+// key, so that a lost record can be recreated.
+func (rec *record) upgrade() {
+	id := make([]byte, 16)
+	rand.Read(id) // never fails
+	if rec.encrypted() {
+		id = mac(rec.Check, []byte("id"))[:16]
+	} else {
+		rec.Argon2, rec.Key, rec.Check = nil, nil, nil
+	}
+	rec.Version, rec.ID = CurrentFormat, hex.EncodeToString(id)
 }
 
 type argon struct {
@@ -132,7 +155,7 @@ func newRecord(k key, text string) (*record, error) {
 	a.Salt = make([]byte, 16)
 	rand.Read(a.Salt) // never fails
 	gcm := newGCM(a.key(text))
-	return &record{formatName, encryptedVersion, &a, gcm.Seal(nil, make([]byte, gcm.NonceSize()), k[:], nil), k.derive("check")}, nil
+	return &record{Format: formatName, Version: encryptedVersion, Argon2: &a, Key: gcm.Seal(nil, make([]byte, gcm.NonceSize()), k[:], nil), Check: k.derive("check")}, nil
 }
 
 // open returns the master key, given the passphrase or the recovery phrase. where names the
@@ -149,7 +172,10 @@ func (rec *record) open(where, text string) (k key, err error) {
 	}
 	gcm := newGCM(rec.Argon2.key(text))
 	plain, err := gcm.Open(nil, make([]byte, gcm.NonceSize()), rec.Key, nil)
-	if err != nil || len(plain) != len(k) {
+	if err != nil || len(plain) != len(k) || !hmac.Equal(key(plain).derive("check"), rec.Check) {
+		if rec.first != nil {
+			return rec.first.open(where, text)
+		}
 		return k, status.Errorf(status.Permission, "wrong passphrase for %s; you can also use the recovery phrase", where)
 	}
 	return key(plain), nil
@@ -179,9 +205,11 @@ func decodeRecord(name string, raw []byte) (*record, error) {
 		return nil, status.Errorf(status.Corrupt, "%s is damaged: it does not name a format", name)
 	}
 	switch a := rec.Argon2; {
-	case rec.Version != Version && rec.Version != encryptedVersion:
-		return nil, status.Errorf(status.Unsupported, "%s has format version %d; this cairn supports %d and %d", name, rec.Version, Version, encryptedVersion)
-	case rec.Version == Version:
+	case rec.Version < Version || rec.Version > CurrentFormat:
+		return nil, status.Errorf(status.Unsupported, "%s has format version %d; this cairn supports %d to %d", name, rec.Version, Version, CurrentFormat)
+	case rec.Version == CurrentFormat && (!summed || rec.ID == "" || rec.LockSeconds < 0 || rec.LockSeconds > int64(MaxLock.Seconds())):
+		return nil, status.Errorf(status.Corrupt, "%s is damaged: its checksum, ID or lock period is missing or invalid", name)
+	case !rec.encrypted():
 	case !summed || a == nil || a.Passes == 0 || a.Passes > argonMax.Passes || a.MemoryKiB > argonMax.MemoryKiB || a.Threads == 0:
 		return nil, status.Errorf(status.Corrupt, "%s is damaged: its key parameters are missing or invalid", name)
 	}

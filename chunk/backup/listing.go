@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"strings"
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
@@ -22,55 +21,73 @@ type Damaged struct {
 // Name returns VOLUME@ID.
 func (d Damaged) Name() string { return ids.SnapshotName(d.Volume, d.ID) }
 
-// scan reads the indexes under volumes/ or running/, for one volume or all. The intact ones are
-// sorted by ByCut. Backup IDs cannot order them, because they come from the clocks of different
-// machines.
-func (r *Repo) scan(ctx context.Context, where, volume string) (intact []*Index, damaged []Damaged, err error) {
-	prefix := where + "/"
-	if volume != "" {
-		prefix += volume + "/"
-	}
-	names, err := r.names(ctx, prefix, indexPath.MatchString)
+// scan reads the indexes that count, for one volume or all, if wanted accepts their files. The intact
+// ones are sorted by ByCut. Backup IDs cannot order them, because they come from the clocks of
+// different machines.
+func (r *Repo) scan(ctx context.Context, volume string, wanted func(indexFile) bool) (l Listing, err error) {
+	all, err := r.indexFiles(ctx, volume)
 	if err != nil {
-		return nil, nil, err
+		return l, err
 	}
-	for _, n := range names {
-		x, err := r.getListedIndex(ctx, n)
-		switch path := strings.Split(n, "/"); status.Of(err) {
-		case status.OK:
-			if x.ID == path[2] { // not a copy or a link
-				intact = append(intact, x)
+	for _, files := range all {
+		if slices.ContainsFunc(r.counted(files), wanted) {
+			if err := r.load(ctx, files, &l); err != nil {
+				return Listing{}, err
 			}
-		case status.NotFound: // completed or removed meanwhile
-		case status.Corrupt:
-			if backupID.MatchString(path[2]) {
-				damaged = append(damaged, Damaged{path[1], path[2], err})
-			}
-		default:
-			return nil, nil, err
 		}
 	}
-	slices.SortFunc(intact, ByCut)
-	return intact, damaged, nil
+	for _, xs := range [][]*Index{l.Complete, l.Running, l.Documents} {
+		slices.SortFunc(xs, ByCut)
+	}
+	return l, nil
 }
 
-// getListedIndex reads an index that a listing named. One that is missing but still listed was not
-// removed meanwhile: it is a broken link, and counts as damaged.
-func (r *Repo) getListedIndex(ctx context.Context, name string) (*Index, error) {
-	x, err := r.getIndex(ctx, name)
-	if status.Of(err) != status.NotFound {
-		return x, err
+// load adds one backup to l. If a file is gone, the backup was completed or removed meanwhile, and is
+// looked up again. A file that is missing but still listed is a broken link, and counts as damaged.
+func (r *Repo) load(ctx context.Context, files attempts, l *Listing) error {
+	before := *l
+	for _, f := range r.counted(files) {
+		x, err := r.getIndex(ctx, f.path())
+		if status.Of(err) == status.NotFound {
+			now, listErr := r.attemptsOf(ctx, f.volume, f.id)
+			if listErr != nil {
+				return listErr
+			}
+			if !slices.Contains(now, f) {
+				*l = before
+				return r.load(ctx, now, l)
+			}
+			err = status.Errorf(status.Corrupt, "the index %s in %s is listed but cannot be read: if it is a link, make its target available", f.path(), r.b)
+			l.unreadable = append(l.unreadable, f.path())
+		}
+		if err == nil && x.ID == f.id && x.file(f.state).attempt != f.attempt {
+			err = status.Errorf(status.Corrupt, "%s/%s was renamed: it is the index of attempt %d", r.b, f.path(), x.Attempt)
+		}
+		switch {
+		case status.Of(err) == status.Corrupt:
+			if backupID.MatchString(f.id) || f.attempt > 1 || r.Encrypted() {
+				l.Damaged = append(l.Damaged, Damaged{f.volume, f.id, err})
+			}
+		case err != nil:
+			return err
+		case x.ID != f.id: // a copy or a link
+			l.misplaced = append(l.misplaced, f.path())
+		case f.state == stateRunning:
+			l.Running = append(l.Running, x)
+		case isDocument(x.Volume):
+			l.Documents = append(l.Documents, x)
+		default:
+			l.Complete = append(l.Complete, x)
+		}
 	}
-	still, listErr := r.names(ctx, name[:strings.LastIndex(name, "/")+1], func(n string) bool { return n == name })
-	if len(still) > 0 {
-		return nil, status.Errorf(status.Corrupt, "the index %s in %s is listed but cannot be read: if it is a link, make its target available", name, r.b)
-	}
-	return nil, cmp.Or(listErr, err)
+	return nil
 }
+
+func isComplete(f indexFile) bool { return f.state == stateComplete }
 
 // names returns the sorted names below prefix that keep accepts.
 func (r *Repo) names(ctx context.Context, prefix string, keep func(string) bool) (names []string, err error) {
-	err = r.b.List(ctx, prefix, func(n string) error {
+	err = r.listNames(ctx, prefix, func(n string) error {
 		if keep(n) {
 			names = append(names, n)
 		}
@@ -88,31 +105,33 @@ func ByCut(a, b *Index) int {
 // Backups lists the complete backups of a volume, oldest first, without the damaged ones. An empty
 // name selects all volumes.
 func (r *Repo) Backups(ctx context.Context, volume string) ([]*Index, error) {
-	intact, _, err := r.scan(ctx, "volumes", volume)
-	return intact, err
+	l, err := r.scan(ctx, volume, isComplete)
+	return l.Complete, err
 }
 
 // Running lists the backups that were started but are incomplete, without the damaged ones.
 func (r *Repo) Running(ctx context.Context, volume string) ([]*Index, error) {
-	intact, _, err := r.scan(ctx, "running", volume)
-	return intact, err
+	l, err := r.scan(ctx, volume, func(f indexFile) bool { return f.state == stateRunning })
+	return l.Running, err
 }
 
 // Listing is every backup of a volume or of a repository.
 type Listing struct {
 	Complete, Running []*Index
+	Documents         []*Index // complete ones
 	Damaged           []Damaged
+
+	misplaced  []string // files that hold the index of another backup
+	unreadable []string // broken links
 }
 
-// List lists the backups of a volume, or of all volumes if the name is empty. Incomplete backups
-// are read first, so that one that completes meanwhile is not missed.
+// all returns the intact backups and documents, complete or not.
+func (l Listing) all() []*Index { return slices.Concat(l.Complete, l.Documents, l.Running) }
+
+// List lists the backups of a volume, or of all volumes if the name is empty. A backup that
+// completes meanwhile is not missed.
 func (r *Repo) List(ctx context.Context, volume string) (Listing, error) {
-	running, damagedRunning, err := r.scan(ctx, "running", volume)
-	if err != nil {
-		return Listing{}, err
-	}
-	complete, damaged, err := r.scan(ctx, "volumes", volume)
-	return Listing{complete, running, append(damaged, damagedRunning...)}, err
+	return r.scan(ctx, volume, func(indexFile) bool { return true })
 }
 
 // everyIndex is List for callers that must not overlook a backup. It fails if one is damaged or may
@@ -123,16 +142,13 @@ func (r *Repo) everyIndex(ctx context.Context) (Listing, error) {
 		return l, err
 	}
 	if len(l.Damaged) > 0 {
-		d := l.Damaged[0]
-		return l, status.Errorf(status.Corrupt, "%w; delete that backup with `cairn backup rm %s %s`", d.Err, ids.ShellWord(r.b.String()), d.Name())
+		return l, r.errDamaged(l.Damaged[0])
 	}
-	return l, r.checkNoStrayIndex(ctx, l)
-}
-
-// all lists every backup, complete or not, and fails like everyIndex.
-func (r *Repo) all(ctx context.Context) ([]*Index, error) {
-	l, err := r.everyIndex(ctx)
-	return slices.Concat(l.Complete, l.Running), err
+	strays, err := r.straysBeside(ctx, l)
+	if err == nil && len(strays) > 0 {
+		err = strays[0]
+	}
+	return l, err
 }
 
 // Find returns the backup VOLUME@ID, or the newest backup of VOLUME. It does not fall back to an
@@ -142,15 +158,24 @@ func (r *Repo) Find(ctx context.Context, name string) (*Index, error) {
 	if id == "" {
 		return r.newest(ctx, volume)
 	}
-	x, err := r.getIndex(ctx, "volumes/"+volume+"/"+id)
+	f, err := r.completeFile(ctx, volume, id)
+	var x *Index
+	if err == nil {
+		x, err = r.getIndex(ctx, f.path())
+	}
 	if status.Of(err) == status.NotFound {
-		return nil, status.Errorf(status.NotFound, "%s has no backup %s: list backups with `cairn backup ls %s`", r.b, name, ids.ShellWord(r.b.String()))
+		return nil, r.errNoBackup(name)
 	}
 	return x, err
 }
 
+func (r *Repo) errNoBackup(name string) error {
+	return status.Errorf(status.NotFound, "%s has no backup %s: list backups with `cairn backup ls %s`", r.b, name, ids.ShellWord(r.b.String()))
+}
+
 func (r *Repo) newest(ctx context.Context, volume string) (*Index, error) {
-	intact, damaged, err := r.scan(ctx, "volumes", volume)
+	l, err := r.scan(ctx, volume, isComplete)
+	intact, damaged := slices.Concat(l.Complete, l.Documents), l.Damaged
 	switch {
 	case err != nil:
 		return nil, err

@@ -60,6 +60,13 @@ type holder struct {
 	SeenUnixNs  int64  `json:"seenUnixNs"` // updated by each refresh
 }
 
+// newHolder describes this process.
+func newHolder(volume, who string) holder {
+	started, _ := processStart(os.Getpid())
+	now := time.Now().UnixNano()
+	return holder{Volume: volume, Who: who, Machine: machine(), Pid: os.Getpid(), Started: started, SinceUnixNs: now, SeenUnixNs: now}
+}
+
 func (h *holder) String() string {
 	at := func(ns int64) string { return time.Unix(0, ns).UTC().Format(time.DateTime) }
 	return fmt.Sprintf("%s, process %d, since %s UTC, last seen at %s", h.Who, h.Pid, at(h.SinceUnixNs), at(h.SeenUnixNs))
@@ -116,22 +123,19 @@ func machine() string {
 // conflict it returns a status.Held error that names the holder, unless force is set, which breaks
 // conflicting locks. The returned context is canceled when the lock is lost or released.
 func (r *Repo) Lock(ctx context.Context, volume, who string, force bool) (context.Context, *Lock, error) {
-	now := time.Now()
-	started, _ := processStart(os.Getpid())
-	l := &Lock{r: r, name: "locks/" + rand.Text(), ended: make(chan struct{}), ok: now,
-		is: holder{Volume: volume, Who: who, Machine: machine(), Pid: os.Getpid(), Started: started, SinceUnixNs: now.UnixNano()}}
+	l := &Lock{r: r, name: "locks/" + r.randomName(), ended: make(chan struct{}), ok: time.Now(), is: newHolder(volume, who)}
 	for try := 1; ; try++ {
 		if err := l.put(ctx); err != nil {
 			return nil, nil, err
 		}
 		err := l.checkConflicts(ctx, force)
 		if err == nil {
-			err = r.checkPlain(ctx)
+			err = r.checkRecord(ctx)
 		}
 		if err == nil {
 			break
 		}
-		err = errors.Join(err, r.b.Remove(ctx, l.name))
+		err = errors.Join(err, r.remove(ctx, l.name))
 		if try == lockTries || status.Of(err) != status.Held {
 			return nil, nil, err
 		}
@@ -156,20 +160,13 @@ func (l *Lock) put(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	err = l.r.b.Put(ctx, l.name, append(raw, '\n'))
-	if l.is.Volume == "" && (errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)) {
-		return l.putEmpty(ctx)
+	err = l.r.write(ctx, l.name, append(raw, '\n'), 0)
+	if l.is.Volume == "" && isFull(err) {
+		// An empty file fits on a full disk, so that backups can be removed there. Other processes
+		// cannot read it and therefore never break it on their own.
+		return l.r.putEmpty(ctx, l.name)
 	}
 	return err
-}
-
-// putEmpty writes the lock as an empty file, which fits on a full disk, so that backups can be
-// removed there. Other processes cannot read it and therefore never break it on their own.
-func (l *Lock) putEmpty(ctx context.Context) error {
-	if s, ok := l.r.b.(*encryptedBucket); ok {
-		return s.Bucket.Put(ctx, s.stored(l.name), nil)
-	}
-	return l.r.b.Put(ctx, l.name, nil)
 }
 
 // checkConflicts removes stale conflicting locks and returns an error for the first live one.
@@ -192,7 +189,7 @@ func (l *Lock) checkConflicts(ctx context.Context, force bool) error {
 		var h holder
 		broken := func() bool {
 			dead, sure := h.dead(time.Now())
-			return dead && (sure || l.staysUnchanged(ctx, n, raw))
+			return dead && (sure || l.r.staysUnchanged(ctx, n, raw))
 		}
 		switch bad := json.Unmarshal(raw, &h) != nil || h.Who == ""; {
 		case bad && !force:
@@ -201,7 +198,7 @@ func (l *Lock) checkConflicts(ctx context.Context, force bool) error {
 			continue
 		case bad || force || broken():
 			l.Broken = append(l.Broken, h.String())
-			if err := l.r.b.Remove(ctx, n); err != nil {
+			if err := l.r.remove(ctx, n); err != nil {
 				return err
 			}
 		default:
@@ -213,13 +210,13 @@ func (l *Lock) checkConflicts(ctx context.Context, force bool) error {
 }
 
 // staysUnchanged reports whether a lock goes unrefreshed for longer than a live holder would allow.
-func (l *Lock) staysUnchanged(ctx context.Context, name string, raw []byte) bool {
+func (r *Repo) staysUnchanged(ctx context.Context, name string, raw []byte) bool {
 	select {
 	case <-time.After(lockWatch):
 	case <-ctx.Done():
 		return false
 	}
-	now, err := l.r.b.Get(ctx, name)
+	now, err := r.b.Get(ctx, name)
 	return status.Of(err) == status.NotFound || err == nil && bytes.Equal(now, raw)
 }
 
@@ -264,5 +261,5 @@ func (l *Lock) Unlock() error {
 	<-l.ended
 	ctx, cancel := context.WithTimeout(context.Background(), lockRefresh)
 	defer cancel()
-	return l.r.b.Remove(ctx, l.name)
+	return l.r.remove(ctx, l.name)
 }

@@ -71,7 +71,7 @@ func TestLockRespectsLiveHoldersAndBreaksStaleOnes(t *testing.T) {
 		{"a removal", theirs("", "other", 1, recent), "v", true},
 		{"a backup, for a removal", theirs("w", "other", 1, recent), "", true},
 	} {
-		r := &Repo{newMemory()}
+		r := &Repo{b: newMemory()}
 		plant(t, r.b, c.is)
 		_, l, err := r.Lock(ctx, c.volume, "me@here", false)
 		if c.held {
@@ -98,7 +98,7 @@ func TestLockRespectsLiveHoldersAndBreaksStaleOnes(t *testing.T) {
 			t.Errorf("%s: after the end %d locks are left", c.what, len(names))
 		}
 	}
-	r := &Repo{newMemory()}
+	r := &Repo{b: newMemory()}
 	if err := r.b.Put(ctx, "locks/DAMAGEDDAMAGEDDAMAGED22222", []byte("{")); err != nil {
 		t.Fatal(err)
 	}
@@ -110,7 +110,7 @@ func TestLockRespectsLiveHoldersAndBreaksStaleOnes(t *testing.T) {
 // At most one of many concurrent contenders holds the lock. A holder whose lock is broken notices.
 func TestLockIsExclusive(t *testing.T) {
 	ctx := context.Background()
-	r := &Repo{newMemory()}
+	r := &Repo{b: newMemory()}
 	var mu sync.Mutex
 	holds := 0
 	var wg sync.WaitGroup
@@ -224,7 +224,7 @@ func (r refreshed) Get(ctx context.Context, name string) ([]byte, error) {
 
 // A live holder keeps its lock even if its clock is an hour behind.
 func TestLockToleratesClockSkew(t *testing.T) {
-	r := &Repo{refreshed{newMemory()}}
+	r := &Repo{b: refreshed{newMemory()}}
 	plant(t, r.b, holder{Volume: "v", Who: "eve@elsewhere", Machine: "other", Pid: 1, SeenUnixNs: time.Now().Add(-time.Hour).UnixNano()})
 	if _, _, err := r.Lock(t.Context(), "", "me", false); status.Of(err) != status.Held {
 		t.Errorf("objects are removed while a backup is made: %v", err)

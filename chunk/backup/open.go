@@ -7,6 +7,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
@@ -38,7 +39,7 @@ func (p *Passphrase) of(ctx context.Context, repo string) (string, error) {
 // unless a passphrase is given: an attacker who controls the storage could otherwise cause the next
 // backup to be written unencrypted.
 func Open(ctx context.Context, b Bucket, create bool, p *Passphrase) (*Repo, error) {
-	rec, err := readRecord(ctx, b, formatName)
+	rec, err := findRecord(ctx, b)
 	given := p != nil && p.Text != ""
 	if kind := status.Of(err); given && (kind == status.Corrupt || kind == status.NotFound) && isRecovery(p.Text) {
 		return openWithoutRecord(ctx, b, p.Text, err)
@@ -53,17 +54,16 @@ func Open(ctx context.Context, b Bucket, create bool, p *Passphrase) (*Repo, err
 		if given {
 			return nil, status.Errorf(status.NotFound, "%s is empty: run `cairn backup repo encrypt %s` to create an encrypted repository and print its recovery phrase", b, ids.ShellWord(b.String()))
 		}
-		rec = &record{Format: formatName, Version: Version}
-		err = rec.put(ctx, b, formatName)
+		return Init(ctx, b, InitOptions{})
 	}
 	switch {
 	case err != nil:
 		return nil, err
-	case rec.Version == Version && given:
+	case !rec.encrypted() && given:
 		return nil, status.Errorf(status.Permission, "%s is not encrypted, but a passphrase was given: if it used to be encrypted, it has been tampered "+
 			"with; otherwise encrypt it with `cairn backup repo encrypt %s`", b, ids.ShellWord(b.String()))
-	case rec.Version == Version:
-		return &Repo{b}, nil
+	case !rec.encrypted():
+		return newRepo(b, rec, key{}), nil
 	}
 	text, err := p.of(ctx, b.String())
 	if err != nil {
@@ -73,7 +73,17 @@ func Open(ctx context.Context, b Bucket, create bool, p *Passphrase) (*Repo, err
 	if err != nil {
 		return nil, err
 	}
-	return &Repo{newEncryptedBucket(b, k)}, nil
+	return newRepo(b, rec, k), nil
+}
+
+// newRepo returns the repository that a record describes. k is its key, if it is encrypted.
+func newRepo(b Bucket, rec *record, k key) *Repo {
+	if rec.encrypted() {
+		s := newEncryptedBucket(b, k)
+		s.randomNonces = rec.Version == CurrentFormat
+		b = s
+	}
+	return &Repo{b: b, rec: *rec}
 }
 
 // openWithoutRecord opens an encrypted repository whose format record is unreadable. This works
@@ -83,26 +93,53 @@ func openWithoutRecord(ctx context.Context, b Bucket, recovery string, why error
 	if err != nil {
 		return nil, err
 	}
-	r := &Repo{newEncryptedBucket(b, k)}
-	if l, err := r.List(ctx, ""); err != nil || len(l.Complete)+len(l.Running) == 0 { // the key does not match the contents
+	rec := &record{Version: encryptedVersion, Argon2: &argon{}, Check: k.derive("check")}
+	r := newRepo(b, rec, k)
+	l, err := r.List(ctx, "")
+	if err != nil || len(l.all()) == 0 { // the key does not match the contents
 		return nil, why
 	}
+	sweeps, err := r.sweeps(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if len(sweeps) > 0 || slices.ContainsFunc(l.all(), func(x *Index) bool { return x.Attempt > 0 }) {
+		rec.upgrade()
+	}
+	r = newRepo(b, rec, k)
+	r.lost = true
 	return r, nil
 }
 
-// checkPlain fails if an unencrypted repository has been encrypted since it was opened.
-func (r *Repo) checkPlain(ctx context.Context) error {
-	if r.Encrypted() {
+// checkRecord fails if the repository has vanished, or has been encrypted, upgraded or made immutable
+// since it was opened.
+func (r *Repo) checkRecord(ctx context.Context) error {
+	if r.rec.Version == 0 || r.lost || r.versioned() {
 		return nil
 	}
-	rec, err := readRecord(ctx, r.b, formatName)
-	if status.Of(err) == status.NotFound { // still being created
+	rec, err := readRecord(ctx, r.raw(), formatName)
+	how := ""
+	switch {
+	case status.Of(err) == status.NotFound:
+		return errVanished(r.b)
+	case err != nil:
+		return err
+	case rec.encrypted() && !r.Encrypted():
+		how = "encrypted"
+	case rec.Version != r.rec.Version:
+		how = "upgraded"
+	case rec.ID != r.rec.ID:
+		how = "replaced with another repository"
+	case rec.LockSeconds != r.rec.LockSeconds:
+		how = "made immutable"
+	default:
 		return nil
 	}
-	if err == nil && rec.Version != Version {
-		err = status.Errorf(status.Conflict, "%s was encrypted in the meantime: run the command again", r.b)
-	}
-	return err
+	return status.Errorf(status.Conflict, "%s was %s in the meantime: run the command again", r.b, how)
+}
+
+func errVanished(b Bucket) error {
+	return outside(Missing, status.Errorf(status.Unavailable, "%s no longer holds the backup repository: if it is a disk or a share, mount it", b))
 }
 
 func newKey() (k key) {
@@ -114,7 +151,7 @@ func newKey() (k key) {
 func checkEmpty(ctx context.Context, b Bucket) error {
 	some := errors.New("not empty")
 	err := b.List(ctx, "", func(name string) error {
-		if isSystemFile(name) {
+		if isSystemFile(name) || isProbe(name) {
 			return nil
 		}
 		return some
@@ -133,7 +170,7 @@ func readRecord(ctx context.Context, b Bucket, name string) (*record, error) {
 		rec, err = decodeRecord(fmt.Sprintf("%s/%s", b, name), raw)
 	}
 	kind := status.Of(err)
-	if name == formatName && (kind == status.Corrupt || kind == status.NotFound || err == nil && rec.Version == Version) {
+	if name == formatName && (kind == status.Corrupt || kind == status.NotFound || err == nil && !rec.encrypted()) {
 		has, herr := b.Has(ctx, copyName) // only an encrypted repository has one
 		if herr != nil {
 			return nil, herr
@@ -149,7 +186,7 @@ func readRecord(ctx context.Context, b Bucket, name string) (*record, error) {
 // is needed.
 func (r *Repo) checkCopy(ctx context.Context) error {
 	s, ok := r.b.(*encryptedBucket)
-	if !ok {
+	if !ok || r.versioned() { // the storage keeps the record's earlier versions
 		return nil
 	}
 	_, err := readRecord(ctx, s.Bucket, copyName)
@@ -208,8 +245,16 @@ func (r *Repo) SetPassphrase(ctx context.Context, text string) error {
 	if err != nil {
 		return err
 	}
+	if r.Format() == CurrentFormat {
+		rec.upgrade()
+		rec.LockSeconds = r.rec.LockSeconds
+	}
+	if err := r.checkRecord(ctx); err != nil {
+		return err
+	}
 	if err := rec.put(ctx, s.Bucket, formatName); err != nil {
 		return err
 	}
+	r.rec = *rec
 	return rec.put(ctx, s.Bucket, copyName)
 }

@@ -1,102 +1,113 @@
-// This file removes backups and the objects that only they need.
+// This file removes backups.
 
 package backup
 
 import (
 	"context"
 	"fmt"
-	"io/fs"
 	"slices"
+	"time"
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
+// Expire deletes the index of the backup VOLUME@ID: complete, incomplete or damaged. It needs no
+// lock, and leaves the backup's objects to Sweep. It fails with ErrLocked while the backup is
+// immutable.
+func (r *Repo) Expire(ctx context.Context, name string) error {
+	a, err := r.removable(ctx, name)
+	if err != nil {
+		return err
+	}
+	return r.expire(ctx, a)
+}
+
+// removable returns the files of a backup that exists and is not immutable.
+func (r *Repo) removable(ctx context.Context, name string) (attempts, error) {
+	volume, id := ids.ParseName(name)
+	a, err := r.attemptsOf(ctx, volume, id)
+	switch {
+	case err != nil:
+		return nil, err
+	case len(r.counted(a)) == 0:
+		return nil, status.Errorf(status.NotFound, "%s has no backup %s, so nothing was deleted: list backups with `cairn backup ls %s`; to finish an "+
+			"interrupted deletion, name only those that are left, if any", r.b, name, ids.ShellWord(r.b.String()))
+	case r.Immutable() && a.top().state == stateComplete:
+		err = r.checkUnlocked(ctx, a.top().path(), "backup "+name)
+	}
+	return a, err
+}
+
+func (r *Repo) expire(ctx context.Context, a attempts) error {
+	top := a.top()
+	switch {
+	case r.Format() < CurrentFormat:
+		// A backup that was killed at its very end has two files. Only the entry is removed, so that
+		// cleaning up keeps the backup.
+		return r.remove(ctx, a[len(a)-1].path())
+	case len(a) == 1 && top.attempt == 1 && top.state == stateComplete:
+		return r.remove(ctx, top.path())
+	}
+	top.state = stateDropped
+	return r.markDropped(ctx, top, a)
+}
+
 // Remove deletes the named backups (VOLUME@ID: complete, incomplete or damaged) and then all objects
-// that no remaining backup needs. With no names it only deletes such objects. It fails while any
-// other backup is incomplete. freed is the number of objects deleted. The caller must hold the lock
-// on the whole repository.
+// that no remaining backup and no running restore needs. With no names it only deletes such objects.
+// It fails while any other backup is incomplete, unless a task is making it. freed is the number of
+// objects deleted. The caller must hold the lock on the whole repository.
 func (r *Repo) Remove(ctx context.Context, names []string) (freed int, err error) {
 	running, err := r.Running(ctx, "")
 	if err != nil {
 		return 0, err
 	}
 	for _, x := range running {
-		if !slices.Contains(names, x.Name()) {
+		if !slices.Contains(names, x.Name()) && (x.Task == 0 || r.Format() < CurrentFormat) {
 			return 0, status.Errorf(status.Conflict, "backup %s is incomplete: resume it with `cairn backup create %[2]s %[3]s`, or delete it with `cairn "+
 				"backup rm %[3]s %[1]s`", x.Name(), x.Volume, ids.ShellWord(r.b.String()))
 		}
 	}
-	var gone []string
+	var gone []attempts
 	for _, n := range names {
-		path, err := r.indexOf(ctx, n)
+		a, err := r.removable(ctx, n)
 		if err != nil {
 			return 0, err
 		}
-		gone = append(gone, path)
+		gone = append(gone, a)
 	}
-	for _, g := range gone {
-		if err := r.b.Remove(ctx, g); err != nil {
+	for _, a := range gone {
+		if err := r.expire(ctx, a); err != nil {
 			return 0, err
 		}
 	}
-	if freed, err = r.removeOrphans(ctx); err != nil && len(gone) > 0 {
+	if freed, err = r.freeSpace(ctx); err != nil && len(gone) > 0 {
 		err = fmt.Errorf("the backups are deleted, but not all their space is freed: %w", err)
 	}
 	return freed, err
 }
 
-// indexOf returns the index that removing VOLUME@ID deletes. A backup that was killed at its very
-// end has two, and only the incomplete one is returned, so that cleaning up keeps the backup.
-func (r *Repo) indexOf(ctx context.Context, name string) (string, error) {
-	volume, id := ids.ParseName(name)
-	for _, where := range []string{"running", "volumes"} {
-		path := where + "/" + volume + "/" + id
-		if !indexPath.MatchString(path) || !fs.ValidPath(path) {
-			break
-		}
-		if has, err := r.b.Has(ctx, path); err != nil || has {
-			return path, err
-		}
-	}
-	return "", status.Errorf(status.NotFound, "%s has no backup %s, so nothing was deleted: list backups with `cairn backup ls %s`; to finish an "+
-		"interrupted deletion, name only those that are left, if any", r.b, name, ids.ShellWord(r.b.String()))
-}
+// removePatience is how long a command waits for the backups of tasks to take note of its sweep.
+const removePatience = time.Minute
 
-// removeOrphans deletes the objects that no index references. It stops if a list is unreadable,
-// because the pieces that the list references are then unknown.
-func (r *Repo) removeOrphans(ctx context.Context) (freed int, err error) {
-	all, err := r.all(ctx)
-	if err != nil {
-		return 0, fmt.Errorf("no data was deleted, because the objects still in use cannot be determined: %w", err)
-	}
-	needed, lists := map[string]bool{}, map[string]bool{}
-	for _, x := range all {
-		for c, l := range x.Chunks {
-			if lists[l] {
-				continue
-			}
-			lists[l], needed[objectPath(l)] = true, true
-			names, err := r.list(ctx, x, c)
-			if err != nil {
-				return 0, fmt.Errorf("no data was deleted, because the objects still in use cannot be determined: %w", err)
-			}
-			for _, n := range names {
-				if n != "" {
-					needed[objectPath(n)] = true
-				}
-			}
+// freeSpace deletes the objects that nothing references. The caller must hold the lock on the whole
+// repository.
+func (r *Repo) freeSpace(ctx context.Context) (freed int, err error) {
+	if r.Format() < CurrentFormat { // the lock keeps all backups out
+		s := &sweepRun{r: r, SweepOptions: SweepOptions{exclusive: true}}
+		names, err := s.unreferenced(ctx)
+		if err == nil {
+			err = s.deleteObjects(ctx, names)
 		}
+		return s.Freed, err
 	}
-	drop, err := r.names(ctx, dataDir, func(n string) bool { return dataPath.MatchString(n) && !needed[n] })
-	if err != nil {
-		return 0, err
-	}
-	for _, n := range drop {
-		if err := r.b.Remove(ctx, n); err != nil {
-			return freed, err
+	var waited time.Duration
+	s, err := r.Sweep(ctx, SweepOptions{exclusive: true, Waiting: func(xs []*Index) error {
+		if waited += sweepPoll; waited < removePatience {
+			return nil
 		}
-		freed++
-	}
-	return freed, nil
+		return status.Errorf(status.Held, "task %d has not finished backup %s: run `cairn backup rm %[3]s` when it has; if that task no longer exists, run "+
+			"`cairn backup rm %[3]s %[2]s`", xs[0].Task, xs[0].Name(), ids.ShellWord(r.b.String()))
+	}})
+	return s.Freed, err
 }

@@ -8,7 +8,7 @@ import (
 // The cluster's clock decides which backup is newest, not that of the machine that made it.
 func TestFindOrdersBackupsByClusterTime(t *testing.T) {
 	ctx := context.Background()
-	r := &Repo{newMemory()}
+	r := &Repo{b: newMemory()}
 	for _, x := range []Index{
 		{Volume: "v", ID: "20270101-000000-000", CutUnixNs: 100}, // made on a machine whose clock is a year ahead
 		{Volume: "v", ID: "20260102-000000-000", CutUnixNs: 300},
@@ -16,7 +16,7 @@ func TestFindOrdersBackupsByClusterTime(t *testing.T) {
 		{Volume: "a", ID: "20260103-000000-000", CutUnixNs: 400},
 	} {
 		x.Version = Version
-		if err := r.putIndex(ctx, "volumes", &x); err != nil {
+		if err := r.putIndex(ctx, stateComplete, &x); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -37,19 +37,19 @@ func TestFindOrdersBackupsByClusterTime(t *testing.T) {
 // A volume's backups are found after it is renamed, and an interrupted one moves to the new name.
 func TestRenamedVolumeFindsItsBackups(t *testing.T) {
 	ctx := context.Background()
-	r := &Repo{newMemory()}
-	put := func(where string, x Index) {
+	r := &Repo{b: newMemory()}
+	put := func(where fileState, x Index) {
 		t.Helper()
 		x.Version = Version
 		if err := r.putIndex(ctx, where, &x); err != nil {
 			t.Fatal(err)
 		}
 	}
-	put("volumes", Index{Volume: "old", VolumeID: 7, ID: "1"})
-	put("volumes", Index{Volume: "old", VolumeID: 7, ID: "2"})
-	put("volumes", Index{Volume: "other", VolumeID: 8, ID: "2"})
-	put("volumes", Index{Volume: "new", VolumeID: 7, ID: "3"})
-	put("running", Index{Volume: "old", VolumeID: 7, ID: "4"})
+	put(stateComplete, Index{Volume: "old", VolumeID: 7, ID: "1"})
+	put(stateComplete, Index{Volume: "old", VolumeID: 7, ID: "2"})
+	put(stateComplete, Index{Volume: "other", VolumeID: 8, ID: "2"})
+	put(stateComplete, Index{Volume: "new", VolumeID: 7, ID: "3"})
+	put(stateRunning, Index{Volume: "old", VolumeID: 7, ID: "4"})
 	complete, running, err := r.Renamed(ctx, 7, "new", []string{"2", "3", "4"})
 	if err != nil || len(complete) != 1 || complete[0].Name() != "old@2" || len(running) != 1 || running[0].Name() != "old@4" {
 		t.Fatalf("complete %v, running %v, %v", complete, running, err)

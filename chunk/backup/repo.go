@@ -6,36 +6,37 @@
 // one backup. The package knows nothing about clusters: the caller supplies the changed ranges, a
 // reader for the snapshot and a writer for the restored volume.
 //
-// # Format, version 1 (docs/dev/formats.md)
+// # Format (docs/dev/formats.md)
 //
-//	cairn-backup                 {"format":"cairn-backup","version":1}
-//	data/ab/abcdef…              an object, named by the SHA-256 of its bytes:
-//	                             a piece (1 MiB of a volume), or a list (the
-//	                             names of a chunk's 64 pieces, 32 bytes each)
+//	cairn-backup                 the format record
+//	data/ab/abcdef…              an object, named by its content: a piece (1 MiB
+//	                             of a volume), or a list (the names of a chunk's
+//	                             64 pieces, 32 bytes each)
 //	volumes/NAME/ID              the index of a complete backup
-//	running/NAME/ID              the index of an incomplete backup
-//	locks/ID                     a lock: on one volume for a backup, or on the
-//	                             whole repository for a removal
+//	running/NAME/ID              the entry of an incomplete backup, also an index
+//	condemned/N                  the objects that a sweep may delete
+//	locks/ID                     a lock of a command, or the pin of a restore
 //
-// An index is a line of JSON followed by a line with its SHA-256. It references one list for each
+// An index is a line of JSON followed by a line with its checksum. It references one list for each
 // chunk that is not all zeros. In a list, 32 zero bytes stand for a piece of zeros. Each index is
 // therefore self-contained, and unchanged data is shared between backups.
+//
+// Format 1 is unencrypted, and format 2 is the same, encrypted: see encryptedBucket and
+// [Conversion]. In both, locks keep backups and removals apart. Format 3, encrypted or not, adds
+// compression (object.go), attempts that need no lock (attempt.go), a sweep that runs while backups
+// do (sweep.go), documents (document.go) and immutability (immutable.go).
 //
 // # Crash consistency
 //
 // Pieces are written before the list that references them, lists before the index, and each object
-// is written atomically. An interrupted backup leaves only unreferenced objects, which the next
-// backup reuses and the next removal deletes. A removal deletes the index first. It deletes objects
-// only while no backup is running or waiting to be resumed, because no index references that
-// backup's objects yet.
-//
-// Format 2 is the same, encrypted. See encryptedBucket, which sits between a Repo and its Bucket,
-// and [Conversion].
+// is written atomically. An interrupted backup leaves only its entry and unreferenced objects, which
+// the next backup reuses. A removal deletes the index first.
 package backup
 
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
@@ -46,11 +47,11 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// Version is the format version of unencrypted repositories and of every index. Versions other than
-// these two are rejected.
+// The formats of repositories. Other versions are rejected.
 const (
-	Version          = 1
-	encryptedVersion = 2 // an encrypted repository
+	Version          = 1 // unencrypted; also the version of every index
+	encryptedVersion = 2
+	CurrentFormat    = 3 // encrypted or not; the format of new repositories
 )
 
 // Sizes of the format.
@@ -68,6 +69,7 @@ const (
 // Bucket stores objects. Names are relative and slash-separated.
 type Bucket interface {
 	// Put creates or replaces an object atomically. The object is durable when Put returns.
+	// Put does not keep data.
 	Put(ctx context.Context, name string, data []byte) error
 	// Get reads an object. It returns a status.NotFound error if the object does not exist.
 	Get(ctx context.Context, name string) ([]byte, error)
@@ -100,6 +102,40 @@ type Index struct {
 	ClusterUUID string          `json:"clusterId,omitempty"` // the volume's cluster
 	Settings    *VolumeSettings `json:"settings,omitempty"`
 	Deferred    bool            `json:"deferred,omitempty"` // the user took the snapshot in advance, for a later command to copy
+
+	Task     uint64   `json:"task,omitempty"`    // of the volume's cluster; 0 for a command that holds the volume's lock
+	Attempt  uint64   `json:"attempt,omitempty"` // of the task; Begin chooses it if there is no task
+	Policy   string   `json:"policy,omitempty"`
+	Sequence uint64   `json:"sequence,omitempty"` // orders the recovery points of a policy
+	Tiers    []string `json:"tiers,omitempty"`
+	VM       string   `json:"vm,omitempty"`
+	Parts    []string `json:"parts,omitempty"`       // the backups that a document describes, as VOLUME@ID
+	Rewrite  bool     `json:"rewrite,omitempty"`     // objects are written even if they exist
+	Stored   uint64   `json:"storedBytes,omitempty"` // size of the new pieces after compression
+
+	// LockedUntilUnix is the date until which the backup was made immutable. RenewLock may have
+	// extended it.
+	LockedUntilUnix int64 `json:"lockedUntilUnix,omitempty"`
+	// Avoids lists the sweeps whose condemned names the backup does not use.
+	Avoids []string `json:"avoids,omitempty"`
+	// Left is the work that remains. It is nil in a complete backup, and before Create has run.
+	Left *Work `json:"left,omitempty"`
+
+	pinned bool // by a task
+}
+
+// Work is what an incomplete backup has yet to do.
+type Work struct {
+	Read Dirty           `json:"read"` // pieces to read from the snapshot
+	Lock map[uint32]bool `json:"lock"` // chunks whose objects may not be locked until the backup's date
+	// SafeUntilUnix is a date until which all objects of the backup are locked already.
+	SafeUntilUnix int64 `json:"safeUntilUnix,omitempty"`
+}
+
+// TaskID identifies a task among those of all clusters.
+type TaskID struct {
+	Cluster string `json:"clusterId"`
+	ID      uint64 `json:"id"`
 }
 
 // VolumeSettings are the settings that a volume had when it was backed up.
@@ -129,7 +165,35 @@ func (x *Index) Name() string { return ids.SnapshotName(x.Volume, x.ID) }
 func (x *Index) Created() time.Time { return time.Unix(0, x.CutUnixNs).UTC() }
 
 // Repo is a backup repository in a bucket.
-type Repo struct{ b Bucket }
+type Repo struct {
+	b    Bucket
+	rec  record    // as it was when the repository was opened
+	lost bool      // the repository was opened without its record
+	asOf time.Time // of a view that AsOf returned
+	sim  *simulation
+}
+
+// simulation replaces the clock and the random names, and runs all work on the caller's goroutine,
+// so that a test is deterministic.
+type simulation struct {
+	now    func() time.Time
+	random func() string
+}
+
+func (r *Repo) now() time.Time {
+	if r.sim != nil {
+		return r.sim.now()
+	}
+	return time.Now()
+}
+
+// randomName returns at least 26 characters from A-Z and 2-7.
+func (r *Repo) randomName() string {
+	if r.sim != nil {
+		return r.sim.random()
+	}
+	return rand.Text()
+}
 
 // nameOf returns the content-derived name of an object. In an encrypted repository, computing it
 // requires the key.
@@ -147,58 +211,45 @@ func plainName(data []byte) string {
 
 func objectPath(name string) string { return dataDir + name[:2] + "/" + name }
 
-// object reads an object and verifies its content against its name.
-func (r *Repo) object(ctx context.Context, name string) ([]byte, error) {
-	if len(name) != 2*sha256.Size {
-		return nil, status.Errorf(status.Corrupt, "%q is not a valid object name", name)
-	}
-	data, err := r.b.Get(ctx, objectPath(name))
-	switch {
-	case status.Of(err) == status.NotFound:
-		return nil, status.Errorf(status.Corrupt, "%s/%s is missing", r.b, objectPath(name))
-	case err != nil:
-		return nil, err
-	case r.nameOf(data) != name:
-		return nil, status.Errorf(status.Corrupt, "%s/%s is damaged: its checksum does not match its name", r.b, objectPath(name))
-	}
-	return data, nil
-}
-
-// put writes an object unless it exists. fresh reports whether it was written.
-func (r *Repo) put(ctx context.Context, data []byte) (name string, fresh bool, err error) {
-	name = r.nameOf(data)
-	fresh, err = r.putNamed(ctx, name, data)
-	return name, fresh, err
-}
-
-// putNamed is put for a caller that has already computed the name.
-func (r *Repo) putNamed(ctx context.Context, name string, data []byte) (fresh bool, err error) {
-	has, err := r.b.Has(ctx, objectPath(name))
-	if err != nil || has {
-		return false, err
-	}
-	return true, r.b.Put(ctx, objectPath(name), data)
-}
-
-func (r *Repo) putIndex(ctx context.Context, where string, x *Index) error {
-	raw, err := json.Marshal(x)
+// putJSON writes a line of JSON and a line with its checksum. A date other than 0 locks the file.
+func (r *Repo) putJSON(ctx context.Context, path string, v any, lockUntil int64) error {
+	raw, err := json.Marshal(v)
 	if err != nil {
 		return err
 	}
 	raw = append(raw, '\n')
-	return r.b.Put(ctx, where+"/"+x.Volume+"/"+x.ID, append(raw, sumLine+r.nameOf(raw)+"\n"...))
+	return r.write(ctx, path, append(raw, sumLine+r.nameOf(raw)+"\n"...), lockUntil)
 }
 
-func (r *Repo) getIndex(ctx context.Context, path string) (*Index, error) {
-	raw, err := r.b.Get(ctx, path)
-	if err != nil {
-		return nil, err
-	}
+func (r *Repo) decodeJSON(path string, raw []byte, v any) error {
 	body, sum, ok := bytes.Cut(raw, []byte("\n"))
-	body = append(bytes.Clone(body), '\n')
+	if !ok || string(sum) != sumLine+r.nameOf(raw[:len(body)+1])+"\n" || json.Unmarshal(body, v) != nil {
+		return status.Errorf(status.Corrupt, "%s/%s is damaged: checksum mismatch", r.b, path)
+	}
+	return nil
+}
+
+// putIndex writes x as an entry, or as a complete backup.
+func (r *Repo) putIndex(ctx context.Context, state fileState, x *Index) error {
+	until := x.LockedUntilUnix
+	if state != stateComplete {
+		until = 0
+	}
+	return r.putJSON(ctx, x.file(state).path(), x, until)
+}
+
+func (r *Repo) getIndex(ctx context.Context, path string) (x *Index, err error) {
+	err = r.read(ctx, path, func(raw []byte) (err error) {
+		x, err = r.decodeIndex(path, raw)
+		return err
+	})
+	return x, err
+}
+
+func (r *Repo) decodeIndex(path string, raw []byte) (*Index, error) {
 	x := &Index{}
-	if !ok || string(sum) != sumLine+r.nameOf(body)+"\n" || json.Unmarshal(body, x) != nil {
-		return nil, status.Errorf(status.Corrupt, "%s/%s is damaged: checksum mismatch", r.b, path)
+	if err := r.decodeJSON(path, raw, x); err != nil {
+		return nil, err
 	}
 	if x.Version != Version {
 		return nil, status.Errorf(status.Unsupported, "%s/%s has format version %d; this cairn supports %d", r.b, path, x.Version, Version)
@@ -212,7 +263,7 @@ func (r *Repo) list(ctx context.Context, x *Index, chunk uint32) ([]string, erro
 	if x == nil || x.Chunks[chunk] == "" {
 		return names, nil
 	}
-	raw, err := r.object(ctx, x.Chunks[chunk])
+	raw, err := r.object(ctx, x.Chunks[chunk], nil)
 	if err != nil {
 		return nil, err
 	}
@@ -228,7 +279,7 @@ func (r *Repo) list(ctx context.Context, x *Index, chunk uint32) ([]string, erro
 }
 
 // putList writes the list of a chunk's pieces and returns its name, or "" if all pieces are zeros.
-func (r *Repo) putList(ctx context.Context, names []string) (string, error) {
+func (w *objectWriter) putList(ctx context.Context, names []string) (string, error) {
 	raw := make([]byte, ChunkPieces*sha256.Size)
 	for i, n := range names {
 		if n != "" {
@@ -240,6 +291,6 @@ func (r *Repo) putList(ctx context.Context, names []string) (string, error) {
 	if bytes.Equal(raw, make([]byte, len(raw))) {
 		return "", nil
 	}
-	name, _, err := r.put(ctx, raw)
+	name, _, err := w.put(ctx, raw)
 	return name, err
 }

@@ -317,7 +317,7 @@ func TestVerifyAndRestoreReportDamage(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := dir.Put(ctx, formatName, []byte(`{"format":"cairn-backup","version":3}`)); err != nil {
+	if err := dir.Put(ctx, formatName, []byte(`{"format":"cairn-backup","version":4}`)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := Open(ctx, dir, true, nil); status.Of(err) != status.Unsupported {

@@ -15,6 +15,31 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
+// S3Config is an S3 endpoint and the credentials for it.
+type S3Config struct {
+	Endpoint                           string // https://HOST[:PORT]; empty for AWS
+	Region                             string // if empty, the server is queried
+	AccessKey, SecretKey, SessionToken string
+}
+
+// S3ConfigFromEnv returns the configuration that OpenS3 would use.
+func S3ConfigFromEnv() (S3Config, error) {
+	c, err := readS3Config()
+	if err != nil {
+		return S3Config{}, err
+	}
+	v, err := c.keys.GetWithContext(&credentials.CredContext{Client: http.DefaultClient})
+	return S3Config{c.endpoint.String(), c.region, v.AccessKeyID, v.SecretAccessKey, v.SessionToken}, err
+}
+
+func (c S3Config) parse() (s3Config, error) {
+	if c.AccessKey == "" || c.SecretKey == "" {
+		return s3Config{}, status.Errorf(status.Invalid, "no S3 credentials: both an access key and a secret key are needed")
+	}
+	at, err := parseEndpoint("the endpoint", cmp.Or(c.Endpoint, defaultEndpoint))
+	return s3Config{at, c.Region, credentials.NewStaticV4(c.AccessKey, c.SecretKey, c.SessionToken)}, err
+}
+
 // s3Config holds the S3 endpoint and credentials. Like the AWS CLI, cairn reads them from the
 // environment, and otherwise from the profile in ~/.aws/config and ~/.aws/credentials.
 type s3Config struct {

@@ -1,0 +1,244 @@
+// This file names the index files of a backup, decides which of them counts, and begins and drops
+// backups.
+
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io/fs"
+	"slices"
+	"strconv"
+
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// A repository cannot stop a process that was given up for dead from writing. So in format 3 each
+// attempt at a backup has its own files, and only the highest counts:
+//
+//	running/NAME/ID@N            attempt N is running; attempt 1 has no suffix
+//	volumes/NAME/ID@N            it is complete
+//	volumes/NAME/ID@N-dropped    an empty file: the backup was dropped or has expired
+//
+// A file is removed only when a higher one exists under volumes/. The exception is a backup that
+// never had another file than the index of attempt 1: no process is left that could write one.
+
+type fileState int
+
+// The states, in the order in which they outrank each other within an attempt.
+const (
+	stateRunning fileState = iota
+	stateComplete
+	stateDropped
+)
+
+func (s fileState) dir() string {
+	if s == stateRunning {
+		return "running/"
+	}
+	return "volumes/"
+}
+
+// indexFile is the name of one file of a backup.
+type indexFile struct {
+	volume, id string
+	attempt    uint64
+	state      fileState
+}
+
+func (x *Index) file(state fileState) indexFile {
+	return indexFile{x.Volume, x.ID, max(x.Attempt, 1), state}
+}
+
+func (f indexFile) path() string {
+	path := f.state.dir() + f.volume + "/" + f.id
+	if f.attempt > 1 || f.state == stateDropped {
+		path += "@" + strconv.FormatUint(f.attempt, 10)
+	}
+	if f.state == stateDropped {
+		path += "-dropped"
+	}
+	return path
+}
+
+// parseIndexFile reverses path.
+func parseIndexFile(path string) (f indexFile, ok bool) {
+	m := indexPath.FindStringSubmatch(path)
+	if m == nil || !fs.ValidPath(path) {
+		return f, false
+	}
+	attempt, err := strconv.ParseUint(cmp.Or(m[4], "1"), 10, 63)
+	f = indexFile{m[2], m[3], attempt, stateRunning}
+	if m[5] != "" {
+		f.state = stateDropped
+	} else if m[1] == "volumes" {
+		f.state = stateComplete
+	}
+	return f, err == nil && attempt > 0 && f.path() == path
+}
+
+// attempts are the files of one backup, the highest first.
+type attempts []indexFile
+
+// top returns the highest file. Without files, its attempt is 0 and its state is stateRunning.
+func (a attempts) top() indexFile {
+	if len(a) == 0 {
+		return indexFile{}
+	}
+	return a[0]
+}
+
+// counted returns the indexes of a backup that a listing shows. In the older formats, a backup that
+// was killed at its very end has two.
+func (r *Repo) counted(a attempts) attempts {
+	switch {
+	case a.top().state == stateDropped:
+		return nil
+	case r.Format() == CurrentFormat && len(a) > 0:
+		return a[:1]
+	}
+	return a
+}
+
+// indexFiles lists the files of each backup of a volume, or of all volumes. Entries are listed first,
+// so that a backup that completes meanwhile is not missed.
+func (r *Repo) indexFiles(ctx context.Context, volume string) (all []attempts, err error) {
+	if volume != "" {
+		volume += "/"
+	}
+	var files []indexFile
+	for _, state := range []fileState{stateRunning, stateComplete} {
+		err := r.listNames(ctx, state.dir()+volume, func(path string) error {
+			if f, ok := parseIndexFile(path); ok {
+				files = append(files, f)
+			}
+			return nil
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	slices.SortFunc(files, func(a, b indexFile) int {
+		return cmp.Or(cmp.Compare(a.volume, b.volume), cmp.Compare(a.id, b.id), cmp.Compare(b.attempt, a.attempt), cmp.Compare(b.state, a.state))
+	})
+	for i, f := range files {
+		if i == 0 || f.volume != files[i-1].volume || f.id != files[i-1].id {
+			all = append(all, nil)
+		}
+		all[len(all)-1] = append(all[len(all)-1], f)
+	}
+	return all, nil
+}
+
+// attemptsOf lists the files of one backup.
+func (r *Repo) attemptsOf(ctx context.Context, volume, id string) (attempts, error) {
+	if _, ok := parseIndexFile(indexFile{volume, id, 1, stateRunning}.path()); !ok {
+		return nil, nil
+	}
+	all, err := r.indexFiles(ctx, volume)
+	for _, a := range all {
+		if a[0].id == id {
+			return a, nil
+		}
+	}
+	return nil, err
+}
+
+// completeFile returns the file of a complete backup, or a status.NotFound error.
+func (r *Repo) completeFile(ctx context.Context, volume, id string) (indexFile, error) {
+	a, err := r.attemptsOf(ctx, volume, id)
+	if err == nil && a.top().state != stateComplete {
+		err = r.errNoBackup(volume + "@" + id)
+	}
+	return a.top(), err
+}
+
+// Begin records that a backup has started, so that it can be resumed. A command must hold the
+// volume's lock. A task, in format 3, needs no lock but gives its attempt; Begin and Create fail with
+// status.Fenced once a later attempt has begun or the backup has been dropped.
+//
+// A later attempt takes the place of an earlier one even if that has completed. So it must not take
+// an index that it finds as proof that its work is done, but call Begin and Create, which is cheap
+// then.
+func (r *Repo) Begin(ctx context.Context, x *Index) error {
+	if f, ok := parseIndexFile(indexFile{x.Volume, x.ID, 1, stateRunning}.path()); !ok || f.id != x.ID {
+		return status.Errorf(status.Invalid, "%q is not a valid name for a backup", x.Name())
+	}
+	x.Version = Version
+	if r.Format() == CurrentFormat {
+		return r.beginAttempt(ctx, x)
+	}
+	if x.Attempt = 0; x.Chunks == nil {
+		x.Chunks, x.Left = map[uint32]string{}, nil
+	}
+	return r.putIndex(ctx, stateRunning, x)
+}
+
+// beginAttempt writes an entry without progress. From then on, sweeps wait for the attempt, and
+// Create can rely on what it finds.
+func (r *Repo) beginAttempt(ctx context.Context, x *Index) error {
+	a, err := r.attemptsOf(ctx, x.Volume, x.ID)
+	if err != nil {
+		return err
+	}
+	top := a.top()
+	if x.Task == 0 {
+		x.Attempt = top.attempt + 1
+	}
+	x.Attempt = max(x.Attempt, 1)
+	x.takeProgress(&Index{})
+	switch {
+	case top.attempt < x.Attempt:
+		return r.putIndex(ctx, stateRunning, x)
+	case top.attempt == x.Attempt && top.state != stateDropped:
+		return nil
+	}
+	return r.errOutranked(x, top)
+}
+
+func (r *Repo) errOutranked(x *Index, top indexFile) error {
+	if top.attempt > x.Attempt && top.state != stateDropped {
+		return status.Errorf(status.Fenced, "another process has taken over backup %s in %s", x.Name(), r.b)
+	}
+	return status.Errorf(status.Fenced, "backup %s was deleted from %s while it was being made", x.Name(), r.b)
+}
+
+// Drop deletes an incomplete backup, and keeps a complete one. If x gives an attempt, later attempts
+// are not affected.
+func (r *Repo) Drop(ctx context.Context, x *Index) error {
+	if r.Format() < CurrentFormat {
+		return r.remove(ctx, indexFile{x.Volume, x.ID, 1, stateRunning}.path())
+	}
+	a, err := r.attemptsOf(ctx, x.Volume, x.ID)
+	attempt := cmp.Or(x.Attempt, a.top().attempt)
+	if err != nil || a.top().state != stateRunning || attempt == 0 || a.top().attempt > attempt {
+		return err
+	}
+	return r.markDropped(ctx, indexFile{x.Volume, x.ID, attempt, stateDropped}, a)
+}
+
+// markDropped writes f, which outranks the other files, and removes those.
+func (r *Repo) markDropped(ctx context.Context, f indexFile, others attempts) error {
+	if err := r.putEmpty(ctx, f.path()); err != nil {
+		return err
+	}
+	return r.removeOutranked(ctx, append(attempts{f}, others...))
+}
+
+// removeOutranked removes the files that can never count again. It leaves locked ones, and the entry
+// of a complete attempt, which tells Expire that the attempt may not know of its success.
+func (r *Repo) removeOutranked(ctx context.Context, a attempts) error {
+	top := a.top()
+	if top.state == stateRunning {
+		return nil
+	}
+	for _, f := range a[1:] {
+		if f.attempt < top.attempt || top.state == stateDropped {
+			if err := r.remove(ctx, f.path()); err != nil && !errors.Is(err, ErrLocked) {
+				return err
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,116 @@
+// This file implements versions and Object Lock for S3.
+
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/minio/minio-go/v7"
+
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// Versions implements VersionedBucket. S3 lists the versions of a key from the newest to the oldest.
+// Some servers list the delete markers separately, so the whole listing is collected first.
+func (s *S3) Versions(ctx context.Context, prefix string, each func([]ObjectVersion) error) error {
+	ctx, cancel := context.WithCancel(ctx) // stops the listing on an early return
+	defer cancel()
+	byName := map[string][]ObjectVersion{}
+	var names []string
+	for o := range s.c.ListObjectsIter(ctx, s.bucket, minio.ListObjectsOptions{Prefix: s.prefix + prefix, Recursive: true, WithVersions: true}) {
+		if o.Err != nil {
+			return s.translateError(prefix, o.Err)
+		}
+		name := strings.TrimPrefix(o.Key, s.prefix)
+		if byName[name] == nil {
+			names = append(names, name)
+		}
+		byName[name] = append(byName[name], ObjectVersion{name, cmp.Or(o.VersionID, "null"), o.LastModified, o.IsDeleteMarker})
+	}
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	for _, name := range names {
+		vs := byName[name]
+		slices.Reverse(vs)
+		slices.SortStableFunc(vs, func(a, b ObjectVersion) int { return a.Modified.Compare(b.Modified) })
+		if err := each(vs); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// lockError is translateError for requests that a bucket rejects if it has no Object Lock, or if the
+// version is locked.
+func (s *S3) lockError(name string, err error) error {
+	if err == nil {
+		return nil
+	}
+	var r minio.ErrorResponse
+	if errors.As(err, &r) && (r.Code == "InvalidRequest" || r.Code == "InvalidArgument" || r.Code == "InvalidBucketState" || r.Code == "NotImplemented" || r.Code == "ObjectLocked") {
+		return status.Errorf(status.Unsupported, "the S3 endpoint %s refused a request for %s: %s", s.c.EndpointURL(), name, r.Message)
+	}
+	return s.translateError(name, err)
+}
+
+// RemoveVersion implements VersionedBucket.
+func (s *S3) RemoveVersion(ctx context.Context, name, id string) error {
+	err := s.lockError(name, s.c.RemoveObject(ctx, s.bucket, s.prefix+name, minio.RemoveObjectOptions{VersionID: id}))
+	if status.Of(err) == status.NotFound {
+		return nil
+	}
+	return err
+}
+
+// PutLocked implements VersionedBucket, in compliance mode.
+func (s *S3) PutLocked(ctx context.Context, name string, data []byte, until time.Time) error {
+	return s.lockError(name, s.put(ctx, name, data, minio.PutObjectOptions{Mode: minio.Compliance, RetainUntilDate: until.UTC()}))
+}
+
+// LockVersion implements VersionedBucket, in compliance mode.
+func (s *S3) LockVersion(ctx context.Context, name, id string, until time.Time) error {
+	mode := minio.Compliance
+	return s.lockError(name, s.c.PutObjectRetention(ctx, s.bucket, s.prefix+name, minio.PutObjectRetentionOptions{Mode: &mode, RetainUntilDate: &until, VersionID: id}))
+}
+
+// LockedUntil implements VersionedBucket. A lock in governance mode can be lifted, and does not count.
+func (s *S3) LockedUntil(ctx context.Context, name, id string) (time.Time, error) {
+	mode, until, err := s.c.GetObjectRetention(ctx, s.bucket, s.prefix+name, id)
+	if err != nil && minio.ToErrorResponse(err).Code != "NoSuchObjectLockConfiguration" {
+		return time.Time{}, s.lockError(name, err)
+	}
+	if mode == nil || *mode != minio.Compliance || until == nil {
+		return time.Time{}, nil
+	}
+	return *until, nil
+}
+
+// Now implements VersionedBucket. Every response has the server's time, even a refusal.
+func (s *S3) Now(ctx context.Context) (time.Time, error) {
+	var now time.Time
+	_, err := s.Has(context.WithValue(ctx, dateKey{}, &now), formatName)
+	if !now.IsZero() && Outside(err) != Unreachable {
+		return now, nil
+	}
+	return now, cmp.Or(err, status.Errorf(status.Unsupported, "the S3 endpoint %s does not report its time", s.c.EndpointURL()))
+}
+
+// dateReader stores the date of a response where the request's context says under dateKey.
+type dateReader struct{ http.RoundTripper }
+
+type dateKey struct{}
+
+func (d dateReader) RoundTrip(req *http.Request) (*http.Response, error) {
+	resp, err := d.RoundTripper.RoundTrip(req)
+	if now, ok := req.Context().Value(dateKey{}).(*time.Time); ok && err == nil {
+		*now, _ = http.ParseTime(resp.Header.Get("Date")) // zero if it is missing
+	}
+	return resp, err
+}
