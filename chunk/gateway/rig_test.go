@@ -52,6 +52,7 @@ type faults struct {
 	request func(*wire.Request) status.Kind // sees each request; a result other than OK replaces the store's reply
 	command func(*pb.Command) error         // sees each command before it is applied
 	applied func(*pb.Command) error         // and after
+	query   func(*pb.QueryRequest)          // sees each query
 	room    wire.Room                       // free space that the store reports; 0: the real value
 }
 
@@ -214,6 +215,14 @@ func (p *process) Do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 		}
 	}
 	return res, err
+}
+
+// Query implements Meta.
+func (p *process) Query(ctx context.Context, q *pb.QueryRequest) (*pb.QueryReply, error) {
+	if f := p.injected(); f.query != nil {
+		f.query(q)
+	}
+	return p.memMeta.Query(ctx, q)
 }
 
 // Renew implements Meta.

@@ -267,8 +267,7 @@ func (s *Store) load(r root) error {
 			x.changed(p)
 		}
 		if x.over() && !p.queue && p.slots != nil { // evict it immediately
-			x.free(p)
-			p.evicted = true
+			x.evict(p)
 			x.ring = x.ring[:len(x.ring)-1]
 		}
 		return nil

@@ -6,8 +6,9 @@ import (
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
-// This file upgrades a store to the format that may hold encrypted blocks, which older releases
-// refuse to open. The first request with a tag starts the upgrade and waits for it:
+// This file upgrades a store to a format that may hold encrypted blocks or long lists of layers,
+// which older releases refuse to open. The first request that needs the format starts the upgrade
+// and waits for it:
 //
 //  1. Sync, in case a scrub has repaired a superblock. Then read the second superblock. If it
 //     is damaged, it is written first, so that an intact copy exists at all times.
@@ -15,14 +16,25 @@ import (
 //  3. Write the other one. Sync.
 //
 // Crash consistency: until step 2 completes, the store has the old format. After that the copies
-// differ, the newer format applies, and the next Open makes them equal. No tag is logged before
-// step 3 completes, so an older release never misreads one.
+// differ, the newer format applies, and the next Open makes them equal. Nothing that needs it is
+// logged before step 3 completes, so an older release never misreads a record.
 
 // formatUpgrade is the state of the upgrade. It also ensures that only one writer updates the
 // superblocks.
 type formatUpgrade struct {
-	wanted bool
-	busy   bool // a superblock is being written
+	wanted uint32 // the format that a waiting request needs; 0 if none
+	busy   bool   // a superblock is being written
+}
+
+// formatFor returns the format that the store must have to log a request.
+func (s *Store) formatFor(q *wire.Request) uint32 {
+	switch {
+	case q.Kind == wire.Layers && len(q.Entries) > wire.FewLayers:
+		return formatLayers
+	case s.super.format < formatTags && hasTags(q):
+		return formatTags
+	}
+	return s.super.format
 }
 
 // hasTags reports whether any block of a request is encrypted.
@@ -40,11 +52,11 @@ func hasTags(q *wire.Request) bool {
 
 // raiseFormat starts the upgrade if it has been requested.
 func (s *Store) raiseFormat(out *outbox) {
-	if !s.raise.wanted || s.raise.busy || s.closed || s.failed != nil {
+	if s.raise.wanted == 0 || s.raise.busy || s.closed || s.failed != nil {
 		return
 	}
 	s.raise.busy = true
-	second := disk.Aligned(blockBytes)
+	format, second := s.raise.wanted, disk.Aligned(blockBytes)
 	out.ops = append(out.ops, &disk.Op{Kind: disk.Sync, Done: func(err error) {
 		if err != nil {
 			s.failSuper(err)
@@ -53,15 +65,15 @@ func (s *Store) raiseFormat(out *outbox) {
 			if err == nil {
 				_, err = decodeSuper(second)
 			}
-			s.raiseOn(s.newSupers(err != nil))
+			s.raiseOn(format, s.newSupers(format, err != nil))
 		}})
 	}})
 }
 
 // newSupers returns the operations that write both superblocks with the new format.
-func (s *Store) newSupers(secondFirst bool) (ops []*disk.Op) {
+func (s *Store) newSupers(format uint32, secondFirst bool) (ops []*disk.Op) {
 	p := s.super // only the format ever changes, and only here
-	p.format = formatTags
+	p.format = format
 	b, order := p.encode(), []int64{0, 1}
 	if secondFirst {
 		order = []int64{1, 0}
@@ -73,22 +85,22 @@ func (s *Store) newSupers(secondFirst bool) (ops []*disk.Op) {
 }
 
 // raiseOn submits the next operation of the upgrade.
-func (s *Store) raiseOn(ops []*disk.Op) {
+func (s *Store) raiseOn(format uint32, ops []*disk.Op) {
 	var out outbox
 	s.mu.Lock()
 	switch {
 	case s.closed || s.failed != nil:
 		s.raise.busy = false
 	case len(ops) == 0:
-		s.raise = formatUpgrade{}
-		s.super.format = formatTags
+		s.raise = formatUpgrade{} // a request that needs a newer format asks again
+		s.super.format = format
 		s.proceed(&out)
 	default:
 		ops[0].Done = func(err error) {
 			if err != nil {
 				s.failSuper(err)
 			}
-			s.raiseOn(ops[1:])
+			s.raiseOn(format, ops[1:])
 		}
 		out.ops = append(out.ops, ops[0])
 	}

@@ -40,7 +40,7 @@ type page struct {
 	n       uint32 // block / pageBlocks
 	slots   *slots
 	tags    *[pageBlocks]wire.Tag // nil if no block is encrypted; otherwise slots is set too
-	one     entry                 // every entry of a uniform page; never data
+	one     entry                 // every entry of a uniform page; never data. See also evict.
 	top     ids.Version           // ≥ every version in the page
 	hash    uint64                // of the last saved content, if known
 	evicted bool
@@ -82,6 +82,10 @@ type vol struct {
 
 	lastLayer ids.LayerID // highest layer ID ever received
 	marks     []layerMark // live layers up to lastLayer; empty if no list was received
+	packed    []byte      // the list, if it is long (long_list.go)
+
+	chains     map[ids.LayerID]*longChain // by the layer above them (long_chain.go)
+	chainsUpTo ids.LayerID                // ≥ every layer in chains
 }
 
 type chunkKey struct {
@@ -133,6 +137,7 @@ func (v *vol) forget(match func(*chunk) bool) []*chunk {
 		return true
 	})
 	v.last = nil
+	v.forgetChains()
 	return gone
 }
 
@@ -219,6 +224,31 @@ func (x *index) free(p *page) {
 		p.tags = nil
 		x.withTags--
 	}
+}
+
+// evict frees a resident page that Pages has. The page remembers which blocks it has, in fields
+// that only a uniform page needs, so that reads of other blocks do not fetch it.
+func (x *index) evict(p *page) {
+	filled := p.filled()
+	p.one.version, p.one.loc, p.one.sum = ids.Version(filled[0]), uint32(filled[1]>>32), uint32(filled[1])
+	x.free(p)
+	p.evicted = true
+}
+
+// filled returns the blocks of a page that are not holes.
+func (p *page) filled() (set blockSet) {
+	switch {
+	case p.slots != nil:
+		for i, k := range &p.slots.kind {
+			set[i/64] |= uint64(min(k, 1)) << (i % 64) // kindHole is 0
+		}
+		return set
+	case p.evicted:
+		return blockSet{uint64(p.one.version), uint64(p.one.loc)<<32 | uint64(p.one.sum)}
+	case p.one.kind == kindHole:
+		return blockSet{}
+	}
+	return allBlocks
 }
 
 // held returns the bytes used by resident pages.
@@ -386,8 +416,7 @@ func (x *index) trim(steps int) {
 			x.hand++
 			continue
 		default:
-			x.free(p)
-			p.evicted = true
+			x.evict(p)
 		}
 		last := len(x.ring) - 1
 		x.ring[x.hand] = x.ring[last]

@@ -139,7 +139,7 @@ func Peek(d disk.Disk, reads []*wire.Request) error {
 	}
 	defer c.w.release()
 	for _, q := range reads {
-		r := &read{chunk: q.Chunk, layer: q.Layer, chain: q.Chain, block: q.Block, ents: make([]entry, q.Count), depth: make([]uint8, q.Count)}
+		r := &read{chunk: q.Chunk, layer: q.Layer, chain: q.Chain, block: q.Block, ents: make([]entry, q.Count), depth: make([]uint16, q.Count)}
 		if err := s.resolve(s.vols[q.Volume], r); err != nil {
 			return err
 		}
@@ -303,7 +303,7 @@ func (r *Report) volumes(s *Store) error {
 func (k kind) String() string {
 	names := map[kind]string{kindHole: "hole", kindData: "data", kindZero: "zero", kindPoison: "poison", kindDrop: "drop", kindVolume: "volume",
 		kindFree: "free", kindClean: "clean", kindHead: "head", kindSegments: "segments", kindVolumes: "volumes", kindDrops: "drops",
-		kindGaps: "gaps", kindRoot: "root", kindLayers: "layers", kindLayerTable: "layer table"}
+		kindGaps: "gaps", kindRoot: "root", kindLayers: "layers", kindLayerTable: "layer table", kindLongLayers: "long layers"}
 	if n, ok := names[k]; ok {
 		return n
 	}

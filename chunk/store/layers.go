@@ -95,6 +95,9 @@ func (s *Store) setLayers(c *caller, v *vol, q *wire.Request, out *outbox) error
 // logLayers appends the list. A record has space for the parent of only one layer, in fields that
 // older releases ignore, so the list is repeated for each new parent.
 func (s *Store) logLayers(v *vol, before []layerMark) error {
+	if v.packed != nil {
+		return s.logLongList(v)
+	}
 	parents := slices.DeleteFunc(slices.Clone(v.marks), func(m layerMark) bool { return m.distance == 0 || slices.Contains(before, m) })
 	if len(parents) == 0 {
 		parents = []layerMark{{}}
@@ -128,7 +131,11 @@ func (v *vol) takeLayers(last ids.LayerID, marks []layerMark) bool {
 	if len(kept) == 0 || v.hasLayers() && last == v.lastLayer && slices.Equal(kept, v.marks) {
 		return false
 	}
-	v.marks, v.lastLayer = kept, last
+	v.marks, v.lastLayer, v.packed = kept, last, nil
+	if len(kept) > wire.FewLayers {
+		v.packed = packLayers(last, kept)
+	}
+	v.forgetChains()
 	return true
 }
 
@@ -202,11 +209,15 @@ func (s *Store) applyLayers(id ids.VolumeID, last ids.LayerID, marks []layerMark
 	}
 }
 
-// layerEntries counts the layers that a segment head must list.
+// layerEntries counts the table entries that the lists of layers take in a segment head.
 func (s *Store) layerEntries() int {
 	n := 0
 	for _, v := range s.vols {
-		n += len(v.marks)
+		if v.packed != nil {
+			n += len(v.packed) / packedPerEntry
+		} else {
+			n += len(v.marks)
+		}
 	}
 	return n
 }

@@ -75,6 +75,9 @@ import (
 //	layers    layer = highest id ever issued; the live layers   count × 8: id u32, being merged into u32 (0: not)
 //	          block = layer `chunk` minus its parent; 0: unknown
 //	living    part of the table of all volumes' layers          count × 24: volume, id u32, into u32, highest id u32, id minus its parent u32
+//	long      a list of more than 60 layers (long_list.go);     count × 24: volume, 16 bytes of the packed list
+//	          outside a head, layer = all its entries and
+//	          block = the first one in this record
 //	gaps      part of the table of damage already reported      count × 24: gen, first LSN, last LSN
 //
 // The head (a segment's first batches) repeats all of the store's global state, so that an older
@@ -83,13 +86,15 @@ import (
 // The head repeats the roots of the kept checkpoints too, as root records.
 //
 // Versions: 2 is this layout without tags. 3 may have tags; a store is upgraded to it before it
-// accepts its first encrypted block (format_upgrade.go). 1 had no roots and no count of used blocks
-// in its segment table; no release wrote it.
+// accepts its first encrypted block (format_upgrade.go). 4 may also have long lists of layers, and
+// is reached likewise. 1 had no roots and no count of used blocks in its segment table; no release
+// wrote it.
 //
 // Crash consistency: see docs/dev/formats.md.
 const (
-	formatPlain = 2 // the format of a new store
-	formatTags  = 3 // may hold encrypted blocks
+	formatPlain  = 2 // the format of a new store
+	formatTags   = 3 // may hold encrypted blocks
+	formatLayers = 4 // may also hold long lists of layers
 
 	blockBytes = ids.BlockSize
 	logStart   = 16 // first block of segment 0
@@ -136,13 +141,14 @@ const (
 
 	kindLayers     kind = 26
 	kindLayerTable kind = 27
+	kindLongLayers kind = 28
 )
 
 var le = binary.LittleEndian
 
 // super is the superblock: the store's identity and geometry.
 type super struct {
-	format      uint32 // formatPlain or formatTags
+	format      uint32 // formatPlain to formatLayers
 	ID          ids.StoreID
 	Incarnation ids.Incarnation
 	Cluster     string
@@ -178,8 +184,8 @@ func decodeSuper(b []byte) (*super, error) {
 		return nil, status.Errorf(status.Corrupt, "the superblock is damaged")
 	}
 	format := le.Uint32(b[8:])
-	if format != formatPlain && format != formatTags {
-		return nil, status.Errorf(status.Unsupported, "the store has format version %d, but this cairn supports %d and %d: use the version that wrote it", format, formatPlain, formatTags)
+	if format < formatPlain || format > formatLayers {
+		return nil, status.Errorf(status.Unsupported, "the store has format version %d, but this cairn supports %d to %d: use the version that wrote it", format, formatPlain, formatLayers)
 	}
 	p := &super{format: format, segBlocks: le.Uint32(b[12:]), segments: le.Uint32(b[16:]), Incarnation: ids.Incarnation(le.Uint64(b[36:]))}
 	copy(p.ID[:], b[20:36])
@@ -311,7 +317,7 @@ func parseRecord(b []byte) (r record, rest []byte, ok bool) {
 		if size > maxBootBytes {
 			return r, nil, false
 		}
-	case kindSegments, kindVolumes, kindDrops, kindGaps, kindLayerTable:
+	case kindSegments, kindVolumes, kindDrops, kindGaps, kindLayerTable, kindLongLayers:
 		size = tableEntry * int(r.count)
 	case kindLayers:
 		size = markBytes * int(r.count)

@@ -4,6 +4,7 @@ package store
 
 import (
 	"slices"
+	"sort"
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
@@ -99,11 +100,8 @@ func (s *Store) newer(v *vol, q *wire.Request, rep *wire.Reply) error {
 // layers returns the layers of a chunk, in order.
 func (v *vol) layers(id ids.ChunkID) []*chunk {
 	i, _ := slices.BinarySearchFunc(v.order, chunkKey{id, 0}, (*chunk).compare)
-	j := i
-	for j < len(v.order) && v.order[j].id == id {
-		j++
-	}
-	return v.order[i:j]
+	rest := v.order[i:]
+	return rest[:sort.Search(len(rest), func(j int) bool { return rest[j].id != id })]
 }
 
 // sizes counts the data blocks in each of some layers. v may be nil.
@@ -128,6 +126,9 @@ func (v *vol) sizes(layers ...ids.LayerID) []uint64 {
 // list returns a chunk's entries in a range of blocks, layer by layer.
 func (s *Store) list(v *vol, q *wire.Request, rep *wire.Reply) error {
 	for _, c := range v.layers(q.Chunk) {
+		if c.layer < q.Layer {
+			continue
+		}
 		fits, err := s.eachEntry(c, q.Block, q.Block+ids.Block(q.Count), 0, func(e wire.Entry) bool {
 			rep.Entries = append(rep.Entries, e)
 			return len(rep.Entries) <= wire.MaxEntries

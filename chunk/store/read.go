@@ -23,17 +23,17 @@ type read struct {
 	c          *caller
 	id         uint64
 	flags      uint16
+	into       bool // buf belongs to the caller and is valid only during its Submit
 	vol        ids.VolumeID
 	chunk      ids.ChunkID
 	layer      ids.LayerID
 	block      ids.Block
 	buf        []byte // destination
-	into       bool   // buf belongs to the caller and is valid only during its Submit
 	ents       []entry
 	few        [4]entry // backing array of ents for a small read
 	chain      []ids.LayerID
-	depth      []uint8  // per entry: 0 for layer, i for chain[i-1]; nil without a chain
-	fewDep     [4]uint8 // backing array of depth for a small read
+	depth      []uint16  // per entry: 0 for layer, i for chain[i-1]; nil without a chain
+	fewDep     [4]uint16 // backing array of depth for a small read
 	left       atomic.Int32
 	failed     atomic.Pointer[error]
 	s          *Store
@@ -55,7 +55,7 @@ func (s *Store) read(c *caller, v *vol, q *wire.Request, out *outbox) error {
 	case small:
 		r.depth = r.fewDep[:q.Count]
 	default:
-		r.depth = make([]uint8, q.Count)
+		r.depth = make([]uint16, q.Count)
 	}
 	if n := int(q.Count) * blockBytes; len(q.Into) >= n {
 		r.buf, r.into = q.Into[:n], true
@@ -66,7 +66,14 @@ func (s *Store) read(c *caller, v *vol, q *wire.Request, out *outbox) error {
 // lookup fills in the entries of a read, or makes it wait for an unwritten group.
 func (s *Store) lookup(v *vol, r *read, out *outbox) error {
 	clear(r.ents)
-	if err := v.checkChain(r.layer, r.chain, r.flags&wire.FlagRaw != 0); err != nil {
+	var long *longChain
+	var err error
+	if v != nil && isLong(r.flags, r.chain) {
+		long, err = v.longChain(r)
+	} else {
+		err = v.checkChain(r.layer, r.chain, r.flags&wire.FlagRaw != 0)
+	}
+	if err != nil {
 		out.fail(r.c, wire.Read, r.id, err)
 		return nil
 	}
@@ -78,19 +85,20 @@ func (s *Store) lookup(v *vol, r *read, out *outbox) error {
 	if r.flags&wire.FlagFrozen != 0 {
 		r.generation = s.generationOf(v, r.chunk)
 	}
-	if err := s.resolve(v, r); err != nil {
+	if long != nil {
+		err = s.resolveLong(v, long, r)
+	} else if err = s.resolve(v, r); err == nil && v != nil && v.tagged {
+		err = s.findTags(v, r)
+	}
+	if err != nil {
 		return err
 	}
-	if v != nil && v.tagged {
-		if err := s.findTags(v, r); err != nil {
-			return err
-		}
-		if r.flags&wire.FlagEntries == 0 && slices.ContainsFunc(*r.tags, func(t wire.Tag) bool { return t != wire.Tag{} }) {
-			out.fail(r.c, wire.Read, r.id, status.Errorf(status.Permission, "chunk %d of volume %d is encrypted, but the read does not request tags", r.chunk, r.vol))
-			return nil
-		}
+	if r.tags != nil && r.flags&wire.FlagEntries == 0 && slices.ContainsFunc(*r.tags, func(t wire.Tag) bool { return t != wire.Tag{} }) {
+		out.fail(r.c, wire.Read, r.id, status.Errorf(status.Permission, "chunk %d of volume %d is encrypted, but the read does not request tags", r.chunk, r.vol))
+		return nil
 	}
-	if r.flags&wire.FlagEntries != 0 && r.flags&wire.FlagNoData != 0 {
+	empty := r.flags&wire.FlagSparse != 0 && !slices.ContainsFunc(r.ents, func(e entry) bool { return e.kind != kindHole })
+	if r.flags&wire.FlagEntries != 0 && (r.flags&wire.FlagNoData != 0 || empty) {
 		out.reply(r.c, r.withEntries(&wire.Reply{Kind: wire.Read, ID: r.id}))
 		return nil
 	}
@@ -147,7 +155,7 @@ func (s *Store) resolve(v *vol, r *read) error {
 		if ch.layer != layer {
 			continue
 		}
-		n, err := s.fill(ch, r, uint8(d))
+		n, err := s.fill(ch, r, uint16(d))
 		if err != nil {
 			return err
 		}
@@ -158,24 +166,17 @@ func (s *Store) resolve(v *vol, r *read) error {
 
 // fill takes entries from ch for the blocks that no higher layer had, and returns how many it
 // found.
-func (s *Store) fill(ch *chunk, r *read, depth uint8) (found int, err error) {
-	for i := uint32(0); i < uint32(len(r.ents)); {
-		at := uint32(r.block) + i
-		p, err := s.idx.page(ch, at/pageBlocks, false)
-		if err != nil {
+func (s *Store) fill(ch *chunk, r *read, depth uint16) (found int, err error) {
+	for i := range r.ents {
+		b := r.block + ids.Block(i)
+		if r.ents[i].kind != kindHole || !ch.has(b) {
+			continue
+		}
+		if r.ents[i], err = s.idx.get(ch, b); err != nil {
 			return found, err
 		}
-		m := min(pageBlocks-at%pageBlocks, uint32(len(r.ents))-i)
-		for j := i; p != nil && j < i+m; j++ {
-			if r.ents[j].kind != kindHole {
-				continue
-			}
-			if e := p.at(at%pageBlocks + j - i); e.kind != kindHole {
-				r.ents[j], r.depth[j] = e, depth
-				found++
-			}
-		}
-		i += m
+		r.depth[i] = depth
+		found++
 	}
 	return found, nil
 }

@@ -38,6 +38,7 @@ var errDone = errors.New("done")
 // recovery is what has been learned about the log while opening the store.
 type recovery struct {
 	w        window
+	long     longList
 	uses     []use  // all uses found, sorted by gen
 	chain    []use  // those that belong to the log, sorted by gen
 	head     *head  // newest complete head below cut
@@ -224,6 +225,9 @@ func (s *Store) replay(c *recovery) error {
 		s.drops[k] = lsn
 	}
 	for _, l := range c.head.layers {
+		if l.packed != nil {
+			l.last, l.marks = unpackLayers(l.packed)
+		}
 		s.applyLayers(l.id, l.last, l.marks)
 	}
 	s.incarnation = max(c.head.incarnation, s.super.Incarnation)
@@ -335,6 +339,12 @@ func (s *Store) replayBatch(c *recovery, u use, h *batchHead, at uint32, b []byt
 			s.applyVolume(r)
 		case r.kind == kindLayers && !s.dropped(v, 0, h.lsn):
 			s.applyLayers(v, ids.LayerID(r.layer), marksIn(r))
+			return s.forgetAll()
+		case r.kind == kindLongLayers && r.layer != 0 && !s.dropped(v, 0, h.lsn):
+			if packed := c.long.add(r); packed != nil {
+				last, marks := unpackLayers(packed)
+				s.applyLayers(v, last, marks)
+			}
 			return s.forgetAll()
 		case r.kind == kindDrop:
 			k := dropKey{v, ch}

@@ -126,9 +126,10 @@ type head struct {
 
 // volumeLayers is a volume's list of layers in a head.
 type volumeLayers struct {
-	id    ids.VolumeID
-	last  ids.LayerID
-	marks []layerMark
+	id     ids.VolumeID
+	last   ids.LayerID
+	marks  []layerMark
+	packed []byte // instead of last and marks, if the list is long
 }
 
 // valid parses the block at offset at of a segment, and reports whether it is a batch of this
@@ -270,7 +271,10 @@ func (s *Store) readHead(w *window, u use) *head {
 			case kindHead:
 				want, wantSum = r.chunk, r.block
 				d.incarnation, d.boot = ids.Incarnation(r.volume), string(r.payload)
-			case kindSegments, kindVolumes, kindDrops, kindGaps, kindLayerTable:
+			case kindSegments, kindVolumes, kindDrops, kindGaps, kindLayerTable, kindLongLayers:
+				if r.kind == kindLongLayers && r.layer != 0 {
+					return nil // a later list, which may share the head's last batch
+				}
 				sum = tableSum(sum, r.kind, r.payload)
 				s.addTable(d, r)
 			case kindRoot:
@@ -318,6 +322,12 @@ func (s *Store) addTable(d *head, r *record) {
 			}
 			l := &d.layers[len(d.layers)-1]
 			l.marks = append(l.marks, layerMark{ids.LayerID(b), ids.LayerID(b >> 32), uint32(c >> 32)})
+		case kindLongLayers:
+			if n := len(d.layers); n == 0 || d.layers[n-1].id != ids.VolumeID(a) {
+				d.layers = append(d.layers, volumeLayers{id: ids.VolumeID(a)})
+			}
+			l := &d.layers[len(d.layers)-1]
+			l.packed = le.AppendUint64(le.AppendUint64(l.packed, b), c)
 		case kindGaps:
 			d.gaps = append(d.gaps, gap{a, b, c})
 		}

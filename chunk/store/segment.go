@@ -95,6 +95,7 @@ func (s *Store) index(c *chunk, r *record, loc uint32) error {
 		if err != nil {
 			return err
 		}
+		c.v.pageChanged(p)
 		first := b % pageBlocks
 		m := min(pageBlocks-first, r.count-i)
 		for j := first; j < first+m; j++ {

@@ -42,6 +42,10 @@ func (s *Store) writeHead() error {
 	}
 	for _, id := range volumes {
 		v := s.vols[id]
+		if v.packed != nil {
+			tableEntries(v.packedEntries(), func(a, b, c uint64) { w.add(kindLongLayers, a, b, c) })
+			continue
+		}
 		for _, m := range v.marks {
 			w.add(kindLayerTable, uint64(id), uint64(m.id)|uint64(m.into)<<32, uint64(v.lastLayer)|uint64(m.distance)<<32)
 		}

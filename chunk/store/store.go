@@ -120,6 +120,7 @@ type Store struct {
 
 	vols        map[ids.VolumeID]*vol
 	idx         index
+	resolved    resolvedPages
 	live        uint64 // data blocks
 	segs        []*segment
 	free        []*segment // free and allocated on the disk; see free_space.go

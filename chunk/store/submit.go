@@ -223,8 +223,8 @@ func (s *Store) check(q *wire.Request) error {
 		if q.Count == 0 || q.Count > wire.MaxIO {
 			return status.Errorf(status.Invalid, "read request of %d blocks: 1 to %d are possible", q.Count, wire.MaxIO)
 		}
-		if !q.Chained() {
-			return status.Errorf(status.Invalid, "read request with layers that do not descend, or more than %d", wire.MaxLayers)
+		if !isLong(q.Flags, q.Chain) && !q.Chained() { // a long chain is checked once, by longChain
+			return errChain
 		}
 	case wire.Install:
 		return checkInstall(q)
@@ -419,8 +419,8 @@ var (
 // reach the capacity, or the reserve beyond it for writes already in flight. Everything else at
 // most waits for compaction.
 func (s *Store) admits(q *wire.Request) error {
-	if s.super.format < formatTags && hasTags(q) {
-		s.raise.wanted = true
+	if need := s.formatFor(q); need > s.super.format {
+		s.raise.wanted = max(s.raise.wanted, need)
 		return errWait
 	}
 	blocks, reserve := uint32(len(q.Data)/blockBytes), reserveSystem

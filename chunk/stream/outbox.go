@@ -43,6 +43,7 @@ type Outbox struct {
 	mu      sync.Mutex
 	changed *sync.Cond      // signaled when bytes falls, busy is cleared or err is set
 	seal    *keyring.Sealer // nil: frames are sent unencrypted
+	chains  wire.Chains     // of the requests that were appended
 	rest    []byte          // the part of the current slab, already sealed, that the socket did not accept
 	queue   [][]byte        // slabs in order; the last one still accepts frames
 	bytes   int             // appended and not yet accepted by the socket; ≥ the bytes in queue
@@ -82,8 +83,8 @@ func (o *Outbox) Requests(qs ...*wire.Request) {
 		if o.err != nil {
 			return
 		}
-		b := o.room(frameRoom + 4*len(q.Sums) + 16*len(q.Tags) + entryRoom*len(q.Entries))
-		o.grown(wire.AppendRequest(b, q), len(b))
+		b := o.room(frameRoom + 4*len(q.Sums) + 16*len(q.Tags) + entryRoom*len(q.Entries) + 4*len(q.Chain))
+		o.grown(o.chains.AppendRequest(b, q), len(b))
 		o.data(o.through(q.Data))
 	}
 }

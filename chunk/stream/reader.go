@@ -32,6 +32,7 @@ type Reader struct {
 	want       int // size of the frame at begin, once its header is known
 	small      int // consecutive reads that used less than a quarter of buf
 	full       bool
+	chains     wire.Chains // of the requests that were decoded
 }
 
 // NewReader returns a reader of src.
@@ -47,6 +48,7 @@ func (r *Reader) Limit(n int) { r.limit = n }
 type Frame struct {
 	wire.Header
 	Body, Data []byte
+	chains     *wire.Chains
 }
 
 // Next returns the next complete frame in the buffer, or false if Fill must read more. After an
@@ -70,7 +72,7 @@ func (r *Reader) Next() (Frame, bool, error) {
 	}
 	body := wire.HeaderBytes + h.BodyLen
 	r.begin, r.want = r.begin+n, 0
-	return Frame{h, b[wire.HeaderBytes:body:body], b[body:n:n]}, true, nil
+	return Frame{h, b[wire.HeaderBytes:body:body], b[body:n:n], &r.chains}, true, nil
 }
 
 // Fill waits for more bytes. It returns io.EOF only if the stream ends between frames.
@@ -127,6 +129,9 @@ func Cost(q *wire.Request) int {
 	n := 512 + len(q.Data) + 4*len(q.Sums) + 16*len(q.Tags) + entryRoom*len(q.Entries)
 	switch q.Kind {
 	case wire.Read:
+		if len(q.Chain) >= wire.FewLayers { // older releases do not count the short ones
+			n += 4 * len(q.Chain)
+		}
 		if q.Flags&wire.FlagNoData == 0 {
 			n += int(min(q.Count, wire.MaxIO)) * ids.BlockSize
 		}
@@ -146,9 +151,10 @@ func Cost(q *wire.Request) int {
 	return n
 }
 
-// Request decodes the frame as a request. Its Data aliases the frame.
+// Request decodes the frame as a request. Its Data aliases the frame. A stream's requests must be
+// decoded in order.
 func (f *Frame) Request() (*wire.Request, error) {
-	q, err := wire.DecodeRequest(f.Header, f.Body)
+	q, err := f.chains.DecodeRequest(f.Header, f.Body)
 	if err != nil {
 		return nil, err
 	}

@@ -250,8 +250,9 @@ func (e *Engine) resumeAttestations(call *MetaCall) {
 	e.attested = nil
 	for _, t := range told {
 		switch {
-		case t.call != call:
-			e.attest(t)
+		case t.call != call: // one query serves them all, since it is sent after this step
+			e.requestRefresh()
+			t.call, e.attested = e.refreshCall, append(e.attested, t)
 		case t.view != nil:
 			e.startView(t.index, t.view)
 		}
@@ -406,7 +407,7 @@ func (e *Engine) ask(i ids.ChunkIndex, o *origin, oc *originChunk, v *view) {
 		e.waitView(i, v, left)
 		return
 	}
-	q := &wire.Request{Kind: wire.Read, Flags: wire.FlagEntries | wire.FlagFrozen, Volume: o.volume, Chunk: oc.id, Layer: o.head, Chain: o.chain, Block: v.first, Count: v.count}
+	q := &wire.Request{Kind: wire.Read, Flags: wire.FlagEntries | wire.FlagFrozen | wire.FlagSparse, Volume: o.volume, Chunk: oc.id, Layer: o.head, Chain: o.chain, Block: v.first, Count: v.count}
 	gen := best.r.gen
 	e.call(best.r, q, func(rep *wire.Reply) {
 		if e.state != Ended {
@@ -453,13 +454,14 @@ func (e *Engine) retryViews() {
 // viewReply handles a source's reply, received over connection gen.
 func (e *Engine) viewReply(i ids.ChunkIndex, o *origin, s *source, gen uint64, v *view, q *wire.Request, rep *wire.Reply) {
 	k := rep.Status
-	if k == status.OK && (rep.Incarnation != s.incarnation || len(rep.Entries) != int(v.count) || len(rep.Data) != int(v.count)*ids.BlockSize) {
+	empty := len(rep.Data) == 0 && !slices.ContainsFunc(rep.Entries, func(en wire.Entry) bool { return en.Kind != wire.EntryHole })
+	if k == status.OK && (rep.Incarnation != s.incarnation || len(rep.Entries) != int(v.count) || !empty && len(rep.Data) != int(v.count)*ids.BlockSize) {
 		k = status.Unavailable
 	}
-	if k == status.OK && !entriesMatch(o.volume, q, rep.Entries, rep.Data) {
+	if k == status.OK && !empty && !entriesMatch(o.volume, q, rep.Entries, rep.Data) {
 		k = status.Corrupt
 	}
-	if ring := e.crypt.origins[o.volume]; k == status.OK && ring != nil && i != ids.HeaderChunk && !e.open(ring, o.volume, q, rep) {
+	if ring := e.crypt.origins[o.volume]; k == status.OK && !empty && ring != nil && i != ids.HeaderChunk && !e.open(ring, o.volume, q, rep) {
 		k = status.Corrupt
 	}
 	if k == status.OK && e.crypt.origins[o.volume] == nil && tagged(rep.Entries) {

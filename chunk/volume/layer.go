@@ -129,5 +129,9 @@ func (l *layers) prune(id ids.LayerID) {
 
 // inChain reports whether l is one of the layers that a read consults.
 func inChain(head ids.LayerID, chain []ids.LayerID, l ids.LayerID) bool {
-	return l == head || slices.Contains(chain, l)
+	if l == head {
+		return true
+	}
+	_, found := slices.BinarySearchFunc(chain, l, func(x, l ids.LayerID) int { return cmp.Compare(l, x) })
+	return found
 }

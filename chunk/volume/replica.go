@@ -158,6 +158,15 @@ func (e *Engine) call(r *replica, q *wire.Request, on func(*wire.Reply)) {
 		on(&wire.Reply{Kind: q.Kind, Status: status.Unavailable, Detail: "connection lost"})
 		return
 	}
+	if done := on; q.Kind == wire.List && q.Count > 1 {
+		on = func(rep *wire.Reply) {
+			if rep.Status == status.TooBig {
+				e.listInHalves(r, q, done)
+			} else {
+				done(rep)
+			}
+		}
+	}
 	e.send(r, q, slot{on: on})
 }
 

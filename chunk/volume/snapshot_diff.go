@@ -111,6 +111,9 @@ func (e *Engine) listMore(l *listing) {
 		return
 	}
 	q := &wire.Request{Kind: wire.List, Chunk: l.c.id, Block: ids.Block(l.next), Count: min(wire.DigestBlocks, e.perChunk-l.next)}
+	if len(l.ev.Layers) > 0 {
+		q.Layer = slices.Min(l.ev.Layers)
+	}
 	e.call(r, q, func(rep *wire.Reply) {
 		if rep.Status != status.OK || !l.c.retainedBy(r) {
 			l.asked, l.why = append(l.asked, r), rep.Detail
@@ -135,11 +138,15 @@ func (e *Engine) listSource(l *listing) (best *replica) {
 // take records a replica's entries in the requested layers. Newer layers of the chain hide older
 // ones. An entry in a layer outside the chain shows only that the block differs.
 func (l *listing) take(es []wire.Entry) {
-	for _, en := range es {
-		if en.Kind == wire.EntryHole || !slices.Contains(l.ev.Layers, en.Layer) {
+	var wanted, shown bool
+	for i, en := range es {
+		if i == 0 || en.Layer != es[i-1].Layer {
+			wanted, shown = slices.Contains(l.ev.Layers, en.Layer), slices.Contains(l.ev.Chain, en.Layer)
+		}
+		if en.Kind == wire.EntryHole || !wanted {
 			continue
 		}
-		if !slices.Contains(l.ev.Chain, en.Layer) {
+		if !shown {
 			en.Layer, en.Kind = 0, wire.EntryData
 			if _, ok := l.entries[en.Block]; ok {
 				continue

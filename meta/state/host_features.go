@@ -11,13 +11,15 @@ import (
 
 // The features. Their names are stored, so they must not change.
 const (
-	FeatureTasks = "tasks" // it runs tasks, and serves the calls of tasks on other hosts
+	FeatureTasks      = "tasks"       // it runs tasks, and serves the calls of tasks on other hosts
+	FeatureManyLayers = "many-layers" // it stores and serves volumes with more than wire.FewLayers layers
 )
 
 // Features returns the features of a host of this version.
 func Features() []string {
 	return []string{
 		FeatureTasks,
+		FeatureManyLayers,
 	}
 }
 

@@ -27,9 +27,6 @@ const (
 	MaxCloneDepth = 15
 )
 
-// FeatureManyLayers is the feature of a host that supports wire.MaxLayers layers.
-const FeatureManyLayers = "many-layers"
-
 // manyLayersFormat is the first state version that allows more than wire.FewLayers layers.
 const manyLayersFormat = 7
 

@@ -23,9 +23,12 @@ var le = binary.LittleEndian
 
 // AppendRequest appends the header and body of q to dst. The caller sends
 // q.Data right after it.
-func AppendRequest(dst []byte, q *Request) []byte {
+func AppendRequest(dst []byte, q *Request) []byte { return (*Chains)(nil).AppendRequest(dst, q) }
+
+// AppendRequest is like the function of that name, but sends a long chain only once.
+func (c *Chains) AppendRequest(dst []byte, q *Request) []byte {
 	start := len(dst)
-	flags := q.Flags &^ FlagReply
+	flags := q.Flags &^ (FlagReply | FlagChainSlot)
 	if len(q.Tags) > 0 || tagged(q.Entries) {
 		flags |= FlagTags
 	}
@@ -49,7 +52,13 @@ func AppendRequest(dst []byte, q *Request) []byte {
 		dst = appendTags(dst, q.Tags, len(q.Sums))
 	}
 	dst = appendEntries(dst, q.Entries, flags&FlagTags != 0)
-	for _, l := range q.Chain {
+	chain := q.Chain
+	if len(chain) >= FewLayers && c != nil {
+		var slot uint32
+		slot, chain = c.slotFor(chain)
+		dst, flags = le.AppendUint32(dst, slot), flags|FlagChainSlot
+	}
+	for _, l := range chain {
 		dst = le.AppendUint32(dst, uint32(l))
 	}
 	putHeader(dst[start:], q.Kind, flags, q.ID, len(q.Data))
@@ -173,6 +182,11 @@ func ParseHeader(b []byte) (Header, error) {
 
 // DecodeRequest decodes a request's body. Data is read by the caller.
 func DecodeRequest(h Header, body []byte) (*Request, error) {
+	return (*Chains)(nil).DecodeRequest(h, body)
+}
+
+// DecodeRequest is like the function of that name, but also accepts frames with FlagChainSlot.
+func (c *Chains) DecodeRequest(h Header, body []byte) (*Request, error) {
 	if h.Flags&FlagReply != 0 || h.Kind == 0 || h.Kind >= kindCount {
 		return nil, status.Errorf(status.Unsupported, "frame kind %d is not a request", h.Kind)
 	}
@@ -201,7 +215,7 @@ func DecodeRequest(h Header, body []byte) (*Request, error) {
 		perSum += tagBytes
 	}
 	fixed := perSum*sums + perEntry*entries
-	if fixed > uint64(len(rest)) || (uint64(len(rest))-fixed)%4 != 0 || uint64(len(rest))-fixed > 4*(MaxLayers-1) {
+	if fixed > uint64(len(rest)) || (uint64(len(rest))-fixed)%4 != 0 || uint64(len(rest))-fixed > 4*MaxLayers {
 		return nil, status.Errorf(status.Invalid, "request body of %d bytes does not hold %d sums, %d entries and a chain of at most %d layers", len(body), sums, entries, MaxLayers)
 	}
 	if sums > 0 {
@@ -217,8 +231,10 @@ func DecodeRequest(h Header, body []byte) (*Request, error) {
 	if q.Entries, err = decodeEntries(rest[perSum*sums:fixed], perEntry); err != nil {
 		return nil, err
 	}
-	for rest = rest[fixed:]; len(rest) > 0; rest = rest[4:] {
-		q.Chain = append(q.Chain, ids.LayerID(le.Uint32(rest)))
+	if rest = rest[fixed:]; len(rest) > 0 || q.Flags&FlagChainSlot != 0 {
+		if err := c.decode(q, rest); err != nil {
+			return nil, err
+		}
 	}
 	return q, q.check(h.DataLen)
 }
@@ -233,9 +249,6 @@ func (q *Request) check(data int) error {
 	}
 	if uint64(q.Block)+uint64(q.Count) > 1<<32 {
 		return bad("blocks beyond any chunk")
-	}
-	if !q.Chained() {
-		return bad("a layer chain that is not in descending order")
 	}
 	switch q.Kind {
 	case Write:

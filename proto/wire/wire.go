@@ -120,7 +120,8 @@ const (
 	// Digest returns one digest per DigestBlocks blocks of Chunk (Count = blocks
 	// of the chunk) over the entries with version < Limit. Fenced.
 	Digest Kind = 9
-	// List returns the entries of Chunk in [Block, Block+Count). Fenced, unless FlagFrozen. With
+	// List returns the entries of Chunk in [Block, Block+Count), by layer and block, or TooBig if
+	// they exceed MaxEntries. It may omit the layers below Layer. Fenced, unless FlagFrozen. With
 	// FlagFrozen and Chunk = 0, it returns in Digests the volume's chunks, each followed by the
 	// generation of this store's replica (older servers return none).
 	List Kind = 10
@@ -189,12 +190,18 @@ const (
 	// FlagTags means that each sum of a Write, and each entry in the frame, has a tag. The encoder
 	// sets it for any frame that contains a tag. For its meaning in a Seal reply, see Seal.
 	FlagTags uint16 = 1 << 9
+	// FlagChainSlot means that the chain of a Read is kept in a slot of the connection (see Chains).
+	// It exists only in frames.
+	FlagChainSlot uint16 = 1 << 10
 	// FlagPlaced marks a Write whose writer checked for space before assigning the version. A full
 	// store accepts it beyond its capacity, because a write that was sent cannot be withdrawn.
 	// Stores that predate the flag reply NoSpace.
 	FlagPlaced uint16 = 1 << 11
 	// FlagRoom is the mask of the Room value that a store reports in every reply.
 	FlagRoom uint16 = 7 << 12
+	// FlagSparse makes a Read with FlagEntries return no data if all its blocks are holes. Stores
+	// that predate the flag send zeros.
+	FlagSparse uint16 = 1 << 15
 )
 
 // Room is the kind of data for which a store has free space. Writers check it before they assign a
@@ -260,7 +267,8 @@ type Request struct {
 	Tags    []Tag    // Write: one per block, or none
 	Entries []Entry  // Install, Layers
 	// Chain lists the layers that a Read consults for blocks that Layer lacks, newest first
-	// (descending ids). It is not copied, so it must not change while the request is outstanding.
+	// (descending ids). Connections and stores recognize a chain by its address, so its elements must
+	// never change.
 	Chain []ids.LayerID
 	Data  []byte // Write, Install: whole blocks; owned by the receiver until it replies
 
