@@ -40,6 +40,17 @@ func checkNewTask(p keyring.Peer, t *pb.Task) error {
 	return nil
 }
 
+// HideArguments removes from tasks the arguments that the caller may not read. An address may contain
+// a password, so only administrators see those of the kinds that only they can create. A worker gets
+// its arguments when it begins an attempt.
+func HideArguments(p keyring.Peer, tasks ...*pb.Task) {
+	for _, t := range tasks {
+		if t != nil && t.Policy == "" && taskKinds[t.Kind] == 0 && RoleOf(p)&Admin == 0 {
+			t.Arguments = nil
+		}
+	}
+}
+
 // taskHeader names the attempt in calls to hosts. Requests to the metadata service have a field for
 // it, because the state machine needs it too.
 const taskHeader = "cairn-task"

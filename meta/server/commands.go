@@ -49,6 +49,9 @@ func (s *Server) Do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 		state.TheirResult(tenant, res)
 		access.AliasesOf(s.cfg.Keys.Trust()).Hide(res)
 	}
+	if cmd.Task == nil {
+		access.HideArguments(who, res.Task)
+	}
 	s.hideFromTask(cmd.Task, res)
 	return res, nil
 }

@@ -42,6 +42,7 @@ func (s *Server) Query(ctx context.Context, req *pb.QueryRequest) (*pb.QueryRepl
 	if caller != "" {
 		access.AliasesOf(s.cfg.Keys.Trust()).Hide(rep)
 	}
+	access.HideArguments(keyring.Caller(ctx), rep.Tasks...)
 	rep.Trust = access.ListFor(caller, keyring.Newer(s.cfg.Keys.Trust(), req.Trust))
 	return rep, nil
 }
@@ -132,6 +133,9 @@ func appendRows(ctx context.Context, kv state.KV, rep *pb.QueryReply, rows []*st
 func (s *Server) Parts(req *pb.QueryRequest, out pb.Meta_PartsServer) error {
 	if access.TenantOf(keyring.Caller(out.Context())) != "" {
 		out = theirParts{out, access.AliasesOf(s.cfg.Keys.Trust())}
+	}
+	if req.GetTasks() != nil {
+		out = taskParts{out}
 	}
 	err := s.parts(req, out)
 	s.counters.queries.Add(1)

@@ -7,11 +7,14 @@ import (
 	"cmp"
 	"context"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // asTask calls f with the task of an attempt, if that is running on the caller's host.
@@ -115,6 +118,23 @@ func (t *term) answerTasks(kv state.KV, q *pb.TaskQuery, rep *pb.QueryReply) ([]
 	explain(kv, task)
 	rep.Tasks = []*pb.Task{task}
 	return nil, nil
+}
+
+// taskParts hides arguments in a streamed list of tasks.
+type taskParts struct{ pb.Meta_PartsServer }
+
+// Send implements pb.Meta_PartsServer. Each part is a complete message.
+func (p taskParts) Send(part *pb.ReplyPart) error {
+	rep := &pb.QueryReply{}
+	err := proto.Unmarshal(part.Reply, rep)
+	if err == nil {
+		access.HideArguments(keyring.Caller(p.Context()), rep.Tasks...)
+		part.Reply, err = proto.Marshal(rep)
+	}
+	if err != nil {
+		return status.Errorf(status.Internal, "cannot encode the reply: %w", err)
+	}
+	return p.Meta_PartsServer.Send(part)
 }
 
 // tasksChanged wakes the leader after a command that may have queued a task or freed a slot, and

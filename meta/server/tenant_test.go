@@ -91,6 +91,7 @@ func asks(whom string, id uint64) []*pb.Command {
 // returns the same error for another tenant's objects as for missing ones.
 func TestTenantCommandsReachOnlyOwnObjects(t *testing.T) {
 	covered := map[string]bool{"create_volume": true, "create_volumes": true, "open_session": true} // these name no existing object
+	covered["create_task"], covered["cancel_task"] = true, true                                     // see TestTaskHasOnlyItsCreatorsRights
 	own, others, nobodys := asks("acme", 1), asks("other", 2), asks("nobody", 99)
 	for i, cmd := range own {
 		name := string(cmd.ProtoReflect().WhichOneof(cmd.ProtoReflect().Descriptor().Oneofs().ByName("op")).Name())
@@ -196,6 +197,7 @@ func TestTenantQueriesShowOnlyOwnObjects(t *testing.T) {
 		c.ok(&pb.Command{Op: &pb.Command_PutNetwork{PutNetwork: &pb.PutNetwork{Network: &pb.Network{Name: n + "-lan", Bridge: "br0", Vlan: uint32(vlan), Tenants: []string{n, "other"}}}}})
 	}
 	covered := map[string]bool{"place_vm": true, "give": true} // place_vm is checked like vm; for give, see TestTenantCannotChooseHost
+	covered["tasks"] = true                                    // see TestTaskHasOnlyItsCreatorsRights
 	for _, q := range []*pb.QueryRequest{
 		{Q: &pb.QueryRequest_Volume{Volume: "acme.v"}, WithChunks: true},
 		{Q: &pb.QueryRequest_Volumes{Volumes: true}}, {Q: &pb.QueryRequest_DeletedVolumes{DeletedVolumes: true}},

@@ -107,7 +107,7 @@ func (a *apply) beginRestored(random uint64) {
 			a.kv.Set(key(tMeta, "restored", from), put64(from+by))
 		}
 	}
-	a.pauseTasks()
+	a.pauseTasks(random)
 	a.event("metadata restored from a backup: volumes are closed until you trust them")
 }
 

@@ -287,11 +287,7 @@ func (a *apply) endTask(t *pb.Task, how pb.TaskState, reason string) {
 	} else {
 		a.removeOwned(t)
 	}
-	for _, lock := range TaskLocks(t) {
-		if LockHolder(a.kv, lock) == t.Id {
-			a.kv.Delete(key(tTaskIndex, "l", lock))
-		}
-	}
+	a.unlock(t)
 	t.State, t.Reason, t.EndedUnixNs, t.RetryClockNs = how, reason, a.now, 0
 	if t.Progress != nil {
 		t.Progress.Cursor = nil
@@ -307,6 +303,14 @@ func (a *apply) endTask(t *pb.Task, how pb.TaskState, reason string) {
 		a.event("task %d cancelled: %s", t.Id, t.Summary)
 	case t.Policy == "":
 		a.event("task %d done: %s", t.Id, t.Summary)
+	}
+}
+
+func (a *apply) unlock(t *pb.Task) {
+	for _, lock := range TaskLocks(t) {
+		if LockHolder(a.kv, lock) == t.Id {
+			a.kv.Delete(key(tTaskIndex, "l", lock))
+		}
 	}
 }
 

@@ -10,7 +10,8 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// attemptGap keeps new attempts above those that ran after the backup was made.
+// attemptGap keeps new attempts above those that ran after the backup was made. A random distance
+// is added, which tells two restores of one backup apart.
 const attemptGap = uint32(1) << 16
 
 const pausedReason = "the metadata was restored from a backup; once you are sure that the original cluster no longer runs, use `cairn task resume`"
@@ -25,7 +26,7 @@ var pausedKey = key(tMeta, "tasks-paused")
 func TasksPaused(kv KV) bool { return kv.Get(pausedKey) != nil }
 
 // pauseTasks is part of the first entry after a restore.
-func (a *apply) pauseTasks() {
+func (a *apply) pauseTasks(random uint64) {
 	if FormatOf(a.kv) < TaskFormat {
 		return
 	}
@@ -38,7 +39,9 @@ func (a *apply) pauseTasks() {
 		case t.Policy != "":
 			a.abandonRun(t)
 		default:
-			t.State, t.Reason, t.Attempt, t.RetryClockNs = taskPaused, pausedReason, t.Attempt+attemptGap, 0
+			a.unlock(t) // users' new tasks must not wait for it
+			t.State, t.Reason, t.RetryClockNs = taskPaused, pausedReason, 0
+			t.Attempt += attemptGap + uint32(random)%(16*attemptGap)
 			a.storeTask(t)
 		}
 	}
