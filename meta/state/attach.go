@@ -10,11 +10,8 @@ import (
 )
 
 func (a *apply) attach(op *pb.Attach) (*pb.Result, error) {
-	v, err := a.findAny(op.Volume)
+	v, err := a.findToAttach(op)
 	if err != nil {
-		return nil, err
-	}
-	if err := a.checkAttachFor(v, op); err != nil {
 		return nil, err
 	}
 	if op.Host == "" || op.Session == "" || len(op.Host) > maxTextBytes || len(op.Session) > maxTextBytes {

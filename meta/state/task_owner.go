@@ -80,21 +80,22 @@ func unfinished(what, name, owner string) error {
 	return status.Errorf(status.Held, "%s %s belongs to task %s, which has not finished: wait with `cairn task wait %[3]s`, or remove the %[1]s with `cairn task cancel %[3]s`", what, name, id)
 }
 
-// checkAttachFor refuses an attach for an attempt that has ended. A volume that a task owns can be
-// attached only for that task, for a VM of that task, or for repair.
-func (a *apply) checkAttachFor(v *pb.Volume, op *pb.Attach) error {
+// findToAttach returns the volume of an attach, and refuses an attempt that has ended. A volume that
+// a task owns can be attached only for that task, for a VM of that task, or for repair.
+func (a *apply) findToAttach(op *pb.Attach) (*pb.Volume, error) {
 	if op.Task != nil && FormatOf(a.kv) >= TaskFormat {
-		t, err := CurrentTask(a.kv, op.Task)
-		if err != nil || v.Owner == TaskOwner(t.Id) {
-			return err
+		if _, err := CurrentTask(a.kv, op.Task); err != nil {
+			return nil, err
 		}
 	}
-	if v.Owner == "" || op.Maintenance || slices.ContainsFunc(VMsOn(a.kv, op.Host), func(vm *pb.VM) bool {
-		return vm.Owner == v.Owner && slices.Contains(VolumesOf(vm), v.Name)
-	}) {
-		return nil
+	v, err := a.findAny(op.Volume)
+	if err != nil || v.Owner == "" || v.Owner == TaskOwner(op.Task.GetId()) || op.Maintenance {
+		return v, err
 	}
-	return unfinished("volume", v.Name, v.Owner)
+	if slices.ContainsFunc(VMsOn(a.kv, op.Host), func(vm *pb.VM) bool { return vm.Owner == v.Owner && slices.Contains(VolumesOf(vm), v.Name) }) {
+		return v, nil
+	}
+	return nil, unfinished("volume", v.Name, v.Owner)
 }
 
 // ownVM sets the owner of a VM that is being defined, and refuses other tasks' VMs and volumes.
