@@ -1,0 +1,224 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+
+	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// taskMeta serves the real state machine. The test plays the leader and the host.
+type taskMeta struct {
+	pb.UnimplementedMetaServer
+	t    *testing.T
+	addr string
+	mu   sync.Mutex // guards kv
+	kv   state.KV
+}
+
+func (m *taskMeta) Do(_ context.Context, cmd *pb.Command) (*pb.Result, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	cmd.TimeUnixNs = time.Now().UnixNano()
+	return state.Apply(m.kv, cmd), nil
+}
+
+func (m *taskMeta) Query(_ context.Context, q *pb.QueryRequest) (*pb.QueryReply, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return &pb.QueryReply{Tasks: slices.DeleteFunc(state.Tasks(m.kv), func(t *pb.Task) bool {
+		return q.GetTasks().Id != 0 && t.Id != q.GetTasks().Id || q.GetTasks().Active && TaskEnded(t)
+	})}, nil
+}
+
+func newTaskMeta(t *testing.T, hostFeatures ...string) *taskMeta {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	m, srv := &taskMeta{t: t, addr: l.Addr().String(), kv: state.NewMem()}, grpc.NewServer()
+	state.Apply(m.kv, &pb.Command{Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Format: state.Format}}})
+	pb.RegisterMetaServer(srv, m)
+	ended := make(chan error, 1)
+	go func() { ended <- srv.Serve(l) }()
+	t.Cleanup(func() { srv.Stop(); <-ended })
+	host := &pb.Host{Name: "h", DataAddr: "h:1", Features: hostFeatures}
+	m.must(m.session(nil).Do(t.Context(), &pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: host}}}))
+	return m
+}
+
+func (m *taskMeta) must(err error) {
+	m.t.Helper()
+	if err != nil {
+		m.t.Fatal(err)
+	}
+}
+
+func (m *taskMeta) session(a *pb.TaskAttempt) *Session {
+	c := metaclient.New(metaclient.Config{Addrs: []string{m.addr}, Task: a})
+	m.t.Cleanup(func() { _ = c.Close() })
+	return &Session{Meta: c, Say: m.t.Logf}
+}
+
+func (m *taskMeta) row(id uint64) *pb.Task {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return state.TaskByID(m.kv, id)
+}
+
+var testSpec = TaskSpec{Kind: "test", Arguments: "argument", Summary: "a test", Join: true}
+
+func (m *taskMeta) start() uint64 {
+	t, err := m.session(nil).Tasks().Start(m.t.Context(), testSpec)
+	m.must(err)
+	return t.Id
+}
+
+// attempt assigns a task's next attempt, runs f as its steps, and returns the row afterwards.
+func (m *taskMeta) attempt(id uint64, f taskFunc) *pb.Task {
+	a := &pb.TaskAttempt{Id: id, Attempt: m.row(id).Attempt}
+	assign := &pb.AssignTasks{Assignments: []*pb.TaskAssignment{{Task: a, Host: "h"}}}
+	m.must(m.session(nil).Do(m.t.Context(), &pb.Command{Op: &pb.Command_AssignTasks{AssignTasks: assign}}))
+	a.Attempt++
+	m.t.Log(runAttempt(m.t.Context(), m.session(a), map[string]taskFunc{"test": f}))
+	return m.row(id)
+}
+
+func TestErrorsOfStepsDecideTheTasksState(t *testing.T) {
+	m := newTaskMeta(t, state.FeatureTasks)
+	full, down := status.Errorf(status.NoSpace, "full \xff"), status.Errorf(status.Unavailable, "down")
+	for _, c := range []struct {
+		result any
+		err    error
+		state  string
+		kind   status.Kind
+	}{
+		{nil, nil, "done", status.OK},
+		{nil, full, "failed", status.NoSpace},
+		{nil, fmt.Errorf("wrapped: %w", Postpone(full)), "waiting", status.OK},
+		{nil, down, "waiting", status.OK},
+		{nil, GiveUp(down), "failed", status.Unavailable},
+		{strings.Repeat("x", 100<<10), nil, "failed", status.TooBig},
+	} {
+		id := m.start()
+		row := m.attempt(id, func(context.Context, *TaskRun) (any, error) { return c.result, c.err })
+		if taskState(row) != c.state || TaskEnded(row) && status.Of(resultOf(row, nil)) != c.kind || (row.Reason == "") != (c.state == "done") {
+			t.Errorf("%v: %v", c.err, row)
+		}
+		if !TaskEnded(row) {
+			m.must(m.session(nil).Tasks().Cancel(t.Context(), id))
+		}
+	}
+}
+
+// The caller sees the messages of all attempts once and in order, and then the result.
+func TestTaskResumesFromItsCursorAndRelaysItsLog(t *testing.T) {
+	m := newTaskMeta(t, state.FeatureTasks)
+	s, said := m.session(nil), []string{}
+	s.Say = func(format string, args ...any) { said = append(said, fmt.Sprintf(format, args...)) }
+	steps := func(ctx context.Context, run *TaskRun) (any, error) {
+		var arg string
+		var at int
+		if err := errors.Join(run.Arguments(&arg), run.Cursor(&at)); err != nil {
+			return nil, err
+		}
+		run.Say("attempt %d, step %q at %d", run.Attempt(), run.Step(), at)
+		if at == 2 {
+			run.Progress("copying", 1<<20).Finish(nil)
+			return arg, nil
+		}
+		return nil, errors.Join(run.Commit(ctx, "count", at+1), Postpone(errors.New("later")))
+	}
+	s.TaskOptions.Started = func(row *pb.Task) {
+		for range 3 {
+			m.attempt(row.Id, steps)
+		}
+	}
+	var result string
+	m.must(s.Tasks().Run(t.Context(), testSpec, &result))
+	want := []string{`attempt 1, step "" at 0`, `attempt 2, step "count" at 1`, `attempt 3, step "count" at 2`}
+	if result != "argument" || len(said) != 4 || !slices.Equal(said[:3], want) || !strings.HasPrefix(said[3], "copying: 1 MiB in ") {
+		t.Errorf("result %q, messages %q", result, said)
+	}
+}
+
+func TestCancelledTaskStopsItsSteps(t *testing.T) {
+	m := newTaskMeta(t, state.FeatureTasks)
+	id := m.start()
+	row := m.attempt(id, func(ctx context.Context, run *TaskRun) (any, error) {
+		m.must(m.session(nil).Tasks().Cancel(ctx, id))
+		if err := run.Commit(ctx, "late", nil); status.Of(err) != status.Fenced || run.Step() != "" {
+			t.Errorf("a commit after the cancellation: %v, step %q", err, run.Step())
+		}
+		run.Say("this report is refused")
+		<-ctx.Done()
+		return nil, nil
+	})
+	if taskState(row) != "cancelled" || len(row.Log) > 0 {
+		t.Errorf("%v", row)
+	}
+}
+
+func TestInterruptedOperationAndItsTask(t *testing.T) {
+	m := newTaskMeta(t, state.FeatureTasks)
+	interrupted := func(o TaskOptions, meanwhile func(id uint64)) (id uint64, err error) {
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		s := m.session(nil)
+		s.TaskOptions = o
+		s.TaskOptions.Started = func(row *pb.Task) { id = row.Id; meanwhile(id); cancel() }
+		err = s.Tasks().Run(ctx, testSpec, nil)
+		return id, err
+	}
+	nothing := func(uint64) {}
+	first, err := interrupted(TaskOptions{Detach: true}, nothing)
+	if d := (*Detached)(nil); !errors.As(err, &d) || d.Task.Id != first || TaskEnded(m.row(first)) {
+		t.Errorf("detached: %v, %v", err, m.row(first))
+	}
+	if id, err := interrupted(TaskOptions{Keep: true}, nothing); id != first || err == nil || TaskEnded(m.row(id)) {
+		t.Errorf("joined and kept: %v, %v", err, m.row(id))
+	}
+	if id, err := interrupted(TaskOptions{}, nothing); id != first || err == nil || taskState(m.row(id)) != "cancelled" {
+		t.Errorf("joined and interrupted: %v, %v", err, m.row(id))
+	}
+	finish := func(id uint64) { m.attempt(id, func(context.Context, *TaskRun) (any, error) { return nil, nil }) }
+	if id, err := interrupted(TaskOptions{}, finish); id == first || err != nil {
+		t.Errorf("interrupted too late: %v, %v", err, m.row(id))
+	}
+}
+
+func TestStepsRunHereWithoutCapableHosts(t *testing.T) {
+	m := newTaskMeta(t)
+	s := m.session(nil)
+	spec := TaskSpec{Kind: "import", Arguments: importArgs{Name: "v", URL: "disk.raw"}}
+	if err := s.Tasks().Run(t.Context(), spec, nil); status.Of(err) != status.Invalid || !strings.Contains(err.Error(), "is not an HTTP or HTTPS URL") {
+		t.Errorf("the steps of an import of a file: %v", err)
+	}
+	s.TaskOptions.Detach = true
+	if err := s.Tasks().Run(t.Context(), spec, nil); status.Of(err) != status.Invalid || !strings.Contains(err.Error(), "--detach is not possible") {
+		t.Errorf("with --detach: %v", err)
+	}
+}
+
+func TestRecentTasksKeepsUnfinishedOnes(t *testing.T) {
+	done := pb.TaskState_TASK_STATE_DONE
+	var ids []uint64
+	for _, t := range RecentTasks([]*pb.Task{{Id: 1}, {Id: 2, State: done, EndedUnixNs: 9}, {Id: 3, State: done, EndedUnixNs: 5}, {Id: 4}}, 1) {
+		ids = append(ids, t.Id)
+	}
+	if !slices.Equal(ids, []uint64{1, 2, 4}) {
+		t.Error(ids)
+	}
+}
