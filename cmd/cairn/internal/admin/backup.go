@@ -1,4 +1,5 @@
-// This file takes the snapshots for backups, and copies their changes to the repository.
+// This file finds a volume's backups, and takes the snapshots for those that a command makes in its
+// own process.
 
 package admin
 
@@ -6,7 +7,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -14,7 +14,6 @@ import (
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/status"
 )
 
 // WithLock runs f while holding the repository's lock for a volume, or for all volumes if volume is
@@ -33,43 +32,26 @@ func WithLock(ctx context.Context, repo *backup.Repo, volume, who string, say fu
 	return errors.Join(err, l.Unlock())
 }
 
-// copySnapshot completes backup x of one of the volumes, and passes it to made.
-func (s BackupService) copySnapshot(ctx context.Context, repo *backup.Repo, of []backupSource, x *backup.Index, made func(*backup.Index)) error {
-	name := x.Volume
-	o := of[slices.IndexFunc(of, func(o backupSource) bool { return o.v.Name == name })]
-	base := withID(o.Complete, x.Base)
-	req := &pb.DiffRequest{Volume: name, To: x.Snapshot}
-	if base != nil {
-		req.From = base.Snapshot
-	}
-	dirty := backup.Dirty{}
-	err := s.Volumes().Diff(ctx, req, func(r *pb.Range) error {
-		if base != nil || !r.Zero {
-			dirty.Add(r.Offset, r.Length)
-		}
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-	bar := s.Progress("backing up "+x.Name(), dirty.Bytes())
-	err = s.Volumes().withDevice(ctx, ids.SnapshotName(name, x.Snapshot), func(dev Reader) error {
-		return repo.Create(ctx, x, base, dirty, dev, bar.Add)
-	})
-	bar.Finish(err)
-	if err != nil {
+// finishBackup completes backup x of one of the volumes, and passes it to made.
+func (s BackupService) finishBackup(ctx context.Context, repo *backup.Repo, of []backupSource, x *backup.Index, made func(*backup.Index)) error {
+	o := of[slices.IndexFunc(of, func(o backupSource) bool { return o.v.Name == x.Volume })]
+	if err := s.copyChanges(ctx, repo, o, x); err != nil {
 		return err
 	}
 	made(x)
+	s.sayCopied(repo, x)
+	if len(o.Complete) == 0 && !repo.Encrypted() {
+		s.Say("anyone who can read %s can read the volume's data: encrypt the repository with `cairn backup repo encrypt %s`", repo, ids.ShellWord(repo.String()))
+	}
+	return s.replaceBases(ctx, repo, o, x)
+}
+
+func (s BackupService) sayCopied(repo *backup.Repo, x *backup.Index) {
 	how := "encrypted"
 	if !repo.Encrypted() {
 		how = "not encrypted"
 	}
 	s.Say("%s read, %s written, %s", ids.FormatSize(x.Read), ids.FormatSize(x.Written), how)
-	if len(o.Complete) == 0 && !repo.Encrypted() {
-		s.Say("anyone who can read %s can read the volume's data: encrypt the repository with `cairn backup repo encrypt %s`", repo, ids.ShellWord(repo.String()))
-	}
-	return s.dropOldSnapshots(ctx, o)
 }
 
 // snapshotOf returns the layer of v that is a backup's snapshot, or nil.
@@ -87,35 +69,67 @@ const backupSnapshot = "backup-"
 
 // backupSource is a volume to back up, with its backups from oldest to newest.
 type backupSource struct {
-	v *pb.Volume
+	v       *pb.Volume
+	cluster string // the id of the volume's cluster; "" before state version 7
 	backup.Listing
+	others []*backup.Index // incomplete backups that backupSources has taken out of Running
 }
 
 // backupSources looks up volumes and their backups. The caller must hold the volumes' locks.
 func (s BackupService) backupSources(ctx context.Context, repo *backup.Repo, names []string) (of []backupSource, err error) {
 	for _, name := range names {
-		var o backupSource
-		if o.v, err = s.Meta.Volume(ctx, name); err != nil {
+		v, err := s.Meta.Volume(ctx, name)
+		if err != nil {
 			return nil, err
 		}
-		if o.Listing, err = repo.List(ctx, o.v.Name); err != nil {
+		o, err := s.backupSourceOf(ctx, repo, v)
+		if err != nil {
 			return nil, err
 		}
-		if err := s.addRenamed(ctx, repo, &o); err != nil {
-			return nil, err
+		running := o.Running
+		o.Running = nil
+		for _, x := range running {
+			if l := snapshotOf(v, x); x.Task != 0 || l != nil && !isBase(l) { // not a command's to resume or discard
+				o.others = append(o.others, x)
+				continue
+			}
+			if o.Running = append(o.Running, x); x.Volume == v.Name {
+				continue
+			}
+			// No other process may work on it under the volume's old name.
+			if err := WithLock(ctx, repo, x.Volume, s.Who, s.Say, false, func(ctx context.Context) error { return repo.Adopt(ctx, x, v.Name) }); err != nil {
+				return nil, err
+			}
 		}
 		of = append(of, o)
 	}
 	return of, nil
 }
 
+// backupSourceOf lists the backups of a volume.
+func (s BackupService) backupSourceOf(ctx context.Context, repo *backup.Repo, v *pb.Volume) (o backupSource, err error) {
+	o.v = v
+	if o.cluster, err = s.clusterUUID(ctx); err != nil {
+		return o, err
+	}
+	if o.Listing, err = repo.List(ctx, v.Name); err != nil {
+		return o, err
+	}
+	return o, o.addRenamed(ctx, repo)
+}
+
 // addRenamed adds the backups that were made under a previous name of the volume, if it still has
-// their snapshots. Incomplete ones move to the current name.
-func (s BackupService) addRenamed(ctx context.Context, repo *backup.Repo, o *backupSource) error {
-	var unknown []string // IDs of backup snapshots that match none of the backups
+// their snapshots.
+func (o *backupSource) addRenamed(ctx context.Context, repo *backup.Repo) error {
+	var unknown []string // IDs of the backups that the snapshots may belong to
+	newest := uint32(0)  // the newest snapshot that is known to be a backup's
+	for _, x := range o.Complete {
+		newest = max(newest, snapshotOf(o.v, x).GetId())
+	}
 	for _, l := range o.v.Layers {
-		id, ok := strings.CutPrefix(l.Name, backupSnapshot)
-		if ok && l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && withID(o.Complete, id) == nil && withID(o.Running, id) == nil {
+		id := strings.TrimPrefix(l.Name, backupSnapshot)
+		// With a base under the current name, a policy's many snapshots are not worth a search.
+		if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && (isBase(l) || id != l.Name || newest == 0 && l.Owner != "") && withID(o.Complete, id) == nil && withID(o.Running, id) == nil {
 			unknown = append(unknown, id)
 		}
 	}
@@ -123,17 +137,9 @@ func (s BackupService) addRenamed(ctx context.Context, repo *backup.Repo, o *bac
 		return nil
 	}
 	complete, running, err := repo.Renamed(ctx, o.v.Id, o.v.Name, unknown)
-	if err != nil {
-		return err
-	}
-	for _, x := range running { // no other process may work on it under the old name
-		if err := WithLock(ctx, repo, x.Volume, s.Who, s.Say, false, func(ctx context.Context) error { return repo.Adopt(ctx, x, o.v.Name) }); err != nil {
-			return err
-		}
-	}
 	o.Complete, o.Running = append(o.Complete, complete...), append(o.Running, running...)
 	slices.SortFunc(o.Complete, func(a, b *backup.Index) int { return cmp.Compare(a.CutUnixNs, b.CutUnixNs) })
-	return nil
+	return err
 }
 
 // newBackupID derives an ID from now, or from the first later millisecond that no backup uses.
@@ -154,70 +160,24 @@ func (s BackupService) beginBackups(ctx context.Context, repo *backup.Repo, of [
 	for _, o := range of {
 		names, all = append(names, o.v.Name), append(all, o.Complete...)
 	}
-	cluster, err := s.clusterUUID(ctx)
-	if err != nil {
-		return nil, err
-	}
 	id := newBackupID(time.Now(), all)
-	if _, err := s.Snapshots().Create(ctx, backupSnapshot+id, names); err != nil {
+	if _, err := s.Snapshots().CreateOwned(ctx, backupSnapshot+id, names, BaseOwner(repo)); err != nil {
 		return nil, err
 	}
 	for _, o := range of {
-		x := &backup.Index{Volume: o.v.Name, VolumeID: o.v.Id, ID: id, Snapshot: backupSnapshot + id, ClusterUUID: cluster, Deferred: r.BeginOnly}
-		for _, older := range o.Complete { // the base is the newest backup whose snapshot still exists
-			if !r.Full && snapshotOf(o.v, older) != nil {
-				x.Base = older.ID
-			}
+		if o.v, err = s.Meta.Volume(ctx, o.v.Name); err != nil {
+			return nil, err
 		}
-		if err := s.recordStart(ctx, repo, x); err != nil {
+		l := snapshotNamed(o.v, backupSnapshot+id)
+		if l == nil {
+			return nil, errSnapshotGone(o.v, backupSnapshot+id)
+		}
+		x := o.newIndex(id, l, r.Full)
+		x.Deferred = r.BeginOnly
+		if err := repo.Begin(ctx, x); err != nil {
 			return nil, err
 		}
 		xs = append(xs, x)
 	}
 	return xs, nil
-}
-
-func (s BackupService) recordStart(ctx context.Context, repo *backup.Repo, x *backup.Index) error {
-	v, err := s.Meta.Volume(ctx, x.Volume)
-	if err != nil {
-		return err
-	}
-	for _, l := range v.Layers {
-		if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && l.Name == x.Snapshot {
-			x.CutUnixNs, x.SizeBytes, x.Settings = l.CreatedUnixNs, l.SizeBytes, settingsOf(v)
-			return repo.Begin(ctx, x)
-		}
-	}
-	return status.Errorf(status.NotFound, "snapshot %s of volume %s was deleted before it could be backed up", x.Snapshot, v.Name)
-}
-
-// dropOldSnapshots deletes the snapshots of a volume's earlier backups, including damaged ones.
-func (s BackupService) dropOldSnapshots(ctx context.Context, o backupSource) error {
-	v, err := s.Meta.Volume(ctx, o.v.Name)
-	if err != nil {
-		return err
-	}
-	for _, l := range v.Layers {
-		id, ok := strings.CutPrefix(l.Name, backupSnapshot)
-		if !ok || l.State != pb.LayerState_LAYER_STATE_SNAPSHOT {
-			continue
-		}
-		x := withID(o.Complete, id)
-		if x != nil && snapshotOf(v, x) == l || slices.ContainsFunc(o.Damaged, func(d backup.Damaged) bool { return d.ID == id }) {
-			if err := s.deleteBackupSnapshot(ctx, v.Name, l.Name); err != nil {
-				return fmt.Errorf("the backup is complete, but the snapshot of an older backup could not be deleted: %w", err)
-			}
-		}
-	}
-	return nil
-}
-
-// deleteBackupSnapshot deletes a snapshot, unless a clone depends on it.
-func (s BackupService) deleteBackupSnapshot(ctx context.Context, volume, name string) error {
-	err := s.Do(ctx, &pb.Command{Op: &pb.Command_DeleteSnapshot{DeleteSnapshot: &pb.DeleteSnapshot{Volume: volume, Name: name}}})
-	if status.Of(err) == status.Held {
-		s.Say("keeping snapshot %s@%s: %v", volume, name, err)
-		return nil
-	}
-	return err
 }

@@ -6,14 +6,17 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// ExportBackup writes a backup to a new raw image file. The file gets its final name only when it
-// is complete.
-func ExportBackup(ctx context.Context, repo *backup.Repo, x *backup.Index, path string, step func(int64)) error {
+// Export writes the backup VOLUME@ID, or the newest backup of VOLUME, to a new raw image file. The
+// file gets its final name only when it is complete.
+func (r RepoRef) Export(ctx context.Context, name, path string) error {
+	b, err := r.choose(ctx, name)
+	if err != nil {
+		return err
+	}
 	if _, err := os.Lstat(path); err == nil {
 		return status.Errorf(status.Exists, "%s already exists: choose a new file name", path)
 	}
@@ -25,8 +28,8 @@ func ExportBackup(ctx context.Context, repo *backup.Repo, x *backup.Index, path 
 	if err != nil {
 		return fmt.Errorf("cannot create the image: %w", err)
 	}
-	if err = f.Truncate(int64(x.SizeBytes)); err == nil {
-		err = repo.Restore(ctx, x, nil, f, step)
+	if err = f.Truncate(int64(b.SizeBytes)); err == nil {
+		err = r.ask(ctx, "export", backupQuery{Name: b.Name()}, f, new(bool))
 	}
 	if err == nil {
 		err = f.Sync()
@@ -38,4 +41,19 @@ func ExportBackup(ctx context.Context, repo *backup.Repo, x *backup.Index, path 
 		return errors.Join(err, os.Remove(part))
 	}
 	return linux.SyncName(path)
+}
+
+func exportBackup(ctx context.Context, c *repoCall) (any, error) {
+	q, err := c.query()
+	if err != nil {
+		return nil, err
+	}
+	x, err := c.find(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	bar := c.Progress("writing "+x.Name(), x.Bytes())
+	err = c.repo.Restore(ctx, x, nil, c.data, bar.Add)
+	bar.Finish(err)
+	return true, err
 }

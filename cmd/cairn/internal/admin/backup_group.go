@@ -16,6 +16,8 @@ import (
 // CreateBackup describes a backup of one or more volumes.
 type CreateBackup struct {
 	Volumes []string
+	// Location is where Open looks, as the user wrote it; it may be empty.
+	Location string
 	// Open opens or creates the repository. It is called only if all volumes exist.
 	Open      func() (*backup.Repo, error)
 	BeginOnly bool                // only take the snapshots; the next call copies the data
@@ -27,9 +29,16 @@ type CreateBackup struct {
 // Create backs volumes up from snapshots that are taken at the same instant. All the backups have
 // one ID. They hold the data as of this call, or as of the call with BeginOnly that precedes it.
 func (s BackupService) Create(ctx context.Context, r CreateBackup) error {
+	if _, err := s.Tasks().Here(notRegistered); err != nil {
+		return err
+	}
 	names := r.Volumes
 	for _, name := range names {
-		if _, err := s.Meta.Volume(ctx, name); err != nil {
+		v, err := s.Meta.Volume(ctx, name)
+		if err == nil && r.Location != "" {
+			err = s.CheckNotUnmounted(r.Location, v)
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -78,7 +87,7 @@ func (s BackupService) createLocked(ctx context.Context, repo *backup.Repo, r Cr
 		return err
 	}
 	for _, x := range xs {
-		if err := s.copySnapshot(ctx, repo, of, x, r.Done); err != nil {
+		if err := s.finishBackup(ctx, repo, of, x, r.Done); err != nil {
 			return err
 		}
 	}
@@ -105,7 +114,7 @@ func (s BackupService) resume(ctx context.Context, repo *backup.Repo, of []backu
 		if err := repo.Begin(ctx, x); err != nil {
 			return err
 		}
-		if err := s.copySnapshot(ctx, repo, of, x, done); err != nil {
+		if err := s.finishBackup(ctx, repo, of, x, done); err != nil {
 			return err
 		}
 	}

@@ -23,24 +23,32 @@ func (s BackupService) clusterUUID(ctx context.Context) (string, error) {
 // bare name that several clusters have backed up, unless the newest backup is this cluster's.
 func (s BackupService) Find(ctx context.Context, repo *backup.Repo, name string) (*backup.Index, error) {
 	x, err := repo.Find(ctx, name)
-	if err != nil || ids.IsSnapshot(name) || x.ClusterUUID == "" {
-		return x, err
-	}
-	own, err := s.clusterUUID(ctx)
-	if err != nil || own == x.ClusterUUID {
-		return x, err
-	}
-	all, err := repo.Backups(ctx, x.Volume)
 	if err != nil {
 		return nil, err
 	}
+	own, err := s.clusterUUID(ctx)
+	if err == nil {
+		err = checkUnambiguous(ctx, repo, name, x, own)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// checkUnambiguous refuses x as the meaning of name for the cluster with the id own.
+func checkUnambiguous(ctx context.Context, repo *backup.Repo, name string, x *backup.Index, own string) error {
+	if ids.IsSnapshot(name) || x.ClusterUUID == "" || x.ClusterUUID == own {
+		return nil
+	}
+	all, err := repo.Backups(ctx, x.Volume)
 	for _, o := range slices.Backward(all) {
 		if o.ClusterUUID != "" && o.ClusterUUID != x.ClusterUUID {
-			return nil, status.Errorf(status.Conflict, "several clusters have backed up a volume named %s to %s: specify the backup, for example %s of %s or %s of %s",
+			return status.Errorf(status.Conflict, "several clusters have backed up a volume named %s to %s: specify the backup, for example %s of %s or %s of %s",
 				x.Volume, repo, x.Name(), whichCluster(x, own), o.Name(), whichCluster(o, own))
 		}
 	}
-	return x, nil
+	return err
 }
 
 func whichCluster(x *backup.Index, own string) string {

@@ -1,9 +1,10 @@
-// This file opens backup repositories and lists their backups.
+// This file interprets the repository that a command names, and opens those that are not registered.
 
 package admin
 
 import (
 	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -14,27 +15,42 @@ import (
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
 // openBucket opens the directory or S3 bucket of a repository.
 func openBucket(repo string, create bool) (backup.Bucket, error) {
+	location, err := parseLocation(repo)
+	switch {
+	case err != nil:
+		return nil, err
+	case isS3(location):
+		return backup.OpenS3(location)
+	}
+	return backup.OpenDir(location, create)
+}
+
+func isS3(location string) bool { return strings.HasPrefix(location, "s3://") }
+
+// parseLocation returns the path of a directory, or an address that begins with s3://.
+func parseLocation(repo string) (string, error) {
 	scheme, rest, isURL := strings.Cut(repo, "://")
 	switch {
 	case isURL && strings.EqualFold(scheme, "s3"):
-		return backup.OpenS3("s3://" + rest)
+		return "s3://" + rest, nil
 	case isURL && strings.EqualFold(scheme, "file") && strings.HasPrefix(rest, "/"):
 		repo = rest
 	case isURL:
-		return nil, status.Errorf(status.Invalid, "%s is not a valid backup repository: specify a directory, or s3://BUCKET[/PREFIX] with the endpoint in AWS_ENDPOINT_URL", repo)
+		return "", status.Errorf(status.Invalid, "%s is not a valid backup repository: specify a directory, or s3://BUCKET[/PREFIX] with the endpoint in AWS_ENDPOINT_URL", repo)
 	}
 	if remotePath.MatchString(repo) {
 		if _, err := os.Stat(repo); err != nil {
-			return nil, status.Errorf(status.Invalid, "%s looks like a directory on another machine: mount it and specify the mount point; for a local "+
+			return "", status.Errorf(status.Invalid, "%s looks like a directory on another machine: mount it and specify the mount point; for a local "+
 				"directory of that name, use ./%[1]s", repo)
 		}
 	}
-	return backup.OpenDir(AtHome(repo), create)
+	return AtHome(repo), nil
 }
 
 // remotePath matches the HOST:PATH syntax of scp and rsync.
@@ -49,10 +65,10 @@ func OpenRepo(ctx context.Context, repo string, create bool, p *backup.Passphras
 	return backup.Open(ctx, b, create, p)
 }
 
-// SnapshotsLeftBy returns the snapshots, as VOLUME@SNAPSHOT, that no backup deletes once the named
+// snapshotsLeftBy returns the snapshots, as VOLUME@SNAPSHOT, that no backup deletes once the named
 // backups are removed. A volume keeps the snapshot of its latest backup and of an incomplete one, and
 // the next backup finds them through their indexes.
-func SnapshotsLeftBy(ctx context.Context, repo *backup.Repo, names []string) (left []string) {
+func snapshotsLeftBy(ctx context.Context, repo *backup.Repo, names []string) (left []string) {
 	listings := map[string]backup.Listing{}
 	for _, n := range names {
 		volume, id := ids.ParseName(n)
@@ -105,28 +121,23 @@ type Backup struct {
 	Settings *backup.VolumeSettings `json:"settings,omitempty"`
 	// Damaged says why the backup's index cannot be read. Only its volume and ID are known then.
 	Damaged string `json:"damaged,omitempty"`
+
+	Policy      string   `json:"policy,omitempty"` // the policy that made it
+	Tiers       []string `json:"tiers,omitempty"`
+	LockedUntil string   `json:"lockedUntil,omitempty"` // it cannot be deleted before then; the lock may have been extended
 }
+
+// Name returns VOLUME@ID.
+func (b Backup) Name() string { return ids.SnapshotName(b.Volume, b.ID) }
 
 // ViewBackup converts a backup to its JSON form.
 func ViewBackup(x *backup.Index, complete bool) Backup {
-	return Backup{x.Volume, x.ID, complete, x.Created().Format(time.RFC3339), x.SizeBytes, len(x.Chunks), x.Read, x.Written, x.Base, x.Snapshot, x.ClusterUUID, x.Settings, ""}
-}
-
-// Backups lists the backups of a volume, or of all volumes if volume is empty. Complete backups
-// come first, oldest first, followed by incomplete and damaged ones.
-func Backups(ctx context.Context, repo *backup.Repo, volume string) ([]Backup, error) {
-	l, err := repo.List(ctx, volume)
-	if err != nil {
-		return nil, err
+	b := Backup{Volume: x.Volume, ID: x.ID, Complete: complete, Created: x.Created().Format(time.RFC3339), SizeBytes: x.SizeBytes, Chunks: len(x.Chunks), Read: x.Read,
+		Written: x.Written, Base: x.Base, Snapshot: x.Snapshot, ClusterID: x.ClusterUUID, Settings: x.Settings, Policy: x.Policy, Tiers: x.Tiers}
+	if x.LockedUntilUnix != 0 {
+		b.LockedUntil = time.Unix(x.LockedUntilUnix, 0).UTC().Format(time.RFC3339)
 	}
-	out := []Backup{}
-	for i, x := range slices.Concat(l.Complete, l.Running) {
-		out = append(out, ViewBackup(x, i < len(l.Complete)))
-	}
-	for _, d := range l.Damaged {
-		out = append(out, Backup{Volume: d.Volume, ID: d.ID, Damaged: d.Err.Error()})
-	}
-	return out, nil
+	return b
 }
 
 // CheckRepoArgument refuses a volume's name in the place of a repository that does not exist yet:
@@ -139,4 +150,61 @@ func (s BackupService) CheckRepoArgument(ctx context.Context, repo string) error
 		return nil // the backup reports it if the cluster is unreachable
 	}
 	return status.Errorf(status.Invalid, "%s is a volume, and the last argument must be the backup repository: add it, or write ./%[1]s to create a directory of that name", repo)
+}
+
+// registeredPrefix marks the name of a registered repository where a directory has the same name.
+const registeredPrefix = "repo:"
+
+// MayBeRegistered reports whether only the cluster can tell what a command's REPO argument means. A
+// directory that holds a repository always means that directory, so that registering a name never
+// redirects a script.
+func MayBeRegistered(repo string) bool {
+	return state.CheckName("repository", strings.TrimPrefix(repo, registeredPrefix)) == nil && !holdsRepository(repo)
+}
+
+// holdsRepository reports whether a directory has a repository's record or its copy, or may have one.
+func holdsRepository(dir string) bool {
+	entries, err := os.ReadDir(dir)
+	return errors.Is(err, os.ErrPermission) || slices.ContainsFunc(entries, func(e os.DirEntry) bool { return strings.HasPrefix(e.Name(), "cairn-backup") })
+}
+
+// Resolve returns the registered repository that a command's REPO argument names, or "" if the
+// argument is a location.
+func (s RepositoryService) Resolve(ctx context.Context, repo string) (string, error) {
+	name, marked := strings.CutPrefix(repo, registeredPrefix)
+	if state.CheckName("repository", name) != nil {
+		return "", nil
+	}
+	_, err := s.get(ctx, name)
+	st, serr := os.Stat(repo)
+	switch isDir := serr == nil && st.IsDir(); {
+	case status.Of(err) == status.NotFound && (!marked || isDir):
+		return "", nil
+	case err != nil:
+		return "", err
+	case !isDir:
+		return name, nil
+	case holdsRepository(repo):
+		s.Say("using the directory ./%s; for the registered repository of that name, write %s%s", repo, registeredPrefix, name)
+		return "", nil
+	}
+	return "", status.Errorf(status.Invalid, "%s is both a directory and a registered repository: write ./%[1]s or %s%s", repo, registeredPrefix, name)
+}
+
+// CheckNotUnmounted refuses to start a new repository in a directory to which one of the volumes has
+// been backed up before: it is most likely a mount point without its file system.
+func (s BackupService) CheckNotUnmounted(repo string, volumes ...*pb.Volume) error {
+	dir, err := parseLocation(repo)
+	if err != nil || isS3(dir) || holdsRepository(dir) {
+		return err
+	}
+	for _, v := range volumes {
+		for _, l := range v.Layers {
+			if isBase(l) && strings.HasPrefix(l.Owner, locationOwner(dir)) {
+				return status.Errorf(status.NotFound, "volume %s was backed up to %s before, but there is no repository now: check that its file system is mounted; "+
+					"to start a new repository there, first run `cairn snapshot rm %s`", v.Name, dir, ids.SnapshotName(v.Name, l.Name))
+			}
+		}
+	}
+	return nil
 }

@@ -7,9 +7,12 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
 
 	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/meta/state"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -19,43 +22,97 @@ const restoredFrom = "restored-from"
 // RestoreBackup describes a restore. The new volume gets the settings that the backup records,
 // except for those given here.
 type RestoreBackup struct {
-	Backup      string // VOLUME@ID, or VOLUME for its newest backup
-	Name        string // of the new volume
-	Replicas    uint32
-	Tenant      *string // a pointer to "" for no tenant
-	Key         string  // name of the encryption key
-	Unencrypted bool    // do not encrypt the volume, although the original was
+	Backup      string            `json:"backup"` // VOLUME@ID, or VOLUME for its newest backup
+	Name        string            `json:"name"`   // of the new volume
+	Replicas    uint32            `json:"replicas,omitempty"`
+	Tenant      *string           `json:"tenant,omitempty"`      // a pointer to "" for no tenant
+	Key         string            `json:"key,omitempty"`         // name of the encryption key
+	Unencrypted bool              `json:"unencrypted,omitempty"` // do not encrypt the volume, although the original was
+	Tags        map[string]string `json:"tags,omitempty"`        // in addition to the original's, and set from the start
+	Bare        bool              `json:"bare,omitempty"`        // without the original's tags, I/O limits, failure domain and reservation
+
+	// A task stores the points that Save is given in its cursor, and passes the last one as From. It
+	// must name the backup by its ID. Without them, a resumed restore compares what it has written.
+	From RestorePoint             `json:"-"`
+	Save func(RestorePoint) error `json:"-"`
 }
 
-// Restore creates a volume from a backup, or resumes an interrupted restore.
-func (s BackupService) Restore(ctx context.Context, repo *backup.Repo, r RestoreBackup) error {
+// RestorePoint says that a volume durably holds its backup's data below an offset.
+type RestorePoint struct {
+	Volume uint64 `json:"volume"`
+	Offset uint64 `json:"offset"`
+}
+
+func (r RestoreBackup) check() error {
 	if r.Unencrypted && r.Key != "" {
 		return status.Errorf(status.Invalid, "a volume cannot be restored both encrypted and unencrypted: choose one")
 	}
-	x, err := s.Find(ctx, repo, r.Backup)
-	if err != nil {
+	return cmp.Or(checkBackupName(r.Backup), state.CheckName("volume", r.Name))
+}
+
+// Restore creates a volume from a backup, or resumes an interrupted restore. In a worker, the task
+// owns the volume, and the backup's data stays in the repository until the task ends.
+func (s BackupService) Restore(ctx context.Context, repo *backup.Repo, r RestoreBackup) error {
+	if err := r.check(); err != nil {
 		return err
+	}
+	x, err := s.findToRestore(ctx, repo, r.Backup)
+	if err != nil {
+		return s.outsideCause(err)
 	}
 	if x.Settings == nil && r.Key == "" && !r.Unencrypted {
 		s.Say("backup %s is from an earlier release and does not record whether the volume was encrypted; without --encrypt, only a tenant's key encrypts the new one", x.Name())
 	}
 	was := valueOr(x.Settings, backup.VolumeSettings{})
+	if r.Bare {
+		was = backup.VolumeSettings{Replicas: was.Replicas, Tenant: was.Tenant, Key: was.Key}
+	}
 	v, err := s.restoredVolume(ctx, r, was)
-	if err == nil {
+	if err == nil && s.run == nil {
 		err = s.checkSameAsInterrupted(ctx, x, v)
 	}
 	if err != nil {
 		return err
 	}
-	created, err := s.restoreAsBest(ctx, repo, x, r, restoreChoices(v, was))
+	created, err := s.restoreAsBest(ctx, repo, x, r, was, restoreChoices(v, was))
+	if created {
+		return s.outsideCause(err)
+	}
+	return r.explain(err, was, v)
+}
+
+// explain adds to an error of creating the volume v which setting of the original may have caused it.
+func (r RestoreBackup) explain(err error, was backup.VolumeSettings, v CreateVolume) error {
 	switch kind := status.Of(err); {
-	case created:
 	case kind == status.NotFound && was.Key != "" && r.Key == "" && !r.Unencrypted:
-		err = fmt.Errorf("the volume was encrypted with key %s, and %w; or restore it with --encrypt=KEY or --no-encrypt", was.Key, err)
+		return fmt.Errorf("the volume was encrypted with key %s, and %w; or restore it with --encrypt=KEY or --no-encrypt", was.Key, err)
 	case kind == status.NoSpace && r.Tenant == nil && was.Tenant != "" && v.Tenant == was.Tenant:
-		err = fmt.Errorf("%w; the volume belonged to tenant %s, which --tenant overrides", err, was.Tenant)
+		return fmt.Errorf("%w; the volume belonged to tenant %s, which --tenant overrides", err, was.Tenant)
 	}
 	return err
+}
+
+// findToRestore is Find. A task also pins the backup, and finds it even if it has expired since.
+func (s BackupService) findToRestore(ctx context.Context, repo *backup.Repo, name string) (*backup.Index, error) {
+	if s.run == nil {
+		return s.Find(ctx, repo, name)
+	}
+	row, err := s.Repositories().get(ctx, s.run.task.Scope.GetRepository())
+	if err != nil {
+		return nil, err
+	}
+	id, err := s.taskID(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if !ids.IsSnapshot(name) { // a later attempt could find another
+		return nil, status.Errorf(status.Invalid, "a task must name the backup to restore as VOLUME@BACKUP, not as %s", name)
+	}
+	x, err := repo.Pin(ctx, name, id)
+	if err == nil && !ofTenant(row.Tenant, x) {
+		return nil, errNoBackup(row.Name, name)
+	}
+	return x, err
 }
 
 // checkSameAsInterrupted refuses to resume a restore of x that was started with other settings.
@@ -74,19 +131,27 @@ func (s BackupService) checkSameAsInterrupted(ctx context.Context, x *backup.Ind
 
 // restoreAsBest restores x to the first of the choices that the cluster accepts. created reports
 // whether there was one.
-func (s BackupService) restoreAsBest(ctx context.Context, repo *backup.Repo, x *backup.Index, r RestoreBackup, choices []CreateVolume) (created bool, err error) {
-	was := valueOr(x.Settings, backup.VolumeSettings{})
+func (s BackupService) restoreAsBest(ctx context.Context, repo *backup.Repo, x *backup.Index, r RestoreBackup, was backup.VolumeSettings, choices []CreateVolume) (created bool, err error) {
+	cluster, err := s.clusterUUID(ctx)
+	if err != nil {
+		return false, err
+	}
 	for _, choice := range choices {
 		op := choice.proto()
 		op.SizeBytes, op.Tags = x.SizeBytes, map[string]string{restoredFrom: x.Name()}
+		op.Oversize = !op.Thick && cluster != "" // the cluster gets its id with the state version that allows this
+		maps.Copy(op.Tags, r.Tags)
 		err = s.Volumes().fillVolume(ctx, op, func(dev *nbdclient.Patient, again bool) error {
 			created = true
 			v, err := s.Meta.Volume(ctx, op.Name) // by now the temporary name
 			if err != nil {
 				return err
 			}
-			s.warnOfDifferences(r, was, v)
-			if err := s.copyBackup(ctx, repo, x, dev, again); err != nil {
+			if r.From.Volume != v.Id {
+				r.From = RestorePoint{Volume: v.Id}
+				s.warnOfDifferences(r, was, v)
+			}
+			if err := s.copyBackup(ctx, repo, x, r, dev, again); err != nil {
 				return err
 			}
 			return s.applyTagsAndQoS(ctx, v.Id, was)
@@ -99,13 +164,25 @@ func (s BackupService) restoreAsBest(ctx context.Context, repo *backup.Repo, x *
 }
 
 // copyBackup writes x to dev. With again, it skips what an interrupted restore has written.
-func (s BackupService) copyBackup(ctx context.Context, repo *backup.Repo, x *backup.Index, dev *nbdclient.Patient, again bool) error {
-	var there io.ReaderAt
-	if again {
-		there = dev
-	}
+func (s BackupService) copyBackup(ctx context.Context, repo *backup.Repo, x *backup.Index, r RestoreBackup, dev *nbdclient.Patient, again bool) (err error) {
 	bar := s.Progress("restoring "+x.Name(), x.Bytes())
-	err := repo.Restore(ctx, x, there, failFastWriter{dev}, bar.Add)
-	bar.Finish(err)
-	return err
+	defer func() { bar.Finish(err) }()
+	if r.Save == nil {
+		var there io.ReaderAt
+		if again {
+			there = dev
+		}
+		return repo.Restore(ctx, x, there, failFastWriter{dev}, bar.Add)
+	}
+	for c := range x.Chunks {
+		if (uint64(c)+1)*backup.ChunkBytes <= r.From.Offset {
+			bar.Add(backup.ChunkBytes)
+		}
+	}
+	return repo.RestoreFrom(ctx, x, r.From.Offset, failFastWriter{dev}, bar.Add, func(offset uint64) error {
+		if err := dev.Flush(); err != nil {
+			return err
+		}
+		return r.Save(RestorePoint{r.From.Volume, offset})
+	})
 }

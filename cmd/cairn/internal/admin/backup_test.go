@@ -41,7 +41,7 @@ func TestBackupsOfRenamedVolume(t *testing.T) {
 	}
 	o := backupSource{v: v}
 	if o.Listing, err = repo.List(ctx, v.Name); err == nil {
-		err = (&Session{}).Backups().addRenamed(ctx, repo, &o)
+		err = o.addRenamed(ctx, repo)
 	}
 	older := o.Complete
 	if err != nil || len(older) != 2 || older[0].Name() != "old@3" || older[1].Name() != "new@2" {

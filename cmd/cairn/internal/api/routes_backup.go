@@ -1,4 +1,4 @@
-// This file defines the backup operations.
+// This file defines the operations on the backup repository in a node's configuration.
 
 package api
 
@@ -86,11 +86,26 @@ type newBackup struct {
 
 type restore struct {
 	repository
+	restoreSettings
+}
+
+type restoreSettings struct {
 	Backup string  `json:"backup" doc:"VOLUME@ID, or VOLUME for its latest backup"`
 	New    string  `json:"name" doc:"name of the new volume"`
 	Key    string  `json:"encryptedWith,omitempty" doc:"encrypt the volume; the name of the key that wraps its key, such as default. Default: the original's key"`
 	Plain  bool    `json:"unencrypted,omitempty" doc:"do not encrypt the volume, although the original was"`
 	Tenant *string `json:"tenant,omitempty" doc:"tenant that owns the volume, or an empty string for none. Default: the original's"`
+}
+
+func (in restoreSettings) request() admin.RestoreBackup {
+	return admin.RestoreBackup{Backup: in.Backup, Name: in.New, Key: in.Key, Unencrypted: in.Plain, Tenant: in.Tenant}
+}
+
+func (in restoreSettings) withFlags(line []string) []string {
+	if line = appendIf(line, in.Key != "", "--encrypt="+in.Key); in.Tenant != nil {
+		line = append(line, "--tenant="+*in.Tenant)
+	}
+	return appendIf(line, in.Plain, "--no-encrypt")
 }
 
 // The repository holds every tenant's backups, so all these operations require cluster-wide access.
@@ -105,15 +120,11 @@ var backupOps = []op{
 	mutate(http.MethodPost, "/backups/restore", "restoreVolume", "Restore a backup to a new volume",
 		append([]rpc{commandRPC(&pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{}}), hostRPC("BorrowVolume")}, seeCluster...),
 		func(in restore) []string {
-			line := appendIf(in.line("volume", "restore", in.Where, in.Backup, in.New), in.Key != "", "--encrypt="+in.Key)
-			if in.Tenant != nil {
-				line = append(line, "--tenant="+*in.Tenant)
-			}
-			return appendIf(line, in.Plain, "--no-encrypt")
+			return in.withFlags(in.line("volume", "restore", in.Where, in.Backup, in.New))
 		}, restoreVolume),
 }
 
-func backups(ctx context.Context, _ *admin.Session, in backupsOf) ([]admin.Backup, error) {
+func backups(ctx context.Context, s *admin.Session, in backupsOf) ([]admin.Backup, error) {
 	if err := checkBackupName(in.Volume); err != nil && in.Volume != "" {
 		return nil, err
 	}
@@ -124,11 +135,11 @@ func backups(ctx context.Context, _ *admin.Session, in backupsOf) ([]admin.Backu
 	if err != nil {
 		return nil, err
 	}
-	return admin.Backups(ctx, repo, in.Volume)
+	return admin.RepoRef{Session: s, Repo: repo}.Backups(ctx, in.Volume)
 }
 
 func backUp(ctx context.Context, s *admin.Session, in newBackup) (made admin.Backup, err error) {
-	err = s.Backups().Create(ctx, admin.CreateBackup{Volumes: []string{in.Name},
+	err = s.Backups().Create(ctx, admin.CreateBackup{Volumes: []string{in.Name}, Location: in.Where,
 		Open: func() (*backup.Repo, error) { return in.open(ctx, true) },
 		Done: func(x *backup.Index) { made = admin.ViewBackup(x, true) }})
 	return made, err
@@ -142,7 +153,7 @@ func restoreVolume(ctx context.Context, s *admin.Session, in restore) (*health.V
 	if err != nil {
 		return nil, err
 	}
-	if err := s.Backups().Restore(ctx, repo, admin.RestoreBackup{Backup: in.Backup, Name: in.New, Key: in.Key, Unencrypted: in.Plain, Tenant: in.Tenant}); err != nil {
+	if err := s.Backups().Restore(ctx, repo, in.request()); err != nil {
 		return nil, err
 	}
 	return s.Volumes().Show(ctx, in.New)

@@ -15,7 +15,8 @@ var withoutRoute = map[string][]string{
 	"runs a process, or acts on files or devices, on the local machine": {
 		"bench", "chaos", "config", "csi", "demo", "device", "down", "guard", "host here", "host join", "host run",
 		"libvirt", "login", "logout", "manual", "meta audit", "meta backup", "meta restore", "meta run", "net lab",
-		"net run", "place simulate", "repo", "store dump", "store verify", "support", "up", "version",
+		"net run", "place simulate", "repo encrypt", "repo passphrase", "repo recovery", "repo upgrade",
+		"store dump", "store verify", "support", "up", "version",
 		"image import", "volume backup export", "volume export", "volume import",
 	},
 	"a client polls GET /tasks/{id}":          {"task wait"},
@@ -24,7 +25,7 @@ var withoutRoute = map[string][]string{
 		"host ban", "host witnesses", "image ls", "image rm", "key", "meta add", "meta remove", "meta token",
 		"place explain", "place policy", "route", "secure", "store format", "store grow", "store ls", "store resume", "store scrub",
 		"tenant rm", "tenant set", "user add", "user rm", "vm exec", "vm logs", "vm network", "vm nic", "vm pause",
-		"vm reset", "vm resume", "vm set", "vm xml", "volume backup rm", "volume backup show", "volume backup verify",
+		"vm reset", "vm resume", "vm set", "vm xml",
 		"volume diff", "volume purge", "volume recover", "volume trust",
 		"volume undo-shrink", "volume xml",
 	},

@@ -3,6 +3,8 @@
 package backup
 
 import (
+	"context"
+
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/chunk/backup"
@@ -14,15 +16,76 @@ import (
 
 // Repo returns `cairn repo`. It cannot be mounted below `volume backup`, where "repo" could
 // be a volume's name.
-func Repo() *cobra.Command {
+func Repo(c *command.Cluster) *cobra.Command {
 	var pass command.Passphrase
-	cmd := &cobra.Command{Use: "repo", Short: "Manage the encryption of backup repositories"}
+	cmd := &cobra.Command{Use: "repo", Short: "Register, encrypt and maintain backup repositories"}
 	pass.Register(cmd.PersistentFlags())
-	cmd.AddCommand(repoEncrypt(&pass), repoPassphrase(&pass), repoRecovery(&pass))
+	cmd.AddCommand(repoAdd(c, &pass), repoList(c), repoShow(c), repoSet(c, &pass), repoRemove(c), repoSweep(c, &pass), repoUpgrade(c, &pass))
+	for _, sub := range []*cobra.Command{repoEncrypt(c, &pass), repoPassphrase(&pass), repoRecovery(&pass)} {
+		cmd.AddCommand(onlyByLocation(c, sub))
+	}
 	return cmd
 }
 
-func repoEncrypt(pass *command.Passphrase) *cobra.Command {
+// locationHelp is appended to the help of the commands that need a repository's location.
+const locationHelp = `
+
+REPO is a directory or s3://BUCKET[/PREFIX], not a registered name. For S3, set AWS_ENDPOINT_URL,
+AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, as for the AWS command line.`
+
+// onlyByLocation makes a command refuse the name of a registered repository, instead of taking it for
+// a directory. The cluster never hands out a repository's key.
+func onlyByLocation(c *command.Cluster, cmd *cobra.Command) *cobra.Command {
+	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
+		if name, _ := (&command.RepoArg{Cluster: c}).Registered(cmd.Context(), args[0]); name != "" { // these commands need no cluster
+			return command.Usagef("%s is a registered repository, and this command needs its location: `cairn repo show %[1]s` shows it", name)
+		}
+		return nil
+	}
+	return cmd
+}
+
+func repoSweep(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
+	arg := command.RepoArg{Cluster: c, Passphrase: pass}
+	var out output.Flag
+	var breakLock bool
+	cmd := out.On(&cobra.Command{
+		Use: "sweep REPO", Short: "Free the space of deleted backups", Args: cobra.ExactArgs(1),
+		Long: `Delete the objects that no backup needs. The cluster sweeps each registered repository once a week, as
+a task that runs alongside backups and restores. This command starts a sweep now.` + command.RepoHelp,
+		Example: "  cairn repo sweep offsite",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return arg.With(cmd.Context(), args[0], func(ctx context.Context, repo admin.RepoRef) error {
+				swept, err := repo.Sweep(ctx, breakLock)
+				if err != nil {
+					return err
+				}
+				return out.Result(swept, "")
+			})
+		},
+	})
+	breakLockFlag(cmd, &breakLock)
+	return c.AsTask(cmd)
+}
+
+func repoUpgrade(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
+	arg := command.RepoArg{Cluster: c, Passphrase: pass}
+	var breakLock bool
+	cmd := &cobra.Command{
+		Use: "upgrade REPO", Short: "Upgrade a repository to the newest format", Args: cobra.ExactArgs(1),
+		Long: `Upgrade a repository to format 3, which compresses new data and is needed to register it. Only the
+repository's record is rewritten: existing backups stay readable and incremental. Earlier releases of
+cairn refuse the repository afterwards, and the upgrade cannot be undone.` + command.RepoHelp,
+		Example: "  cairn repo upgrade /mnt/backup",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return arg.With(cmd.Context(), args[0], func(ctx context.Context, repo admin.RepoRef) error { return repo.Upgrade(ctx, breakLock) })
+		},
+	}
+	breakLockFlag(cmd, &breakLock)
+	return cmd
+}
+
+func repoEncrypt(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
 	var out output.Flag
 	var breakLock bool
 	cmd := &cobra.Command{
@@ -33,7 +96,7 @@ the recovery phrase, the backups are lost, so print the phrase and keep it in a 
 
 An existing unencrypted repository keeps all its backups, and they stay incremental. Each is
 rewritten encrypted and verified before the unencrypted data is removed, which temporarily takes
-twice the space. To resume after an interruption, even kill -9, run the same command again.` + repoHelp,
+twice the space. To resume after an interruption, even kill -9, run the same command again.` + locationHelp,
 		Example: "  cairn repo encrypt /mnt/backup\n  cairn repo encrypt s3://disks/cluster-1 --passphrase-file /etc/cairn/passphrase",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			given, err := pass.Get()
@@ -46,8 +109,7 @@ twice the space. To resume after an interruption, even kill -9, run the same com
 					return err
 				}
 			}
-			s := &admin.Session{Who: command.Who(), Say: command.Say, Progress: func(what string, total int64) admin.Progress { return command.NewBar(what, total) }}
-			repo, err := s.Backups().EncryptRepo(cmd.Context(), args[0], text, breakLock)
+			repo, err := c.Offline().Backups().EncryptRepo(cmd.Context(), args[0], text, breakLock)
 			if err != nil {
 				return err
 			}
@@ -67,7 +129,7 @@ func repoPassphrase(pass *command.Passphrase) *cobra.Command {
 The recovery phrase does not change.
 
 The backups are not re-encrypted. Anyone who has a copy of the repository and knows the old
-passphrase can still read it.` + repoHelp,
+passphrase can still read it.` + locationHelp,
 		Example: "  cairn repo passphrase /mnt/backup\n  cairn repo passphrase /mnt/backup --passphrase-file old --new-passphrase-file new",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			repo, err := pass.Open(cmd.Context(), args[0], false)
@@ -94,7 +156,7 @@ func repoRecovery(pass *command.Passphrase) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "recovery REPO", Short: "Print the recovery phrase of an encrypted repository", Args: cobra.ExactArgs(1),
 		Long: `Print the recovery phrase of an encrypted repository. The phrase has 48 digits, never changes, and is
-accepted wherever a passphrase is required. If you mistype a group of digits, the error names it.` + repoHelp,
+accepted wherever a passphrase is required. If you mistype a group of digits, the error names it.` + locationHelp,
 		Example: "  cairn repo recovery /mnt/backup | lpr",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			repo, err := pass.Open(cmd.Context(), args[0], false)

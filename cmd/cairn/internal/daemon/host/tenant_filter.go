@@ -33,6 +33,8 @@ func (h *Host) checkTenant(ctx context.Context, tenant string, req any) error {
 	case interface{ GetVolume() string }:
 		name, _ := ids.ParseName(r.GetVolume())
 		q.Q = &pb.QueryRequest_Volume{Volume: name}
+	case *pb.RepositoryCall:
+		q.Q = &pb.QueryRequest_Repositories{Repositories: &pb.RepositoryQuery{Name: r.Repository}}
 	case interface{ GetVm() string }:
 		q.Q = &pb.QueryRequest_Vm{Vm: r.GetVm()}
 	default:

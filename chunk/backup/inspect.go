@@ -1,0 +1,27 @@
+// This file helps a caller to decide whether to open or to create a repository, and with what.
+
+package backup
+
+import (
+	"context"
+
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// Inspect reports whether a bucket holds a repository, and whether that is encrypted. It fails if the
+// bucket holds something else, and changes nothing.
+func Inspect(ctx context.Context, b Bucket) (exists, encrypted bool, err error) {
+	rec, err := findRecord(ctx, b)
+	if status.Of(err) == status.NotFound {
+		return false, false, checkEmpty(ctx, b)
+	}
+	return err == nil, err == nil && rec.encrypted(), err
+}
+
+// IsRecovery reports whether the text given in advance is a recovery phrase, possibly mistyped.
+func (p *Passphrase) IsRecovery() bool { return p != nil && isRecovery(p.Text) }
+
+// Get returns the text given in advance, or asks for the passphrase of the repository at location.
+func (p *Passphrase) Get(ctx context.Context, location string) (string, error) {
+	return p.of(ctx, location)
+}

@@ -1,0 +1,216 @@
+// This file lists, finds and verifies the backups in a repository, whether it is registered or not.
+
+package admin
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// repoOperations returns the operations that RepoRef.Ask accepts. Hosts and commands of different
+// versions exchange their names, arguments and results.
+func repoOperations() map[string]repoOperation {
+	return map[string]repoOperation{
+		"list":     {RepoList, listBackups},
+		"find":     {RepoList, findBackup},
+		"verify":   {RepoUse, verifyBackups},
+		"export":   {RepoUse, exportBackup},
+		"expire":   {RepoUse, expireBackups},
+		"check":    {RepoList, func(context.Context, *repoCall) (any, error) { return true, nil }}, // opening it is the check
+		"inspect":  {RepoSetUp, inspectLocation},
+		"register": {RepoSetUp, prepareRepository},
+	}
+}
+
+// backupQuery selects backups.
+type backupQuery struct {
+	Name string `json:"name"` // VOLUME@ID, VOLUME or ""
+	// If Cluster is not nil, a VOLUME that several clusters have backed up is ambiguous, unless its
+	// newest backup is of the cluster with this id.
+	Cluster *string `json:"cluster,omitempty"`
+}
+
+// checkBackupName refuses a name that would lead out of the repository's own objects.
+func checkBackupName(name string) error {
+	if volume, id := ids.ParseName(name); strings.Contains(name, "/") || strings.HasPrefix(volume, ".") || strings.HasPrefix(id, ".") {
+		return status.Errorf(status.Invalid, "%q is not a valid backup name: write VOLUME or VOLUME@BACKUP", name)
+	}
+	return nil
+}
+
+func (c *repoCall) query() (q backupQuery, err error) {
+	if err := c.Arguments(&q); err != nil {
+		return q, err
+	}
+	return q, checkBackupName(q.Name)
+}
+
+// ofTenant reports whether a backup exists for the users of a repository that is registered for
+// tenant. That repository may have been shared before.
+func ofTenant(tenant string, x *backup.Index) bool {
+	return tenant == "" || x.Settings != nil && x.Settings.Tenant == tenant
+}
+
+func errNoBackup(repo, name string) error {
+	return status.Errorf(status.NotFound, "%s has no backup %s: list backups with `cairn backup ls %s`", repo, name, ids.ShellWord(repo))
+}
+
+// list lists the backups of a volume, or of all volumes, that the caller may see.
+func (c *repoCall) list(ctx context.Context, volume string) (backup.Listing, error) {
+	l, err := c.repo.List(ctx, volume)
+	if tenant := c.row.GetTenant(); tenant != "" {
+		for _, xs := range []*[]*backup.Index{&l.Complete, &l.Running, &l.Documents} {
+			*xs = slices.DeleteFunc(*xs, func(x *backup.Index) bool { return !ofTenant(tenant, x) })
+		}
+	}
+	return l, err
+}
+
+// find returns the one backup that q selects.
+func (c *repoCall) find(ctx context.Context, q backupQuery) (*backup.Index, error) {
+	x, err := c.repo.Find(ctx, q.Name)
+	switch {
+	case c.row != nil && (status.Of(err) == status.NotFound || err == nil && !ofTenant(c.row.Tenant, x)):
+		return nil, errNoBackup(c.name, q.Name)
+	case err != nil || q.Cluster == nil:
+		return x, err
+	}
+	return x, checkUnambiguous(ctx, c.repo, q.Name, x, *q.Cluster)
+}
+
+// Backups lists the backups of a volume, or of all volumes if volume is empty. Complete backups
+// come first, oldest first, followed by incomplete and damaged ones.
+func (r RepoRef) Backups(ctx context.Context, volume string) (all []Backup, err error) {
+	err = r.Ask(ctx, "list", backupQuery{Name: volume}, &all)
+	return all, err
+}
+
+func listBackups(ctx context.Context, c *repoCall) (any, error) {
+	q, err := c.query()
+	if err != nil {
+		return nil, err
+	}
+	l, err := c.list(ctx, q.Name)
+	out := []Backup{}
+	for i, x := range slices.Concat(l.Complete, l.Running) {
+		out = append(out, ViewBackup(x, i < len(l.Complete)))
+	}
+	for _, d := range l.Damaged {
+		out = append(out, Backup{Volume: d.Volume, ID: d.ID, Damaged: d.Err.Error()})
+	}
+	return out, err
+}
+
+// Show returns the backup VOLUME@ID, or the newest backup of VOLUME.
+func (r RepoRef) Show(ctx context.Context, name string) (b Backup, err error) {
+	err = r.Ask(ctx, "find", backupQuery{Name: name}, &b)
+	return b, err
+}
+
+// choose is Show for a caller that wants the backup's data. It refuses a VOLUME that several
+// clusters have backed up, unless the newest backup is of the session's cluster.
+func (r RepoRef) choose(ctx context.Context, name string) (b Backup, err error) {
+	own := ""
+	if r.Meta != nil {
+		if own, err = r.Session.Backups().clusterUUID(ctx); err != nil {
+			return b, err
+		}
+	}
+	err = r.Ask(ctx, "find", backupQuery{Name: name, Cluster: &own}, &b)
+	return b, err
+}
+
+func findBackup(ctx context.Context, c *repoCall) (any, error) {
+	q, err := c.query()
+	if err != nil {
+		return nil, err
+	}
+	x, err := c.find(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	return ViewBackup(x, true), nil
+}
+
+// Verification is the JSON form of the result of verifying backups.
+type Verification struct {
+	Backups int         `json:"backups"`
+	Objects int         `json:"objects"`
+	Bad     []BadBackup `json:"bad"`
+}
+
+// BadBackup is a damaged or missing part of a backup.
+type BadBackup struct {
+	Backup string `json:"backup"` // "" for an index that has been renamed
+	Offset uint64 `json:"offset"`
+	Why    string `json:"why"`
+}
+
+// verified is the result of verifyBackups.
+type verified struct {
+	Verification
+	Damaged []string `json:"damaged"` // the backups whose index is unreadable; the last entries of Bad
+}
+
+// Verify reads the backup VOLUME@ID, the backups of VOLUME, or all backups if name is empty, and
+// checks every checksum. If it finds damage, it returns both the result and an error.
+func (r RepoRef) Verify(ctx context.Context, name string) (*Verification, error) {
+	var v verified
+	if err := r.Ask(ctx, "verify", backupQuery{Name: name}, &v); err != nil {
+		return nil, err
+	}
+	var err error
+	renamed := slices.DeleteFunc(slices.Clone(v.Bad), func(b BadBackup) bool { return b.Backup != "" })
+	if ranges := len(v.Bad) - len(v.Damaged) - len(renamed); ranges > 0 {
+		err = status.Errorf(status.Corrupt, "%s in %s cannot be restored; if the volume still exists, delete the damaged objects and back it up with --full",
+			units.Count(ranges, "range"), units.Count(v.Backups-len(v.Damaged), "backup"))
+	} else if len(v.Damaged) > 0 {
+		err = status.Errorf(status.Corrupt, "%s cannot be restored because of a damaged index; the others are intact. Delete a damaged backup with `cairn backup rm %s %s`",
+			units.Count(len(v.Damaged), "backup"), ids.ShellWord(r.String()), v.Damaged[0])
+	} else if len(renamed) > 0 {
+		err = status.New(status.Corrupt, renamed[0].Why)
+	}
+	return &v.Verification, err
+}
+
+func verifyBackups(ctx context.Context, c *repoCall) (any, error) {
+	q, err := c.query()
+	if err != nil {
+		return nil, err
+	}
+	l, err := c.toVerify(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	xs, total := slices.Concat(l.Complete, l.Documents), int64(0)
+	for _, x := range xs {
+		total += x.Bytes()
+	}
+	bar := c.Progress("verifying", total)
+	bad, objects, err := c.repo.Verify(ctx, xs, bar.Add)
+	bar.Finish(err)
+	v := verified{Verification: Verification{len(xs) + len(l.Damaged), objects, []BadBackup{}}}
+	for _, b := range bad {
+		v.Bad = append(v.Bad, BadBackup{b.Backup, b.Offset, b.Why})
+	}
+	for _, d := range l.Damaged {
+		v.Bad, v.Damaged = append(v.Bad, BadBackup{Backup: d.Name(), Why: d.Err.Error()}), append(v.Damaged, d.Name())
+	}
+	return v, err
+}
+
+func (c *repoCall) toVerify(ctx context.Context, q backupQuery) (backup.Listing, error) {
+	if !ids.IsSnapshot(q.Name) {
+		if l, err := c.list(ctx, q.Name); err != nil || q.Name == "" || len(l.Complete)+len(l.Documents)+len(l.Damaged) > 0 {
+			return l, err
+		}
+	}
+	x, err := c.find(ctx, q) // for a volume without backups, the error says so
+	return backup.Listing{Complete: []*backup.Index{x}}, err
+}

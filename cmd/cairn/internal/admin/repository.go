@@ -1,0 +1,183 @@
+// This file lists and removes registered repositories, opens them in a worker, and starts tasks for
+// them.
+
+package admin
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/chunk/vault"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// RepositoryService manages the backup repositories that are registered in the cluster.
+type RepositoryService struct{ *Session }
+
+// Repositories returns the session's RepositoryService.
+func (s *Session) Repositories() RepositoryService { return RepositoryService{s} }
+
+// Repository is the JSON form of a registered repository.
+type Repository struct {
+	Name        string   `json:"name"`
+	URL         string   `json:"url"`
+	Endpoint    string   `json:"endpoint,omitempty"`
+	Region      string   `json:"region,omitempty"`
+	ID          string   `json:"id"`
+	Hosts       []string `json:"hosts"`
+	Tenant      string   `json:"tenant,omitempty"`
+	Encrypted   bool     `json:"encrypted"`
+	LockSeconds int64    `json:"lockSeconds"`              // 0 if backups are not locked
+	Key         string   `json:"credentialsKey,omitempty"` // the hosts' key that protects its credentials
+	Created     string   `json:"created"`
+	Swept       string   `json:"swept,omitempty"` // when the last scheduled sweep was started
+}
+
+func viewRepository(r *pb.Repository) Repository {
+	view := Repository{Name: r.Name, URL: r.Url, Endpoint: r.Endpoint, Region: r.Region, ID: r.Id, Hosts: append([]string{}, r.Hosts...), Tenant: r.Tenant,
+		Encrypted: r.Encrypted, LockSeconds: r.LockSeconds, Key: r.WrappedBy, Created: units.Time(r.CreatedUnixNs)}
+	if r.SweptUnixNs != 0 {
+		view.Swept = units.Time(r.SweptUnixNs)
+	}
+	return view
+}
+
+func repositoryQuery(q *pb.RepositoryQuery) *pb.QueryRequest {
+	return &pb.QueryRequest{Q: &pb.QueryRequest_Repositories{Repositories: q}}
+}
+
+// List returns the repositories that the caller may use, ordered by name.
+func (s RepositoryService) List(ctx context.Context) ([]Repository, error) {
+	rep, err := s.Meta.Query(ctx, repositoryQuery(&pb.RepositoryQuery{}))
+	if err != nil && status.Of(err) != status.Unsupported { // nodes of an older version have none
+		return nil, err
+	}
+	out := []Repository{}
+	for _, r := range rep.GetRepositories() {
+		out = append(out, viewRepository(r))
+	}
+	return out, nil
+}
+
+// Show returns one repository.
+func (s RepositoryService) Show(ctx context.Context, name string) (Repository, error) {
+	row, err := s.get(ctx, name)
+	if err != nil {
+		return Repository{}, err
+	}
+	return viewRepository(row), nil
+}
+
+// get returns a repository's row, without its secrets.
+func (s RepositoryService) get(ctx context.Context, name string) (*pb.Repository, error) {
+	return s.query(ctx, &pb.RepositoryQuery{Name: name})
+}
+
+func (s RepositoryService) query(ctx context.Context, q *pb.RepositoryQuery) (*pb.Repository, error) {
+	if state.CheckName("repository", q.Name) != nil {
+		return nil, state.NoRepository(q.Name)
+	}
+	rep, err := s.Meta.Query(ctx, repositoryQuery(q))
+	if status.Of(err) == status.Unsupported || err == nil && len(rep.Repositories) != 1 { // as in List
+		err = state.NoRepository(q.Name)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return rep.Repositories[0], nil
+}
+
+// Remove removes a repository's registration, and with it the cluster's copy of its key. The backups
+// stay.
+func (s RepositoryService) Remove(ctx context.Context, name string) error {
+	row, err := s.get(ctx, name)
+	if err == nil {
+		err = s.Do(ctx, &pb.Command{Op: &pb.Command_DeleteRepository{DeleteRepository: &pb.DeleteRepository{Name: name}}})
+	}
+	if err != nil {
+		return err
+	}
+	s.Say("repository %s is removed; its backups stay in %s", name, row.Url)
+	if row.Encrypted {
+		s.Say("from now on you need its recovery phrase or passphrase to read them")
+	}
+	return nil
+}
+
+// Run runs a task on one of the hosts of the named repository, as TaskService.Run does.
+func (s RepositoryService) Run(ctx context.Context, name string, spec TaskSpec, result any) error {
+	spec.Scope = cmp.Or(spec.Scope, &pb.TaskScope{})
+	spec.Scope.Repository = name
+	t, err := s.Tasks().Start(ctx, spec)
+	if err != nil {
+		return err
+	}
+	return s.Tasks().Follow(ctx, t, result)
+}
+
+// Open opens the repository of the task that the session runs. If the repository cannot be reached,
+// the error makes the task wait.
+func (s RepositoryService) Open(ctx context.Context, name string) (*backup.Repo, error) {
+	return s.OpenAsOf(ctx, name, time.Time{})
+}
+
+// OpenAsOf is like Open. Unless asOf is zero, the repository is read as it was at that time.
+func (s RepositoryService) OpenAsOf(ctx context.Context, name string, asOf time.Time) (*backup.Repo, error) {
+	if s.run == nil {
+		return nil, status.Errorf(status.Unsupported, "only a task can open the registered repository %s", name)
+	}
+	row, err := s.query(ctx, &pb.RepositoryQuery{Name: name, WithSecrets: true})
+	if err != nil {
+		return nil, err
+	}
+	repo, err := openRegistered(ctx, s.Vault, row, asOf)
+	return repo, s.outsideCause(err)
+}
+
+// outsideCause makes a task wait after an error that the repository's surroundings have caused, such
+// as a full disk or expired credentials. The reason says what to do.
+func (s *Session) outsideCause(err error) error {
+	cause := backup.Outside(err)
+	if s.run == nil || cause == "" {
+		return err
+	}
+	name := s.run.task.Scope.GetRepository()
+	switch cause {
+	case backup.Full:
+		err = fmt.Errorf("repository %s is full: add space, or delete backups and run `cairn repo sweep %[1]s` (%w)", name, err)
+	case backup.Denied:
+		err = fmt.Errorf("%w; check the permissions of repository %s, or replace its credentials with `cairn repo set %[2]s --credentials`", err, name)
+	}
+	return Postpone(err)
+}
+
+// openRegistered opens a repository by its row, which must have its secrets. It never creates one,
+// and refuses any other repository at that location.
+func openRegistered(ctx context.Context, keys *vault.Vault, row *pb.Repository, asOf time.Time) (*backup.Repo, error) {
+	secrets, err := openSecrets(ctx, keys, row)
+	if err != nil {
+		return nil, err
+	}
+	var repo *backup.Repo
+	b, err := bucketOf(row, secrets, false)
+	if err == nil {
+		repo, err = backup.OpenKnown(ctx, b, identityOf(row, secrets))
+	}
+	switch {
+	case status.Of(err) == status.NotFound:
+		return nil, status.Errorf(status.Unavailable, "cannot open repository %s: %w; check that its file system is mounted", row.Name, err)
+	case backup.Outside(err) == backup.Missing: // another host may have it
+		return nil, status.Errorf(status.Unavailable, "cannot open repository %s: %w", row.Name, err)
+	case err != nil:
+		return nil, fmt.Errorf("cannot open repository %s: %w", row.Name, err)
+	case asOf.IsZero():
+		return repo, nil
+	}
+	return repo.AsOf(asOf)
+}

@@ -1,0 +1,123 @@
+// This file is the part of registering a repository that runs on one of its hosts.
+
+package admin
+
+import (
+	"context"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// repoSetup is the argument of the operations that need RepoSetUp.
+type repoSetup struct {
+	Row         []byte         `json:"row"`    // the encoded pb.Repository that is wanted
+	Stored      bool           `json:"stored"` // start from the secrets of the registered row
+	Credentials *S3Credentials `json:"credentials,omitempty"`
+	Passphrase  string         `json:"passphrase,omitempty"`
+	Create      bool           `json:"create"`
+	NewPhrase   string         `json:"newPhrase,omitempty"` // the recovery phrase to create it with; "" for an unencrypted one
+}
+
+// locationState is the result of inspectLocation.
+type locationState struct {
+	Exists    bool `json:"exists"`
+	Encrypted bool `json:"encrypted"`
+}
+
+// setup decodes the arguments, and returns the secrets that are known so far.
+func (c *repoCall) setup(ctx context.Context) (setup repoSetup, row *pb.Repository, secrets repoSecrets, err error) {
+	row = &pb.Repository{}
+	if err = c.Arguments(&setup); err == nil {
+		err = proto.Unmarshal(setup.Row, row)
+	}
+	switch {
+	case err != nil || !setup.Stored:
+	case string(boundTo(row)) != string(boundTo(c.row)):
+		err = status.Errorf(status.Conflict, "repository %s was changed meanwhile: run the command again", row.Name)
+	default:
+		secrets, err = openSecrets(ctx, c.Vault, c.row)
+	}
+	if setup.Credentials != nil && isS3(row.Url) {
+		secrets.S3Credentials = *setup.Credentials
+	}
+	return setup, row, secrets, err
+}
+
+// inspectLocation finds out whether there is a repository at a location. It changes nothing.
+func inspectLocation(ctx context.Context, c *repoCall) (any, error) {
+	_, row, secrets, err := c.setup(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var found locationState
+	b, err := bucketOf(row, secrets, false)
+	if status.Of(err) == status.NotFound { // a directory that is yet to be created
+		return found, nil
+	}
+	if err == nil {
+		found.Exists, found.Encrypted, err = backup.Inspect(ctx, b)
+	}
+	return found, err
+}
+
+// prepareRepository opens or creates a repository, sets its lock period, and returns its encoded row.
+func prepareRepository(ctx context.Context, c *repoCall) (any, error) {
+	setup, row, secrets, err := c.setup(ctx)
+	if err != nil {
+		return nil, err
+	}
+	repo, err := c.openForSetup(ctx, setup, row, secrets)
+	switch {
+	case err != nil:
+		return nil, err
+	case repo.Identity().ID == "":
+		return nil, status.Errorf(status.Unsupported, "the repository in %s has format %d, which tasks cannot use: run `cairn repo upgrade %s` on a machine that can reach it",
+			row.Url, repo.Format(), ids.ShellWord(row.Url))
+	case row.Id != "" && row.Id != repo.Identity().ID || row.Encrypted != repo.Encrypted():
+		return nil, status.Errorf(status.Conflict, "%s holds another repository than %s: register it under a new name", row.Url, row.Name)
+	}
+	if want := time.Duration(row.LockSeconds) * time.Second; want != repo.Identity().Lock && (want > 0 || setup.Stored) {
+		if err := repo.SetLock(ctx, want); err != nil {
+			return nil, err
+		}
+	}
+	is := repo.Identity()
+	row.Id, row.LockSeconds, secrets.Key = is.ID, units.Seconds(is.Lock), is.Key
+	if err := sealSecrets(ctx, c.Vault, row, secrets); err != nil {
+		return nil, err
+	}
+	return proto.Marshal(row)
+}
+
+func (c *repoCall) openForSetup(ctx context.Context, setup repoSetup, row *pb.Repository, secrets repoSecrets) (*backup.Repo, error) {
+	b, err := bucketOf(row, secrets, setup.Create)
+	switch {
+	case err != nil:
+		return nil, err
+	case setup.Create:
+		return backup.Init(ctx, b, backup.InitOptions{Recovery: setup.NewPhrase, Passphrase: setup.Passphrase, Lock: identityOf(row, secrets).Lock})
+	case setup.Stored:
+		return backup.OpenKnown(ctx, b, identityOf(c.row, secrets))
+	}
+	return backup.Open(ctx, b, false, &backup.Passphrase{Text: setup.Passphrase})
+}
+
+// bucketOf opens the storage of a registered repository. It reads nothing from the environment.
+func bucketOf(row *pb.Repository, secrets repoSecrets, create bool) (backup.Bucket, error) {
+	if !isS3(row.Url) {
+		return backup.OpenDir(row.Url, create)
+	}
+	return backup.OpenS3With(row.Url, backup.S3Config{Endpoint: row.Endpoint, Region: row.Region,
+		AccessKey: secrets.AccessKey, SecretKey: secrets.SecretKey, SessionToken: secrets.SessionToken})
+}
+
+func identityOf(row *pb.Repository, secrets repoSecrets) backup.Identity {
+	return backup.Identity{ID: row.Id, Key: secrets.Key, Lock: time.Duration(row.LockSeconds) * time.Second}
+}

@@ -1,0 +1,329 @@
+// This file registers repositories and changes their settings. A host of the repository does the
+// part that needs its storage or the cluster's encryption key.
+
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/chunk/vault"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// AllHosts in a list of hosts stands for the hosts that the cluster has now.
+const AllHosts = "all"
+
+// RepoLocation says where a repository is, and how to open it.
+type RepoLocation struct {
+	URL              string // an absolute path on its hosts, or s3://BUCKET[/PREFIX]
+	Endpoint, Region string
+	S3Credentials
+	// Passphrase opens an existing repository, and may be its recovery phrase. If its text is set,
+	// it also protects a new one.
+	Passphrase *backup.Passphrase
+}
+
+// AddRepository describes a repository to register.
+type AddRepository struct {
+	Name string
+	RepoLocation
+	Hosts       []string
+	Tenant      string
+	Lock        time.Duration
+	Key         string // the hosts' key that protects the credentials; "" for the default
+	Unencrypted bool
+	// Confirm shows the recovery phrase of a new repository that gets no passphrase, and returns nil
+	// once the user has proved to have a copy. It may be nil.
+	Confirm func(ctx context.Context, phrase string) error
+}
+
+// AddedRepository is the JSON form of a repository that has just been registered.
+type AddedRepository struct {
+	Repository
+	New            bool   `json:"new"`                      // the location was empty
+	RecoveryPhrase string `json:"recoveryPhrase,omitempty"` // of a new repository
+}
+
+// Add registers the repository at a location, and first creates it if the location is empty. By the
+// time that a repository is created, the user has a way to open it without the cluster.
+func (s RepositoryService) Add(ctx context.Context, r AddRepository) (*AddedRepository, error) {
+	row := &pb.Repository{Name: r.Name, Tenant: r.Tenant, LockSeconds: units.Seconds(r.Lock), WrappedBy: cmp.Or(r.Key, vault.Default), Encrypted: !r.Unencrypted}
+	if r.Lock != 0 && (r.Lock < backup.MinLock || r.Lock > backup.MaxLock) { // before a recovery phrase is typed in vain
+		return nil, status.Errorf(status.Invalid, "the lock period must be between %s and %s", units.Span(backup.MinLock), units.Span(backup.MaxLock))
+	}
+	if err := cmp.Or(r.applyTo(row), s.setHosts(ctx, row, r.Hosts)); err != nil {
+		return nil, err
+	}
+	if err := cmp.Or(state.CheckRepository(row), s.checkNameFree(ctx, r.Name)); err != nil {
+		return nil, err
+	}
+	host, err := s.hostForSetup(ctx, row)
+	if err != nil {
+		return nil, err
+	}
+	setup := repoSetup{Credentials: &r.S3Credentials}
+	var found locationState
+	if err := s.setUp(ctx, host, "inspect", row, setup, &found); err != nil {
+		return nil, err
+	}
+	if err := r.chooseSecrets(ctx, row, found, &setup); err != nil {
+		return nil, err
+	}
+	if row, err = s.prepare(ctx, host, row, setup); err == nil {
+		err = s.register(ctx, row)
+	}
+	if err != nil && !found.Exists && !r.Unencrypted {
+		err = fmt.Errorf("%w; if the repository was created, the next try needs its passphrase or recovery phrase", err)
+	}
+	if err != nil {
+		return nil, err
+	}
+	view, err := s.Show(ctx, r.Name)
+	return &AddedRepository{view, !found.Exists, setup.NewPhrase}, err
+}
+
+// applyTo records the location in row.
+func (l RepoLocation) applyTo(row *pb.Repository) (err error) {
+	if row.Url, err = parseLocation(l.URL); err != nil {
+		return err
+	}
+	if row.Endpoint, row.Region = "", ""; isS3(row.Url) {
+		row.Endpoint, row.Region = l.Endpoint, l.Region
+		return l.S3Credentials.check()
+	}
+	return nil
+}
+
+func (c S3Credentials) check() error {
+	if c.AccessKey == "" || c.SecretKey == "" {
+		return status.Errorf(status.Invalid, "an S3 repository needs an access key and a secret key")
+	}
+	return nil
+}
+
+// setHosts records the named hosts in row.
+func (s RepositoryService) setHosts(ctx context.Context, row *pb.Repository, names []string) error {
+	hosts, err := s.Meta.Hosts(ctx)
+	if err != nil {
+		return err
+	}
+	var all []string
+	for _, h := range hosts {
+		all = append(all, h.Host.Name)
+	}
+	if row.Hosts = names; slices.Equal(names, []string{AllHosts}) && !slices.Contains(all, AllHosts) {
+		row.Hosts = all
+	}
+	for _, name := range row.Hosts {
+		if !slices.Contains(all, name) {
+			return status.Errorf(status.NotFound, "there is no host %q: `cairn host ls` lists them", name)
+		}
+	}
+	return nil
+}
+
+func (s RepositoryService) checkNameFree(ctx context.Context, name string) error {
+	cluster, err := s.Backups().clusterUUID(ctx)
+	if err == nil && cluster == "" { // it gets one with the state version that has repositories
+		return status.Errorf(status.Unsupported, "this cluster cannot register repositories yet: upgrade every metadata node first (`cairn meta ls` shows their versions)")
+	}
+	if err == nil {
+		_, err = s.get(ctx, name)
+	}
+	switch status.Of(err) {
+	case status.OK:
+		return status.Errorf(status.Exists, "repository %s already exists: change it with `cairn repo set %[1]s`, or choose another name", name)
+	case status.NotFound:
+		return nil
+	}
+	return err
+}
+
+// hostForSetup returns a host of the repository that is up, and may encrypt its secrets.
+func (s RepositoryService) hostForSetup(ctx context.Context, row *pb.Repository) (*pb.Host, error) {
+	hosts, err := s.hostsUp(ctx, row)
+	if err != nil {
+		return nil, err
+	}
+	hosts = slices.DeleteFunc(hosts, func(h *pb.Host) bool { return !state.HasFeature(h, state.FeatureTasks) })
+	if len(hosts) == 0 {
+		return nil, status.Errorf(status.Unsupported, "the cairn version on the hosts of repository %s cannot run tasks: upgrade them", row.Name)
+	}
+	for _, h := range hosts {
+		if !row.Encrypted && !isS3(row.Url) || h.Wraps[row.WrappedBy] != "" && !slices.Contains(h.WrongKeys, row.WrappedBy) {
+			return h, nil
+		}
+	}
+	return nil, status.Errorf(status.NotFound, "the credentials of repository %s are stored encrypted, and none of its hosts has the cluster's key %q: create a key file with "+
+		"`cairn config key`, add it to the hosts' configuration as a [[key]] and restart them, or choose another key with --key", row.Name, row.WrappedBy)
+}
+
+// chooseSecrets decides with what the repository is opened or created.
+func (r AddRepository) chooseSecrets(ctx context.Context, row *pb.Repository, found locationState, setup *repoSetup) (err error) {
+	given := valueOr(r.Passphrase, backup.Passphrase{}).Text
+	setup.Create = !found.Exists
+	switch {
+	case found.Exists && found.Encrypted && r.Unencrypted:
+		return status.Errorf(status.Conflict, "the repository in %s is encrypted: omit --no-encrypt", row.Url)
+	case found.Exists && !found.Encrypted && !r.Unencrypted:
+		return status.Errorf(status.Conflict, "the repository in %s is not encrypted: encrypt it with `cairn repo encrypt %s`, or accept that with --no-encrypt", row.Url, ids.ShellWord(row.Url))
+	case r.Unencrypted:
+	case found.Exists:
+		setup.Passphrase, err = r.Passphrase.Get(ctx, row.Url)
+	case r.Passphrase.IsRecovery():
+		return status.Errorf(status.NotFound, "there is no repository in %s that the recovery phrase could open: check the location, and that its file system is mounted", row.Url)
+	case given != "":
+		setup.Passphrase, setup.NewPhrase = given, backup.NewRecoveryPhrase()
+	case r.Confirm == nil:
+		return status.Errorf(status.Invalid, "there is no repository in %s yet, and no terminal to confirm the recovery phrase of a new one: give it a passphrase with --passphrase-file", row.Url)
+	default:
+		setup.NewPhrase = backup.NewRecoveryPhrase()
+		err = r.Confirm(ctx, setup.NewPhrase)
+	}
+	return err
+}
+
+// register stores a new row, and removes it again unless all its hosts that are up can open the
+// repository.
+func (s RepositoryService) register(ctx context.Context, row *pb.Repository) error {
+	if err := s.put(ctx, row); err != nil {
+		return err
+	}
+	err := s.checkHosts(ctx, row)
+	if err == nil {
+		return nil
+	}
+	ctx, cancel := uninterruptible(ctx)
+	defer cancel()
+	return errors.Join(fmt.Errorf("repository %s is not registered, because %w; name only hosts that can open it with --hosts", row.Name, err),
+		s.Do(ctx, &pb.Command{Op: &pb.Command_DeleteRepository{DeleteRepository: &pb.DeleteRepository{Name: row.Name}}}))
+}
+
+func (s RepositoryService) put(ctx context.Context, row *pb.Repository) error {
+	return s.Do(ctx, &pb.Command{Op: &pb.Command_PutRepository{PutRepository: &pb.PutRepository{Repository: row}}})
+}
+
+// checkHosts opens a registered repository on each of its hosts that is up.
+func (s RepositoryService) checkHosts(ctx context.Context, row *pb.Repository) error {
+	hosts, err := s.hostsUp(ctx, row)
+	if err != nil {
+		return err
+	}
+	for _, name := range row.Hosts {
+		i := slices.IndexFunc(hosts, func(h *pb.Host) bool { return h.Name == name })
+		if i < 0 || !state.HasFeature(hosts[i], state.FeatureTasks) {
+			s.Say("warning: host %s is down or needs an upgrade, so its access to the repository was not checked", name)
+			continue
+		}
+		if err := (RepoRef{Session: s.Session, Name: row.Name}).askThrough(ctx, hosts[i], "check", nil, nil, new(bool)); err != nil {
+			return fmt.Errorf("host %s cannot open it: %w", name, err)
+		}
+	}
+	return nil
+}
+
+// SetRepository describes changes to a registered repository. Nil or empty fields stay as they are.
+type SetRepository struct {
+	Name        string
+	Hosts       []string
+	Tenant      *string
+	Lock        *time.Duration
+	Key         string
+	Credentials *S3Credentials
+	// Location replaces the location, the credentials and the key. The stored ones are not used, so
+	// they are never sent to another place.
+	Location *RepoLocation
+}
+
+// Set changes a registered repository. New credentials are stored only if they open it.
+func (s RepositoryService) Set(ctx context.Context, r SetRepository) (Repository, error) {
+	row, err := s.get(ctx, r.Name)
+	if err != nil {
+		return Repository{}, err
+	}
+	if len(r.Hosts) > 0 || r.Tenant != nil { // first, because only the repository's hosts are given its secrets
+		if row.Tenant = valueOr(r.Tenant, row.Tenant); len(r.Hosts) > 0 {
+			err = s.setHosts(ctx, row, r.Hosts)
+		}
+		if err == nil {
+			err = s.put(ctx, row)
+		}
+		row.Revision++
+	}
+	if err == nil && (r.Lock != nil || r.Key != "" || r.Credentials != nil || r.Location != nil) {
+		err = s.setSecrets(ctx, row, r)
+	}
+	if err != nil {
+		return Repository{}, err
+	}
+	if err := s.checkHosts(ctx, row); err != nil {
+		s.Say("warning: repository %s is saved, but %v", row.Name, err)
+	}
+	return s.Show(ctx, r.Name)
+}
+
+// setSecrets makes the changes that need the repository's storage or its secrets.
+func (s RepositoryService) setSecrets(ctx context.Context, row *pb.Repository, r SetRepository) (err error) {
+	setup := repoSetup{Credentials: r.Credentials, Stored: r.Location == nil}
+	row.WrappedBy = cmp.Or(r.Key, row.WrappedBy, vault.Default)
+	if r.Lock != nil {
+		row.LockSeconds = units.Seconds(*r.Lock)
+	}
+	switch l := r.Location; {
+	case l != nil:
+		if setup.Credentials, err = &l.S3Credentials, l.applyTo(row); err == nil && row.Encrypted {
+			setup.Passphrase, err = l.Passphrase.Get(ctx, row.Url)
+		}
+	case r.Credentials != nil && !isS3(row.Url):
+		err = status.Errorf(status.Invalid, "repository %s is a directory, and has no credentials", row.Name)
+	case r.Credentials != nil:
+		err = r.Credentials.check()
+	}
+	if err = cmp.Or(err, state.CheckRepository(row)); err != nil {
+		return err
+	}
+	host, err := s.hostForSetup(ctx, row)
+	if err == nil {
+		row, err = s.prepare(ctx, host, row, setup)
+	}
+	if err != nil {
+		return err
+	}
+	return s.put(ctx, row)
+}
+
+// prepare makes a host open or create the repository, and returns row with its id and secrets.
+func (s RepositoryService) prepare(ctx context.Context, host *pb.Host, row *pb.Repository, setup repoSetup) (*pb.Repository, error) {
+	var encoded []byte
+	if err := s.setUp(ctx, host, "register", row, setup, &encoded); err != nil {
+		return nil, err
+	}
+	if !row.Encrypted && strings.HasPrefix(row.Endpoint, "http://") {
+		s.Say("%s is not encrypted and its endpoint uses plain http: anyone on the network path can read the volumes' data", row.Url)
+	}
+	done := &pb.Repository{}
+	return done, proto.Unmarshal(encoded, done)
+}
+
+func (s RepositoryService) setUp(ctx context.Context, host *pb.Host, op string, row *pb.Repository, setup repoSetup, result any) (err error) {
+	if setup.Row, err = proto.Marshal(row); err != nil {
+		return err
+	}
+	if setup.Stored {
+		return RepoRef{Session: s.Session, Name: row.Name}.askThrough(ctx, host, op, setup, nil, result)
+	}
+	return RepoRef{Session: s.Session}.askHost(ctx, host, op, setup, nil, result)
+}

@@ -1,0 +1,251 @@
+// This file implements the commands that manage registered repositories.
+
+package backup
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/prompt"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// setupWait is the timeout of a command that may wait for a recovery phrase to be written down.
+const setupWait = time.Hour
+
+const (
+	hostsUsage  = `hosts that can reach the repository and run its tasks, separated by commas, or "all" for the current ones`
+	tenantUsage = "tenant whose users may use the repository; it then takes only that tenant's volumes"
+	lockUsage   = "period for which S3 Object Lock makes each backup undeletable, such as 30d"
+	keyUsage    = `the hosts' [[key]] that protects the stored credentials`
+)
+
+// locationOf returns a location with the passphrase and, for S3, the credentials of this process.
+func locationOf(url string, pass *command.Passphrase) (l admin.RepoLocation, err error) {
+	l.URL = url
+	if l.Passphrase, err = pass.Get(); err != nil || !strings.HasPrefix(strings.ToLower(url), "s3://") {
+		return l, err
+	}
+	cfg, err := backup.S3ConfigFromEnv()
+	l.Endpoint, l.Region, l.S3Credentials = cfg.Endpoint, cfg.Region, credentialsOf(cfg)
+	return l, err
+}
+
+func credentialsOf(cfg backup.S3Config) admin.S3Credentials {
+	return admin.S3Credentials{AccessKey: cfg.AccessKey, SecretKey: cfg.SecretKey, SessionToken: cfg.SessionToken}
+}
+
+func repoAdd(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
+	var r admin.AddRepository
+	var out output.Flag
+	cmd := out.On(&cobra.Command{
+		Use: "add NAME LOCATION --hosts HOST,…", Aliases: []string{"create"}, Short: "Register a new or existing repository, so that the cluster can back up to it", Args: cobra.ExactArgs(2),
+		Long: `Register a backup repository under a name. Backups and restores that use the name run as tasks on the
+repository's hosts, and policies can use it.
+
+LOCATION is an absolute path that is the same directory on all those hosts, or s3://BUCKET[/PREFIX].
+For S3, the command takes the endpoint and the credentials from AWS_ENDPOINT_URL, AWS_ACCESS_KEY_ID and
+AWS_SECRET_ACCESS_KEY, or AWS_PROFILE. The cluster stores them, and the repository's key, encrypted.
+
+An empty location becomes a new, encrypted repository. The command shows its recovery phrase and has
+you type it back, because after a disaster nothing else opens the backups. A script passes a
+passphrase of its own instead, and gets the phrase on standard output.
+
+For an existing repository, the command asks for its recovery phrase or passphrase.`,
+		Example: `  cairn repo add nas /mnt/backup --hosts host-1,host-2
+  cairn repo add offsite s3://disks/cluster-1 --hosts all --lock 30d
+  cairn repo add acme s3://disks/acme --hosts all --tenant acme --passphrase-file passphrase`,
+		RunE: c.Run(setupWait, func(ctx context.Context, s *admin.Session, args []string) (err error) {
+			r.Name = args[0]
+			if r.RepoLocation, err = locationOf(args[1], pass); err != nil {
+				return err
+			}
+			if r.Passphrase.Ask != nil { // there is a terminal
+				r.Confirm = func(ctx context.Context, phrase string) error { return confirmPhrase(ctx, phrase, prompt.Ask) }
+			}
+			added, err := s.Repositories().Add(ctx, r)
+			if err != nil {
+				return err
+			}
+			what := "existing"
+			if added.New {
+				what = "new"
+			}
+			command.Say("repository %s: %s, %s, on %s", added.Name, what, protection(added.Repository), units.Some(added.Hosts))
+			if r.Passphrase.Text == "" { // the user has typed it, and it must not end up in a log
+				added.RecoveryPhrase = ""
+			}
+			if added.RecoveryPhrase != "" {
+				command.Say("keep the passphrase, or this recovery phrase, outside the cluster:")
+			}
+			return out.Result(added, added.RecoveryPhrase)
+		}),
+	})
+	cmd.Flags().StringSliceVar(&r.Hosts, "hosts", nil, hostsUsage)
+	cmd.Flags().StringVar(&r.Tenant, "tenant", "", tenantUsage)
+	units.SpanVar(cmd.Flags(), &r.Lock, "lock", 0, lockUsage)
+	cmd.Flags().StringVar(&r.Key, "key", "", keyUsage+` (default "default")`)
+	cmd.Flags().BoolVar(&r.Unencrypted, "no-encrypt", false, "create, or accept, an unencrypted repository")
+	return cmd
+}
+
+// confirmTries is how often the recovery phrase may be mistyped.
+const confirmTries = 3
+
+// confirmPhrase shows a new recovery phrase on the terminal, and has the user type it back.
+func confirmPhrase(ctx context.Context, phrase string, ask func(ctx context.Context, what string) (string, error)) error {
+	question := fmt.Sprintf("The repository's recovery phrase is\n\n    %s\n\nWrite it down and keep it outside the cluster: after a disaster, only it opens the backups.\nType it back", phrase)
+	groups := strings.Split(phrase, "-")
+	for range confirmTries {
+		typed, err := ask(ctx, question)
+		if err != nil {
+			return err
+		}
+		rest, wrong := strings.NewReplacer("-", "", " ", "").Replace(typed), 0
+		for i, group := range groups {
+			var ok bool
+			if rest, ok = strings.CutPrefix(rest, group); !ok && wrong == 0 {
+				wrong = i + 1
+			}
+		}
+		if wrong == 0 && rest == "" {
+			return nil
+		}
+		question = fmt.Sprintf("Group %d differs. Type the phrase again", cmp.Or(wrong, len(groups)))
+	}
+	return status.Errorf(status.Invalid, "the recovery phrase was not typed back, so no repository was created: run the command again")
+}
+
+// protection describes a repository's encryption and lock.
+func protection(r admin.Repository) string {
+	text := "not encrypted"
+	if r.Encrypted {
+		text = "encrypted"
+	}
+	if r.LockSeconds > 0 {
+		text += ", locked for " + lockPeriod(r)
+	}
+	return text
+}
+
+func lockPeriod(r admin.Repository) string {
+	if r.LockSeconds == 0 {
+		return "-"
+	}
+	return units.Span(time.Duration(r.LockSeconds) * time.Second)
+}
+
+func yesNo(b bool) string {
+	if b {
+		return "yes"
+	}
+	return "no"
+}
+
+func repoList(c *command.Cluster) *cobra.Command {
+	var out output.Flag
+	return out.On(&cobra.Command{
+		Use: "ls", Short: "List the registered repositories", Args: cobra.NoArgs, Example: "  cairn repo ls",
+		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
+			all, err := s.Repositories().List(ctx)
+			l := out.List("NAME", "LOCATION", "HOSTS", "TENANT", "ENCRYPTED", "LOCK")
+			for _, r := range all {
+				l.Add(r, r.Name, r.URL, units.Dash(strings.Join(r.Hosts, ",")), units.Dash(r.Tenant), yesNo(r.Encrypted), lockPeriod(r))
+			}
+			return l.End(err)
+		}),
+	})
+}
+
+func repoShow(c *command.Cluster) *cobra.Command {
+	var out output.Flag
+	return out.On(&cobra.Command{
+		Use: "show NAME", Short: "Show a registered repository", Args: cobra.ExactArgs(1), Example: "  cairn repo show offsite",
+		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
+			r, err := s.Repositories().Show(ctx, args[0])
+			if err != nil {
+				return err
+			}
+			rows := [][]string{{"name", r.Name}, {"location", r.URL}}
+			if r.Endpoint != "" {
+				rows = append(rows, []string{"endpoint", r.Endpoint}, []string{"region", units.Dash(r.Region)})
+			}
+			return out.Show(r, nil, append(rows, [][]string{{"id", r.ID}, {"hosts", units.Dash(strings.Join(r.Hosts, ", "))}, {"tenant", units.Dash(r.Tenant)},
+				{"encrypted", yesNo(r.Encrypted)}, {"lock", lockPeriod(r)}, {"credentials key", units.Dash(r.Key)}, {"registered", r.Created}, {"last scheduled sweep", units.Dash(r.Swept)}}...))
+		}),
+	})
+}
+
+func repoSet(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
+	var r admin.SetRepository
+	var tenant, url string
+	var lock time.Duration
+	var credentials bool
+	var out output.Flag
+	var cmd *cobra.Command
+	cmd = out.On(&cobra.Command{
+		Use: "set NAME", Short: "Change a repository's hosts, tenant, lock period, credentials or location", Args: cobra.ExactArgs(1),
+		Long: `Change a registered repository. Tasks that are waiting use the new settings at their next attempt.
+
+--credentials stores the S3 credentials from the AWS_ variables or AWS_PROFILE, if they open the
+repository. --url is for a repository that has moved, and for stored credentials whose key is lost. It
+needs the credentials and the recovery phrase or passphrase again.`,
+		Example: "  cairn repo set nas --hosts host-1,host-2,host-4\n  AWS_PROFILE=backup cairn repo set offsite --credentials",
+		RunE: c.Run(setupWait, func(ctx context.Context, s *admin.Session, args []string) error {
+			changed := cmd.Flags().Changed
+			if r.Name = args[0]; changed("tenant") {
+				r.Tenant = &tenant
+			}
+			switch r.Lock = command.IfGiven(cmd, "lock", lock); {
+			case url != "":
+				l, err := locationOf(url, pass)
+				if r.Location = &l; err != nil {
+					return err
+				}
+			case credentials:
+				cfg, err := backup.S3ConfigFromEnv()
+				if r.Credentials = new(credentialsOf(cfg)); err != nil {
+					return err
+				}
+			case len(r.Hosts) == 0 && r.Tenant == nil && r.Lock == nil && r.Key == "":
+				return command.Usagef("nothing to change: see `%s --help`", cmd.CommandPath())
+			}
+			saved, err := s.Repositories().Set(ctx, r)
+			if err != nil {
+				return err
+			}
+			command.Say("repository %s: %s, on %s", saved.Name, protection(saved), units.Some(saved.Hosts))
+			return out.Result(saved, "")
+		}),
+	})
+	cmd.Flags().StringSliceVar(&r.Hosts, "hosts", nil, hostsUsage)
+	cmd.Flags().StringVar(&tenant, "tenant", "", tenantUsage+"; '' for none")
+	units.SpanVar(cmd.Flags(), &lock, "lock", 0, lockUsage+"; existing locks stay")
+	cmd.Flags().StringVar(&r.Key, "key", "", keyUsage)
+	cmd.Flags().BoolVar(&credentials, "credentials", false, "replace the S3 credentials with those in the environment")
+	cmd.Flags().StringVar(&url, "url", "", "new location of the same repository")
+	return cmd
+}
+
+func repoRemove(c *command.Cluster) *cobra.Command {
+	return &cobra.Command{
+		Use: "rm NAME", Short: "Remove a repository's registration; its backups stay", Args: cobra.ExactArgs(1),
+		Long: `Remove a repository from the cluster, together with the cluster's copy of its key and credentials. The
+backups stay where they are. To read them, or to register the repository again, you need its recovery
+phrase or passphrase.`,
+		Example: "  cairn repo rm nas",
+		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
+			return s.Repositories().Remove(ctx, args[0])
+		}),
+	}
+}

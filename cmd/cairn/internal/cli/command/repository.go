@@ -1,0 +1,100 @@
+// This file interprets the REPO argument of commands: the name of a registered repository, a
+// directory or an S3 address.
+
+package command
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// RepoHelp is appended to the help of every command that takes a REPO argument.
+const RepoHelp = `
+
+REPO is the name of a registered repository (see "cairn repo add"), a directory, or
+s3://BUCKET[/PREFIX]. If a directory has the same name as a registered repository, write ./NAME or
+repo:NAME. For s3://, set AWS_ENDPOINT_URL, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or
+AWS_PROFILE, as for the AWS command line.`
+
+// RepoArg opens the repository that a command's argument names.
+type RepoArg struct {
+	Cluster    *Cluster
+	Passphrase *Passphrase
+
+	asOf string
+}
+
+// AsOfFlag adds --as-of to a command that only reads the repository.
+func (a *RepoArg) AsOfFlag(cmd *cobra.Command) *cobra.Command {
+	cmd.Flags().StringVar(&a.asOf, "as-of", "", "read a versioned S3 bucket as it was at this time, such as 2026-01-02 or 2026-01-02T15:04:05Z")
+	return cmd
+}
+
+// In returns the repository for a command that has a session.
+func (a *RepoArg) In(ctx context.Context, s *admin.Session, arg string) (ref admin.RepoRef, err error) {
+	ref.Session = s
+	if ref.AsOf, err = admin.ParseAsOf(a.asOf); err != nil {
+		return ref, err
+	}
+	if s.Meta != nil {
+		if ref.Name, err = s.Repositories().Resolve(ctx, arg); err != nil || ref.Name != "" {
+			return ref, err
+		}
+	}
+	if ref.Repo, err = a.Passphrase.Open(ctx, arg, false); err == nil && !ref.AsOf.IsZero() {
+		ref.Repo, err = ref.Repo.AsOf(ref.AsOf)
+	}
+	return ref, err
+}
+
+// With runs f with the repository. It contacts the cluster only if arg may be a registered name, and
+// f gets a connected session only if it is.
+func (a *RepoArg) With(ctx context.Context, arg string, f func(context.Context, admin.RepoRef) error) error {
+	run := func(ctx context.Context, s *admin.Session) error {
+		ref, err := a.In(ctx, s, arg)
+		if err != nil {
+			return err
+		}
+		return f(ctx, ref)
+	}
+	name, lookup := a.Registered(ctx, arg)
+	if name != "" {
+		return a.Cluster.With(ctx, Long, run)
+	}
+	if status.Of(lookup) == status.Invalid {
+		return lookup
+	}
+	err := run(ctx, a.Cluster.Offline())
+	if _, serr := os.Lstat(arg); lookup != nil && status.Of(lookup) != status.NotFound && err != nil && serr != nil {
+		return fmt.Errorf("%w; the cluster could not be asked for a registered repository of that name: %s", err, status.Plain(lookup))
+	}
+	return err
+}
+
+// lookupWait limits the question whether a name is registered.
+const lookupWait = 10 * time.Second
+
+// Registered returns the registered repository that arg names, or "". An error of the kind Invalid
+// means that arg is ambiguous, and any other that the cluster cannot tell.
+func (a *RepoArg) Registered(ctx context.Context, arg string) (name string, err error) {
+	if admin.MayBeRegistered(arg) {
+		err = a.Cluster.With(ctx, lookupWait, func(ctx context.Context, s *admin.Session) (err error) {
+			name, err = s.Repositories().Resolve(ctx, arg)
+			return err
+		})
+	}
+	return name, err
+}
+
+// Offline returns a session for operations that need no cluster.
+func (c *Cluster) Offline() *admin.Session {
+	return &admin.Session{Who: Who(), Say: Say, TaskOptions: admin.TaskOptions{Detach: c.detach},
+		Progress: func(what string, total int64) admin.Progress { return NewBar(what, total) }}
+}

@@ -1,0 +1,146 @@
+// This file lets users reach a backup repository through this host. Each call runs in a process of
+// its own (admin.ServeRepositoryJob), so that a hung mount cannot affect guests' I/O, and the
+// repository's secrets are never in the host's memory as plaintext.
+
+package host
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"os/signal"
+	"runtime"
+	"syscall"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// repositoryJobName is the argv[0] that makes the binary run one job, as workerName does for tasks.
+const repositoryJobName = "cairn-repo"
+
+const (
+	maxRepositoryJobs  = 8                // processes at a time, including those that hang
+	repositoryJobQueue = 10 * time.Second // how long a call waits for one of them to end
+	repositoryJobExit  = 2 * time.Second  // time for a job whose caller has gone to remove its pins
+)
+
+// repositoryJobs has an element for each job's process.
+var repositoryJobs = make(chan struct{}, maxRepositoryJobs)
+
+func init() {
+	if len(os.Args) == 0 || os.Args[0] != repositoryJobName {
+		return
+	}
+	_ = os.WriteFile("/proc/self/comm", []byte(repositoryJobName), 0) // both only help, as for the worker
+	_ = os.WriteFile("/proc/self/oom_score_adj", []byte("1000"), 0)
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGPIPE)
+	err := admin.ServeRepositoryJob(ctx, os.Stdin, os.Stdout)
+	if stop(); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+	os.Exit(0)
+}
+
+type repositoryStream = grpc.ServerStreamingServer[pb.RepositoryReply]
+
+// ListRepository implements pb.HostControlServer.
+func (c *control) ListRepository(r *pb.RepositoryCall, out repositoryStream) error {
+	return c.h.callRepository(admin.RepoList, r, out)
+}
+
+// UseRepository implements pb.HostControlServer.
+func (c *control) UseRepository(r *pb.RepositoryCall, out repositoryStream) error {
+	return c.h.callRepository(admin.RepoUse, r, out)
+}
+
+// SetUpRepository implements pb.HostControlServer.
+func (c *control) SetUpRepository(r *pb.RepositoryCall, out repositoryStream) error {
+	return c.h.callRepository(admin.RepoSetUp, r, out)
+}
+
+func (h *Host) callRepository(allowed admin.RepoAccess, r *pb.RepositoryCall, out repositoryStream) error {
+	input, err := h.repositoryJob(out.Context(), allowed, r)
+	if err == nil {
+		err = h.runRepositoryJob(input, out)
+	}
+	if err != nil && out.Context().Err() == nil {
+		return out.Send(&pb.RepositoryReply{Status: uint32(status.Of(err)), Detail: err.Error()})
+	}
+	return err
+}
+
+// repositoryJob returns the input of a call's process. Only a repository that is being set up need
+// not be registered.
+func (h *Host) repositoryJob(ctx context.Context, allowed admin.RepoAccess, r *pb.RepositoryCall) ([]byte, error) {
+	job := admin.RepositoryJob{Allowed: allowed, Operation: r.Operation, Request: r.Arguments, Keys: h.cfg.Wraps}
+	if r.Repository != "" || allowed != admin.RepoSetUp {
+		q := &pb.RepositoryQuery{Name: r.Repository, WithSecrets: true, ForHost: h.cfg.Name}
+		rep, err := h.meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Repositories{Repositories: q}})
+		if err != nil {
+			return nil, err
+		}
+		if job.Repository, err = proto.Marshal(rep.Repositories[0]); err != nil {
+			return nil, err
+		}
+	}
+	return json.Marshal(job)
+}
+
+// runRepositoryJob runs a process and sends its output. It returns as soon as the caller has gone,
+// even if the process hangs in the kernel.
+func (h *Host) runRepositoryJob(input []byte, out repositoryStream) error {
+	ctx, cancel := context.WithCancel(out.Context())
+	defer cancel()
+	select {
+	case repositoryJobs <- struct{}{}:
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(repositoryJobQueue):
+		return status.Errorf(status.Unavailable, "host %s is busy with %d other requests to repositories, or a mount hangs: try again later", h.cfg.Name, maxRepositoryJobs)
+	}
+	output, to, err := os.Pipe()
+	if err != nil {
+		<-repositoryJobs
+		return err
+	}
+	context.AfterFunc(ctx, func() { _ = output.Close() }) // it is only read
+	go func() {
+		defer func() { <-repositoryJobs }()
+		var said bytes.Buffer
+		cmd := exec.CommandContext(ctx, "/proc/self/exe")
+		cmd.Args, cmd.Stdin, cmd.Stdout, cmd.Stderr = []string{repositoryJobName, h.cfg.Name}, bytes.NewReader(input), to, &said
+		cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
+		cmd.Cancel, cmd.WaitDelay = func() error { return cmd.Process.Signal(syscall.SIGTERM) }, repositoryJobExit
+		runtime.LockOSThread() // Pdeathsig is sent when the starting thread ends
+		defer runtime.UnlockOSThread()
+		if err := cmd.Run(); err != nil && ctx.Err() == nil {
+			h.log.Error("a request to a repository has failed", "err", err, "output", said.String())
+		}
+		_ = to.Close() // the caller recognizes incomplete output
+	}()
+	for {
+		buf := make([]byte, 64<<10) // a message must not be changed after it is sent
+		n, err := output.Read(buf)
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err == nil {
+			err = out.Send(&pb.RepositoryReply{Output: buf[:n]})
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
