@@ -214,7 +214,9 @@ func sample(t reflect.Type) any {
 		case reflect.Slice:
 			v.Set(reflect.ValueOf([]string{text}))
 		case reflect.Map:
-			v.Set(reflect.ValueOf(map[string]string{"NAME": "VALUE"}))
+			if m := reflect.ValueOf(map[string]string{"NAME": "VALUE"}); m.Type() == v.Type() {
+				v.Set(m)
+			}
 		}
 	}
 	return in.Interface()

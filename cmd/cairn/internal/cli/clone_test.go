@@ -67,7 +67,7 @@ func TestCloneChainFlattenAndRollback(t *testing.T) {
 	n.fails("clones that read from it: a:", "volume", "snapshot", "rm", "debian@gold")
 	n.ok("volume", "detach", "debian")
 	n.fails("clones that read from it: a:", "volume", "rm", "debian")
-	n.fails("snapshot s of clone a", "volume", "flatten", "a")
+	n.fails("its snapshots still read from its parent: delete s", "volume", "flatten", "a")
 	n.ok("volume", "flatten", "b")
 	n.ok("volume", "detach", "a@s")
 	n.ok("volume", "snapshot", "rm", "a@s", "--wait")

@@ -122,7 +122,7 @@ func TestTasksOutliveTheirCommands(t *testing.T) {
 	if r := n.cairn("task", "wait", "1"); r.status != exitOK || r.out != "" || !strings.Contains(r.err, "importing base: 2 MiB in") {
 		t.Fatalf("%+v", r)
 	}
-	if got := web.downloads.Load(); got > 3 || n.ok("volume", "ls", "-o", "json") != "[]" {
+	if got := web.downloads.Load(); got > 3 || n.volumes() != "[base]" {
 		t.Errorf("%d downloads, volumes %s", got, n.volumes())
 	}
 

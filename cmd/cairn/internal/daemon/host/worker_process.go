@@ -70,7 +70,9 @@ func init() {
 	// guest, although it inherits the host's protection.
 	_ = os.WriteFile("/proc/self/comm", []byte(workerName), 0)
 	_ = os.WriteFile("/proc/self/oom_score_adj", []byte("1000"), 0)
-	if err := runWorker(os.Stdin, os.Stdout); err != nil {
+	news := os.Stdout
+	os.Stdout = os.Stderr // stray output goes to the host's log
+	if err := runWorker(os.Stdin, news); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}

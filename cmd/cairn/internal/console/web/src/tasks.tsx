@@ -1,5 +1,6 @@
-// What was asked of this node, while it runs and afterwards.
+// The cluster's tasks and this node's requests, while they run and afterwards.
 import { useState } from "preact/hooks";
+import { Action } from "./action";
 import { useKnown } from "./api";
 import { bytes, hindsight, moment, outlook, span } from "./format";
 import type { Task } from "./types";
@@ -7,9 +8,10 @@ import { Bar, Command, Sentence, State, Table } from "./ui";
 
 function How({ t }: { t: Task }) {
   const p = t.progress;
+  const state = t.state === "running" && t.cluster?.state === "done" ? t.state : (t.cluster?.state ?? t.state);
   return (
     <>
-      <State is={t.state} />
+      <State is={state} />
       {t.state === "running" && p ? (
         <>
           <Bar part={p.doneBytes} of={p.totalBytes} label={`${bytes(p.doneBytes)} of ${bytes(p.totalBytes)}`} warn={false} />
@@ -18,6 +20,18 @@ function How({ t }: { t: Task }) {
       ) : (
         <small> {t.state === "done" && p?.estimatedMs ? hindsight(p.tookMs, p.estimatedMs) : span(t.tookMs)}</small>
       )}
+    </>
+  );
+}
+
+function Control({ t }: { t: Task }) {
+  if (!t.cluster || t.state !== "running") return null;
+  return (
+    <>
+      {t.cluster.state === "paused" && (
+        <Action may="resumeTasks" button="Resume all" title="Resume all tasks and policies" text="Do this only if the cluster from which the metadata backup was made no longer runs." path={() => "/tasks/resume"} />
+      )}
+      <Action may="cancelTask" button="Cancel task" title={`Cancel task ${t.id}: ${t.what}`} text="The volumes, VMs and snapshots that it has created so far are removed." danger path={() => `/tasks/${t.id}/cancel`} />
     </>
   );
 }
@@ -32,7 +46,7 @@ export function Tasks() {
     <footer class={`tasks ${open ? "open" : ""}`}>
       <button type="button" aria-expanded={open} onClick={() => setOpen(!open)}>
         <b>Tasks</b>
-        <span role="status">{running ? `${running} running` : last ? `last: ${last.what} · ${last.state}` : "none yet on this node"}</span>
+        <span role="status">{running ? `${running} running` : last ? `last: ${last.what} · ${last.state}` : "none yet"}</span>
       </button>
       {open && (
         <Table label="Tasks" head={["Started", "Task", "User", "Status", "Output"]}>
@@ -46,6 +60,7 @@ export function Tasks() {
               <td>{t.who}</td>
               <td>
                 <How t={t} />
+                <Control t={t} />
               </td>
               <td class="wide">
                 {t.log.map((l) => (
@@ -53,6 +68,11 @@ export function Tasks() {
                     <Sentence text={l} />
                   </p>
                 ))}
+                {t.state === "running" && t.cluster?.reason && (
+                  <p>
+                    <Sentence text={t.cluster.reason} />
+                  </p>
+                )}
                 {t.error && (
                   <p class="bad">
                     <Sentence text={t.error} />

@@ -92,7 +92,7 @@ export function Bar(p: { part: number; of: number; label: string; warn?: boolean
 export function State({ is }: { is: string }) {
   const good = /^(up|ok|healthy|in-sync|attached|running|serving|done|leader|follower)$/;
   const bad = /down|failed|crashed|unknown|unreachable|unavailable|error|ended/;
-  const kind = good.test(is) ? "good" : bad.test(is) ? "bad" : /degraded|out|joining|drained|maintenance|retired|waiting|closed|starting|pending/.test(is) ? "warning" : "";
+  const kind = good.test(is) ? "good" : bad.test(is) ? "bad" : /degraded|out|joining|drained|maintenance|retired|waiting|paused|closed|starting|pending/.test(is) ? "warning" : "";
   return <span class={`tag ${kind}`}>{is}</span>;
 }
 
