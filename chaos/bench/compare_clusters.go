@@ -25,6 +25,7 @@ type TwinsResult struct {
 	Own       string       `json:"own"`
 	Other     string       `json:"other"`
 	SizeBytes uint64       `json:"sizeBytes"`
+	Replicas  int          `json:"replicas"`
 	Rounds    int          `json:"rounds"`
 	RunS      float64      `json:"runSeconds"`
 	Jobs      []TwinResult `json:"jobs"`
@@ -86,7 +87,7 @@ func (b *bench) twins(ctx context.Context, dir string, jobs []job, twins ...twin
 
 // twinsResult compares the first two sides.
 func (b *bench) twinsResult(own, other string, jobs []job) TwinsResult {
-	r := TwinsResult{Own: own, Other: other, SizeBytes: b.cfg.SizeBytes, Rounds: b.cfg.Rounds, RunS: b.cfg.Each.Seconds()}
+	r := TwinsResult{Own: own, Other: other, Replicas: replicas, SizeBytes: b.cfg.SizeBytes, Rounds: b.cfg.Rounds, RunS: b.cfg.Each.Seconds()}
 	for _, j := range jobs {
 		r.Jobs = append(r.Jobs, j.compare(b.samples[j.name][0], b.samples[j.name][1]))
 	}
@@ -100,7 +101,7 @@ func (j job) compare(own, other []sample) TwinResult {
 }
 
 func (r *TwinsResult) table() string {
-	return fmt.Sprintf("%s against %s: 3 replicas, same machine, %d MiB, medians of %d rounds of %g s\n\n", r.Own, r.Other, r.SizeBytes>>20, r.Rounds, r.RunS) +
+	return fmt.Sprintf("%s against %s: %d replicas, same machine, %d MiB, medians of %d rounds of %g s\n\n", r.Own, r.Other, r.Replicas, r.SizeBytes>>20, r.Rounds, r.RunS) +
 		columns(func(w io.Writer) {
 			fmt.Fprintf(w, "%-*s\tIOPS\tp99 µs\tCPU µs\tfio µs\tratio\tCPU\t\t\n", nameWidth, "")
 			for _, j := range r.Jobs {

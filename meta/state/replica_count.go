@@ -81,7 +81,8 @@ func (a *apply) checkReplicas(v *pb.Volume, n uint32) error {
 	if p.domains < int(n) {
 		return status.Errorf(status.NoSpace, "%d replicas need %d failure domains (%s) with stores, but there are only %d: add hosts or use fewer replicas", n, n, v.Domain, p.domains)
 	}
-	if err := p.checkFits(v.SizeBytes, n); err != nil {
+	oversize := FormatOf(a.kv) >= oversizeFormat && p.checkFits(v.SizeBytes, v.Replicas) != nil // as restored; it needs its replicas all the same
+	if err := p.checkFits(v.SizeBytes, n); err != nil && !oversize {
 		return err
 	}
 	will := proto.CloneOf(v)

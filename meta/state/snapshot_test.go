@@ -272,7 +272,7 @@ func TestSnapshotAndCloneLimits(t *testing.T) {
 		c.snap("v", fmt.Sprint("s", i))
 	}
 	v := c.volume("v")
-	c.rejected(prepare(v, v.Top), status.TooBig, "60 layers", "delete snapshots")
+	c.rejected(prepare(v, v.Top), status.TooBig, "59 snapshots", "delete some")
 	c.ok(deleteSnap("v", "s7"))
 	c.rejected(prepare(v, v.Top), status.TooBig, "merged") // its layer is still there
 	v = c.volume("v")
@@ -291,7 +291,7 @@ func TestSnapshotAndCloneLimits(t *testing.T) {
 	}
 	c.ok(attach("c15", "host-1", false))
 	c.snap("c15", "s")
-	c.rejected(cloneOf("c15", "s", "c16"), status.TooBig, "flatten it")
+	c.rejected(cloneOf("c15", "s", "c16"), status.TooBig, "export", "delete the volume's snapshots", "flatten c15")
 }
 
 // A snapshot is taken during a shrink, the shrink is undone, and the volume is rolled back. When it

@@ -5,6 +5,7 @@ package admin
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -40,6 +41,8 @@ type ResizeVolume struct {
 	DiscardTail bool          // shrink even if there is data beyond the new end
 	Force       bool          // shrink even if a client is using the volume
 	Keep        time.Duration // how long the shrink can be undone
+
+	DropSnapshots bool // delete the owned snapshots that are larger than the new size
 }
 
 // Resize grows or shrinks a volume. It refuses to discard data unless r.DiscardTail is set.
@@ -49,7 +52,7 @@ func (s VolumeService) Resize(ctx context.Context, r ResizeVolume) error {
 		return err
 	}
 	if r.SizeBytes < v.SizeBytes {
-		return s.shrink(ctx, v, &pb.ShrinkVolumeRequest{Volume: v.Name, SizeBytes: r.SizeBytes, DiscardTail: r.DiscardTail, KeepSeconds: units.Seconds(r.Keep), Force: r.Force})
+		return s.shrinkPastSnapshots(ctx, v, r)
 	}
 	if err := CutOff(ctx, func() (*pb.Volume, error) { return s.Meta.Volume(ctx, v.Name) }); err != nil {
 		return err
@@ -91,6 +94,25 @@ func (s VolumeService) awaitNewSize(ctx context.Context, v *pb.Volume) error {
 		return fmt.Errorf("volume %s has been resized, but its client on host %s does not see the new size yet: %w", v.Name, v.HolderHost, err)
 	}
 	return nil
+}
+
+// shrinkPastSnapshots shrinks a volume. It deletes snapshots only once nothing else stands in the
+// way, which the gateway checks before the metadata refuses because of them.
+func (s VolumeService) shrinkPastSnapshots(ctx context.Context, v *pb.Volume, r ResizeVolume) error {
+	owned, err := s.Snapshots().blockingSnapshots(ctx, v, r.DropSnapshots, "shrink", "are larger than "+ids.FormatSize(r.SizeBytes),
+		func(l *pb.Layer) bool { return l.SizeBytes > r.SizeBytes })
+	if err != nil {
+		return err
+	}
+	q := &pb.ShrinkVolumeRequest{Volume: v.Name, SizeBytes: r.SizeBytes, DiscardTail: r.DiscardTail, KeepSeconds: units.Seconds(r.Keep), Force: r.Force}
+	err = s.shrink(ctx, v, q)
+	if len(owned) == 0 || status.Of(err) != status.Held || !strings.Contains(err.Error(), "snapshot "+owned[0].Name+" ") {
+		return err
+	}
+	if err := s.Snapshots().dropSnapshots(ctx, v, owned); err != nil {
+		return err
+	}
+	return s.shrink(ctx, v, q)
 }
 
 // shrink runs the shrink on the volume's gateway.

@@ -53,6 +53,7 @@ type resize struct {
 	Size    uint64 `json:"sizeBytes" doc:"new size in bytes"`
 	Discard bool   `json:"discardTail,omitempty" doc:"shrink even if there is data beyond the new end"`
 	Force   bool   `json:"force,omitempty" doc:"shrink even if a client is using the volume"`
+	Drop    bool   `json:"dropSnapshots,omitempty" doc:"delete the snapshots of backups and policies that are larger than the new size"`
 }
 
 type rename struct {

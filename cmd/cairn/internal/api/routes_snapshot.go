@@ -3,6 +3,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 
@@ -13,6 +14,17 @@ import (
 )
 
 func (in oneSnapshot) full() string { return ids.SnapshotName(in.Name, in.Snapshot) }
+
+type oneHold struct {
+	oneSnapshot
+	Hold string `json:"hold,omitempty" doc:"name of the hold; keep by default"`
+}
+
+func (in oneHold) command(verb string) []string {
+	return appendIf([]string{"snapshot", verb, in.full()}, in.Hold != "", "--name", in.Hold)
+}
+
+var changeHolds = []rpc{commandRPC(&pb.Command_UpdateSnapshot{UpdateSnapshot: &pb.UpdateSnapshot{}})}
 
 var snapshotOps = []op{
 	get("/snapshots", "snapshots", "List the snapshots of all volumes or of one", seeVolumes,
@@ -31,6 +43,16 @@ var snapshotOps = []op{
 		func(in oneSnapshot) []string { return []string{"volume", "snapshot", "rm", in.full()} },
 		func(ctx context.Context, s *admin.Session, in oneSnapshot) (none, error) {
 			return none{}, s.Snapshots().Remove(ctx, []string{in.full()}, false, false)
+		}),
+	mutate(http.MethodPost, "/volumes/{name}/snapshots/{snapshot}/hold", "holdSnapshot", "Protect a snapshot from deletion", changeHolds,
+		func(in oneHold) []string { return in.command("hold") },
+		func(ctx context.Context, s *admin.Session, in oneHold) (none, error) {
+			return none{}, s.Snapshots().Hold(ctx, in.Name, in.Snapshot, cmp.Or(in.Hold, admin.DefaultHold))
+		}),
+	mutate(http.MethodPost, "/volumes/{name}/snapshots/{snapshot}/release", "releaseSnapshot", "Release a hold on a snapshot", changeHolds,
+		func(in oneHold) []string { return in.command("release") },
+		func(ctx context.Context, s *admin.Session, in oneHold) (none, error) {
+			return none{}, s.Snapshots().Release(ctx, in.Name, in.Snapshot, cmp.Or(in.Hold, admin.DefaultHold))
 		}),
 	mutate(http.MethodPost, "/volumes/{name}/snapshots/{snapshot}/rollback", "rollbackVolume", "Roll a detached volume back to a snapshot", []rpc{commandRPC(&pb.Command_RollbackVolume{RollbackVolume: &pb.RollbackVolume{}})},
 		func(in oneSnapshot) []string { return []string{"volume", "rollback", in.full()} },

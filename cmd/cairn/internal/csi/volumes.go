@@ -16,6 +16,7 @@ import (
 	gstatus "google.golang.org/grpc/status"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -177,7 +178,7 @@ func (d *driver) create(ctx context.Context, op *admin.CreateVolume, from *conte
 	if name == "" {
 		name = basePrefix + strings.TrimPrefix(op.Name, prefix)
 		if layerOf(from.volume, name) == nil {
-			if _, err := d.s.Snapshots().Create(ctx, name, []string{from.volume.Name}); err != nil {
+			if _, err := d.s.Snapshots().CreateOwned(ctx, name, []string{from.volume.Name}, state.OwnerClone); err != nil {
 				return nil, err
 			}
 		}
@@ -188,6 +189,9 @@ func (d *driver) create(ctx context.Context, op *admin.CreateVolume, from *conte
 	}
 	v, err := d.s.Snapshots().Clone(ctx, clone)
 	if err != nil {
+		if from.snapshot == "" { // it would have gone with the clone; refused if the clone exists after all
+			_ = d.s.Snapshots().MarkDeleted(ctx, from.volume.Name, name) // otherwise the next attempt uses it
+		}
 		return nil, err
 	}
 	return d.finish(ctx, v, op)
@@ -229,7 +233,7 @@ func (d *driver) DeleteVolume(ctx context.Context, r *csi.DeleteVolumeRequest) (
 	}
 	defer leave()
 	for _, l := range v.Layers {
-		if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && !strings.HasPrefix(l.Name, basePrefix) {
+		if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && state.OwnerOf(l) == "" { // cairn's own go with the volume
 			return nil, gstatus.Errorf(codes.FailedPrecondition, "volume %s has snapshots: delete them first", v.Name)
 		}
 	}

@@ -277,6 +277,7 @@ type Host struct {
 	VMsTrouble  string            `json:"vmsTrouble,omitempty"` // what its VMs cannot do because of the fencing agent, and why
 	Keys        map[string]string `json:"keys,omitempty"`       // fingerprints of its encryption keys, by name
 
+	features  []string
 	WrongKeys []string    `json:"-"` // names in Keys that are not the cluster's keys
 	Retries   []*pb.Retry `json:"-"` // start-up work that still fails
 
@@ -306,7 +307,7 @@ type Store struct {
 // ViewHost converts the metadata's record of a host.
 func ViewHost(h *pb.HostState) Host {
 	w := Host{Name: h.Host.Name, Up: h.Up, Drained: h.Host.Drained, LastSeenMs: h.LastSeenMs, Data: h.Host.DataAddr, Control: h.Host.ControlAddr,
-		CPUs: h.Host.Cpus, Memory: h.Host.MemoryBytes, Labels: h.Host.Labels, Keys: h.Host.Wraps, WrongKeys: h.Host.WrongKeys, downUnixNs: h.ToldUnixNs, Stores: []Store{}}
+		CPUs: h.Host.Cpus, Memory: h.Host.MemoryBytes, Labels: h.Host.Labels, Keys: h.Host.Wraps, WrongKeys: h.Host.WrongKeys, features: h.Host.Features, downUnixNs: h.ToldUnixNs, Stores: []Store{}}
 	w.GuardAway = time.Duration(h.GuardSilentMs)*time.Millisecond >= fence.Over
 	if h.Host.AwayUntilUnixNs > 0 {
 		w.Away = units.Time(h.Host.AwayUntilUnixNs)

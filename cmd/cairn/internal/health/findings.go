@@ -97,6 +97,7 @@ func Findings(w *Cluster, now time.Time) (out []Finding) {
 	}
 	out = append(out, spaceHealth(w)...)
 	out = append(out, replicaCountHealth(w)...)
+	out = append(out, limitHealth(w)...)
 	out = append(out, volumeFindings(w, now)...)
 	out = append(out, taskHealth(w, now)...)
 	out = append(out, w.Protection.Findings()...)

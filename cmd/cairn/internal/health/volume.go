@@ -10,13 +10,14 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
 // Layers fills in the volume's snapshots and origin.
 func (w *Volume) Layers(v *pb.Volume) {
-	w.Snapshots = []string{}
+	w.Snapshots, w.counts, w.layers = []string{}, state.CountSnapshots(v), len(v.Layers)
 	for _, l := range v.Layers {
 		switch l.State {
 		case pb.LayerState_LAYER_STATE_SNAPSHOT:
@@ -87,6 +88,9 @@ type Volume struct {
 	Rekeying       bool     `json:"rekeying,omitempty"`             // a rekey has not rewritten every block yet
 	PartlyPlain    bool     `json:"partlyUnencrypted,omitempty"`    // has blocks that were written before it was encrypted
 	PlainSnapshots []string `json:"unencryptedSnapshots,omitempty"` // of an encrypted volume
+
+	counts state.SnapshotCounts
+	layers int
 
 	tailNotRekeyed bool // a rekey skipped the part that a shrink cut off
 	wasPlain       bool // it held data before it was encrypted

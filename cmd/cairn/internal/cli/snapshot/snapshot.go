@@ -20,7 +20,7 @@ import (
 
 // Command returns `cairn snapshot`.
 func Command(c *command.Cluster) *cobra.Command {
-	return command.Group(&cobra.Command{Use: "snapshot", Short: "Manage snapshots of volumes"}, snapshotCreate(c), snapshotList(c), snapshotRemove(c))
+	return command.Group(&cobra.Command{Use: "snapshot", Short: "Manage snapshots of volumes"}, snapshotCreate(c), snapshotList(c), snapshotRemove(c), snapshotHold(c), snapshotRelease(c))
 }
 
 // VolumeSnapshot returns `cairn volume snapshot`, which both creates a snapshot and has subcommands.
@@ -107,9 +107,10 @@ func snapshotList(c *command.Cluster) *cobra.Command {
 			if len(args) == 1 {
 				volume = &args[0]
 			}
-			l := out.List("SNAPSHOT", "SIZE", "TAKEN", "PARENT", "CLONES")
+			l := out.List("SNAPSHOT", "SIZE", "TAKEN", "PARENT", "CLONES", "OWNER", "HOLDS")
 			return l.End(s.Snapshots().Each(ctx, volume, func(w admin.Snapshot) {
-				l.Add(w, ids.SnapshotName(w.Volume, w.Name), ids.FormatSize(w.SizeBytes), w.Created, units.Dash(w.Parent), units.Dash(strings.Join(w.Clones, ",")))
+				l.Add(w, ids.SnapshotName(w.Volume, w.Name), ids.FormatSize(w.SizeBytes), w.Created, units.Dash(w.Parent), units.Dash(strings.Join(w.Clones, ",")),
+					units.Dash(w.Owner), units.Dash(strings.Join(w.Holds, ",")))
 			}))
 		}),
 	})
@@ -122,7 +123,7 @@ func snapshotRemove(c *command.Cluster) *cobra.Command {
 		Long: `Delete snapshots, in any order. Data that only these snapshots reference is freed. Data that a newer
 snapshot or the volume still needs is merged into it, in the background while the volume is attached.
 
-A snapshot that has clones or connected clients is not deleted, and the error names them.`,
+A snapshot that has clones, holds or connected clients is not deleted, and the error names them.`,
 		Example: "  cairn snapshot rm db@monday db@tuesday\n  cairn snapshot rm db@monday --wait",
 		RunE: c.Run(admin.ReclaimWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			return s.Snapshots().Remove(ctx, args, wait, force)
