@@ -5015,6 +5015,7 @@ type ExecVMRequest struct {
 	Argv          []string               `protobuf:"bytes,2,rep,name=argv,proto3" json:"argv,omitempty"`
 	Input         []byte                 `protobuf:"bytes,3,opt,name=input,proto3" json:"input,omitempty"`
 	TimeoutMs     int64                  `protobuf:"varint,4,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
+	Ping          bool                   `protobuf:"varint,800,opt,name=ping,proto3" json:"ping,omitempty"` // instead of running a program, only check that the guest agent answers
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5075,6 +5076,13 @@ func (x *ExecVMRequest) GetTimeoutMs() int64 {
 		return x.TimeoutMs
 	}
 	return 0
+}
+
+func (x *ExecVMRequest) GetPing() bool {
+	if x != nil {
+		return x.Ping
+	}
+	return false
 }
 
 type ExecVMReply struct {
@@ -5607,13 +5615,14 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\n" +
 	"begin_only\x18\xb4\x06 \x01(\bR\tbeginOnly\x12 \n" +
 	"\vfinish_only\x18\xb5\x06 \x01(\bR\n" +
-	"finishOnly\"h\n" +
+	"finishOnly\"}\n" +
 	"\rExecVMRequest\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +
 	"\x04argv\x18\x02 \x03(\tR\x04argv\x12\x14\n" +
 	"\x05input\x18\x03 \x01(\fR\x05input\x12\x1d\n" +
 	"\n" +
-	"timeout_ms\x18\x04 \x01(\x03R\ttimeoutMs\"\xa9\x01\n" +
+	"timeout_ms\x18\x04 \x01(\x03R\ttimeoutMs\x12\x13\n" +
+	"\x04ping\x18\xa0\x06 \x01(\bR\x04ping\"\xa9\x01\n" +
 	"\vExecVMReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +

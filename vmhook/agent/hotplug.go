@@ -169,6 +169,15 @@ func (a *Agent) Exec(ctx context.Context, name string, argv []string, input []by
 	return e.m.Exec(ctx, argv, input)
 }
 
+// Ping checks that a guest's agent answers.
+func (a *Agent) Ping(ctx context.Context, name string) error {
+	e, err := a.find(ctx, name)
+	if err != nil {
+		return err
+	}
+	return e.m.Ping(ctx)
+}
+
 // Addresses returns a guest's IP addresses, or none if it has no guest agent.
 func (a *Agent) Addresses(ctx context.Context, name string) []string {
 	e, err := a.find(ctx, name)

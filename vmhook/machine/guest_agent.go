@@ -71,6 +71,9 @@ func (m *Machine) tellAgent(ctx context.Context, command string, args, result an
 	return errors.Join(err, conn.Close())
 }
 
+// Ping checks that the guest agent answers.
+func (m *Machine) Ping(ctx context.Context) error { return m.askAgent(ctx, "guest-ping", nil, nil) }
+
 // Addresses returns the guest's IP addresses, except loopback and link-local ones.
 func (m *Machine) Addresses(ctx context.Context) ([]string, error) {
 	var cards []struct {

@@ -40,6 +40,12 @@ func (c *control) ExecVM(ctx context.Context, r *pb.ExecVMRequest) (*pb.ExecVMRe
 	}
 	within, cancel := context.WithTimeout(ctx, time.Duration(r.TimeoutMs)*time.Millisecond)
 	defer cancel()
+	if r.Ping {
+		if err := c.h.vms.Ping(within, r.Vm); err != nil {
+			return &pb.ExecVMReply{Status: uint32(status.Of(err)), Detail: err.Error()}, nil
+		}
+		return &pb.ExecVMReply{}, nil
+	}
 	ran, err := c.h.vms.Exec(within, r.Vm, r.Argv, r.Input)
 	if err != nil {
 		return &pb.ExecVMReply{Status: uint32(status.Of(err)), Detail: err.Error()}, nil
