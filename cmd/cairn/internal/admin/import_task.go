@@ -113,12 +113,16 @@ func (s VolumeService) importAsTask(ctx context.Context, args importArgs) (why s
 	default:
 		return "", err
 	}
-	// Only a first download fails with this kind; later, the task waits.
-	if err = s.Tasks().Follow(ctx, t, nil); status.Of(err) == status.Unavailable && ctx.Err() == nil {
-		s.Say("a host %s; trying from this machine", status.Plain(err))
-		return "the hosts cannot reach the URL", nil
+	// The host may lack a route, qemu-img or temporary space, which this machine has.
+	err = s.Tasks().Follow(ctx, t, nil)
+	if k := status.Of(err); k != status.Unavailable && k != status.Unsupported && k != status.NoSpace {
+		return "", err
 	}
-	return "", err
+	if t, _ = s.Tasks().Get(ctx, t.Id); t.GetState() != pb.TaskState_TASK_STATE_FAILED || t.GetProgress().GetStep() != "" {
+		return "", err
+	}
+	s.Say("task %d failed on host %s, so this command tries itself: %s", t.Id, t.Host, t.Reason)
+	return "the host cannot prepare the image", nil
 }
 
 func runImport(ctx context.Context, run *TaskRun) (any, error) {
