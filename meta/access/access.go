@@ -130,7 +130,7 @@ var rights = map[string]Role{
 	"Meta/Do/rollback_vm":        own,
 	"Meta/Do/assemble_vm":        own,
 	"Meta/Do/undelete_vm":        own,
-	"Meta/Query/vm_snapshots":    see | Tenant,
+	"Meta/Query/vm_snapshots":    Host | see | Tenant,
 	"Meta/Query/deleted_vms":     see | Tenant,
 
 	"Meta/Do/create_task":  own, // depending on its kind (task.go)

@@ -25,6 +25,9 @@ func repoOperations() map[string]repoOperation {
 		"check":    {RepoList, func(context.Context, *repoCall) (any, error) { return true, nil }}, // opening it is the check
 		"inspect":  {RepoSetUp, inspectLocation},
 		"register": {RepoSetUp, prepareRepository},
+
+		"vm-list":     {RepoList, listVMBackups},
+		"vm-manifest": {RepoList, readManifest},
 	}
 }
 

@@ -14,11 +14,13 @@ type taskFunc func(ctx context.Context, run *TaskRun) (result any, err error)
 // cursors are stored in the metadata, so later versions must keep understanding them.
 func taskKinds() map[string]taskFunc {
 	return map[string]taskFunc{
-		"backup":  runBackup,
-		"flatten": runFlatten,
-		"import":  runImport,
-		"rekey":   runRekey,
-		"restore": runRestore,
-		"sweep":   runSweep,
+		"backup":     runBackup,
+		"flatten":    runFlatten,
+		"import":     runImport,
+		"rekey":      runRekey,
+		"restore":    runRestore,
+		"sweep":      runSweep,
+		"vm-backup":  runVMBackup,
+		"vm-restore": runVMRestore,
 	}
 }

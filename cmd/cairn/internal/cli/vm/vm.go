@@ -24,7 +24,7 @@ import (
 func Command(c *command.Cluster) *cobra.Command {
 	return command.Group(&cobra.Command{Use: "vm", Short: "Manage virtual machines"},
 		create(c), list(c), show(c), start(c), stop(c), reboot(c), reset(c), remove(c), set(c), disk(c), console(c), exec(c), display(c), logs(c), migrate(c), nic(c), network(c),
-		snapshot(c), rollback(c), clone(c), undelete(c),
+		snapshot(c), rollback(c), clone(c), undelete(c), backUp(c), restore(c),
 		simple(c, "pause", "Pause a VM, keeping its memory", admin.VMService.Pause),
 		simple(c, "resume", "Resume a paused VM", admin.VMService.Resume))
 }

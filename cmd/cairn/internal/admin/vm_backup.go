@@ -1,0 +1,212 @@
+// This file backs up a whole VM.
+
+package admin
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/encoding/protojson"
+
+	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// BackUpVM describes a backup of a VM. It is also the arguments of a task of the kind "vm-backup".
+type BackUpVM struct {
+	VM   string `json:"vm"`
+	Full bool   `json:"full,omitempty"` // read the whole volumes, not only the changes
+
+	BreakLock bool `json:"-"` // proceed even if another command holds the repository's locks
+}
+
+// BackUp backs up a VM's definition and volumes as they are now: in a task if repository is the name
+// of a registered one, and otherwise in this process, to the repository that open returns. open is
+// called with the VM's volumes.
+func (s VMService) BackUp(ctx context.Context, r BackUpVM, repository string, open func([]*pb.Volume) (*backup.Repo, error)) (made VMBackup, err error) {
+	vm, err := s.Get(ctx, r.VM)
+	if err != nil {
+		return made, err
+	}
+	if _, err := s.SnapshotNamed(ctx, r.VM, backupSnapshot); status.Of(err) == status.Unsupported { // before a repository is created
+		return made, err
+	}
+	scope := &pb.TaskScope{Vm: vm.Name, Locks: []string{fmt.Sprintf("back up VM %s to %s", vm.Name, repository)}}
+	var volumes []*pb.Volume
+	for _, name := range state.VolumesOf(vm) {
+		v, err := s.Meta.Volume(ctx, name)
+		if err != nil {
+			return made, err
+		}
+		volumes, scope.ReadVolumes = append(volumes, v), append(scope.ReadVolumes, v.Id)
+	}
+	if repository != "" {
+		err = s.Repositories().Run(ctx, repository, TaskSpec{Kind: "vm-backup", Arguments: r, Summary: fmt.Sprintf("back up VM %s to %s", vm.Name, repository), Scope: scope}, &made)
+		return made, err
+	}
+	run, err := s.Tasks().Here(notRegistered)
+	if err != nil {
+		return made, err
+	}
+	repo, err := open(volumes)
+	if err != nil {
+		return made, err
+	}
+	if repo.Format() < backup.CurrentFormat {
+		return made, status.Errorf(status.Unsupported, "%s has format %d, which cannot hold backups of VMs: run `cairn repo upgrade %[1]s`, after which earlier releases refuse it", repo, repo.Format())
+	}
+	err = WithLock(ctx, repo, manifestName(vm.Name), s.Who, s.Say, r.BreakLock, func(ctx context.Context) (err error) {
+		if err = s.dropInterrupted(ctx, repo, vm, r.BreakLock); err == nil {
+			made, err = s.backUpSteps(ctx, run, repo, r)
+		}
+		return err
+	})
+	return made, err
+}
+
+// dropInterrupted drops what a killed command has left incomplete. The caller holds the VM's lock.
+// The next backup reuses the objects, and then deletes the snapshots.
+func (s VMService) dropInterrupted(ctx context.Context, repo *backup.Repo, vm *pb.VM, breakLock bool) error {
+	if breakLock {
+		if err := s.Backups().locked(ctx, repo, state.VolumesOf(vm), true, func(context.Context) error { return nil }); err != nil {
+			return err
+		}
+	}
+	for _, name := range append(state.VolumesOf(vm), manifestName(vm.Name)) {
+		l, err := repo.List(ctx, name)
+		if err != nil {
+			return err
+		}
+		for _, x := range l.Running {
+			if x.VM != vm.Name || x.Task != 0 {
+				continue
+			}
+			s.Say("discarding the incomplete backup %s; a new snapshot replaces it", x.Name())
+			if err := repo.Drop(ctx, x); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func runVMBackup(ctx context.Context, run *TaskRun) (any, error) {
+	var r BackUpVM
+	if err := run.Arguments(&r); err != nil {
+		return nil, err
+	}
+	repo, err := run.Repositories().Open(ctx, run.Task().Scope.GetRepository())
+	if err != nil {
+		return nil, err
+	}
+	made, err := run.VMs().backUpSteps(ctx, run, repo, r)
+	return made, run.outsideCause(err)
+}
+
+// backUpSteps runs the steps "snapshot", "copy" and "bases". Their cursor is the backup's ID.
+func (s VMService) backUpSteps(ctx context.Context, run *TaskRun, repo *backup.Repo, r BackUpVM) (made VMBackup, err error) {
+	var id string
+	if err := run.Cursor(&id); err != nil {
+		return made, err
+	}
+	if run.Step() != "bases" {
+		snap, err := s.snapshotForBackup(ctx, run, repo, r.VM, &id)
+		if err != nil {
+			return made, err
+		}
+		if _, err := s.BackUpSnapshot(ctx, repo, snap, SnapshotBackup{ID: id, Full: r.Full}); err != nil {
+			return made, err
+		}
+		if err := run.Commit(ctx, "bases", id); err != nil {
+			return made, err
+		}
+	}
+	manifest, err := repo.Find(ctx, manifestName(r.VM)+"@"+id)
+	if err != nil {
+		return made, err
+	}
+	l := backup.Listing{Documents: []*backup.Index{manifest}}
+	for _, part := range manifest.Parts {
+		x, err := repo.Find(ctx, part)
+		if err != nil {
+			return made, err
+		}
+		l.Complete = append(l.Complete, x)
+		if err := s.Backups().KeepAsBase(ctx, repo, x); err != nil && status.Of(err) != status.NotFound { // a volume that is gone needs no base
+			return made, err
+		}
+	}
+	if !repo.Encrypted() && slices.ContainsFunc(l.Complete, func(x *backup.Index) bool { return x.Settings.Key != "" }) {
+		s.Say("warning: VM %s has encrypted volumes, and %s is not encrypted", r.VM, repo)
+	}
+	return vmBackupsOf(l)[0], nil
+}
+
+// snapshotForBackup takes the snapshot of a backup, unless an earlier attempt has. The backup's ID is
+// committed first, so that the snapshot is found again.
+func (s VMService) snapshotForBackup(ctx context.Context, run *TaskRun, repo *backup.Repo, vm string, id *string) (*pb.VMSnapshot, error) {
+	if *id != "" {
+		snap, err := s.SnapshotNamed(ctx, vm, backupSnapshot+*id)
+		if run.Step() == "copy" || err != nil && status.Of(err) != status.NotFound {
+			return snap, err
+		}
+		if snap.GetOwner() == run.Owner() {
+			return snap, run.Commit(ctx, "copy", *id)
+		}
+	}
+	l, err := repo.List(ctx, manifestName(vm))
+	if err != nil {
+		return nil, err
+	}
+	*id = newBackupID(time.Now(), slices.Concat(l.Documents, l.Running))
+	if err := run.Commit(ctx, "snapshot", *id); err != nil {
+		return nil, err
+	}
+	owner := run.Owner()
+	if owner == "" { // nothing cleans up after a killed command but the next backup
+		owner = BaseOwner(repo)
+	}
+	snap, err := s.Snapshot(ctx, SnapshotVM{VM: vm, Name: backupSnapshot + *id, Owner: owner})
+	if err != nil {
+		return nil, err
+	}
+	return snap, run.Commit(ctx, "copy", *id)
+}
+
+// BackUpSnapshot backs up the volumes of a VM's snapshot, and then writes the manifest, whose index it
+// returns. like gives the ID and the options; its Volume, Snapshot and VM are ignored. If it is
+// repeated, it resumes. It deletes no snapshot.
+func (s VMService) BackUpSnapshot(ctx context.Context, repo *backup.Repo, snap *pb.VMSnapshot, like SnapshotBackup) (*backup.Index, error) {
+	m := vmManifest{Version: manifestVersion, ID: like.ID, Frozen: snap.Frozen}
+	x := &backup.Index{Volume: manifestName(snap.Vm.Name), ID: like.ID, Snapshot: snap.Name, CutUnixNs: snap.CreatedUnixNs,
+		VM: snap.Vm.Name, Policy: like.Policy, Sequence: like.Sequence, Tiers: like.Tiers, Rewrite: like.Rewrite}
+	like.Snapshot, like.VM = snap.Name, snap.Vm.Name
+	for _, member := range snap.Volumes {
+		like.Volume = member.VolumeId
+		part, err := s.Backups().CopySnapshot(ctx, repo, like)
+		if err != nil {
+			return nil, fmt.Errorf("cannot back up volume %s of VM %s: %w", member.Name, snap.Vm.Name, err)
+		}
+		settings := valueOr(part.Settings, backup.VolumeSettings{})
+		m.Disks = append(m.Disks, manifestDisk{Name: member.Name, Backup: part.Name(), Tenant: settings.Tenant, Key: settings.Key})
+		x.Parts, x.ClusterUUID = append(x.Parts, part.Name()), part.ClusterUUID
+	}
+	x.Settings = &backup.VolumeSettings{Tenant: m.Disks[0].Tenant} // a tenant's repository shows only that tenant's backups
+	if s.run != nil {
+		x.Task, x.Attempt = s.run.ID(), uint64(s.run.Attempt())
+	}
+	var err error
+	if m.Definition, err = protojson.Marshal(snap.Vm); err != nil {
+		return nil, err
+	}
+	content, err := json.MarshalIndent(m, "", " ")
+	if err != nil {
+		return nil, err
+	}
+	return x, s.outsideCause(repo.PutDocument(ctx, x, content))
+}

@@ -1,0 +1,318 @@
+// This file creates a VM from a backup.
+
+package admin
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/vmhook/seed"
+)
+
+// restoringTag marks the volumes of a VM's restore until the VM exists. Its value identifies the
+// restore, so that only a repetition of the same command takes them over.
+const restoringTag = "cairn.vm-restore"
+
+// RestoreVM describes the restore of a VM. Of RestoreBackup, Backup is VM@ID, or VM for its newest
+// backup; Name is the new VM's, by default the original's; and the rest applies to every volume.
+type RestoreVM struct {
+	RestoreBackup
+	Hostname     string    `json:"hostname,omitempty"`
+	NICs         []*pb.NIC `json:"nics,omitempty"` // replace the original's
+	NoNICs       bool      `json:"noNics,omitempty"`
+	NewAddresses bool      `json:"newAddresses,omitempty"` // even if the original's are free
+	Without      []string  `json:"without,omitempty"`      // volumes to leave out
+}
+
+// vmRestoreArguments are the arguments of a task of the kind "vm-restore".
+type vmRestoreArguments struct {
+	RestoreVM
+	AsOf time.Time `json:"asOf,omitzero"`
+}
+
+// RestoreVM creates a stopped VM from a backup: in a task if the repository is registered, and
+// otherwise in this process.
+func (r RepoRef) RestoreVM(ctx context.Context, req RestoreVM) (*pb.VM, error) {
+	s := r.VMs()
+	m, err := r.chooseManifest(ctx, &req)
+	if err != nil {
+		return nil, err
+	}
+	if r.Repo != nil {
+		if _, err := s.Tasks().Here(notRegistered); err != nil {
+			return nil, err
+		}
+		return s.Restore(ctx, r.Repo, req)
+	}
+	scope := &pb.TaskScope{Creates: true, Repository: r.Name}
+	var explain func(error) error
+	for _, d := range m.Disks {
+		was := backup.VolumeSettings{Tenant: d.Tenant, Key: d.Key}
+		v, err := s.Backups().restoredVolume(ctx, req.RestoreBackup, was)
+		if err != nil {
+			return nil, err
+		}
+		if v.WrappedBy != "" && !slices.Contains(scope.Keys, v.WrappedBy) && !slices.Contains(req.Without, d.Name) {
+			scope.Keys, explain = append(scope.Keys, v.WrappedBy), func(err error) error { return req.explain(err, was, v) }
+		}
+	}
+	t, err := s.Tasks().Start(ctx, TaskSpec{Kind: "vm-restore", Arguments: vmRestoreArguments{req, r.AsOf},
+		Summary: fmt.Sprintf("restore VM %s from %s to %s", req.Backup, r.Name, req.Name), Scope: scope, Join: true})
+	if err != nil && explain != nil {
+		return nil, explain(err)
+	}
+	if err == nil {
+		err = s.Tasks().Follow(ctx, t, nil)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return s.Get(ctx, req.Name)
+}
+
+// chooseManifest finds the backup to restore, and completes the names in req.
+func (r RepoRef) chooseManifest(ctx context.Context, req *RestoreVM) (m vmManifest, err error) {
+	vm, _, err := parseVMBackupName(req.Backup)
+	if err != nil {
+		return m, err
+	}
+	req.Name = cmp.Or(req.Name, vm)
+	if err := cmp.Or(state.CheckName("VM", req.Name), req.check()); err != nil {
+		return m, err
+	}
+	own, err := r.Session.Backups().clusterUUID(ctx)
+	if err != nil {
+		return m, err
+	}
+	if own == "" { // a cluster gets its id with the state version that can assemble a VM
+		return m, status.Errorf(status.Unsupported, "this cluster cannot restore a VM yet: upgrade every metadata node first (`cairn meta ls` shows their versions)")
+	}
+	var content []byte
+	if err := r.Ask(ctx, "vm-manifest", backupQuery{Name: req.Backup, Cluster: &own}, &content); err != nil {
+		return m, err
+	}
+	m, _, err = parseManifest(req.Backup, content)
+	req.Backup = ids.SnapshotName(vm, m.ID)
+	return m, err
+}
+
+func runVMRestore(ctx context.Context, run *TaskRun) (any, error) {
+	var args vmRestoreArguments
+	if err := cmp.Or(run.Arguments(&args), run.Cursor(&args.From)); err != nil {
+		return nil, err
+	}
+	args.Save = func(at RestorePoint) error { return run.Commit(ctx, "copy", at) }
+	repo, err := run.Repositories().OpenAsOf(ctx, run.Task().Scope.GetRepository(), args.AsOf)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := run.VMs().Restore(ctx, repo, args.RestoreVM); err != nil {
+		return nil, err
+	}
+	if id, err := run.Backups().taskID(ctx); err == nil {
+		_ = repo.Unpin(ctx, id) // otherwise a sweep removes the pins
+	}
+	return map[string]string{"vm": args.Name, "backup": args.Backup}, nil
+}
+
+// vmRestore is a restore of a VM that has been checked.
+type vmRestore struct {
+	RestoreVM
+	original *pb.VM
+	disks    []manifestDisk    // those to restore
+	names    map[string]string // of the new volumes, by their names in original
+	mark     string            // the value of restoringTag
+}
+
+// Restore creates a stopped VM from the backup VM@ID, or resumes an interrupted restore. It checks
+// what it can before it copies data. The VM appears when all its volumes are complete. In a worker,
+// the task owns the VM and its volumes.
+//
+// The VM keeps the original's addresses and cloud-init identity, unless the original still has them.
+func (s VMService) Restore(ctx context.Context, repo *backup.Repo, r RestoreVM) (*pb.VM, error) {
+	if vm, err := s.Get(ctx, r.Name); err == nil && s.run != nil && vm.Owner == s.run.Owner() { // an earlier attempt has created it
+		return vm, s.renewSeed(ctx, vm)
+	}
+	if err := s.checkNameFree(ctx, r.Name); status.Of(err) == status.Exists {
+		return nil, status.Errorf(status.Exists, "VM %s already exists: give the restored VM another name, or remove that VM first", r.Name)
+	} else if err != nil {
+		return nil, err
+	}
+	p, err := s.readRestore(ctx, repo, r)
+	if err != nil {
+		return nil, s.outsideCause(err)
+	}
+	vm, err := s.restoredDefinition(ctx, p)
+	if err != nil {
+		return nil, err
+	}
+	todo, err := s.disksToRestore(ctx, p)
+	if err != nil {
+		return nil, err
+	}
+	for _, d := range todo {
+		one := r.RestoreBackup
+		one.Backup, one.Name, one.Tags = d.Backup, p.names[d.Name], map[string]string{restoringTag: p.mark}
+		if err = s.Backups().Restore(ctx, repo, one); err != nil {
+			break
+		}
+	}
+	if err == nil {
+		vm, err = s.assembleRestored(ctx, p, vm)
+	}
+	if err != nil {
+		return nil, s.explainLeftovers(ctx, p, err)
+	}
+	return vm, s.renewSeed(ctx, vm)
+}
+
+// readRestore reads the manifest, and finds the backups that it names. In a task, this pins them.
+func (s VMService) readRestore(ctx context.Context, repo *backup.Repo, r RestoreVM) (*vmRestore, error) {
+	if _, _, err := parseVMBackupName(r.Backup); err != nil {
+		return nil, err
+	}
+	x, err := s.Backups().findToRestore(ctx, repo, manifestName(r.Backup))
+	if err != nil {
+		return nil, err
+	}
+	content, err := repo.ReadDocument(ctx, x)
+	if err != nil {
+		return nil, err
+	}
+	m, original, err := parseManifest(r.Backup, content)
+	if err != nil {
+		return nil, err
+	}
+	p := &vmRestore{RestoreVM: r, original: original, names: map[string]string{}}
+	names, all := volumeNamesFor(original, r.Name), []*pb.VMVolume{}
+	for _, d := range m.Disks {
+		if all = append(all, &pb.VMVolume{Name: d.Name}); slices.Contains(r.Without, d.Name) {
+			continue
+		}
+		if _, err := s.Backups().findToRestore(ctx, repo, d.Backup); status.Of(err) == status.NotFound && backup.Outside(err) == "" {
+			return nil, status.Errorf(status.NotFound, "backup %s is incomplete, because %s was deleted: restore another backup, or add --without %s", r.Backup, d.Backup, d.Name)
+		} else if err != nil {
+			return nil, err
+		}
+		if p.disks, p.names[d.Name] = append(p.disks, d), names[d.Name]; r.Name == original.Name && state.CheckName("volume", d.Name) == nil {
+			p.names[d.Name] = d.Name
+		}
+	}
+	settings, err := json.Marshal(r.RestoreBackup)
+	p.mark = fmt.Sprintf("%.8x", sha256.Sum256(append(settings, x.Name()...)))
+	return p, cmp.Or(err, state.CheckWithout(all, r.Without))
+}
+
+// disksToRestore returns the volumes that an interrupted restore has not completed. It refuses if
+// another volume has one of their names.
+func (s VMService) disksToRestore(ctx context.Context, p *vmRestore) (todo []manifestDisk, err error) {
+	for _, d := range p.disks {
+		v, err := s.Meta.Volume(ctx, p.names[d.Name])
+		switch mark, marked := v.GetTags()[restoringTag]; {
+		case status.Of(err) == status.NotFound, s.run != nil && v.GetOwner() == s.run.Owner(): // a task finds its own volumes again
+			todo = append(todo, d)
+		case err != nil:
+			return nil, err
+		case v.Owner != "":
+			return nil, errOwned(v.Name, v)
+		case mark == p.mark && s.run == nil:
+			s.Say("volume %s is already restored", v.Name)
+		case marked:
+			return nil, status.Errorf(status.Exists, "volume %s is from an interrupted restore of another backup, or with other flags: repeat that command; %s", v.Name, discardHint(v.Name))
+		default:
+			return nil, status.Errorf(status.Exists, "volume %s already exists: rename or remove it, or restore the VM under another name", v.Name)
+		}
+	}
+	return todo, nil
+}
+
+// explainLeftovers adds to the error of a command's restore which volumes it leaves.
+func (s VMService) explainLeftovers(ctx context.Context, p *vmRestore, cause error) error {
+	if s.run != nil {
+		return cause
+	}
+	ctx, cancel := uninterruptible(ctx)
+	defer cancel()
+	var kept []string
+	for _, d := range p.disks {
+		if v, err := s.Meta.Volume(ctx, p.names[d.Name]); err == nil && v.Tags[restoringTag] == p.mark {
+			kept = append(kept, v.Name)
+		}
+	}
+	if len(kept) == 0 {
+		return cause
+	}
+	return fmt.Errorf("%w; the VM was not created, but these volumes are complete: %v; run the same command to resume, or remove them with `cairn volume rm`", cause, kept)
+}
+
+// assembleRestored creates the VM from its complete volumes.
+func (s VMService) assembleRestored(ctx context.Context, p *vmRestore, vm *pb.VM) (*pb.VM, error) {
+	op := &pb.AssembleVM{Updates: auxiliaryTags(vm), Put: &pb.PutVM{Vm: vm, Create: true}}
+	for _, name := range state.VolumesOf(vm) {
+		op.Updates = append(op.Updates, &pb.UpdateVolume{Volume: name, RemoveTags: []string{restoringTag}})
+	}
+	res, err := s.assemble(ctx, op)
+	keeps := len(p.NICs) == 0 && slices.ContainsFunc(vm.Nics, func(n *pb.NIC) bool { return n.Mac != "" })
+	// Another VM may have taken an address meanwhile, and a tenant's users cannot choose addresses.
+	if k := status.Of(err); keeps && (k == status.Exists || k == status.Permission) {
+		s.Say("VM %s gets new addresses: %s", vm.Name, status.Plain(err))
+		s.giveNewIdentity(vm, p.hostname())
+		res, err = s.assemble(ctx, op)
+	}
+	return res.GetVm(), err
+}
+
+// hostname returns the host name for a new cloud-init identity, or "" to keep the original's.
+func (p *vmRestore) hostname() string {
+	if p.Name == p.original.Name {
+		return p.Hostname
+	}
+	return cmp.Or(p.Hostname, seed.HostnameOf(p.Name))
+}
+
+// restoredDefinition returns the definition of the new VM. It refuses if the cluster lacks something
+// that the VM needs, and says what to do.
+func (s VMService) restoredDefinition(ctx context.Context, p *vmRestore) (*pb.VM, error) {
+	if name := p.hostname(); name != "" {
+		if err := (seed.Seed{Hostname: name}).Possible(); err != nil {
+			return nil, err
+		}
+	}
+	vm := proto.CloneOf(p.original)
+	vm.Name, vm.Id, vm.Host, vm.Desired, vm.Needs = p.Name, 0, "", "stopped", cmp.Or(vm.Needs, &pb.VMNeeds{})
+	vm.Needs.Tenant = valueOr(p.Tenant, vm.Needs.Tenant)
+	if err := cmp.Or(state.RenameVolumes(vm, p.names), s.checkTenantsExist(ctx, p)); err != nil {
+		return nil, err
+	}
+	renew := p.NewAddresses || len(p.NICs) > 0
+	if p.NoNICs || len(p.NICs) > 0 {
+		vm.Nics = nil
+	} else if err := s.restoreNICs(ctx, p, vm, &renew); err != nil {
+		return nil, err
+	}
+	switch {
+	case renew:
+		s.giveNewIdentity(vm, p.hostname())
+	case p.Hostname != "" && state.VolumeWithRole(vm, state.RoleSeed) != "":
+		vm.StaleSeed = &pb.SeedChange{Hostname: p.Hostname}
+	}
+	if len(p.NICs) > 0 {
+		vm.Nics = p.NICs
+	}
+	if err := s.resolveNetworks(ctx, vm.Nics); err != nil {
+		return nil, err
+	}
+	return vm, s.warnOfHostNeeds(ctx, vm)
+}

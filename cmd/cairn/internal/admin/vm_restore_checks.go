@@ -1,0 +1,131 @@
+// This file checks that a cluster has what a VM from a backup needs. It may be a new cluster.
+
+package admin
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// checkTenantsExist refuses to create a tenant by the way: it would have neither its key nor its quotas.
+func (s VMService) checkTenantsExist(ctx context.Context, p *vmRestore) error {
+	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}})
+	if err != nil || p.Tenant != nil {
+		return err
+	}
+	for _, d := range p.disks {
+		if d.Tenant != "" && !slices.ContainsFunc(rep.Tenants, func(t *pb.Tenant) bool { return t.Name == d.Tenant }) {
+			return status.Errorf(status.NotFound, "volume %s belonged to tenant %s, which does not exist here: create it with `cairn tenant create %[2]s`, "+
+				"or restore the VM with --tenant OTHER or --tenant ''", d.Name, d.Tenant)
+		}
+	}
+	return nil
+}
+
+// restoreNICs connects a VM's NICs to the networks of this cluster that have their networks' names.
+// It sets renew if the original, or another copy of it, is in the cluster.
+func (s VMService) restoreNICs(ctx context.Context, p *vmRestore, vm *pb.VM, renew *bool) error {
+	others, err := s.List(ctx)
+	if err != nil {
+		return err
+	}
+	if at := slices.IndexFunc(others, func(o *pb.VM) bool { return isSameVM(o, p.original) }); at >= 0 && !*renew {
+		s.Say("VM %s gets its own addresses and cloud-init identity, because VM %s has the original's", vm.Name, others[at].Name)
+		*renew = true
+	}
+	networks, err := s.Networks().List(ctx)
+	if err != nil {
+		return err
+	}
+	for _, n := range vm.Nics {
+		if n.Network == "" {
+			continue
+		}
+		at := slices.IndexFunc(networks, func(net *pb.Network) bool { return net.Name == n.Network })
+		if at < 0 {
+			return status.Errorf(status.NotFound, "%s of the VM was on network %s, which does not exist here: create it with `%s`, or restore the VM with --nic or --no-nics",
+				n.Name, n.Network, networkCommand(n))
+		}
+		if n.Bridge, n.Vlan = networks[at].Bridge, networks[at].Vlan; *renew {
+			continue
+		}
+		if err := checkAddressesFree(n, networks[at], others); err != nil {
+			return err
+		}
+	}
+	state.KeepAddresses(vm)
+	return nil
+}
+
+// isSameVM reports whether o is the VM that a backup was made of, or has one of its MACs.
+func isSameVM(o, original *pb.VM) bool {
+	return o.Id == original.Id && o.CreatedUnixNs == original.CreatedUnixNs || slices.ContainsFunc(o.Nics, func(n *pb.NIC) bool {
+		return slices.ContainsFunc(original.Nics, func(was *pb.NIC) bool { return was.Mac == n.Mac })
+	})
+}
+
+// checkAddressesFree returns an error unless a NIC can have its old addresses on a network.
+func checkAddressesFree(n *pb.NIC, network *pb.Network, others []*pb.VM) error {
+	for _, text := range n.Addrs {
+		addr, _ := netip.ParsePrefix(text) // the metadata refuses one that is invalid
+		within := func(subnet string) bool {
+			p, err := netip.ParsePrefix(subnet)
+			return err == nil && p.Contains(addr.Addr())
+		}
+		if !slices.ContainsFunc(network.Subnets, within) {
+			return status.Errorf(status.Invalid, "%s of the VM had the address %s, which is outside the subnets of network %s: add --new-addresses, or --nic network=%[3]s,ip=ADDRESS",
+				n.Name, text, network.Name)
+		}
+		for _, o := range others {
+			if slices.ContainsFunc(o.Nics, func(on *pb.NIC) bool { return on.Network == n.Network && slices.Contains(on.Addrs, text) }) {
+				return status.Errorf(status.Exists, "%s of the VM had the address %s, which VM %s has now: free it, or add --new-addresses", n.Name, text, o.Name)
+			}
+		}
+	}
+	return nil
+}
+
+// networkCommand returns the command that creates a NIC's network, as far as the NIC tells.
+func networkCommand(n *pb.NIC) string {
+	line := fmt.Sprintf("cairn vm network create %s --bridge %s", n.Network, n.Bridge)
+	if n.Vlan != 0 {
+		line += fmt.Sprintf(" --vlan %d", n.Vlan)
+	}
+	var subnets []string
+	for _, text := range n.Addrs {
+		if p, err := netip.ParsePrefix(text); err == nil && !slices.Contains(subnets, p.Masked().String()) {
+			subnets = append(subnets, p.Masked().String())
+			line += " --subnet " + p.Masked().String()
+		}
+	}
+	for _, gateway := range n.Gateways {
+		line += " --gateway " + gateway
+	}
+	for _, server := range n.Dns {
+		line += " --dns " + server
+	}
+	return line
+}
+
+// warnOfHostNeeds tells the user what the hosts must have before the VM can start.
+func (s VMService) warnOfHostNeeds(ctx context.Context, vm *pb.VM) error {
+	for _, file := range nonEmpty([]string{vm.Kernel, vm.Initrd}) {
+		s.Say("warning: VM %s boots from the file %s on its host, which is not in the backup: copy it to the hosts, or name another with `cairn vm set`", vm.Name, file)
+	}
+	hosts, err := s.Meta.Hosts(ctx)
+	if err != nil || !slices.ContainsFunc(hosts, func(h *pb.HostState) bool { return h.Host.Cpus > 0 }) { // a tenant's users do not see what hosts have
+		return err
+	}
+	for _, bridge := range state.Bridges(vm) {
+		if !slices.ContainsFunc(hosts, func(h *pb.HostState) bool { return slices.Contains(h.Host.GetPromise().GetBridges(), bridge) }) {
+			s.Say("warning: VM %s cannot start yet, because every host %s", vm.Name, state.WithoutBridge(bridge))
+		}
+	}
+	return nil
+}
