@@ -15,6 +15,7 @@ type taskFunc func(ctx context.Context, run *TaskRun) (result any, err error)
 func taskKinds() map[string]taskFunc {
 	return map[string]taskFunc{
 		"backup":     runBackup,
+		"drill":      runDrill,
 		"flatten":    runFlatten,
 		"import":     runImport,
 		"rekey":      runRekey,

@@ -285,12 +285,16 @@ func (r *TaskRun) failEarly(err error) error {
 // errNoSummary ends a progress display without a summary line.
 var errNoSummary = errors.New("no summary")
 
+// A scratchResult is the result of a task whose volumes and VMs are removed when it is done.
+type scratchResult interface{ discardsOwned() }
+
 // outcome returns the last report of an attempt whose steps have returned result and err.
 func outcome(result any, err error) *pb.UpdateTask {
 	if err == nil {
 		var data []byte
 		if data, err = json.Marshal(result); err == nil {
-			return &pb.UpdateTask{State: pb.TaskState_TASK_STATE_DONE, Result: data}
+			_, discard := result.(scratchResult)
+			return &pb.UpdateTask{State: pb.TaskState_TASK_STATE_DONE, Result: data, Discard: discard}
 		}
 	}
 	var v verdict

@@ -1,0 +1,75 @@
+package admin
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"testing"
+
+	"github.com/cairnstore/cairn/nbd"
+)
+
+// pieceDevice has data in some pieces, and holes elsewhere.
+type pieceDevice struct {
+	size   uint64
+	pieces map[int64][]byte
+	reads  *atomic.Int64
+	err    error
+}
+
+func (d pieceDevice) Size() uint64 { return d.size }
+
+func (d pieceDevice) ReadAt(p []byte, off int64) (int, error) {
+	d.reads.Add(1)
+	clear(p)
+	copy(p, d.pieces[off/imagePiece])
+	return len(p), d.err
+}
+
+func (d pieceDevice) Extents(off, n uint64) (out []nbd.Extent) {
+	for at := off; at < off+n; at += imagePiece {
+		e := nbd.Extent{Len: imagePiece, State: nbd.StateZero}
+		if d.pieces[int64(at/imagePiece)] != nil {
+			e.State = 0
+		}
+		out = append(out, e)
+	}
+	return out
+}
+
+func TestCompareDevices(t *testing.T) {
+	const size = 100 * imagePiece
+	type pieces = map[int64][]byte
+	ones, broken := bytes.Repeat([]byte{1}, 10), errors.New("unreadable")
+	for name, c := range map[string]struct {
+		a, b    pieces
+		bSize   uint64
+		from    int64
+		err     error
+		differs string
+		reads   int64
+	}{
+		"equal":                     {a: pieces{3: ones, 99: ones}, b: pieces{3: ones, 99: ones}, reads: 4},
+		"zeros equal a hole":        {a: pieces{3: {0}, 50: ones}, b: pieces{7: {0}, 50: ones}, reads: 6},
+		"one byte":                  {a: pieces{3: ones}, b: pieces{3: ones[:9]}, differs: fmt.Sprintf("byte %d is not the same", 3*imagePiece+9)},
+		"data only in the first":    {a: pieces{0: ones, 40: ones, 90: ones}, b: pieces{0: ones, 90: ones}, differs: fmt.Sprintf("byte %d is not the same", 40*imagePiece)},
+		"data only in the second":   {a: pieces{0: ones}, b: pieces{0: ones, 99: ones}, differs: fmt.Sprintf("byte %d is not the same", 99*imagePiece)},
+		"sizes":                     {bSize: size + 4096, differs: fmt.Sprintf("it has %d bytes instead of %d", size, size+4096)},
+		"resumed":                   {a: pieces{3: ones, 9: ones}, b: pieces{9: ones}, from: 4 * imagePiece, reads: 2},
+		"an error is no difference": {a: pieces{3: ones}, err: broken},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var reads atomic.Int64
+			var cursor int64
+			a, b := pieceDevice{size, c.a, &reads, nil}, pieceDevice{max(size, c.bSize), c.b, &reads, c.err}
+			differs, err := compareDevices(t.Context(), a, b, c.from, hiddenProgress{}, func(at int64) error { cursor = at; return nil })
+			if !errors.Is(err, c.err) || (differs != nil) != (c.differs != "") || differs != nil && differs.Error() != c.differs {
+				t.Fatalf("differs: %v, error: %v; want %q, %v", differs, err, c.differs, c.err)
+			}
+			if equal := differs == nil && err == nil; equal != (cursor == size) || equal && reads.Load() != c.reads {
+				t.Errorf("cursor %d after %d reads; want %d reads", cursor, reads.Load(), c.reads)
+			}
+		})
+	}
+}
