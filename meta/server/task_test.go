@@ -110,6 +110,7 @@ func TestTaskHasOnlyItsCreatorsRights(t *testing.T) {
 	tr.gets(status.Permission, w, &pb.Command{Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{}}})
 	tr.gets(status.Permission, w, startTask("backup", nil, nil))
 	tr.gets(status.NotFound, w, volume("other"))
+	tr.gets(status.NotFound, w, &pb.QueryRequest{Q: &pb.QueryRequest_VmSnapshots{VmSnapshots: &pb.VMSnapshotQuery{Vm: "acme.none"}}})
 	tr.gets(status.NotFound, w, give("other"))
 	tr.gets(status.Permission, tr.host, attachOn("acme.v", "host-1"))
 	tr.gets(status.OK, w, give("acme.v"))
