@@ -13,7 +13,33 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// A task waits for a download that never ends, while the test calls the other host in its name.
+// hangingTask returns a task that has begun, and waits for a download that never ends.
+func hangingTask(t *testing.T, admin *client.Client, scope *pb.TaskScope) *pb.Task {
+	ctx := t.Context()
+	web := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { <-ctx.Done() }))
+	t.Cleanup(web.Close)
+	eventually(t, "both hosts send heartbeats", func() bool {
+		all, err := admin.Hosts(ctx)
+		return err == nil && all[0].LastSeenMs >= 0 && all[0].Up && all[1].LastSeenMs >= 0
+	})
+	res, err := admin.Do(ctx, &pb.Command{Op: &pb.Command_CreateTask{CreateTask: &pb.CreateTask{Task: &pb.Task{Kind: "import", Scope: scope,
+		Arguments: fmt.Appendf(nil, `{"name": "never", "url": %q}`, web.URL)}}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	task := res.Task
+	eventually(t, "the task begins", func() bool {
+		rep, err := admin.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tasks{Tasks: &pb.TaskQuery{Id: task.Id}}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		task = rep.Tasks[0]
+		return task.Begun
+	})
+	return task
+}
+
+// The test calls a host in the name of a task that runs on the other one.
 func TestHostsServeTasksWithinTheirScope(t *testing.T) {
 	admin, hosts := twoHosts(t)
 	ctx := t.Context()
@@ -32,22 +58,7 @@ func TestHostsServeTasksWithinTheirScope(t *testing.T) {
 	scope := &pb.TaskScope{ReadVolumes: []uint64{create(admin, "read")}, Creates: true}
 	create(admin, "other")
 	must(serve(t, admin, "read", "host-1").Close()) // so the task runs there
-	web := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { <-ctx.Done() }))
-	t.Cleanup(web.Close)
-	eventually(t, "both hosts send heartbeats", func() bool {
-		all, err := admin.Hosts(ctx)
-		return err == nil && all[0].LastSeenMs >= 0 && all[0].Up && all[1].LastSeenMs >= 0
-	})
-	res, err := admin.Do(ctx, &pb.Command{Op: &pb.Command_CreateTask{CreateTask: &pb.CreateTask{Task: &pb.Task{Kind: "import", Scope: scope,
-		Arguments: fmt.Appendf(nil, `{"name": "never", "url": %q}`, web.URL)}}}})
-	must(err)
-	task := res.Task
-	eventually(t, "the task begins", func() bool {
-		rep, err := admin.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tasks{Tasks: &pb.TaskQuery{Id: task.Id}}})
-		must(err)
-		task = rep.Tasks[0]
-		return task.Begun
-	})
+	task := hangingTask(t, admin, scope)
 	own, far := hosts[0], hosts[1]
 	if task.Host != own.cfg.Name {
 		own, far = far, own
