@@ -29,6 +29,8 @@ type checker struct {
 	served    epochs            // attaches that have started serving
 	results   map[string][]byte // first result of each (session, seq)
 	revision  uint64
+	leftAt    map[string]uint32 // by absent member: the top layer when it went out of sync
+	layers    []uint32          // of the volume, after the last command
 }
 
 // epochs records when each writer epoch first reached some state.

@@ -38,7 +38,7 @@ func (w *world) boot() {
 		cpus = vmsOnHost
 	}
 	for _, n := range w.nodes {
-		b.do(&pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: n.host, DataAddr: n.host + ":1", Cpus: cpus, KeepsTags: true, Wraps: map[string]string{secretNames[0]: "1", secretNames[1]: "1"}}}}}, func() {
+		b.do(&pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: n.host, DataAddr: n.host + ":1", Cpus: cpus, KeepsTags: true, Features: w.features(n), Wraps: map[string]string{secretNames[0]: "1", secretNames[1]: "1"}}}}}, func() {
 			n.start()
 			hosts++
 		})

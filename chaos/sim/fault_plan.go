@@ -97,6 +97,7 @@ const (
 	Resize      Kind = "resize"       // the volume grows or shrinks, or a shrink is undone
 
 	GroupSnapshot Kind = "group-snapshot" // the volume and a clone are snapshotted atomically
+	Rotate        Kind = "rotate"         // a snapshot is taken, and the oldest are deleted
 	MetaRestore   Kind = "meta-restore"   // the metadata is backed up, and restored after the workload ends
 )
 
@@ -127,7 +128,7 @@ func Kinds() []Kind {
 	for _, x := range slices.Concat(weights, operations, upkeep) {
 		ks = append(ks, x.kind)
 	}
-	return append(ks, GroupSnapshot, MetaRestore)
+	return append(ks, GroupSnapshot, Rotate, MetaRestore)
 }
 
 // Fault is one planned fault. The meaning of its numbers depends on Kind.
@@ -263,6 +264,9 @@ func drawFaults(r *rand.Rand, s shape, steps int) []Fault {
 		plan = slices.DeleteFunc(plan, func(f Fault) bool { return f.Kind == Resize })
 		plan = append(plan, Fault{At: r.IntN(steps), Kind: MetaRestore}, Fault{At: r.IntN(steps), Kind: MetaRestore})
 	}
+	if s.cuts > 0 {
+		plan = append(plan, drawRotations(r, s, steps)...)
+	}
 	slices.SortStableFunc(plan, func(a, b Fault) int { return a.At - b.At })
 	return plan
 }
@@ -289,7 +293,7 @@ func (s shape) takesOut(k Kind) bool {
 	switch k {
 	case KillGate, PauseGate:
 		return s.local
-	case Reset, SlowNet, LeaderFalls, CutMeta, Echo, Takeover, Handover, FullDisk, Drain, Copies, HandOver, Snapshot, Look, Remove, RollBack, Clone, Use, Drop, Hint, Undelete, Backup, Resize, GroupSnapshot, MetaRestore:
+	case Reset, SlowNet, LeaderFalls, CutMeta, Echo, Takeover, Handover, FullDisk, Drain, Copies, HandOver, Snapshot, Rotate, Look, Remove, RollBack, Clone, Use, Drop, Hint, Undelete, Backup, Resize, GroupSnapshot, MetaRestore:
 		return false
 	}
 	return !isRot(k)

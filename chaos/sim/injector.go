@@ -238,6 +238,8 @@ func (in *injector) operate(f Fault, n *node) bool {
 	switch f.Kind {
 	case Snapshot:
 		w.operator.snapshot()
+	case Rotate:
+		w.operator.rotate(f)
 	case GroupSnapshot:
 		w.operator.group(in.clone(f))
 	case MetaRestore:

@@ -26,6 +26,7 @@
 //	controller.go      the operator, who keeps the volume attached
 //	snapshot.go        snapshots and rollbacks
 //	group_snapshot.go  atomic snapshots of two volumes
+//	rotation.go        rotating snapshots, and merges
 //	clone.go           clones
 //	backup.go          the block lists that backups copy
 //	resize.go          growing and shrinking the volume
@@ -88,6 +89,7 @@ type Stats struct {
 	Moves                                 int // completed moves of chunk replicas to another store
 	Shakes                                int // power losses that may lose unflushed writes
 	Snapshots, Deleted, Rollbacks, Merged int
+	MergedDown, MergedAway                int // merges downward; merges while a member was out of sync
 	Clones, Flat, CloneOps                int // clones created; clones flattened; successful operations on clones
 	Shown                                 int // successful snapshot reads
 	Backups, Resized, TailOps             int // diff listings; size changes; operations on the added range

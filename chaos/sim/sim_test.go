@@ -145,6 +145,8 @@ func (s *totals) add(r *Result) {
 	s.stats.Snapshots += x.Snapshots
 	s.stats.Deleted += x.Deleted
 	s.stats.Merged += x.Merged
+	s.stats.MergedDown += x.MergedDown
+	s.stats.MergedAway += x.MergedAway
 	s.stats.Rollbacks += x.Rollbacks
 	s.stats.Shown += x.Shown
 	s.stats.Clones += x.Clones
@@ -170,7 +172,7 @@ func (s *totals) add(r *Result) {
 func (s *totals) String() string {
 	var b strings.Builder
 	x := s.stats
-	fmt.Fprintf(&b, "seeds %d  operations %d, %d answered  unanswered %d  reads without a lease %d  attaches %d  copies moved %d  snapshots %d, %d deleted, %d layers merged, %d rolled back to, %d reads of them  clones %d, %d made flat, %d operations  lists for backups %d  sizes changed %d, %d operations there  encrypted blocks sent %d, with %d new keys, %d rekeys interrupted  events %d  virtual %v\nfaults %d:", s.runs, x.Begun, x.Ops, x.Unknown, x.Confirmed, x.Attaches, x.Moves, x.Snapshots, x.Deleted, x.Merged, x.Rollbacks, x.Shown, x.Clones, x.Flat, x.CloneOps, x.Backups, x.Resized, x.TailOps, x.Sealed, x.Rekeyed, x.RekeysCut, x.Events, x.Virtual.Round(time.Second), x.FaultCount())
+	fmt.Fprintf(&b, "seeds %d  operations %d, %d answered  unanswered %d  reads without a lease %d  attaches %d  copies moved %d  snapshots %d, %d deleted, %d layers merged up, %d down, %d without a member, %d rolled back to, %d reads of them  clones %d, %d made flat, %d operations  lists for backups %d  sizes changed %d, %d operations there  encrypted blocks sent %d, with %d new keys, %d rekeys interrupted  events %d  virtual %v\nfaults %d:", s.runs, x.Begun, x.Ops, x.Unknown, x.Confirmed, x.Attaches, x.Moves, x.Snapshots, x.Deleted, x.Merged, x.MergedDown, x.MergedAway, x.Rollbacks, x.Shown, x.Clones, x.Flat, x.CloneOps, x.Backups, x.Resized, x.TailOps, x.Sealed, x.Rekeyed, x.RekeysCut, x.Events, x.Virtual.Round(time.Second), x.FaultCount())
 	for _, k := range Kinds() {
 		fmt.Fprintf(&b, " %s %d", k, x.Faults[k])
 	}

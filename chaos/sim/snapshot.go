@@ -141,9 +141,7 @@ func (c *checker) layersChanged(cmd *pb.Command) {
 		c.rolledBack(c.snapshot(rb.Snapshot))
 		c.w.stats.Rollbacks++
 	}
-	if p := cmd.GetPruneLayer(); p != nil {
-		c.w.stats.Merged++
-	}
+	c.merged(cmd)
 }
 
 func (c *checker) snapshot(name string) *snapshot {
@@ -315,7 +313,10 @@ func (b *controller) ask(cmd *pb.Command, then func(error)) {
 }
 
 // snapshot takes a snapshot of the volume, as chunk/gateway does for the command line.
-func (b *controller) snapshot() {
+func (b *controller) snapshot() { b.snapshotThen(func() {}) }
+
+// snapshotThen takes a snapshot, and calls named if that succeeds.
+func (b *controller) snapshotThen(named func()) {
 	w := b.w
 	a := b.serving()
 	if a == nil || b.busy() || len(w.check.living()) >= maxSnapshots {
@@ -333,7 +334,7 @@ func (b *controller) snapshot() {
 				over()
 				return
 			}
-			a.settle(over, func() { b.cut(a, name, res.Volume) })
+			a.settle(over, func() { b.cut(a, name, res.Volume, named) })
 		})
 	})
 }
@@ -350,7 +351,7 @@ func (b *controller) cutOver(a *attachment) {
 }
 
 // cut freezes the volume, releases it, and names the frozen layer.
-func (b *controller) cut(a *attachment, name string, prepared *pb.Volume) {
+func (b *controller) cut(a *attachment, name string, prepared *pb.Volume, named func()) {
 	w := b.w
 	inv := w.tick()
 	ev := &volume.Freeze{Volume: prepared, Until: a.g.now() + cutWait}
@@ -373,6 +374,7 @@ func (b *controller) cut(a *attachment, name string, prepared *pb.Volume) {
 					return
 				}
 				b.show(s)
+				named()
 			})
 		default:
 			b.cutOver(a)

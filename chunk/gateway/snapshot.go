@@ -191,7 +191,7 @@ func (g *Gateway) Reclaim(ctx context.Context, name string) error {
 			return nil
 		}
 		if linux.Sleep(ctx, 20*time.Millisecond) != nil {
-			return status.Errorf(status.Timeout, "layers of volume %s are still being merged: %s", name, cmp.Or(in.MergeWhy, "merging needs all replicas in sync"))
+			return status.Errorf(status.Timeout, "layers of volume %s are still being merged: %s", name, cmp.Or(in.MergeWhy, "they are large, or a replica is being rebuilt"))
 		}
 	}
 }

@@ -192,13 +192,22 @@ func (p *layerPlayer) deleteOne(after *tree) {
 	}
 }
 
-// mergeOne merges one chunk of a deleted layer, or drops the layer once all of its chunks are
-// merged.
+// mergeOne merges one chunk of a deleted layer in either direction, or drops the layer once all of
+// its chunks are merged upward.
 func (p *layerPlayer) mergeOne(after *tree) (wire.Request, *tree) {
 	for _, id := range after.sorted() {
 		l := after.layers[id]
 		if l.into == 0 {
 			continue
+		}
+		if c := ids.ChunkID(1 + p.rng.IntN(layerChunks)); l.into != after.top && p.rng.IntN(3) == 0 {
+			maps.DeleteFunc(after.layers[l.into].blocks, func(k blockID, s state) bool {
+				if k.c == c {
+					l.blocks[k] = s
+				}
+				return k.c == c
+			})
+			return wire.Request{Kind: wire.MergeDown, Volume: 1, Chunk: c, Layer: id, Block: ids.Block(l.into)}, after
 		}
 		for c := ids.ChunkID(1); c <= layerChunks; c++ {
 			found := false
@@ -284,6 +293,14 @@ func (p *layerPlayer) mustBe(what string) {
 	p.player.t.Helper()
 	if why := p.check(p.t); why != "" {
 		p.player.t.Fatalf("seed %d, %s: %s", p.seed, what, why)
+	}
+	for id, l := range p.t.layers {
+		data := l.blocks.clone()
+		maps.DeleteFunc(data, func(_ blockID, s state) bool { return s.kind != wire.EntryData })
+		r := ask(p.s, wire.Request{Kind: wire.Stat, Flags: wire.FlagEntries, Volume: 1, Epoch: p.epoch, Layer: id})
+		if r.Status != 0 || r.Digests[0] != uint64(len(data)) {
+			p.player.t.Fatalf("seed %d, %s: layer %d has %d data blocks, but reports %v, %v", p.seed, what, id, len(data), r.Digests, r.Err())
+		}
 	}
 }
 

@@ -48,19 +48,44 @@ type chunkLayer struct {
 	layer uint32
 }
 
-// mergedLayers returns the layers that some replica has finished merging.
+// mergedLayers returns the layers that some replica has finished merging, upward or downward.
 func (s *survey) mergedLayers() map[chunkLayer]bool {
 	merged := map[chunkLayer]bool{}
+	newest := map[uint64]map[uint32]uint64{} // by chunk and deleted layer, on any replica
+	s.eachHeld(func(chunk uint64, l *pb.LayerSurvey) {
+		if s.layers[l.Id].into == 0 {
+			return
+		}
+		if newest[chunk] == nil {
+			newest[chunk] = map[uint32]uint64{}
+		}
+		newest[chunk][l.Id] = max(newest[chunk][l.Id], l.Newest)
+		if l.Entries == 0 {
+			merged[chunkLayer{chunk, l.Id}] = true
+		}
+	})
+	emptied := maps.Clone(merged)
+	s.eachHeld(func(chunk uint64, l *pb.LayerSurvey) { // only a merge puts a layer's versions into an older one
+		for below, version := range newest[chunk] {
+			if below < l.Id && l.Entries > 0 && version >= l.Newest && !emptied[chunkLayer{chunk, below}] {
+				merged[chunkLayer{chunk, l.Id}] = true
+			}
+		}
+	})
+	return merged
+}
+
+// eachHeld calls f for each existing layer of each chunk on each store.
+func (s *survey) eachHeld(f func(chunk uint64, l *pb.LayerSurvey)) {
 	for _, st := range s.Stores {
 		for _, held := range st.Has.GetChunks() {
 			for _, l := range held.Layers {
-				if known := s.layers[l.Id]; known != nil && known.into != 0 && l.Entries == 0 {
-					merged[chunkLayer{held.Id, l.Id}] = true
+				if s.layers[l.Id] != nil {
+					f(held.Id, l)
 				}
 			}
 		}
 	}
-	return merged
 }
 
 // collectChunks lists all chunks by id.
@@ -80,8 +105,11 @@ func (s *survey) collectChunks() []*chunk {
 					continue
 				}
 				r.entries, r.digest, r.newest = r.entries+uint64(l.Entries), r.digest+l.Digest, max(r.newest, ids.Version(l.Newest))
-				if !merged[chunkLayer{held.Id, l.Id}] {
-					r.unmerged += uint64(l.Entries)
+				if merged[chunkLayer{held.Id, l.Id}] {
+					continue
+				}
+				if r.unmerged += uint64(l.Entries); s.layers[l.Id].into != 0 {
+					r.deleted = append(r.deleted, ids.Version(l.Newest))
 				}
 			}
 			if r.entries > 0 {

@@ -9,6 +9,7 @@ package survey
 
 import (
 	"cmp"
+	"slices"
 
 	"github.com/cairnstore/cairn/proto/ids"
 )
@@ -20,8 +21,11 @@ type replica struct {
 	// unmerged is entries without the layers that some replica has finished merging. A merge drops
 	// overwritten entries, so entries favours a replica that missed it, and unmerged one that did not.
 	unmerged uint64
-	digest   uint64
-	newest   ids.Version
+	// deleted holds the newest version in each deleted layer that unmerged counts. A merge downward
+	// overwrites entries there, so a replica that missed it may differ in no other number.
+	deleted []ids.Version
+	digest  uint64
+	newest  ids.Version
 }
 
 // durable returns the durable version of the replica's store.
@@ -35,7 +39,7 @@ func (r *replica) lastEpoch() ids.Epoch { return max(r.durable(), r.newest).Epoc
 func mostCompleteFirst(a, b *replica) int {
 	entries, unmerged, newest := cmp.Compare(b.entries, a.entries), cmp.Compare(b.unmerged, a.unmerged), cmp.Compare(b.newest, a.newest)
 	if unmerged == 0 { // any further entries are ones that a merge drops
-		return cmp.Or(newest, entries)
+		return cmp.Or(newest, slices.Compare(b.deleted, a.deleted), entries)
 	}
 	return cmp.Or(entries+unmerged, newest, unmerged)
 }
@@ -69,5 +73,5 @@ func (r *replica) reconcilableWith(best *replica) bool {
 	case r.durable() > best.durable() && r.newest > best.durable() && r.newest < best.newest: // either may have writes that the other lacks
 		return true
 	}
-	return r.entries == best.entries && (r.newest == best.newest || r.newest > r.durable())
+	return r.entries == best.entries && slices.Equal(r.deleted, best.deleted) && (r.newest == best.newest || r.newest > r.durable())
 }

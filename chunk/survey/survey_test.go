@@ -247,6 +247,24 @@ func TestAnUnmergedReplicaIsNotTheMostComplete(t *testing.T) {
 	check(t, []example{{"left on a doubtful store", in, "0:deleted 1<0:top 0=1@12 sync:12"}})
 }
 
+// Store 0 left the chunk before layer 1 moved down into layer 0 and was pruned. Those blocks were
+// overwrites, so it has as many entries as the others, or more, and the same newest write.
+func TestAReplicaThatMissedAMergeDownIsNotUsed(t *testing.T) {
+	for name, current := range map[string][]*pb.LayerSurvey{
+		"the next layer is still there":  {written(0, 1, 2), written(2, 3, 3)},
+		"the next layer has moved down":  {written(0, 1, 3), {Id: 2}},
+		"the replicas were copied later": {written(0, 1, 3)},
+	} {
+		in := restored("a", "b", "c").told(0, 2, 3)
+		in.Stores[0].Has.Layers.Layers[0].Into = 2
+		in.holds(0, 1, written(0, 1, 1), written(2, 3, 3))
+		in.holds(1, 1, current...)
+		check(t, []example{{name + ", on the same stores", in, "0:deleted 2<0:c 3<2:top sync:1"}})
+		in.holds(2, 1, current...)
+		check(t, []example{{name + ", after a move", in, "0:deleted 2<0:c 3<2:top 0=1@12 sync:012"}})
+	}
+}
+
 // Two replicas of one chunk, both on the stores that the backup lists and after a move.
 func TestTheReplicaWithAllFlushedWritesIsUsed(t *testing.T) {
 	v := ids.MakeVersion

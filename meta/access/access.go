@@ -98,6 +98,7 @@ var rights = map[string]Role{
 	"Meta/Do/recover_volume":   Host,
 	"Meta/Do/shrink_volume":    Host,
 	"Meta/Do/prepare_snapshot": Host,
+	"Meta/Do/keep_layer":       Host,
 	"Meta/Do/prune_layer":      Host,
 	"Meta/Do/begin_rekey":      Host,
 	"Meta/Do/record_keys":      Host,

@@ -51,8 +51,9 @@ func clocks(kv KV, cmd *pb.Command) (clock, now int64) {
 	return clock, clock + Offset(kv)
 }
 
-// markOutOfSync records the time at which a member went out of sync.
-func (a *apply) markOutOfSync(m *pb.Member) {
+// markOutOfSync records when a member went out of sync.
+func (a *apply) markOutOfSync(v *pb.Volume, m *pb.Member) {
+	a.noteAbsence(v, m)
 	m.OutUnixNs = a.now
 	if Measures(a.kv) {
 		m.OutClockNs = a.clock

@@ -1,10 +1,9 @@
-// This file implements cloning, flattening, and the pruning of merged layers.
+// This file implements cloning and flattening.
 
 package state
 
 import (
 	"fmt"
-	"slices"
 
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -120,32 +119,4 @@ func checkFlat(v *pb.Volume) error {
 		}
 	}
 	return nil
-}
-
-func (a *apply) pruneLayer(op *pb.PruneLayer) (*pb.Result, error) {
-	v, err := a.current(op.VolumeId, op.Epoch)
-	if err != nil {
-		return nil, err
-	}
-	if v.Revision != op.Revision {
-		return nil, conflict(v, op.Revision)
-	}
-	l := layer(v, op.Layer)
-	if l == nil {
-		return &pb.Result{Volume: v}, nil // already pruned
-	}
-	ch := children(v, l.Id)
-	if l.State != pb.LayerState_LAYER_STATE_DELETED || len(ch) != 1 || len(a.clonesOf(v, l)) > 0 {
-		return nil, status.Errorf(status.Conflict, "layer %d of volume %s is still in use", op.Layer, v.Name)
-	}
-	for _, m := range v.Members {
-		if !m.InSync {
-			return nil, status.Errorf(status.Conflict, "layer %d of volume %s cannot be removed until store %x on host %s is in sync", op.Layer, v.Name, m.Store[:4], m.Host)
-		}
-	}
-	a.markMembers(v, op.Marks)
-	ch[0].HasParent, ch[0].Parent = l.HasParent, l.Parent
-	v.Layers = slices.DeleteFunc(v.Layers, func(o *pb.Layer) bool { return o == l })
-	put(a.kv, key(tVolume, v.Id), v)
-	return &pb.Result{Volume: v}, nil
 }

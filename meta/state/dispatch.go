@@ -136,6 +136,8 @@ func (a *apply) doVolume(cmd *pb.Command) (*pb.Result, error) {
 		return a.flattenVolume(op.FlattenVolume)
 	case *pb.Command_PruneLayer:
 		return a.pruneLayer(op.PruneLayer)
+	case *pb.Command_KeepLayer:
+		return a.keepLayer(op.KeepLayer)
 	case *pb.Command_MoveChunks:
 		return a.moveChunks(op.MoveChunks)
 	case *pb.Command_SetReplicas:

@@ -166,7 +166,7 @@ func (a *apply) registerHost(op *pb.RegisterHost) (*pb.Result, error) {
 	a.event("host %s moved to %s", h.Name, h.DataAddr)
 	for _, s := range Stores(a.kv) {
 		if s.Host == h.Name {
-			a.eachUser(s.Id, func(m *pb.Member) bool { m.DataAddr = h.DataAddr; return false })
+			a.eachUser(s.Id, func(_ *pb.Volume, m *pb.Member) bool { m.DataAddr = h.DataAddr; return false })
 		}
 	}
 	return &pb.Result{}, nil

@@ -13,6 +13,7 @@ import (
 const (
 	FeatureTasks      = "tasks"       // it runs tasks, and serves the calls of tasks on other hosts
 	FeatureManyLayers = "many-layers" // it stores and serves volumes with more than wire.FewLayers layers
+	FeatureMergeDown  = "merge-down"  // it merges a child down into a deleted layer, and merges while a member is out of sync
 )
 
 // Features returns the features of a host of this version.
@@ -20,6 +21,7 @@ func Features() []string {
 	return []string{
 		FeatureTasks,
 		FeatureManyLayers,
+		FeatureMergeDown,
 	}
 }
 

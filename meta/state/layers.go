@@ -52,6 +52,7 @@ func (a *apply) growLayer(v *pb.Volume, parent uint32) error {
 	v.LastLayer++
 	v.Top = v.LastLayer
 	v.Layers = append(v.Layers, &pb.Layer{Id: v.Top, HasParent: true, Parent: parent, State: pb.LayerState_LAYER_STATE_OPEN, CreatedUnixNs: a.now})
+	a.releaseKept(v)
 	return nil
 }
 

@@ -45,7 +45,7 @@ func (a *apply) checkReplicaMarks(op *pb.RegisterStore) {
 			continue
 		}
 		m.InSync, m.Older, m.Mark = false, true, nil
-		a.markOutOfSync(m)
+		a.markOutOfSync(v, m)
 		v.Revision++
 		put(a.kv, key(tVolume, id), v)
 		a.event("volume %s: store %x was restored from an older copy and lacks acknowledged writes: its replica is out of sync", v.Name, m.Store[:4])

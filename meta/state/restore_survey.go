@@ -115,12 +115,13 @@ func (a *apply) takeLayers(v *pb.Volume, f *pb.FoundVolume) {
 	if len(f.Layers) == 0 {
 		return
 	}
-	before := v.Layers
+	before, mayStay := v.Layers, a.layersMayStay(v)
 	v.Layers = nil
 	for _, l := range f.Layers {
 		if l = proto.CloneOf(l); l.CreatedUnixNs == 0 {
 			l.CreatedUnixNs = a.now
 		}
+		l.Kept, l.MayStay = false, mayStay && l.State == pb.LayerState_LAYER_STATE_DELETED // its child may have changed
 		v.Layers, v.Top = append(v.Layers, l), l.Id
 	}
 	reap(v)
@@ -173,11 +174,13 @@ func (a *apply) takeChunks(v *pb.Volume, f *pb.FoundVolume) {
 	for _, m := range v.Members {
 		switch in := slices.ContainsFunc(f.InSync, func(id []byte) bool { return bytes.Equal(id, m.Store) }); {
 		case in && !m.InSync:
-			m.InSync, m.Floor, m.OutUnixNs, m.OutClockNs, m.Older, m.Mark = true, 0, 0, 0, false, nil
+			m.InSync, m.Floor, m.OutUnixNs, m.OutClockNs, m.Older, m.Mark, m.MergeFrom = true, 0, 0, 0, false, nil, 0
 			m.Incarnation = StoreByID(a.kv, m.Store).GetIncarnation()
 		case !in && m.InSync:
 			m.InSync = false
-			a.markOutOfSync(m)
+			a.markOutOfSync(v, m)
+		case !in: // it may have been in sync after the backup
+			a.noteAbsence(v, m)
 		}
 	}
 }

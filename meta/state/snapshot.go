@@ -16,8 +16,8 @@ import (
 //	open      the top; or, below it, a prepared snapshot whose writer in this epoch may not
 //	          have switched to the new top yet
 //	snapshot  named; complete and durable on every in-sync member
-//	deleted   not read directly; its only child still reads through it, and its blocks are
-//	          being merged into that child
+//	deleted   not read directly; its only child still reads through it, and the two are
+//	          merged (layer_merge.go)
 //
 // An open layer below the top becomes deleted when the epoch ends. A deleted layer without children
 // is removed at once, and PruneLayer removes one that all in-sync members have merged into its

@@ -57,7 +57,7 @@ type SnapshotCounts struct {
 func CountSnapshots(v *pb.Volume) (n SnapshotCounts) {
 	for _, l := range v.Layers {
 		switch {
-		case l.State == pb.LayerState_LAYER_STATE_DELETED:
+		case AwaitsMerge(l):
 			n.Deleted++
 		case l.State != pb.LayerState_LAYER_STATE_SNAPSHOT:
 		case OwnerOf(l) == "":
@@ -85,6 +85,9 @@ func (a *apply) checkLayerRoom(v *pb.Volume, layers int, reserve bool) error {
 	advice := "delete some"
 	if n.Deleted > 0 {
 		advice = fmt.Sprintf("%d deleted ones still count, because their data has not been merged; wait for that, or delete more", n.Deleted)
+	}
+	if store := MergesWaitFor(v); store != "" {
+		advice = fmt.Sprintf("%d deleted ones still count, and merging them waits until %s is in sync; start that host, or drain the store", n.Deleted, store)
 	}
 	if limit < wire.MaxLayers {
 		advice += fmt.Sprintf("; or upgrade all hosts and metadata nodes, which raises the limit to %d", MaxSnapshots)

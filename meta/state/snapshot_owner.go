@@ -142,6 +142,7 @@ func (a *apply) dropSnapshot(v *pb.Volume, l *pb.Layer) {
 		a.event("snapshot %s of %s deleted", l.Name, v.Name)
 	}
 	l.State, l.Name, l.Owner = pb.LayerState_LAYER_STATE_DELETED, "", ""
+	l.MayStay = a.layersMayStay(v)
 	reap(v)
 }
 

@@ -96,6 +96,8 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 		}
 	case *pb.Command_AdoptKey:
 		return fingerprintFormat
+	case *pb.Command_KeepLayer:
+		return mergeFormat
 	case *pb.Command_ForceDetach:
 		return forceDetachFormat
 	case *pb.Command_CreateVolumes:

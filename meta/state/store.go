@@ -76,11 +76,11 @@ func usersOf(kv KV, store []byte) (volumes []uint64) {
 
 // eachUser applies fn to a store's member record in every volume that has one. fn reports whether
 // it changed the membership, which raises the volume's revision.
-func (a *apply) eachUser(store []byte, fn func(*pb.Member) bool) {
+func (a *apply) eachUser(store []byte, fn func(*pb.Volume, *pb.Member) bool) {
 	for _, id := range usersOf(a.kv, store) {
 		v := VolumeByID(a.kv, id)
 		if m := member(v, store); m != nil {
-			if fn(m) {
+			if fn(v, m) {
 				v.Revision++
 			}
 			put(a.kv, key(tVolume, id), v)
@@ -120,17 +120,17 @@ func (a *apply) registerStore(op *pb.RegisterStore) (*pb.Result, error) {
 		a.event("store %x %s with a new incarnation: all its replicas are out of sync", s.Id[:4], why)
 		// This applies even to a last replica: marking a different disk as in sync would promote
 		// whatever data it holds.
-		a.eachUser(s.Id, func(m *pb.Member) bool {
+		a.eachUser(s.Id, func(v *pb.Volume, m *pb.Member) bool {
 			was := m.InSync
 			if was {
-				a.markOutOfSync(m)
+				a.markOutOfSync(v, m)
 			}
 			m.Host, m.DataAddr, m.InSync = s.Host, h.DataAddr, false
 			m.Older = m.Older || older
 			return was
 		})
 	case old.Host != s.Host:
-		a.eachUser(s.Id, func(m *pb.Member) bool { m.Host, m.DataAddr = s.Host, h.DataAddr; return false })
+		a.eachUser(s.Id, func(_ *pb.Volume, m *pb.Member) bool { m.Host, m.DataAddr = s.Host, h.DataAddr; return false })
 	}
 	a.checkReplicaMarks(op)
 	if old != nil && ClassOf(old) != ClassOf(s) {

@@ -66,7 +66,7 @@ func (a *apply) changeOne(ch *pb.MemberChange) (*pb.Volume, error) {
 		}
 		if m.InSync { // keep the floor of the first exclusion: it is the oldest point of doubt
 			m.InSync, m.Floor = false, ch.Floor
-			a.markOutOfSync(m)
+			a.markOutOfSync(n, m)
 		}
 	}
 	if len(ch.Add) > 0 {
@@ -96,7 +96,7 @@ func (a *apply) addMember(v *pb.Volume, ch *pb.MemberChange) error {
 	if s.Incarnation != ch.AddIncarnation {
 		return status.Errorf(status.Conflict, "store %x is at incarnation %d, not %d: resync it again", ch.Add, s.Incarnation, ch.AddIncarnation)
 	}
-	m.InSync, m.Incarnation, m.Floor, m.OutUnixNs, m.OutClockNs, m.Older, m.Mark = true, s.Incarnation, 0, 0, 0, false, nil
+	m.InSync, m.Incarnation, m.Floor, m.OutUnixNs, m.OutClockNs, m.Older, m.Mark, m.MergeFrom = true, s.Incarnation, 0, 0, 0, false, nil, 0
 	return nil
 }
 

@@ -45,7 +45,7 @@ func (a *apply) recoverVolume(op *pb.RecoverVolume) (*pb.Result, error) {
 	for _, m := range v.Members {
 		if m.InSync {
 			m.InSync = false
-			a.markOutOfSync(m)
+			a.markOutOfSync(v, m)
 		}
 	}
 	for _, c := range op.Copies {
@@ -53,7 +53,7 @@ func (a *apply) recoverVolume(op *pb.RecoverVolume) (*pb.Result, error) {
 		if m == nil || s.GetIncarnation() != c.Incarnation {
 			return nil, status.Errorf(status.Conflict, "store %x has changed since the comparison: request a new report", c.Store)
 		}
-		m.InSync, m.Incarnation, m.Floor, m.OutUnixNs, m.OutClockNs, m.Older, m.Mark = true, c.Incarnation, 0, 0, 0, false, nil
+		m.InSync, m.Incarnation, m.Floor, m.OutUnixNs, m.OutClockNs, m.Older, m.Mark, m.MergeFrom = true, c.Incarnation, 0, 0, 0, false, nil, 0
 	}
 	a.markMembers(v, op.Marks)
 	m := &relocator{apply: a, v: v, chunks: map[uint32]*pb.Chunk{}}

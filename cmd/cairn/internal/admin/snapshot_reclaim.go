@@ -3,10 +3,12 @@ package admin
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
 	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -18,48 +20,70 @@ const (
 	degradedPoll = time.Second
 )
 
-var errDegraded = errors.New("a replica is out of sync")
+// errMergeWaits is the cause with which a merge that waits for a store is left to a later attach.
+var errMergeWaits = errors.New("merging waits")
 
 // Reclaim merges a volume's deleted layers. An attached volume merges them in the background, and
 // Reclaim waits for that only if wait is set. A detached volume is attached for the merge, so
-// Reclaim waits in any case. However, a merge needs all replicas in sync: without wait, the merge of
-// a degraded volume is left to a later attach.
+// Reclaim waits in any case. However, without wait, merges that must wait for a store are left to a
+// later attach.
 func (s SnapshotService) Reclaim(ctx context.Context, name string, wait bool) error {
 	v, err := s.Meta.Volume(ctx, name)
 	if err != nil {
 		return err
 	}
-	merging := slices.ContainsFunc(v.Layers, func(l *pb.Layer) bool { return l.State == pb.LayerState_LAYER_STATE_DELETED })
-	if !merging || v.HolderHost != "" && !wait {
+	if !slices.ContainsFunc(v.Layers, state.AwaitsMerge) || v.HolderHost != "" && !wait {
 		return nil
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	if wait {
-		s.Say("waiting until the space of the deleted snapshots of volume %s is reclaimed; this needs all replicas in sync", name)
-	} else {
-		go s.cancelIfDegraded(ctx, name, cancel)
+	switch store := state.MergesWaitFor(v); {
+	case !wait:
+		go s.cancelIfMergesWait(ctx, name, cancel)
+	case store != "":
+		s.Say("waiting until the space of the deleted snapshots of volume %s is reclaimed; this may need %s to be in sync", name, store)
+	default:
+		s.Say("waiting until the space of the deleted snapshots of volume %s is reclaimed", name)
 	}
 	err = s.Volumes().WhileAttached(ctx, name, func(host string) error {
 		return metaclient.TellHost(ctx, s.Meta, host, pb.HostControlClient.ReclaimVolume, &pb.VolumeRef{Volume: name})
 	})
-	if err != nil && errors.Is(context.Cause(ctx), errDegraded) {
-		s.Say("volume %s is degraded: the space is reclaimed when it is attached with all replicas in sync", name)
+	if cause := context.Cause(ctx); err != nil && errors.Is(cause, errMergeWaits) {
+		s.Say("volume %s is degraded, and %v: the rest of the space is reclaimed when it is attached after that", name, cause)
 		return nil
 	}
 	return err
 }
 
-// cancelIfDegraded calls cancel once a replica of the volume is out of sync or on a host that is down.
-func (s SnapshotService) cancelIfDegraded(ctx context.Context, name string, cancel context.CancelCauseFunc) {
+// cancelIfMergesWait calls cancel once the volume's remaining merges wait for a store.
+func (s SnapshotService) cancelIfMergesWait(ctx context.Context, name string, cancel context.CancelCauseFunc) {
 	for linux.Sleep(ctx, degradedPoll) == nil {
-		v, _ := s.Meta.Volume(ctx, name) // after an error, the next poll decides
-		hosts, _ := s.Meta.Hosts(ctx)
-		for _, m := range v.GetMembers() {
-			down := slices.ContainsFunc(hosts, func(h *pb.HostState) bool { return h.Host.Name == m.Host && !h.Up })
-			if !m.InSync || down {
-				cancel(errDegraded)
-			}
+		v, verr := s.Meta.Volume(ctx, name)
+		hosts, herr := s.Meta.Hosts(ctx)
+		if verr != nil || herr != nil { // the next poll decides
+			continue
+		}
+		if m := mergesWaitFor(v, hosts); m != nil {
+			cancel(fmt.Errorf("%w until store %s on host %s is in sync", errMergeWaits, shortStore(m.Store), m.Host))
 		}
 	}
+}
+
+// mergesWaitFor returns a member that holds up all merges of a volume, or nil. Merges go on without
+// a member only if it is excluded and not resyncing, and only those of layers created since.
+func mergesWaitFor(v *pb.Volume, hosts []*pb.HostState) *pb.Member {
+	host := func(name string) *pb.HostState {
+		if i := slices.IndexFunc(hosts, func(h *pb.HostState) bool { return h.Host.Name == name }); i >= 0 {
+			return hosts[i]
+		}
+		return nil
+	}
+	goesOn := state.HasFeature(host(v.HolderHost).GetHost(), state.FeatureMergeDown) &&
+		slices.ContainsFunc(v.Layers, func(l *pb.Layer) bool { return state.AwaitsMerge(l) && state.MergeWaitsFor(v, l.Id) == nil })
+	for _, m := range v.Members {
+		if up := host(m.Host).GetUp(); m.InSync && !up || !m.InSync && (up || !goesOn) {
+			return m
+		}
+	}
+	return nil
 }

@@ -19,10 +19,10 @@ import (
 func (w *Volume) Layers(v *pb.Volume) {
 	w.Snapshots, w.counts, w.layers = []string{}, state.CountSnapshots(v), len(v.Layers)
 	for _, l := range v.Layers {
-		switch l.State {
-		case pb.LayerState_LAYER_STATE_SNAPSHOT:
+		switch {
+		case l.State == pb.LayerState_LAYER_STATE_SNAPSHOT:
 			w.Snapshots = append(w.Snapshots, l.Name)
-		case pb.LayerState_LAYER_STATE_DELETED:
+		case state.AwaitsMerge(l):
 			w.Merging++
 		}
 	}

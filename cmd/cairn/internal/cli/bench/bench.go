@@ -45,7 +45,7 @@ func Command() *cobra.Command {
 	loadFlags(cmd, &cfg.Config, 3, 2*time.Second)
 	cmd.Flags().StringSliceVar(&cfg.Beside, "beside", nil, "other systems to compare with: "+strings.Join(bench.Others, ", "))
 	cmd.Flags().StringVar(&cfg.Only, "only", "", "substring that selects workloads by name")
-	cmd.AddCommand(benchPathCommand(), benchIdleCommand(), benchRestartCommand(), benchTaskCommand(), benchNBDCommand(), benchMetaCommand(), benchOutageCommand(), netBenchCommand(), benchStoreCommand(), benchPlaceCommand(), benchSnapshotCommand(), benchLimitsCommand(), benchSecureCommand(), benchReleaseCommand(), benchLargeCommand(), benchVMCommand(), benchGatewayCommand(), benchVictimCommand(), benchReaderCommand())
+	cmd.AddCommand(benchPathCommand(), benchIdleCommand(), benchRestartCommand(), benchTaskCommand(), benchNBDCommand(), benchMetaCommand(), benchOutageCommand(), netBenchCommand(), benchStoreCommand(), benchPlaceCommand(), benchSnapshotCommand(), benchMergeCommand(), benchLimitsCommand(), benchSecureCommand(), benchReleaseCommand(), benchLargeCommand(), benchVMCommand(), benchGatewayCommand(), benchVictimCommand(), benchReaderCommand())
 	return cmd
 }
 
@@ -246,6 +246,25 @@ file system works if its inode tables are initialized and it bypasses the page c
 	cmd.Flags().StringVar(&cfg.Dir, "dir", "", "directory for the stores (default: TMPDIR)")
 	cmd.Flags().IntVar(&cfg.Rounds, "rounds", 0, "number of rounds per part (default 10)")
 	units.SizeVar(cmd.Flags(), &cfg.SizeBytes, "size", "1T", "size of the volume; one block of each chunk is written")
+	return cmd
+}
+
+func benchMergeCommand() *cobra.Command {
+	var out output.Flag
+	var cfg bench.Config
+	cmd := out.On(&cobra.Command{
+		Use:   "merge",
+		Short: "Measure what incremental backups and snapshot rotation make the hosts write",
+		Long: `Change 1 % of a full volume, at least 4 MiB, and measure how much each host writes to its disks for
+an incremental backup, and for a new snapshot that replaces the oldest. The directory needs free
+space for four times the size of the volume.`,
+		Example: "  cairn bench merge --size 64M\n  cairn bench merge --size 10G --dir /mnt -o json",
+		Args:    cobra.NoArgs,
+		RunE:    runBenchmark(&out, &cfg, func(ctx context.Context, _ []string) error { return bench.RunMerge(ctx, cfg) }),
+	})
+	cmd.Flags().StringVar(&cfg.Dir, "dir", "", "directory for the stores (default: TMPDIR)")
+	cmd.Flags().IntVar(&cfg.Rounds, "rounds", 0, "number of rounds per row (default 6)")
+	units.SizeVar(cmd.Flags(), &cfg.SizeBytes, "size", "1G", "size of the volume")
 	return cmd
 }
 

@@ -1,0 +1,175 @@
+package volume
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/wire"
+)
+
+// takeSnapshot freezes the top layer and names it.
+func (w *world) takeSnapshot() {
+	old := uint32(w.e.layers.top)
+	ev := &Freeze{Volume: w.prepare(), Until: w.now + time.Hour}
+	w.step(ev)
+	w.until("held", func() bool { return uint32(w.e.layers.top) != old })
+	w.step(&Release{ev})
+	w.layer(old).State = pb.LayerState_LAYER_STATE_SNAPSHOT
+}
+
+// twoSnapshots returns a volume with six blocks in layer 0, of which layer 1 overwrites block 2.
+func twoSnapshots(t *testing.T, seed uint64) *world {
+	w := filled(t, seed, 6)
+	w.takeSnapshot()
+	w.write(2, 90)
+	w.until("written", w.idle)
+	w.takeSnapshot()
+	return w
+}
+
+// keepLayer marks a layer as deleted and merged downward.
+func (w *world) keepLayer(id uint32) {
+	l := w.layer(id)
+	l.State, l.MayStay, l.Kept = pb.LayerState_LAYER_STATE_DELETED, true, true
+	w.step(&Refresh{Volume: w.known()})
+}
+
+// blockIn returns the key of a block of the volume in one layer.
+func (w *world) blockIn(layer ids.LayerID, block uint64) blockKey {
+	k := w.key(block)
+	k.layer = layer
+	return k
+}
+
+// moveBlock moves a block to another layer on some stores, as a merge does.
+func (w *world) moveBlock(block uint64, from, to ids.LayerID, stores ...int) {
+	for _, i := range stores {
+		s := w.stores[i]
+		b := s.blocks[w.blockIn(from, block)]
+		b.en.Layer = to
+		b.en.Sum = wire.SealedSum(ids.VolumeID(w.vol.Id), b.en.Chunk, to, b.en.Block, b.en.Version, b.data, b.en.Tag)
+		delete(s.blocks, w.blockIn(from, block))
+		s.blocks[w.blockIn(to, block)] = b
+		s.durable = maps.Clone(s.blocks)
+		w.tell(i)
+	}
+}
+
+// A reader may still use a member that has gone out of sync. Whichever of the replicas has merged,
+// the member shows snapshot 1 throughout its join, and never shows its blocks as snapshot 0.
+func TestJoinKeepsSnapshotsReadable(t *testing.T) {
+	for seed := range uint64(40) {
+		w := twoSnapshots(t, seed)
+		w.fall(2)
+		w.until("excluded", func() bool { return !w.vol.Members[2].InSync })
+		w.keepLayer(0)
+		w.moveBlock(2, 1, 0, [][]int{{0, 1}, {2}}[seed%2]...)
+		s, installs := w.stores[2], 0
+		want := w.shows(s, s.blocks, 1)
+		s.tamper = func(q *wire.Request, _ *wire.Reply) {
+			if q.Kind != wire.Install {
+				return
+			}
+			installs++
+			if got := w.shows(s, s.blocks, 1); !maps.Equal(got, want) {
+				w.fail("the joiner shows %v instead of %v", got, want)
+			}
+			if s.marks[0] != 1 && s.blocks[w.blockIn(0, 2)].data[0] == 90 {
+				w.fail("the joiner serves the deleted snapshot with a later block")
+			}
+		}
+		w.fall(2)
+		w.until("in sync", w.allInSync)
+		if installs < 2 {
+			w.fail("the join took %d installs", installs)
+		}
+	}
+}
+
+// Block 1 is damaged in a kept layer, which cannot be read by itself. Block 2 is damaged in the
+// child, where the other replicas no longer have it.
+func TestScrubFindingsAreRepairedAcrossAMerge(t *testing.T) {
+	w := twoSnapshots(t, 1)
+	w.keepLayer(0)
+	w.moveBlock(2, 1, 0, 0, 1)
+	s := w.stores[2]
+	want := w.shows(s, s.blocks, 1)
+	s.bad[w.blockIn(0, 1)], s.bad[w.blockIn(1, 2)], s.tells = true, true, true
+	w.now += damageEvery
+	w.step(&Tick{})
+	w.until("repaired", func() bool { return len(s.bad) == 0 })
+	if got := w.shows(s, s.blocks, 1); !maps.Equal(got, want) {
+		w.fail("the repaired replica shows %v instead of %v", got, want)
+	}
+}
+
+// Store 2 has block 2 in layer 1. On the others, a newer write has moved through that layer into
+// layer 0.
+func TestRecoveryDropsOvertakenBlocks(t *testing.T) {
+	w := twoSnapshots(t, 1)
+	w.write(2, 91)
+	w.until("written", w.idle)
+	w.takeSnapshot()
+	w.detached()
+	w.keepLayer(0)
+	w.keepLayer(1)
+	w.moveBlock(2, 2, 1, 0, 1)
+	w.moveBlock(2, 1, 0, 0, 1)
+	delete(w.stores[2].blocks, w.blockIn(2, 2))
+	for i := range w.stores {
+		w.damage(i)
+	}
+	if rep := w.accepted(); rep.DroppedBlocks != 0 {
+		w.fail("the report says %+v", rep)
+	}
+	for i, s := range w.stores {
+		if got := w.shows(s, s.blocks, 2)[2]; got != 91 {
+			w.fail("store %d shows %d in block 2", i, got)
+		}
+	}
+}
+
+// These stores do not report the sizes of layers, like those of earlier releases.
+func TestMergeGoesUpOnOlderStores(t *testing.T) {
+	w := twoSnapshots(t, 1)
+	w.layer(0).State, w.layer(0).MayStay = pb.LayerState_LAYER_STATE_DELETED, true
+	w.step(&Refresh{Volume: w.known()})
+	w.until("pruned", func() bool { return w.layer(0) == nil })
+	for _, s := range w.stores {
+		if slices.ContainsFunc(s.log, func(q wire.Request) bool { return q.Kind == wire.MergeDown }) {
+			w.fail("an older store was sent a request that it does not know")
+		}
+	}
+}
+
+func TestWaitingMergeNamesTheStore(t *testing.T) {
+	w := twoSnapshots(t, 1)
+	w.fall(2)
+	w.until("excluded", func() bool { return !w.e.replicas[2].inSync })
+	w.layer(0).State = pb.LayerState_LAYER_STATE_DELETED
+	w.step(&Refresh{Volume: w.known()})
+	if in := w.e.Info(); !in.Merging || !strings.Contains(in.MergeWhy, "store "+w.stores[2].id.Short()+" on host host-3") {
+		w.fail("merging %v: %q", in.Merging, in.MergeWhy)
+	}
+}
+
+// Layer 1 must have finished with its own child before it moves down, also if an older update
+// arrives late.
+func TestNewestLayerMergesFirst(t *testing.T) {
+	w := twoSnapshots(t, 1)
+	w.takeSnapshot()
+	w.keep = func(_ int, q *wire.Request) bool { return q.Kind == wire.Layers }
+	w.layer(0).State = pb.LayerState_LAYER_STATE_DELETED
+	late := w.known()
+	w.layer(1).State = pb.LayerState_LAYER_STATE_DELETED
+	w.step(&Refresh{Volume: w.known()})
+	w.step(&Refresh{Volume: late})
+	if m, _, ok := w.e.nextMerge(0); !ok || m.layer != 1 {
+		w.fail("the next merge is %+v", m)
+	}
+}
