@@ -128,13 +128,13 @@ func TestEncryptedRepoHidesContentAndNames(t *testing.T) {
 			t.Fatalf("%d objects removed, %v", freed, err)
 		}
 		showsAll(t, r, shows[1:])
-		if _, err := r.Remove(ctx, []string{xs[1].Name()}); err != nil || len(b.objects) > 2 {
-			t.Fatalf("%d objects are left, %v", len(b.objects), err)
+		if _, err := r.Remove(ctx, []string{xs[1].Name()}); err != nil || b.countData() > 0 {
+			t.Fatalf("%d objects are left, %v", b.countData(), err)
 		}
 	}
 }
 
-// Writing the same piece twice stores the same bytes. Another repository stores different ones.
+// In format 2, writing the same piece twice stores the same bytes. Another repository stores different ones.
 func TestEncryptedPiecesAreDeterministic(t *testing.T) {
 	ctx, k := t.Context(), newKey()
 	a, b, other := newMemory(), newMemory(), newMemory()
@@ -344,8 +344,8 @@ func TestConversionKilledAtEveryStep(t *testing.T) {
 		if found := readable(b); len(found) > 0 {
 			t.Fatalf("killed at operation %d, gone on with: the storage reads %v", n, found)
 		}
-		if running, err := r.Running(ctx, ""); err != nil || len(running) != 1 || len(b.objects) != len(plain.objects)+1 {
-			t.Fatalf("killed at operation %d: %d running, %d objects after %d, %v", n, len(running), len(b.objects), len(plain.objects), err)
+		if running, err := r.Running(ctx, ""); err != nil || len(running) != 1 || b.countData() != plain.countData() || b.objects[nextName] != nil {
+			t.Fatalf("killed at operation %d: %d running, %d objects after %d, %v", n, len(running), b.countData(), plain.countData(), err)
 		}
 		if !killed {
 			if n < 30 {

@@ -81,15 +81,17 @@ func (s *S3) LockVersion(ctx context.Context, name, id string, until time.Time) 
 }
 
 // LockedUntil implements VersionedBucket. A lock in governance mode can be lifted, and does not count.
+// It reads the version's headers, because servers disagree on the reply to GetObjectRetention.
 func (s *S3) LockedUntil(ctx context.Context, name, id string) (time.Time, error) {
-	mode, until, err := s.c.GetObjectRetention(ctx, s.bucket, s.prefix+name, id)
-	if err != nil && minio.ToErrorResponse(err).Code != "NoSuchObjectLockConfiguration" {
+	info, err := s.c.StatObject(ctx, s.bucket, s.prefix+name, minio.StatObjectOptions{VersionID: id})
+	if err != nil || info.Metadata.Get("X-Amz-Object-Lock-Mode") != minio.Compliance.String() {
 		return time.Time{}, s.lockError(name, err)
 	}
-	if mode == nil || *mode != minio.Compliance || until == nil {
-		return time.Time{}, nil
+	until, err := time.Parse(time.RFC3339, info.Metadata.Get("X-Amz-Object-Lock-Retain-Until-Date"))
+	if err != nil {
+		return until, status.Errorf(status.Unsupported, "the S3 endpoint %s reports an invalid date for the lock of %s: %v", s.c.EndpointURL(), name, err)
 	}
-	return *until, nil
+	return until, nil
 }
 
 // Now implements VersionedBucket. Every response has the server's time, even a refusal.

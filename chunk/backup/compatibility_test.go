@@ -3,21 +3,25 @@ package backup
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
+
+	"github.com/cairnstore/cairn/proto/status"
 )
+
+const passphrase, recovery = "a passphrase", "469261-067245-509138-229486-008552-699254-104045-639086"
 
 // A repository written by release 28b529c can be read, resumed and encrypted. One encrypted by the
 // first release that supported encryption opens with its passphrase and its recovery phrase.
 func TestOpenRepositoriesOfEarlierReleases(t *testing.T) {
 	ctx := t.Context()
 	shows := [][]byte{append(bytes.Repeat([]byte("a"), 4096), make([]byte, 4096)...), append(bytes.Repeat([]byte("a"), 4096), bytes.Repeat([]byte("b"), 4096)...)}
-	const passphrase, recovery = "a passphrase", "469261-067245-509138-229486-008552-699254-104045-639086"
 	for _, c := range []struct {
 		is string
 		p  *Passphrase
-	}{{"format1", nil}, {"format2", given(passphrase)}, {"format2", given(recovery)}} {
+	}{{"format1", nil}, {"format2", given(passphrase)}, {"format2", given(recovery)}, {"format3", nil}, {"format3-encrypted", given(passphrase)}} {
 		dir := t.TempDir()
 		if err := os.CopyFS(dir, os.DirFS("testdata/"+c.is)); err != nil {
 			t.Fatal(err)
@@ -54,6 +58,9 @@ func TestOpenRepositoriesOfEarlierReleases(t *testing.T) {
 		if err := errors.Join(err, r.Begin(ctx, running[0]), r.Create(ctx, running[0], base, d.dirty, d, func(int64) {})); err != nil {
 			t.Fatal(err)
 		}
+		if again := whole(c.p); fmt.Sprint("format", again.Format()) != c.is[:7] {
+			t.Errorf("%s has become format %d", c.is, again.Format())
+		}
 		if _, err := encrypt(ctx, b, passphrase); err != nil {
 			t.Fatal(err)
 		}
@@ -63,6 +70,43 @@ func TestOpenRepositoriesOfEarlierReleases(t *testing.T) {
 		r = whole(given(passphrase))
 		if last, err := r.Find(ctx, "db"); err != nil || !bytes.Equal(restored(t, r, last), d.data) {
 			t.Errorf("%s: what was gone on with: %+v, %v", c.is, last, err)
+		}
+	}
+}
+
+// An upgrade changes only the record. Old backups stay readable, an interrupted one resumes, and new
+// ones share the old objects. A process that opened the repository before must not write to it.
+func TestUpgrade(t *testing.T) {
+	ctx := t.Context()
+	for fixture, p := range map[string]*Passphrase{"format1": nil, "format2": given(passphrase)} {
+		dir := t.TempDir()
+		ok(t, os.CopyFS(dir, os.DirFS("testdata/"+fixture)))
+		b, err := OpenDir(dir, true)
+		ok(t, err)
+		open := func() *Repo {
+			r, err := Open(ctx, b, false, p)
+			ok(t, err)
+			return r
+		}
+		earlier := open()
+		if _, err := earlier.Sweep(ctx, SweepOptions{}); status.Of(err) != status.Unsupported {
+			t.Errorf("%s is swept without a lock: %v", fixture, err)
+		}
+		ok(t, open().Upgrade(ctx))
+		r := open()
+		id := r.Identity().ID
+		if ok(t, r.Upgrade(ctx)); id == "" || open().Identity().ID != id {
+			t.Errorf("%s: the ID %q does not last", fixture, id)
+		}
+		if _, _, err := earlier.Lock(ctx, "db", "me", false); status.Of(err) != status.Conflict {
+			t.Errorf("%s is written in its old format: %v", fixture, err)
+		}
+		l, err := r.List(ctx, "db")
+		ok(t, err)
+		d, x := &disk{data: restored(t, r, l.Complete[0])}, l.Running[0]
+		ok(t, errors.Join(r.Begin(ctx, x), r.Create(ctx, x, nil, Dirty{0: 1}, d, func(int64) {})))
+		if freed, err := removeLocked(t, r, namesOf(l.Complete)...); err != nil || freed != 2 || x.Written != 0 || !bytes.Equal(restored(t, r, x), d.data) {
+			t.Errorf("%s: wrote %d bytes, freed %d objects: %v", fixture, x.Written, freed, err)
 		}
 	}
 }

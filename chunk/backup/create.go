@@ -25,6 +25,7 @@ type backupRun struct {
 	step      func(int64)
 	condemned condemned
 	now       int64 // the storage's time before this round; only in an immutable repository
+	trusted   bool  // the last round has locked objects without reading them
 
 	mu sync.Mutex // guards x and step during a round
 }
@@ -85,7 +86,7 @@ func (b *backupRun) resume(ctx context.Context) (complete bool, err error) {
 		return false, err
 	}
 	a, err := r.attemptsOf(ctx, x.Volume, x.ID)
-	if err != nil {
+	if err = cmp.Or(err, r.checkRecord(ctx)); err != nil {
 		return false, err
 	}
 	complete = a.top() == x.file(stateComplete)

@@ -15,9 +15,9 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// forBothFormats runs a test on an unencrypted and an encrypted repository in a directory.
-func forBothFormats(t *testing.T, test func(t *testing.T, r *Repo, dir string)) {
-	for _, format := range []string{"unencrypted", "encrypted"} {
+// forAllFormats runs a test on a repository of each format in a directory.
+func forAllFormats(t *testing.T, test func(t *testing.T, r *Repo, dir string)) {
+	for _, format := range []string{"1", "2", "3", "3 encrypted"} {
 		t.Run(format, func(t *testing.T) {
 			dir := t.TempDir()
 			d, err := OpenDir(dir, true)
@@ -25,8 +25,13 @@ func forBothFormats(t *testing.T, test func(t *testing.T, r *Repo, dir string)) 
 				t.Fatal(err)
 			}
 			r := &Repo{b: d}
-			if format == "encrypted" {
+			switch format {
+			case "2":
 				r = &Repo{b: newEncryptedBucket(d, newKey())}
+			case "3":
+				r = newRepoIn(t, d, "")
+			case "3 encrypted":
+				r = newRepoIn(t, d, "secret")
 			}
 			test(t, r, dir)
 		})
@@ -73,7 +78,7 @@ func removeLocked(t *testing.T, r *Repo, names ...string) (int, error) {
 
 // Files of other programs, in any directory, are neither listed nor deleted, and block nothing.
 func TestForeignFilesAreIgnored(t *testing.T) {
-	forBothFormats(t, func(t *testing.T, r *Repo, dir string) {
+	forAllFormats(t, func(t *testing.T, r *Repo, dir string) {
 		backUpText(t, r, "1", "one")
 		backUpText(t, r, "2", "two")
 		if _, err := removeLocked(t, r); err != nil { // creates the directory of locks
@@ -125,7 +130,7 @@ func TestForeignFilesAreIgnored(t *testing.T) {
 // A damaged index is listed and can be removed. Until then it keeps data from being deleted, and a
 // restore never silently gets an older backup because of it.
 func TestADamagedIndexAffectsOnlyItsBackup(t *testing.T) {
-	forBothFormats(t, func(t *testing.T, r *Repo, dir string) {
+	forAllFormats(t, func(t *testing.T, r *Repo, dir string) {
 		ctx := t.Context()
 		for _, id := range []string{"1", "2", "3", "4"} {
 			backUpText(t, r, id, "backup "+id)
@@ -167,7 +172,7 @@ func TestAStrayIndexKeepsItsData(t *testing.T) {
 		"link for all":      func(p string) error { return brokenLink(filepath.Dir(filepath.Dir(p))) },
 	} {
 		t.Run(what, func(t *testing.T) {
-			forBothFormats(t, func(t *testing.T, r *Repo, dir string) {
+			forAllFormats(t, func(t *testing.T, r *Repo, dir string) {
 				backUpText(t, r, "1", "one")
 				if err := stray(fileOf(r, dir, "volumes/db/1")); err != nil {
 					t.Fatal(err)
@@ -182,7 +187,7 @@ func TestAStrayIndexKeepsItsData(t *testing.T) {
 
 // An index behind a broken link is a damaged backup, so a restore does not get an older one.
 func TestAnIndexBehindABrokenLinkIsDamaged(t *testing.T) {
-	forBothFormats(t, func(t *testing.T, r *Repo, dir string) {
+	forAllFormats(t, func(t *testing.T, r *Repo, dir string) {
 		backUpText(t, r, "1", "one")
 		backUpText(t, r, "2", "two")
 		newest := fileOf(r, dir, "volumes/db/2")
@@ -214,9 +219,11 @@ func TestConversionRefusesADamagedIndex(t *testing.T) {
 
 // A name given for removal cannot reach an object that is not an index.
 func TestRemoveStaysAmongIndexes(t *testing.T) {
-	forBothFormats(t, func(t *testing.T, r *Repo, dir string) {
+	forAllFormats(t, func(t *testing.T, r *Repo, dir string) {
 		backUpText(t, r, "1", "one")
-		writeFile(t, filepath.Join(dir, formatName), `{"format":"cairn-backup","version":1}`)
+		if r.Format() < CurrentFormat {
+			writeFile(t, filepath.Join(dir, formatName), `{"format":"cairn-backup","version":1}`)
+		}
 		for _, name := range []string{"..@" + formatName, "db@../../" + formatName, "db@", "db@2"} {
 			if _, err := removeLocked(t, r, name); status.Of(err) != status.NotFound {
 				t.Errorf("%s: %v", name, err)
@@ -269,11 +276,14 @@ func (f fullDisk) Put(ctx context.Context, name string, data []byte) error {
 
 // Backups can be removed on a full disk, and a backup is still kept out meanwhile.
 func TestRemoveOnAFullDisk(t *testing.T) {
-	forBothFormats(t, func(t *testing.T, r *Repo, _ string) {
+	forAllFormats(t, func(t *testing.T, r *Repo, _ string) {
 		backUpText(t, r, "1", "one")
-		full := &Repo{b: fullDisk{r.b}}
+		for _, id := range []string{"2", "3"} { // more objects than the name of a list holds
+			backUpText(t, r, id, "backup "+id)
+		}
+		full := &Repo{b: fullDisk{r.b}, rec: r.rec}
 		if s, ok := r.b.(*encryptedBucket); ok {
-			full = &Repo{b: newEncryptedBucket(fullDisk{s.Bucket}, s.key)}
+			full.b = newEncryptedBucket(fullDisk{s.Bucket}, s.key)
 		}
 		ctx, l, err := full.Lock(t.Context(), "", "test", false)
 		if err != nil {
@@ -282,8 +292,8 @@ func TestRemoveOnAFullDisk(t *testing.T) {
 		if _, _, err := r.Lock(ctx, "db", "another", false); err == nil {
 			t.Error("a backup starts during the removal")
 		}
-		freed, err := full.Remove(ctx, []string{"db@1"})
-		if err := errors.Join(err, l.Unlock()); err != nil || freed != 2 {
+		freed, err := full.Remove(ctx, []string{"db@1", "db@2", "db@3"})
+		if err := errors.Join(err, l.Unlock()); err != nil || freed != 6 {
 			t.Errorf("freed %d objects: %v", freed, err)
 		}
 	})
@@ -291,7 +301,7 @@ func TestRemoveOnAFullDisk(t *testing.T) {
 
 // A backup that is removed during its restore is not reported as damage.
 func TestRestoreOfARemovedBackup(t *testing.T) {
-	forBothFormats(t, func(t *testing.T, r *Repo, _ string) {
+	forAllFormats(t, func(t *testing.T, r *Repo, _ string) {
 		x := backUpText(t, r, "1", "one")
 		if _, err := removeLocked(t, r, x.Name()); err != nil {
 			t.Fatal(err)

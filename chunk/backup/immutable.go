@@ -161,11 +161,15 @@ func (b *backupRun) chooseDate(ctx context.Context) error {
 		return err
 	}
 	b.now = now
+	again := b.trusted && x.Left.SafeUntilUnix <= now // the last round has outlasted the locks that it relied on
+	b.trusted = false
 	if date := r.lockDate(now); first && x.LockedUntilUnix < date || r.runsOut(x.LockedUntilUnix, now) {
-		if len(x.Left.Lock) == 0 {
+		if len(x.Left.Lock) == 0 && !again {
 			x.Left.SafeUntilUnix = x.LockedUntilUnix
 		}
-		x.LockedUntilUnix = date
+		x.LockedUntilUnix, again = date, true
+	}
+	if again {
 		for c := range x.Chunks {
 			x.Left.Lock[c] = true
 		}
@@ -177,9 +181,9 @@ func (b *backupRun) chooseDate(ctx context.Context) error {
 // is read from the snapshot again.
 func (b *backupRun) lockRound(ctx context.Context) error {
 	r, x, due := b.r, b.x, b.r.newTimer()
-	intact := x.Left.SafeUntilUnix > b.now+int64(maxClockSkew.Seconds())
+	b.trusted = x.Left.SafeUntilUnix > b.now+int64(maxClockSkew.Seconds())
 	for _, c := range slices.Sorted(maps.Keys(x.Left.Lock)) {
-		err := r.lockChunk(ctx, x, c, x.LockedUntilUnix, intact, func(pieces uint64, _ error) error {
+		err := r.lockChunk(ctx, x, c, x.LockedUntilUnix, b.trusted, func(pieces uint64, _ error) error {
 			b.readAgain(c, pieces)
 			return nil
 		})

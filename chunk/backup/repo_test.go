@@ -175,8 +175,8 @@ func TestRestoreMatchesEveryBackup(t *testing.T) {
 			}
 			delete(shows, name)
 		}
-		if len(b.objects) != 1 {
-			t.Fatalf("seed %d: %d objects are left", seed, len(b.objects))
+		if b.countData() > 0 {
+			t.Fatalf("seed %d: %d objects are left", seed, b.countData())
 		}
 	}
 }
@@ -266,7 +266,7 @@ func TestVerifyAndRestoreReportDamage(t *testing.T) {
 		t.Fatal(err)
 	}
 	d := &disk{data: make([]byte, 3*PieceBytes), dirty: Dirty{}}
-	d.write(PieceBytes, []byte("something"))
+	d.write(PieceBytes, []byte("something that is long enough to be in the middle of the compressed piece: 0123456789 ABCDEFGHIJKLMNOPQRSTUVWXYZ"))
 	x := &Index{Volume: "v", ID: "1", SizeBytes: uint64(len(d.data))}
 	if err := errors.Join(r.Begin(ctx, x), r.Create(ctx, x, nil, d.dirty, d, func(int64) {})); err != nil {
 		t.Fatal(err)
