@@ -131,13 +131,20 @@ func (s *S3) GetVersion(ctx context.Context, name, id string) ([]byte, error) {
 	return b.Bytes(), nil
 }
 
+// Size returns the size of an object.
+func (s *S3) Size(ctx context.Context, name string) (int64, error) {
+	info, err := s.c.StatObject(ctx, s.bucket, s.prefix+name, minio.StatObjectOptions{})
+	if err != nil {
+		return 0, s.translateError(name, err)
+	}
+	return info.Size, nil
+}
+
 // Has implements Bucket.
 func (s *S3) Has(ctx context.Context, name string) (bool, error) {
-	_, err := s.c.StatObject(ctx, s.bucket, s.prefix+name, minio.StatObjectOptions{})
-	if err != nil {
-		if err = s.translateError(name, err); status.Of(err) == status.NotFound {
-			return false, nil
-		}
+	_, err := s.Size(ctx, name)
+	if status.Of(err) == status.NotFound {
+		return false, nil
 	}
 	return err == nil, err
 }

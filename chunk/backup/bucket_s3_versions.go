@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -31,7 +32,7 @@ func (s *S3) Versions(ctx context.Context, prefix string, each func([]ObjectVers
 		if byName[name] == nil {
 			names = append(names, name)
 		}
-		byName[name] = append(byName[name], ObjectVersion{name, cmp.Or(o.VersionID, "null"), o.LastModified, o.IsDeleteMarker})
+		byName[name] = append(byName[name], ObjectVersion{name, cmp.Or(o.VersionID, "null"), writtenAt(o), o.IsDeleteMarker})
 	}
 	if err := ctx.Err(); err != nil {
 		return err
@@ -45,6 +46,24 @@ func (s *S3) Versions(ctx context.Context, prefix string, each func([]ObjectVers
 		}
 	}
 	return nil
+}
+
+// ulid matches the version IDs of Versity's gateway, which begin with their time in milliseconds.
+var ulid = regexp.MustCompile(`^0[1-3][` + ulidDigits + `]{24}$`)
+
+const ulidDigits = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
+
+// writtenAt returns the time at which a version was written. Versity's gateway changes LastModified
+// when another version covers it.
+func writtenAt(o minio.ObjectInfo) time.Time {
+	if !ulid.MatchString(o.VersionID) {
+		return o.LastModified
+	}
+	ms := int64(0)
+	for _, digit := range o.VersionID[:10] {
+		ms = ms<<5 | int64(strings.IndexRune(ulidDigits, digit))
+	}
+	return time.UnixMilli(ms)
 }
 
 // lockError is translateError for requests that a bucket rejects if it has no Object Lock, or if the

@@ -308,7 +308,7 @@ func (w *world) restore(t *simTask) *process {
 		if err != nil && !p.unlucky && !w.attacked || err == nil && fmt.Sprint(got) != fmt.Sprint(t.data) {
 			w.fail("%s has restored %v instead of %v: %v", p.name, got, t.data, err)
 		}
-		if _, err := w.observer().Find(ctx, t.Name()); err != nil {
+		if !w.listed(t) {
 			w.reached["restore of an expired backup"]++
 		}
 		return errors.Join(err, r.Unpin(ctx, task))
@@ -365,7 +365,10 @@ func (w *world) listed(t *simTask) bool {
 	if t.reported == nil {
 		return false
 	}
-	_, err := w.observer().Find(w.t.Context(), t.Name())
+	r, err := w.open(w.storage.direct()) // after an attack, it may be gone
+	if err == nil {
+		_, err = r.Find(w.t.Context(), t.Name())
+	}
 	return err == nil
 }
 
@@ -473,7 +476,7 @@ func simulate(t *testing.T, seed uint64, reached map[string]int) []string {
 	w.interleave(150)
 	if w.storage.versioning && seed%2 == 1 && w.pick(w.isLocked) != nil {
 		w.attack()
-		w.interleave(60)
+		w.interleave(100)
 		w.attack()
 	}
 	w.converge()
