@@ -6,8 +6,8 @@
 //
 // The package is deterministic, and has no clock or I/O. The leader (meta/leader) asks it what is
 // due, the state machine (meta/state) keeps each subject's record with it, and a task
-// (cmd/cairn/internal/admin) takes the snapshots and makes the backups. Because the state machine
-// runs this code, a change of a rule needs a new state version.
+// (cmd/cairn/internal/admin) supplies the I/O for the steps of a run. Because the state machine runs
+// this code, a change of a rule needs a new state version.
 package policy
 
 import (

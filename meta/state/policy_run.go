@@ -169,6 +169,9 @@ func (a *apply) reportRun(task uint64, op *pb.ReportRun) (*pb.Result, error) {
 		}
 	}
 	a.putProtection(r)
+	if p.Former.GetUntilClockNs() <= a.clock {
+		p.Former = nil
+	}
 	return &pb.Result{Protection: r, Policy: p}, nil
 }
 
@@ -179,6 +182,9 @@ func (a *apply) takeSnapshotReport(p *pb.ProtectionPolicy, r *pb.Protection, vol
 		if l = PolicySnapshot(VolumeByID(a.kv, id), p.Name, r.Current.Name); l == nil {
 			return status.Errorf(status.NotFound, "snapshot %s was deleted before its run had ended", r.Current.Name)
 		}
+	}
+	if v := VolumeByID(a.kv, r.Subject.VolumeId); v != nil { // it may have been renamed while the task was queued
+		r.Current.StoredAs = v.Name
 	}
 	since := min(max(0, a.now-l.CreatedUnixNs), a.clock-r.Run.StartedClockNs) // the wall clock may have jumped meanwhile
 	policy.TookSnapshot(p, r, volumes, policy.Now{Unix: l.CreatedUnixNs, Clock: a.clock - since})

@@ -1,0 +1,151 @@
+// This file has the steps of a run. It keeps no cursor: the record says what is done, so a run that
+// is stopped anywhere can start over.
+
+package policy
+
+import (
+	"slices"
+
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// Worker does the I/O of one run. Each method can be repeated.
+type Worker interface {
+	// Report sends a report to the metadata, and returns the policy and the record afterwards.
+	Report(*pb.ReportRun) (*pb.ProtectionPolicy, *pb.Protection, error)
+	// Snapshot takes the run's snapshot unless it exists, and returns the volumes that have it.
+	Snapshot() ([]uint64, error)
+	// InUse reports whether a client may be reading a snapshot.
+	InUse(*pb.RecoveryPoint) bool
+	// BackUp makes or completes a backup.
+	BackUp(*pb.RecoveryPoint) error
+	// Missing returns those of the complete backups that the repository no longer has.
+	Missing([]*pb.RecoveryPoint) ([]*pb.RecoveryPoint, error)
+	// Expire removes a backup, or the remains of an incomplete one, unless Object Lock protects it.
+	Expire(*pb.RecoveryPoint) (locked bool, err error)
+}
+
+// beforeAll is a cluster time at which a former retention applies, if there is one. A worker does not
+// know cluster time, so the answer to a report has no former retention that has lapsed.
+const beforeAll = 0
+
+// steps is a run with the latest answer of the metadata.
+type steps struct {
+	Worker
+	policy *pb.ProtectionPolicy
+	record *pb.Protection
+}
+
+// Do takes the snapshot, makes the backup if one is due, and applies the retention. It returns the
+// subject's record.
+func (args Run) Do(w Worker) (*pb.Protection, error) {
+	s := &steps{Worker: w}
+	err := s.report(&pb.ReportRun{})
+	if err == nil && !args.Metadata {
+		err = s.snapshot()
+	}
+	switch {
+	case err != nil:
+	case args.NoBackup != "":
+		err = status.Errorf(status.Held, "%s", args.NoBackup)
+	case args.Repository != "":
+		err = s.backUp()
+	}
+	return s.record, err
+}
+
+func (s *steps) report(op *pb.ReportRun) error {
+	p, r, err := s.Report(op)
+	if err == nil {
+		s.policy, s.record = p, r
+	}
+	return err
+}
+
+// snapshot also applies the retention, so that snapshots do not pile up while backups fail.
+func (s *steps) snapshot() error {
+	if !Find(s.record.Snapshots, s.record.Sequence).GetComplete() {
+		volumes, err := s.Snapshot()
+		if err != nil {
+			return err
+		}
+		if err := s.report(&pb.ReportRun{SnapshotOf: volumes}); err != nil {
+			return err
+		}
+	}
+	return s.expireSnapshots()
+}
+
+func (s *steps) expireSnapshots() error {
+	op := &pb.ReportRun{}
+	for _, point := range ExpiredSnapshots(s.policy, s.record, beforeAll) {
+		if !s.InUse(point) {
+			op.ExpireSnapshots = append(op.ExpireSnapshots, point.Sequence)
+		}
+	}
+	if len(op.ExpireSnapshots) == 0 {
+		return nil
+	}
+	return s.report(op)
+}
+
+func (s *steps) backUp() error {
+	if point := Find(s.record.Backups, s.record.Sequence); point != nil && !point.Complete {
+		if err := s.BackUp(point); err != nil {
+			return err
+		}
+		if err := s.report(&pb.ReportRun{BackedUp: true}); err != nil {
+			return err
+		}
+	}
+	if err := s.forgetMissing(); err != nil {
+		return err
+	}
+	if err := s.expireSnapshots(); err != nil { // the previous backup's is no longer needed
+		return err
+	}
+	return s.expireBackups()
+}
+
+// forgetMissing keeps a backup that was removed or damaged from taking a good one's place in a tier.
+// If even the new backup is missing, the repository's answer is not trusted for the others.
+func (s *steps) forgetMissing() error {
+	missing, err := s.Missing(slices.DeleteFunc(slices.Clone(s.record.Backups.Points), func(point *pb.RecoveryPoint) bool { return !point.Complete }))
+	if err != nil {
+		return err
+	}
+	op := &pb.ReportRun{}
+	for _, point := range missing {
+		op.GoneBackups = append(op.GoneBackups, point.Sequence)
+	}
+	if slices.Contains(op.GoneBackups, s.record.Sequence) {
+		op.GoneBackups = []uint64{s.record.Sequence}
+	}
+	if len(op.GoneBackups) > 0 {
+		if err := s.report(op); err != nil {
+			return err
+		}
+	}
+	if Find(s.record.Backups, s.record.Sequence) == nil {
+		return status.Errorf(status.NotFound, "backup %s is no longer in repository %s, or its volume was renamed meanwhile: the next run makes another", s.record.Current.Name, s.record.Repository)
+	}
+	return nil
+}
+
+// expireBackups decides anew after each removal, so a worker that was frozen or replaced acts on at
+// most one outdated decision.
+func (s *steps) expireBackups() error {
+	for {
+		expired := ExpiredBackups(s.policy, s.record, beforeAll)
+		if len(expired) == 0 {
+			return nil
+		}
+		if locked, err := s.Expire(expired[0]); locked || err != nil { // later ones are locked at least as long
+			return err
+		}
+		if err := s.report(&pb.ReportRun{GoneBackups: []uint64{expired[0].Sequence}}); err != nil {
+			return err
+		}
+	}
+}
