@@ -58,7 +58,7 @@ type policyView struct {
 	subjects  []protected
 	missing   []*pb.MissingName
 
-	up          map[string]bool // hosts
+	hosts       []*pb.Host      // up and in service
 	fullStores  map[string]bool // by id
 	poolPercent uint64
 	layerLimit  int
@@ -66,11 +66,13 @@ type policyView struct {
 
 // viewPolicies pairs the subjects of policies with their records.
 func (t *Term) viewPolicies(kv state.KV, policies []*pb.ProtectionPolicy, now time.Duration) *policyView {
-	w := &policyView{kv: kv, inventory: state.Inventory(kv), up: map[string]bool{}, fullStores: map[string]bool{}, layerLimit: state.LayerLimit(kv)}
+	w := &policyView{kv: kv, inventory: state.Inventory(kv), fullStores: map[string]bool{}, layerLimit: state.LayerLimit(kv)}
 	w.now = policy.Now{Unix: t.cfg.Today(now), Clock: t.clusterTime(kv, now)}
 	var used, capacity uint64
 	for _, h := range t.Hosts(kv, now) {
-		w.up[h.Host.Name] = h.Up
+		if h.Up && !state.TakesNothing(h.Host) {
+			w.hosts = append(w.hosts, h.Host)
+		}
 		for _, st := range h.Stores {
 			if size := st.Usage.GetCapacityBytes(); st.Up && size > 0 && !st.Store.Retired {
 				w.fullStores[string(st.Store.Id)] = inUse(st.Usage)*100 >= size*scarceStorePercent
@@ -133,7 +135,7 @@ func (t *Term) Protect(now time.Duration) error {
 // schedule commits a decision. If its task is refused, the record says why. After a conflict the
 // next pass decides again.
 func (t *Term) schedule(op *pb.SchedulePolicy) error {
-	res, err := t.do(Name, &pb.Command{Op: &pb.Command_SchedulePolicy{SchedulePolicy: op}})
+	res, err := t.doAfterPause(&pb.Command{Op: &pb.Command_SchedulePolicy{SchedulePolicy: op}})
 	switch kind := status.Kind(res.GetStatus()); {
 	case err != nil, kind == status.OK, kind == status.Conflict:
 		return err
@@ -142,6 +144,15 @@ func (t *Term) schedule(op *pb.SchedulePolicy) error {
 	}
 	op.Task, op.Reason = nil, res.Detail
 	return t.schedule(op)
+}
+
+// doAfterPause commits a command even if the leader's session has expired since the last one.
+func (t *Term) doAfterPause(cmd *pb.Command) (*pb.Result, error) {
+	res, err := t.do(Name, cmd)
+	if err == nil && status.Kind(res.Status) == status.Expired {
+		return t.do(Name, cmd)
+	}
+	return res, err
 }
 
 // rest returns the pause until the next pass. more reports that runs are waiting to be started.
@@ -196,7 +207,7 @@ func (w *policyView) dueRuns() (ops []*pb.SchedulePolicy, more bool) {
 		if last.GetState() == pb.TaskState_TASK_STATE_QUEUED && time.Duration(w.now.Clock-s.record.Run.StartedClockNs) < stuckAfter {
 			room--
 		}
-		if s.selected && (last == nil || w.stuck(last)) && policy.RunDue(s.policy, s.record, w.now) {
+		if s.selected && policy.RunDue(s.policy, s.record, w.now) && (last == nil || w.stuck(last)) {
 			due = append(due, s)
 		}
 	}
@@ -210,22 +221,29 @@ func (w *policyView) dueRuns() (ops []*pb.SchedulePolicy, more bool) {
 // stuck reports whether a task should give way. Otherwise an unreachable repository would also stop
 // a subject's snapshots, and all other drills.
 func (w *policyView) stuck(t *pb.Task) bool {
-	switch t.State {
-	case pb.TaskState_TASK_STATE_WAITING:
+	if t.State == pb.TaskState_TASK_STATE_WAITING {
 		return t.Waits >= stuckWaits
-	case pb.TaskState_TASK_STATE_QUEUED:
-		return t.Scope.GetRepository() != "" && w.reachable(t.Scope.Repository) != nil && time.Duration(w.now.Clock-t.ProgressClockNs) >= stuckAfter
 	}
-	return false
+	return w.stranded(t) != ""
 }
 
-func (w *policyView) reachable(repository string) error {
-	for _, host := range state.RepositoryByName(w.kv, repository).GetHosts() {
-		if w.up[host] && state.CheckRepositoryHost(w.kv, repository, host) == nil {
-			return nil
-		}
+// stranded says why no host can run a task that has been queued for a while, or returns "". t may be
+// nil.
+func (w *policyView) stranded(t *pb.Task) string {
+	if t.GetState() != pb.TaskState_TASK_STATE_QUEUED {
+		return ""
 	}
-	return status.Errorf(status.Unavailable, "no host of repository %s is up and has its key: start one, or name others with `cairn repo set %[1]s --hosts`", repository)
+	queued := min(time.Duration(w.now.Clock-t.ProgressClockNs), time.Duration(w.now.Unix-t.CreatedUnixNs).Abs())
+	if err := w.runnable(t.Scope); queued >= stuckAfter && err != nil {
+		return err.Error()
+	}
+	return ""
+}
+
+// runnable returns an error if no host can run a task with this scope now.
+func (w *policyView) runnable(scope *pb.TaskScope) error {
+	_, err := state.TaskHosts(w.kv, &pb.Task{Scope: scope}, w.hosts)
+	return err
 }
 
 // scarcity says why a subject should get no snapshot that its backups do not need, or returns "".
@@ -244,13 +262,21 @@ func (w *policyView) scarcity(s protected) string {
 func (w *policyView) planRun(s protected) *pb.SchedulePolicy {
 	op := s.decision(pb.SchedulePolicy_RUN)
 	op.Replaces = s.record.Run.Task
+	op.Reason = w.stranded(state.TaskByID(w.kv, op.Replaces))
 	args := policy.Run{Policy: s.policy.Name, Point: policy.NextName(s.record, w.now), VM: s.ID.Vm, VolumeID: s.ID.VolumeId, Metadata: s.ID.Metadata}
+	scope := &pb.TaskScope{ReadVolumes: s.VolumeIDs(), Vm: s.ID.Vm, Metadata: s.ID.Metadata}
 	what := "snapshot"
 	if policy.BackupDue(s.policy, s.record, w.now) {
-		if err := cmp.Or(state.CheckBackupOf(w.kv, s.policy, s.Subject), w.reachable(s.policy.Repository)); err != nil {
-			args.NoBackup = "no backup was made: " + err.Error()
+		scope.Repository = s.policy.Repository
+		err := state.CheckBackupOf(w.kv, s.policy, s.Subject)
+		// A first run waits for the repository's hosts. Later ones take at least their snapshots.
+		if again := op.Replaces != 0 || s.record.Run.GetLast().GetFailed(); err == nil && again && len(s.policy.Keep) > 0 && !s.ID.Metadata {
+			err = w.runnable(scope)
+		}
+		if err != nil {
+			args.NoBackup, scope.Repository = "no backup was made: "+err.Error(), ""
 		} else {
-			args.Repository, what = s.policy.Repository, "back up"
+			args.Repository, what = scope.Repository, "back up"
 		}
 	}
 	scarce := w.scarcity(s)
@@ -259,7 +285,7 @@ func (w *policyView) planRun(s protected) *pb.SchedulePolicy {
 		return op
 	}
 	op.Run = &pb.PolicyRun{Name: args.Point, StoredAs: s.Name, Volumes: s.VolumeIDs(), Backup: args.Repository != "", OnlyForBackup: scarce != ""}
-	op.Task = s.task(policy.RunKind, what, args, &pb.TaskScope{ReadVolumes: s.VolumeIDs(), Vm: s.ID.Vm, Repository: args.Repository, Metadata: s.ID.Metadata})
+	op.Task = s.task(policy.RunKind, what, args, scope)
 	return op
 }
 
@@ -282,7 +308,7 @@ func (w *policyView) drillBlocked(s protected) string {
 	case w.poolPercent >= DrillPoolPercent:
 		return fmt.Sprintf("drills run only while the pool is less than %d %% full: free or add space", DrillPoolPercent)
 	}
-	if err := w.reachable(s.policy.Repository); err != nil {
+	if err := w.runnable(&pb.TaskScope{Repository: s.policy.Repository}); err != nil {
 		return err.Error()
 	}
 	return ""
@@ -318,7 +344,7 @@ func (w *policyView) dueDrill() []*pb.SchedulePolicy {
 		args.VM, args.Volume, args.Boot = point.StoredAs, "", s.policy.Boot
 	}
 	op := s.decision(pb.SchedulePolicy_DRILL)
-	op.Point, op.Replaces = point.Sequence, current.GetId()
+	op.Point, op.Replaces, op.Reason = point.Sequence, current.GetId(), w.stranded(current)
 	op.Task = s.task(policy.DrillKind, "drill the restore of", args, &pb.TaskScope{ReadVolumes: point.Volumes, Vm: s.ID.Vm, Repository: s.policy.Repository, Creates: true})
 	return []*pb.SchedulePolicy{op}
 }
@@ -328,7 +354,7 @@ func (t *Term) Sweep(now time.Duration) error {
 	var names []string
 	err := t.cfg.State.Read(func(kv state.KV) { names = state.SweepsDue(kv, t.clusterTime(kv, now)) })
 	for _, name := range names {
-		res, derr := t.do(Name, &pb.Command{Op: &pb.Command_SweepRepository{SweepRepository: &pb.SweepRepository{Name: name}}})
+		res, derr := t.doAfterPause(&pb.Command{Op: &pb.Command_SweepRepository{SweepRepository: &pb.SweepRepository{Name: name}}})
 		if derr != nil {
 			return derr
 		}

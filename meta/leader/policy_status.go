@@ -91,6 +91,8 @@ func (w *policyView) assess(s protected, details, points bool) *pb.ProtectionSta
 	}
 	if t := state.TaskByID(w.kv, r.Run.Task); t.GetState() == pb.TaskState_TASK_STATE_WAITING || t.GetWaits() > 0 {
 		st.Waiting = cmp.Or(t.Reason, "it is being retried")
+	} else {
+		st.Waiting = w.stranded(t)
 	}
 	r.Snapshots.Points = slices.DeleteFunc(r.Snapshots.Points, func(point *pb.RecoveryPoint) bool { return !points || !left(point) })
 	if !points {

@@ -4,6 +4,7 @@
 package state
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/cairnstore/cairn/meta/policy"
@@ -39,7 +40,7 @@ func (a *apply) schedulePolicy(op *pb.SchedulePolicy) (*pb.Task, error) {
 		return nil, status.Errorf(status.Conflict, "policy %s is paused: %s", p.Name, pausedReason)
 	}
 	if t := TaskByID(a.kv, op.Replaces); !TaskEnded(t) {
-		a.endTask(t, taskCancelled, t.Reason)
+		a.endTask(t, taskCancelled, cmp.Or(op.Reason, t.Reason))
 	}
 	switch r := a.protection(p.Name, op.Subject); op.Action {
 	case pb.SchedulePolicy_RUN:
