@@ -195,8 +195,7 @@ func (r *policyRig) work(t *pb.Task) {
 	if err := json.Unmarshal(t.Arguments, &w.args); err != nil {
 		r.t.Fatal(err)
 	}
-	_, err := w.args.Do(w)
-	r.end(t, err)
+	r.end(t, w.args.Do(w))
 }
 
 func (r *policyRig) end(t *pb.Task, err error) {
@@ -219,6 +218,11 @@ func (r *policyRig) snapshot(at *pb.TaskAttempt, name, owner string, volumes ...
 	op := &pb.NameSnapshots{Name: name, Owner: owner}
 	for _, id := range volumes {
 		v := state.VolumeByID(r.kv, id)
+		for _, l := range v.Layers {
+			if l.State == pb.LayerState_LAYER_STATE_DELETED { // as the volume's writer does after a merge
+				r.do(&pb.Command{Op: &pb.Command_PruneLayer{PruneLayer: &pb.PruneLayer{VolumeId: id, Epoch: v.Epoch, Revision: v.Revision, Layer: l.Id}}})
+			}
+		}
 		r.do(&pb.Command{Op: &pb.Command_PrepareSnapshot{PrepareSnapshot: &pb.PrepareSnapshot{VolumeId: id, Epoch: v.Epoch, Current: v.Top}}})
 		op.Cuts = append(op.Cuts, &pb.Cut{VolumeId: id, Layer: v.Top, SizeBytes: v.SizeBytes})
 	}

@@ -37,9 +37,8 @@ type steps struct {
 	record *pb.Protection
 }
 
-// Do takes the snapshot, makes the backup if one is due, and applies the retention. It returns the
-// subject's record.
-func (args Run) Do(w Worker) (*pb.Protection, error) {
+// Do takes the snapshot, makes the backup if one is due, and applies the retention.
+func (args Run) Do(w Worker) error {
 	s := &steps{Worker: w}
 	err := s.report(&pb.ReportRun{})
 	if err == nil && !args.Metadata {
@@ -52,7 +51,7 @@ func (args Run) Do(w Worker) (*pb.Protection, error) {
 	case args.Repository != "":
 		err = s.backUp()
 	}
-	return s.record, err
+	return err
 }
 
 func (s *steps) report(op *pb.ReportRun) error {

@@ -55,6 +55,8 @@ func metaRestoreCommand() *cobra.Command {
 	var out output.Flag
 	var pass command.Passphrase
 	var conf string
+	from := command.RepoArg{Passphrase: &pass}
+	var repo string
 	var check, fromConfig bool
 	cmd := &cobra.Command{
 		Use:   "restore FILE --config FILE",
@@ -67,30 +69,45 @@ same backup and the node's own configuration, and then start the nodes. The memb
 backup, and they elect a leader once a majority has been restored.
 
 After a restore, all volumes are closed. Run "cairn volume trust --all" to recover the changes since
-the backup from the stores and open the volumes.`,
-		Example: "  cairn meta restore /backup/cairn.meta --config /etc/cairn/meta.toml\n  cairn meta restore /backup/cairn.meta --check",
-		Args:    cobra.ExactArgs(1),
+the backup from the stores and open the volumes.
+
+With --from, the backup is one that a policy has made, and FILE is its id or "latest".`,
+		Example: "  cairn meta restore /backup/cairn.meta --config /etc/cairn/meta.toml\n  cairn meta restore /backup/cairn.meta --check\n" +
+			"  cairn meta restore latest --from s3://backups/cairn --config /etc/cairn/meta.toml",
+		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			use := func(file, name string) error {
+				if check {
+					return checkBackup(&out, file, name)
+				}
+				return restoreMeta(&out, conf, file, fromConfig)
+			}
+			if repo != "" {
+				ref, err := from.In(cmd.Context(), &admin.Session{}, repo)
+				if err != nil {
+					return err
+				}
+				return admin.WithMetaBackup(cmd.Context(), ref.Repo, args[0], use)
+			}
+			if cmd.Flags().Changed("as-of") {
+				return command.Usagef("--as-of needs --from")
+			}
 			return command.FromPipe(args[0], os.Stdin, func(file string) error {
 				given, err := pass.Get()
 				if err != nil {
 					return err
 				}
-				return admin.Decrypted(cmd.Context(), given, file, args[0], func(file string) error {
-					if check {
-						return checkBackup(&out, file, args[0])
-					}
-					return restoreMeta(&out, conf, file, fromConfig)
-				})
+				return admin.Decrypted(cmd.Context(), given, file, args[0], func(file string) error { return use(file, args[0]) })
 			})
 		},
 	}
 	cmd.Flags().StringVar(&conf, "config", "", "configuration file of the node")
 	cmd.Flags().BoolVar(&check, "check", false, "only verify the backup and describe it")
 	cmd.Flags().BoolVar(&fromConfig, "members-from-config", false, "take the members from the [[peer]] list of --config instead of from the backup")
+	cmd.Flags().StringVar(&repo, "from", "", "directory or s3:// address of a repository to which a policy has backed up the metadata")
 	cmd.MarkFlagsOneRequired("config", "check")
 	pass.Register(cmd.Flags())
-	return out.On(cmd)
+	return out.On(from.AsOfFlag(cmd))
 }
 
 func restoreMeta(out *output.Flag, conf, file string, membersFromConfig bool) error {

@@ -1,0 +1,230 @@
+// This file does the I/O of a policy's run, whose steps are in package meta/policy.
+
+package admin
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/meta/policy"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// policyRun implements policy.Worker for one attempt.
+type policyRun struct {
+	*TaskRun
+	ctx     context.Context
+	args    policy.Run
+	repo    *backup.Repo // opened after the snapshot, which must not depend on it
+	cluster string
+	expired []uint64 // volumes that may have lost a snapshot
+}
+
+var _ policy.Worker = (*policyRun)(nil)
+
+// PolicyRunResult is the result of a policy's run.
+type PolicyRunResult struct {
+	Point      string `json:"point"`
+	Repository string `json:"repository,omitempty"` // empty if it made no backup
+}
+
+func runPolicy(ctx context.Context, run *TaskRun) (any, error) {
+	w := &policyRun{TaskRun: run, ctx: ctx}
+	if err := run.Arguments(&w.args); err != nil {
+		return nil, err
+	}
+	err := w.args.Do(w)
+	slices.Sort(w.expired)
+	for _, id := range slices.Compact(w.expired) { // a detached volume merges nothing by itself
+		if v, verr := run.Meta.Volume(ctx, byID(id)); verr == nil && v.DeletedUnixNs == 0 {
+			if rerr := run.Snapshots().Reclaim(ctx, v.Name, false); rerr != nil {
+				run.Say("the space of the expired snapshots of volume %s is reclaimed later: %v", v.Name, rerr)
+			}
+		}
+	}
+	return PolicyRunResult{w.args.Point, w.args.Repository}, err
+}
+
+// Report implements policy.Worker.
+func (w *policyRun) Report(op *pb.ReportRun) (*pb.ProtectionPolicy, *pb.Protection, error) {
+	res, err := w.Meta.Do(w.ctx, &pb.Command{Op: &pb.Command_ReportRun{ReportRun: op}})
+	return res.GetPolicy(), res.GetProtection(), err
+}
+
+// Snapshot implements policy.Worker.
+func (w *policyRun) Snapshot() (volumes []uint64, err error) {
+	if w.args.VM != "" {
+		volumes, err = w.snapshotVM()
+	} else {
+		volumes, err = []uint64{w.args.VolumeID}, w.snapshotVolume()
+	}
+	if status.Of(err) == status.Conflict { // another snapshot, or a move of the volume, was under way
+		err = Postpone(err)
+	}
+	return volumes, err
+}
+
+func (w *policyRun) snapshotVolume() error {
+	v, err := w.Meta.Volume(w.ctx, byID(w.args.VolumeID))
+	if err != nil || state.PolicySnapshot(v, w.args.Policy, w.args.Point) != nil {
+		return err
+	}
+	if v.DeletedUnixNs > 0 { // its name may be another volume's by now
+		return status.Errorf(status.NotFound, "volume %s was deleted before its snapshot was taken", v.Name)
+	}
+	_, err = w.Snapshots().CreateOwned(w.ctx, w.args.Point, []string{v.Name}, policy.Owner(w.args.Policy))
+	return err
+}
+
+func (w *policyRun) snapshotVM() (volumes []uint64, err error) {
+	snap, err := w.VMs().SnapshotNamed(w.ctx, w.args.VM, w.args.Point)
+	if status.Of(err) == status.NotFound {
+		snap, err = w.VMs().Snapshot(w.ctx, SnapshotVM{VM: w.args.VM, Name: w.args.Point, Owner: policy.Owner(w.args.Policy)})
+	}
+	for _, m := range snap.GetVolumes() {
+		volumes = append(volumes, m.VolumeId)
+	}
+	return volumes, err
+}
+
+// InUse implements policy.Worker. A snapshot that cannot be checked stays until the next run.
+func (w *policyRun) InUse(point *pb.RecoveryPoint) bool {
+	for _, id := range point.Volumes {
+		v, err := w.Meta.Volume(w.ctx, byID(id))
+		if err == nil {
+			err = w.Meta.Unused(w.ctx, ids.SnapshotName(v.Name, point.Name), "")
+		}
+		if err != nil && status.Of(err) != status.NotFound {
+			w.Say("keeping snapshot %s for now: %v", point.Name, err)
+			return true
+		}
+	}
+	w.expired = append(w.expired, point.Volumes...)
+	return false
+}
+
+func (w *policyRun) open() (err error) {
+	if w.repo != nil {
+		return nil
+	}
+	if w.cluster, err = w.Backups().clusterUUID(w.ctx); err == nil {
+		w.repo, err = w.Repositories().Open(w.ctx, w.args.Repository)
+	}
+	return err
+}
+
+// BackUp implements policy.Worker. It checks the encryption again, because a volume may have been
+// encrypted since the leader planned the run.
+func (w *policyRun) BackUp(point *pb.RecoveryPoint) error {
+	if err := w.open(); err != nil {
+		return err
+	}
+	subject := policy.Subject{ID: &pb.PolicySubject{Metadata: w.args.Metadata}}
+	for _, id := range point.Volumes {
+		v, err := w.Meta.Volume(w.ctx, byID(id))
+		if err != nil {
+			return err
+		}
+		subject.Volumes = append(subject.Volumes, v)
+	}
+	if err := policy.CheckEncryption(subject, w.args.Repository, w.repo.Encrypted()); err != nil {
+		return GiveUp(err)
+	}
+	r := SnapshotBackup{Volume: w.args.VolumeID, Snapshot: point.Name, ID: point.Name, Rewrite: point.Full, Policy: w.args.Policy, Sequence: point.Sequence, Tiers: point.Tiers}
+	err := w.copy(r)
+	if status.Of(err) == status.Corrupt && !r.Rewrite {
+		w.Say("reading and writing everything, because an earlier backup is damaged: %v", err)
+		r.Rewrite = true
+		err = w.copy(r)
+	}
+	return w.outsideCause(err)
+}
+
+func (w *policyRun) copy(r SnapshotBackup) error {
+	switch {
+	case w.args.Metadata:
+		return w.backUpMetadata(r)
+	case w.args.VM == "":
+		_, err := w.Backups().CopySnapshot(w.ctx, w.repo, r)
+		return err
+	}
+	snap, err := w.VMs().SnapshotNamed(w.ctx, w.args.VM, r.Snapshot)
+	if err == nil {
+		_, err = w.VMs().BackUpSnapshot(w.ctx, w.repo, snap, r)
+	}
+	return err
+}
+
+// storedAs returns the name under which the repository lists a point.
+func (w *policyRun) storedAs(point *pb.RecoveryPoint) string {
+	switch {
+	case w.args.Metadata:
+		return backup.DocumentName(backup.DocumentMeta, w.cluster)
+	case w.args.VM != "":
+		return backup.DocumentName(backup.DocumentVM, point.StoredAs)
+	}
+	return point.StoredAs
+}
+
+// isOwn reports whether a backup is the one that this cluster and policy have made for a point.
+func (w *policyRun) isOwn(x *backup.Index, point *pb.RecoveryPoint) bool {
+	return x.ClusterUUID == w.cluster && x.Policy == w.args.Policy && x.Sequence == point.Sequence && x.VolumeID == w.args.VolumeID
+}
+
+// Missing implements policy.Worker. A VM's backup is missing if that of one of its disks is.
+func (w *policyRun) Missing(points []*pb.RecoveryPoint) (missing []*pb.RecoveryPoint, err error) {
+	if err := w.open(); err != nil {
+		return nil, err
+	}
+	listed := map[string][]*backup.Index{}
+	find := func(name string) *backup.Index {
+		volume, id := ids.ParseName(name)
+		if _, read := listed[volume]; !read && err == nil {
+			var l backup.Listing
+			l, err = w.repo.List(w.ctx, volume)
+			listed[volume] = slices.Concat(l.Complete, l.Documents)
+		}
+		return withID(listed[volume], id)
+	}
+	for _, point := range points {
+		x := find(ids.SnapshotName(w.storedAs(point), point.Name))
+		if x == nil || !w.isOwn(x, point) || slices.ContainsFunc(x.Parts, func(part string) bool { return find(part) == nil }) {
+			missing = append(missing, point)
+		}
+	}
+	if err != nil {
+		return nil, w.outsideCause(err)
+	}
+	for _, point := range missing {
+		w.Say("backup %s@%s was removed or is damaged, and no longer counts as a recovery point", point.StoredAs, point.Name)
+	}
+	return missing, nil
+}
+
+// Expire implements policy.Worker.
+func (w *policyRun) Expire(point *pb.RecoveryPoint) (locked bool, err error) {
+	name := ids.SnapshotName(w.storedAs(point), point.Name)
+	switch x, err := w.repo.Find(w.ctx, name); {
+	case err == nil && !w.isOwn(x, point):
+		return false, nil
+	case err != nil && status.Of(err) != status.NotFound && status.Of(err) != status.Corrupt:
+		return false, w.outsideCause(err)
+	}
+	if w.args.VM != "" {
+		err = w.VMs().ExpireBackup(w.ctx, w.repo, point.StoredAs, point.Name)
+	} else if err = w.repo.Expire(w.ctx, name); status.Of(err) == status.NotFound {
+		err = nil
+	}
+	if errors.Is(err, backup.ErrLocked) {
+		return true, nil
+	}
+	if err == nil && point.Complete {
+		w.Say("backup %s@%s has expired", point.StoredAs, point.Name)
+	}
+	return false, w.outsideCause(err)
+}
