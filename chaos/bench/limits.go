@@ -150,14 +150,22 @@ func (b *bench) overwrite(ctx context.Context, s *volumeSide, rounds, snapshots 
 	rng, data := rand.New(rand.NewPCG(1, 1)), slices.Repeat([]byte{1}, ids.BlockSize)
 	for i := range rounds {
 		if i < snapshots {
+			if i%64 == 0 {
+				b.cfg.talk("  snapshot %d", i+1)
+			}
 			if _, err := s.Cairn(ctx, "snapshot", "create", fmt.Sprintf("%s@s%d", s.name, i)); err != nil {
 				return err
 			}
 		}
-		for range max(1, blocks/changedShare) {
-			if _, err := dev.WriteAt(data, rng.Int64N(blocks)*ids.BlockSize); err != nil {
-				return err
-			}
+		offsets := make([]int64, max(1, blocks/changedShare))
+		for k := range offsets {
+			offsets[k] = rng.Int64N(blocks) * ids.BlockSize
+		}
+		if err := inParts(snapFillDepth, len(offsets), 1, func(k, _ int) error {
+			_, err := dev.WriteAt(data, offsets[k])
+			return err
+		}); err != nil {
+			return err
 		}
 	}
 	return dev.Flush()

@@ -11,9 +11,9 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// This file implements maintenance sessions, which repair detached volumes: they resync members and
-// rebuild replicas. A session is an ordinary attach without an export, and any other attach ends
-// it. The metadata leader decides which volumes need one.
+// This file implements maintenance sessions, which repair detached volumes: they resync members,
+// rebuild replicas and merge deleted layers. A session is an ordinary attach without an export, and
+// any other attach ends it. The metadata leader decides which volumes need one.
 const (
 	maintainAtOnce = 2                // sessions per host
 	maintainLook   = time.Second      // interval of checks whether the repair is complete
@@ -85,7 +85,7 @@ func (g *Gateway) repair(name string) error {
 			return nil
 		case <-ctx.Done():
 		case <-time.After(maintainLook):
-			if in := v.Info(); in.State == volume.Serving && in.Repairing == "" {
+			if in := v.Info(); in.State == volume.Serving && in.Repairing == "" && (!in.Merging || in.MergeWhy != "") {
 				return g.endMaintenance(v)
 			}
 		}

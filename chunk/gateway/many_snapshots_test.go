@@ -30,6 +30,12 @@ func (r *rig) snapshotOf(volume, name string) {
 	r.meta.ok(&pb.Command{Op: &pb.Command_NameSnapshots{NameSnapshots: &pb.NameSnapshots{Name: name, Cuts: []*pb.Cut{cut}}}})
 }
 
+func layersOf(v *Volume) ([]*pb.Layer, ids.LayerID) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.engine.Layers()
+}
+
 // When hundreds of layers have the same blocks, a range has more entries than one reply holds.
 func TestDiffOfMoreEntriesThanOneReplyHolds(t *testing.T) {
 	r := newRig(t, "", state.Format)
@@ -46,6 +52,12 @@ func TestDiffOfMoreEntriesThanOneReplyHolds(t *testing.T) {
 		r.snapshot(fmt.Sprint("s", i))
 	}
 	r.write(v, 200, 7)
+	thin := r.volume() // as in the reply to a heartbeat
+	thin.Layers = nil
+	v.step(&volume.Refresh{Volume: thin})
+	if all, _ := layersOf(v); len(all) == 0 {
+		t.Error("the engine has forgotten its layers")
+	}
 	var got []string
 	r.must(r.g.Diff(r.patience(), "v", "", "", func(ranges []*pb.Range) error {
 		for _, x := range ranges {

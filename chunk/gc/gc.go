@@ -17,7 +17,7 @@ import (
 )
 
 // atOnce is the maximum number of volumes in one query, which also limits the size of the reply.
-const atOnce = 4096
+const atOnce = 2048
 
 // Do tells the caller what to do next. Every field that is set should be started at once. If none
 // is set, the round is waiting for replies.

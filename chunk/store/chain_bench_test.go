@@ -12,7 +12,7 @@ import (
 // BenchmarkChainRead measures a 4 KiB read by the length of its chain and the block's position: in
 // the top layer, or in the oldest, below other layers that all have the chunk.
 func BenchmarkChainRead(b *testing.B) {
-	for _, n := range []int{1, 8, 60} {
+	for _, n := range []int{1, 8, 60, 513} {
 		for _, where := range []string{"top", "bottom"} {
 			b.Run(fmt.Sprintf("layers=%d/%s", n, where), func(b *testing.B) { benchChain(b, n, where == "bottom") })
 		}
@@ -20,7 +20,7 @@ func BenchmarkChainRead(b *testing.B) {
 }
 
 func benchChain(b *testing.B, n int, bottom bool) {
-	d := disk.NewMem(256 << 20)
+	d := disk.NewMem(int64(256+3*n) << 20)
 	if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: 1 << 20}); err != nil {
 		b.Fatal(err)
 	}

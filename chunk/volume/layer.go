@@ -82,7 +82,7 @@ func (l *layers) begin(v *pb.Volume) {
 // prune by this engine, or a deletion that a merge may have relied on.
 func (l *layers) take(v *pb.Volume) {
 	ids32 := func(x *pb.Layer) ids.LayerID { return ids.LayerID(x.Id) }
-	if ids.LayerID(v.LastLayer) < l.last {
+	if ids.LayerID(v.LastLayer) < l.last || len(v.Layers) == 0 && len(l.all) > 0 { // a heartbeat's reply may omit a long list
 		return
 	}
 	hasTop := len(v.Layers) == 0 && ids.LayerID(v.Top) == l.top

@@ -44,6 +44,7 @@ func (t *Term) Renew(req *pb.RenewRequest, now time.Duration) (*pb.RenewReply, e
 			return
 		}
 		t.renewLeases(kv, req, rep, now)
+		thinLayers(rep.Volumes, now)
 		for _, v := range rep.Volumes {
 			held[v.Id] = true
 		}

@@ -62,7 +62,7 @@ func (m *maintenance) find(kv state.KV, host string, now time.Duration, held fun
 		// A shrink postpones the flatten, because undoing it needs the origin. Repairs must not wait.
 		parts := v.Parting && v.Origin.GetSizeBytes() <= v.SizeBytes && state.MayOpen(kv, v, host)
 		open := idle && v.DeletedUnixNs == 0
-		repairs := open && hasGood(v, host) && (state.NeedsMaintenance(kv, v) || hinted(v.Id))
+		repairs := open && hasGood(v, host) && (state.NeedsMaintenance(kv, v) || hinted(v.Id) || behindInMerges(v))
 		verifies := open && v.KeysUnverified && v.RestoredUnixNs == 0 && hasGood(v, host)
 		rekeys := open && v.Rekeying && v.RestoredUnixNs == 0 && state.MayOpen(kv, v, host)
 		switch {
@@ -84,6 +84,26 @@ func (m *maintenance) find(kv state.KV, host string, now time.Duration, held fun
 		}
 	}
 	return repair, part, rekey
+}
+
+// mergeBacklog is the number of deleted snapshots for which a detached volume is attached to merge
+// them. Fewer wait for its next attach.
+const mergeBacklog = 8
+
+func behindInMerges(v *pb.Volume) bool {
+	if !slices.ContainsFunc(v.Layers, state.AwaitsMerge) || v.RestoredUnixNs > 0 {
+		return false
+	}
+	children, n := map[uint32]int{}, 0
+	for _, l := range slices.Backward(v.Layers) { // children come after their parent
+		if l.HasParent {
+			children[l.Parent]++
+		}
+		if state.AwaitsMerge(l) && children[l.Id] == 1 {
+			n++
+		}
+	}
+	return n >= mergeBacklog
 }
 
 // hasGood reports whether a host has an in-sync member of a volume.

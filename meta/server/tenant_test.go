@@ -78,6 +78,7 @@ func asks(whom string, id uint64) []*pb.Command {
 		{Op: &pb.Command_SetReplicas{SetReplicas: &pb.SetReplicas{Volume: v, Replicas: 1}}},
 		{Op: &pb.Command_NameSnapshots{NameSnapshots: &pb.NameSnapshots{Name: "t", GiveUp: true, Cuts: []*pb.Cut{{VolumeId: id}}}}},
 		{Op: &pb.Command_DeleteSnapshot{DeleteSnapshot: &pb.DeleteSnapshot{Volume: v, Name: "s"}}},
+		{Op: &pb.Command_UpdateSnapshot{UpdateSnapshot: &pb.UpdateSnapshot{Volume: v, Name: "s", Release: "keep"}}},
 		{Op: &pb.Command_CloneVolume{CloneVolume: &pb.CloneVolume{Volume: v, Snapshot: "s", Name: "acme.clone"}}},
 		{Op: &pb.Command_RollbackVolume{RollbackVolume: &pb.RollbackVolume{Volume: v, Snapshot: "s"}}},
 		{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: vm}}},

@@ -118,8 +118,10 @@ func LayerList(v *pb.Volume) *pb.VolumeLayers {
 		if x.HasParent {
 			ref.ParentDistance = x.Id - x.Parent
 		}
-		if ch := children(v, x.Id); x.State == pb.LayerState_LAYER_STATE_DELETED && len(ch) == 1 {
-			ref.Merging, ref.Into = true, ch[0].Id
+		if x.State == pb.LayerState_LAYER_STATE_DELETED {
+			if ch := children(v, x.Id); len(ch) == 1 {
+				ref.Merging, ref.Into = true, ch[0].Id
+			}
 		}
 		l.Layers = append(l.Layers, ref)
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/proto/wire"
 )
 
 // This file implements snapshots and rollback. A volume's layers form a tree. Writes go to the top
@@ -132,6 +133,9 @@ func (a *apply) nameSnapshots(op *pb.NameSnapshots) (*pb.Result, error) {
 	}
 	for _, v := range res.Volumes {
 		put(a.kv, key(tVolume, v.Id), v)
+		if len(v.Layers) > wire.FewLayers { // the result is stored as one value, for thousands of volumes
+			v.Layers = nil
+		}
 	}
 	if OwnerKind(owner) != OwnerPolicy { // scheduled snapshots would displace all other events
 		a.event("snapshot %s of %s taken", op.Name, listed(names))
