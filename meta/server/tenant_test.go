@@ -93,6 +93,9 @@ func asks(whom string, id uint64) []*pb.Command {
 func TestTenantCommandsReachOnlyOwnObjects(t *testing.T) {
 	covered := map[string]bool{"create_volume": true, "create_volumes": true, "open_session": true} // these name no existing object
 	covered["create_task"], covered["cancel_task"] = true, true                                     // see TestTaskHasOnlyItsCreatorsRights
+	for _, name := range []string{"snapshot_vm", "delete_vm_snapshot", "rollback_vm", "assemble_vm", "undelete_vm"} {
+		covered[name] = true // see TestTenantsAndWholeVMs in meta/state
+	}
 	own, others, nobodys := asks("acme", 1), asks("other", 2), asks("nobody", 99)
 	for i, cmd := range own {
 		name := string(cmd.ProtoReflect().WhichOneof(cmd.ProtoReflect().Descriptor().Oneofs().ByName("op")).Name())
@@ -197,8 +200,9 @@ func TestTenantQueriesShowOnlyOwnObjects(t *testing.T) {
 	for vlan, n := range []string{"acme", "other"} {
 		c.ok(&pb.Command{Op: &pb.Command_PutNetwork{PutNetwork: &pb.PutNetwork{Network: &pb.Network{Name: n + "-lan", Bridge: "br0", Vlan: uint32(vlan), Tenants: []string{n, "other"}}}}})
 	}
-	covered := map[string]bool{"place_vm": true, "give": true} // place_vm is checked like vm; for give, see TestTenantCannotChooseHost
-	covered["tasks"] = true                                    // see TestTaskHasOnlyItsCreatorsRights
+	covered := map[string]bool{"place_vm": true, "give": true}   // place_vm is checked like vm; for give, see TestTenantCannotChooseHost
+	covered["tasks"] = true                                      // see TestTaskHasOnlyItsCreatorsRights
+	covered["vm_snapshots"], covered["deleted_vms"] = true, true // see TestTenantsAndWholeVMs in meta/state
 	for _, q := range []*pb.QueryRequest{
 		{Q: &pb.QueryRequest_Volume{Volume: "acme.v"}, WithChunks: true},
 		{Q: &pb.QueryRequest_Volumes{Volumes: true}}, {Q: &pb.QueryRequest_DeletedVolumes{DeletedVolumes: true}},

@@ -127,9 +127,7 @@ func (a *apply) snapshotVM(op *pb.SnapshotVM) (*pb.Result, error) {
 	}
 	put(a.kv, key(tVMSnapshot, vm.Id, snap.Name), snap)
 	if markMissing(a.kv, vm, snap); snap.Owner == "" {
-		if OwnerKind(snap.Owner) != OwnerPolicy { // as in nameSnapshots
-			a.event("snapshot %s of VM %s taken", snap.Name, vm.Name)
-		}
+		a.event("snapshot %s of VM %s taken", snap.Name, vm.Name)
 	}
 	return &pb.Result{VmSnapshot: snap}, nil
 }

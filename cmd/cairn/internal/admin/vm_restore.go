@@ -154,11 +154,11 @@ func (s VMService) Restore(ctx context.Context, repo *backup.Repo, r RestoreVM) 
 	if err != nil {
 		return nil, s.outsideCause(err)
 	}
-	vm, err := s.restoredDefinition(ctx, p)
+	todo, err := s.disksToRestore(ctx, p)
 	if err != nil {
 		return nil, err
 	}
-	todo, err := s.disksToRestore(ctx, p)
+	vm, err := s.restoredDefinition(ctx, p)
 	if err != nil {
 		return nil, err
 	}

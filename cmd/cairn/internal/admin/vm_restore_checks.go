@@ -124,7 +124,7 @@ func (s VMService) warnOfHostNeeds(ctx context.Context, vm *pb.VM) error {
 	}
 	for _, bridge := range state.Bridges(vm) {
 		if !slices.ContainsFunc(hosts, func(h *pb.HostState) bool { return slices.Contains(h.Host.GetPromise().GetBridges(), bridge) }) {
-			s.Say("warning: VM %s cannot start yet, because every host %s", vm.Name, state.WithoutBridge(bridge))
+			s.Say("warning: VM %s cannot start on any host yet: the first, %s, %s", vm.Name, hosts[0].Host.Name, state.WithoutBridge(bridge))
 		}
 	}
 	return nil

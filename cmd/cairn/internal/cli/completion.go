@@ -76,6 +76,14 @@ func vmNames(ctx context.Context, s *admin.Session) (out []string, err error) {
 	return out, err
 }
 
+func vmSnapshotNames(ctx context.Context, s *admin.Session) (out []string, err error) {
+	all, err := s.VMs().ListSnapshots(ctx, "")
+	for _, w := range all {
+		out = append(out, ids.SnapshotName(w.VM, w.Name))
+	}
+	return out, err
+}
+
 func imageNames(ctx context.Context, s *admin.Session) (out []string, err error) {
 	err = s.Images().Each(ctx, func(g admin.Golden) { out = append(out, g.Name) })
 	return out, err
@@ -120,13 +128,13 @@ func complete(c *command.Cluster, n int, of nameLister) cobra.CompletionFunc {
 // command and the argument's placeholder in the usage line.
 var argumentNames = map[string]map[string]nameLister{
 	"volume":   {"NAME": volumeNames, "VOLUME": volumeNames, "NAME…": volumeNames, "NAME|id:N": deletedNames},
-	"snapshot": {"VOLUME[@NAME]…": volumeNames, "[VOLUME]": volumeNames, "VOLUME@SNAPSHOT…": snapshotNames},
-	"backup":   {"VOLUME…": volumeNames},
+	"snapshot": {"VOLUME[@NAME]…": volumeNames, "[VOLUME]": volumeNames, "VOLUME@SNAPSHOT…": snapshotNames, "VM[@NAME]": vmNames, "[VM]": vmNames, "VM@SNAPSHOT…": vmSnapshotNames},
+	"backup":   {"VOLUME…": volumeNames, "VM": vmNames},
 	"image":    {"NAME": imageNames},
 	"host":     {"NAME": hostNames},
 	"store":    {"STORE": storeNames, "STORE|PATH": storeNames},
 	"meta":     {"NAME": nodeNames},
-	"vm":       {"NAME": vmNames},
+	"vm":       {"NAME": vmNames, "VM": vmNames, "VM[@NAME]": vmNames, "VM@SNAPSHOT": vmSnapshotNames, "VM[@SNAPSHOT]": both(vmNames, vmSnapshotNames)},
 	"place":    {"VM": vmNames},
 	"disk":     {"NAME": vmNames},
 	"tenant":   {"NAME": tenantNames},
