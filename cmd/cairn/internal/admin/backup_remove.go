@@ -39,8 +39,12 @@ func (r RepoRef) Remove(ctx context.Context, names []string, breakLock bool) err
 		_, err := r.Sweep(ctx, false)
 		return err
 	}
+	kept, err := r.keptByPolicies(ctx, names)
+	if err != nil {
+		return err
+	}
 	var removed []*backup.Index
-	if err := r.Ask(ctx, "expire", names, &removed); err != nil {
+	if err := r.Ask(ctx, "expire", expiry{names, kept}, &removed); err != nil {
 		return err
 	}
 	r.Say("%s deleted; the next sweep frees the space, or run `cairn repo sweep %s`", units.Count(len(names), "backup"), r.Name)
@@ -50,6 +54,25 @@ func (r RepoRef) Remove(ctx context.Context, names []string, breakLock bool) err
 		}
 	}
 	return nil
+}
+
+// keptByPolicies returns the IDs among the names that a policy reports as good recovery points of
+// something that it still selects.
+func (r RepoRef) keptByPolicies(ctx context.Context, names []string) (kept []string, err error) {
+	rep, err := r.Policies().query(ctx, "", true)
+	named := map[string]bool{}
+	for _, name := range names {
+		_, id := ids.ParseName(name)
+		named[id] = true
+	}
+	for _, p := range rep.GetProtections() {
+		for _, point := range p.Record.GetBackups().GetPoints() {
+			if p.Selected && p.Record.Repository == r.Name && point.Complete && !point.Bad && named[point.Name] {
+				kept = append(kept, point.Name)
+			}
+		}
+	}
+	return kept, err
 }
 
 func (r RepoRef) removeHere(ctx context.Context, names []string) error {
@@ -80,17 +103,23 @@ func (s BackupService) dropBaseOf(ctx context.Context, x *backup.Index) error {
 	return nil
 }
 
+// expiry is the argument of expireBackups.
+type expiry struct {
+	Names []string `json:"names"`
+	Kept  []string `json:"kept"` // IDs of backups that may be removed only if they are damaged
+}
+
 // expireBackups removes the indexes of backups, and returns what identifies their snapshots. It
 // removes none unless all exist.
 func expireBackups(ctx context.Context, c *repoCall) (any, error) {
-	var names []string
-	if err := c.Arguments(&names); err != nil {
+	var e expiry
+	if err := c.Arguments(&e); err != nil {
 		return nil, err
 	}
+	names := slices.Compact(slices.Sorted(slices.Values(e.Names)))
 	if err := CheckBackupNames(names); err != nil {
 		return nil, err
 	}
-	names = slices.Compact(slices.Sorted(slices.Values(names)))
 	var found []*backup.Index
 	for _, name := range names {
 		volume, id := ids.ParseName(name)
@@ -98,9 +127,14 @@ func expireBackups(ctx context.Context, c *repoCall) (any, error) {
 		if err != nil {
 			return nil, err
 		}
-		if x := withID(slices.Concat(l.Complete, l.Documents, l.Running), id); x != nil {
+		x := withID(slices.Concat(l.Complete, l.Documents, l.Running), id)
+		switch {
+		case x != nil && slices.Contains(e.Kept, id):
+			return nil, status.Errorf(status.Held, "nothing was deleted: backup %s is a recovery point of policy %s; shorten its retention with `cairn protect set %[2]s "+
+				"--keep-backups`, or remove the policy first", name, x.Policy)
+		case x != nil:
 			found = append(found, &backup.Index{Volume: x.Volume, VolumeID: x.VolumeID, Snapshot: x.Snapshot, CutUnixNs: x.CutUnixNs})
-		} else if !slices.ContainsFunc(l.Damaged, func(d backup.Damaged) bool { return d.ID == id }) {
+		case !slices.ContainsFunc(l.Damaged, func(d backup.Damaged) bool { return d.ID == id }):
 			return nil, fmt.Errorf("nothing was deleted: %w", errNoBackup(c.name, name))
 		}
 	}

@@ -141,12 +141,16 @@ func ViewBackup(x *backup.Index, complete bool) Backup {
 }
 
 // CheckRepoArgument refuses a volume's name in the place of a repository that does not exist yet:
-// the user has most likely forgotten the repository.
+// the user has most likely forgotten the repository. It warns of a name that may be a mistyped
+// registered one.
 func (s BackupService) CheckRepoArgument(ctx context.Context, repo string) error {
 	if _, err := os.Lstat(repo); err == nil || state.CheckName("volume", repo) != nil {
 		return nil
 	}
 	if _, err := s.Meta.Volume(ctx, repo); err != nil {
+		if registered, _ := s.Repositories().List(ctx); len(registered) > 0 {
+			s.Say("warning: %s is not a registered repository (see `cairn repo ls`), so the backup goes to the new directory ./%[1]s", repo)
+		}
 		return nil // the backup reports it if the cluster is unreachable
 	}
 	return status.Errorf(status.Invalid, "%s is a volume, and the last argument must be the backup repository: add it, or write ./%[1]s to create a directory of that name", repo)

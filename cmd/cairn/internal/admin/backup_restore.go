@@ -150,6 +150,9 @@ func (s BackupService) restoreAsBest(ctx context.Context, repo *backup.Repo, x *
 			if r.From.Volume != v.Id {
 				r.From = RestorePoint{Volume: v.Id}
 				s.warnOfDifferences(r, was, v)
+				if err := s.Volumes().WarnOversize(ctx, v); err != nil {
+					return err
+				}
 			}
 			if err := s.copyBackup(ctx, repo, x, r, dev, again); err != nil {
 				return err

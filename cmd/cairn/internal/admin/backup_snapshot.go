@@ -83,7 +83,7 @@ func (s BackupService) copyFromAnyBase(ctx context.Context, repo *backup.Repo, r
 		switch kind := status.Of(err); {
 		case err == nil:
 			return x, nil
-		case x.Base == "" || try == baseTries || kind != status.NotFound && kind != status.Corrupt:
+		case x.Base == "" || try == baseTries || kind != status.NotFound && kind != status.Conflict && kind != status.Corrupt:
 			return nil, err
 		case kind == status.Corrupt:
 			s.Say("warning: the base of backup %s is damaged, so all data is written again; run `cairn backup verify`", x.Name())

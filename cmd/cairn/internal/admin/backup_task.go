@@ -243,8 +243,8 @@ func (s BackupService) taskEnded(ctx context.Context, id backup.TaskID) (bool, e
 		return false, err
 	}
 	t, err := s.Tasks().Get(ctx, id.ID)
-	if status.Of(err) == status.NotFound {
-		return true, nil
+	if status.Of(err) == status.NotFound { // long ago, unless it is hidden from a tenant
+		return s.run.task.Tenant == "", nil
 	}
 	return err == nil && state.TaskEnded(t), err
 }

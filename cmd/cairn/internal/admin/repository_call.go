@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -172,6 +173,9 @@ func (r RepoRef) askThrough(ctx context.Context, h *pb.Host, op string, argument
 	return r.askHost(ctx, h, op, arguments, data, result)
 }
 
+// repoOpenWait is how long a host may take to open a repository, before the next one is asked.
+const repoOpenWait = 20 * time.Second
+
 // askHost runs an operation on one host.
 func (r RepoRef) askHost(ctx context.Context, h *pb.Host, op string, arguments any, data io.WriterAt, result any) (err error) {
 	call := &pb.RepositoryCall{Repository: r.Name, Operation: op}
@@ -187,8 +191,11 @@ func (r RepoRef) askHost(ctx context.Context, h *pb.Host, op string, arguments a
 		return err
 	}
 	defer func() { err = errors.Join(err, conn.Close()) }()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	errHung := status.Errorf(status.Unavailable, "host %s has not opened the repository within %s: check that its storage responds", h.Name, units.Span(repoOpenWait))
+	late := time.AfterFunc(repoOpenWait, func() { cancel(errHung) })
+	defer late.Stop()
 	open := [...]func(pb.HostControlClient, context.Context, *pb.RepositoryCall, ...grpc.CallOption) (grpc.ServerStreamingClient[pb.RepositoryReply], error){
 		RepoList: pb.HostControlClient.ListRepository, RepoUse: pb.HostControlClient.UseRepository, RepoSetUp: pb.HostControlClient.SetUpRepository,
 	}[repoOperations()[op].needs]
@@ -199,9 +206,14 @@ func (r RepoRef) askHost(ctx context.Context, h *pb.Host, op string, arguments a
 				return nil, err
 			}
 		}
+		defer late.Stop()
 		return stream.Recv()
 	}
-	return r.readFrames(&replyReader{next: func() (*pb.RepositoryReply, error) { return metaclient.AskHost(ctx, h, conn, next, call) }}, h.Name, data, result)
+	err = r.readFrames(&replyReader{next: func() (*pb.RepositoryReply, error) { return metaclient.AskHost(ctx, h, conn, next, call) }}, h.Name, data, result)
+	if err != nil && errors.Is(context.Cause(ctx), errHung) {
+		return errHung
+	}
+	return err
 }
 
 // replyReader joins the output in a host's replies.

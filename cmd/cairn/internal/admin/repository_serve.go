@@ -70,6 +70,9 @@ func (job RepositoryJob) run(ctx context.Context, w *frameWriter) (any, error) {
 			return nil, err
 		}
 	}
+	if err := w.send(repoFrame{}); err != nil { // the caller waits only so long for the first frame
+		return nil, err
+	}
 	return op.run(ctx, c)
 }
 

@@ -77,7 +77,7 @@ is unencrypted. To create an encrypted one, run "cairn repo encrypt REPO" first.
 					fmt.Println(b.Name())
 				}
 			}
-			err := c.With(cmd.Context(), command.Long, func(ctx context.Context, s *admin.Session) error { return create(ctx, s, pass, r, done) })
+			err := c.With(cmd.Context(), admin.ImageWait, func(ctx context.Context, s *admin.Session) error { return create(ctx, s, pass, r, done) })
 			if err != nil && len(made) == 0 {
 				return err
 			}
@@ -143,7 +143,7 @@ restores it as a task (see "cairn task"), which goes on if the terminal or a hos
 cancels it. Otherwise, run the same command again to resume an interrupted restore, even after kill -9.
 Corrupt data is never restored: the command fails, names the damaged object, and leaves no volume.` + command.RepoHelp,
 		Example: "  cairn backup restore offsite db db-restored\n  cairn backup restore s3://disks/cluster-1 db@20260102-030405-678 db-then",
-		RunE: c.Run(command.Long, func(ctx context.Context, s *admin.Session, args []string) error {
+		RunE: c.Run(admin.ImageWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			repo, err := arg.In(ctx, s, args[0])
 			if err != nil {
 				return err
@@ -297,7 +297,7 @@ func backupRemove(arg *command.RepoArg) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "rm REPO [VOLUME@BACKUP…]", Short: "Delete backups and unreferenced data", Args: cobra.MinimumNArgs(1),
 		Long: `Delete backups, in any order. In a registered repository this works while other backups are running,
-and the next sweep frees the space (see "cairn repo sweep").
+and the next sweep frees the space (see "cairn repo sweep"). A backup that a policy keeps is refused.
 
 With a directory or s3://, the command also deletes all objects that no remaining backup needs, and is
 refused while a backup is running. If you name no backup, it only deletes unreferenced objects, such
