@@ -202,6 +202,7 @@ func TestTenantQueriesShowOnlyOwnObjects(t *testing.T) {
 	}
 	covered := map[string]bool{"place_vm": true, "give": true}   // place_vm is checked like vm; for give, see TestTenantCannotChooseHost
 	covered["tasks"] = true                                      // see TestTaskHasOnlyItsCreatorsRights
+	covered["repositories"] = true                               // see TestRepositoryRegistration in meta/state
 	covered["vm_snapshots"], covered["deleted_vms"] = true, true // see TestTenantsAndWholeVMs in meta/state
 	for _, q := range []*pb.QueryRequest{
 		{Q: &pb.QueryRequest_Volume{Volume: "acme.v"}, WithChunks: true},
