@@ -328,7 +328,7 @@ type Resumed struct {
 // Resume lets the tasks and policies run again that a restore of the metadata has paused.
 func (s TaskService) Resume(ctx context.Context) (Resumed, error) {
 	rep, err := s.query(ctx, &pb.TaskQuery{Active: true})
-	if err != nil {
+	if err != nil || rep == nil {
 		return Resumed{}, err
 	}
 	return Resumed{rep.GetTasksPaused()}, s.Do(ctx, &pb.Command{Op: &pb.Command_ResumeTasks{ResumeTasks: &pb.ResumeTasks{}}})
