@@ -1,5 +1,22 @@
 // Made of the API's types by `go test ./cmd/cairn/internal/api -update`.
 
+export interface AddedRepository {
+  created: string;
+  credentialsKey?: string;
+  encrypted: boolean;
+  endpoint?: string;
+  hosts: string[];
+  id: string;
+  lockSeconds: number;
+  name: string;
+  new: boolean;
+  recoveryPhrase?: string;
+  region?: string;
+  swept?: string;
+  tenant?: string;
+  url: string;
+}
+
 export interface Attached {
   device?: string;
   host: string;
@@ -21,12 +38,21 @@ export interface Backup {
   created: string;
   damaged?: string;
   id: string;
+  lockedUntil?: string;
+  policy?: string;
   readBytes: number;
   settings?: VolumeSettings;
   sizeBytes: number;
   snapshot: string;
+  tiers?: string[];
   volume: string;
   writtenBytes: number;
+}
+
+export interface BadBackup {
+  backup: string;
+  offset: number;
+  why: string;
 }
 
 export interface BadBlocks {
@@ -71,6 +97,7 @@ export interface Cluster {
   hosts: Host[];
   meta: MetaNode[];
   problems: string[];
+  protection?: Protection;
   tenants: Tenant[];
   volumes: Volume[];
   work: Work[];
@@ -83,6 +110,17 @@ export interface Counts {
   healthy: number;
   logicalBytes: number;
   unavailable: number;
+}
+
+export interface DeletedVM {
+  cpus: number;
+  deleted: string;
+  disks: string[];
+  id: number;
+  memoryBytes: number;
+  name: string;
+  tenant?: string;
+  until: string;
 }
 
 export interface DiskProblem {
@@ -333,6 +371,15 @@ export interface Origin {
   volumeId: number;
 }
 
+export interface Outcome {
+  ended: string;
+  failed: boolean;
+  mismatch?: boolean;
+  point?: string;
+  reason?: string;
+  task?: number;
+}
+
 export interface PathState {
   alive: boolean;
   connections: number;
@@ -355,6 +402,37 @@ export interface PlaceMove {
   to?: string;
   vm?: string;
   volume?: string;
+}
+
+export interface PointAge {
+  ageSeconds: number;
+  created: string;
+  name: string;
+}
+
+export interface Policy {
+  all: boolean;
+  backupAt?: string;
+  backupEverySeconds?: number;
+  boot: boolean;
+  drillEverySeconds?: number;
+  everySeconds: number;
+  formerKeep?: Record<string, number>;
+  formerKeepBackups?: Record<string, number>;
+  keep?: Record<string, number>;
+  keepBackups?: Record<string, number>;
+  metadata: boolean;
+  missing?: string[];
+  name: string;
+  owner?: string;
+  paused: boolean;
+  repository?: string;
+  state: string;
+  subjects: Subject[];
+  tags?: Record<string, string>;
+  tenant?: string;
+  vms?: string[];
+  volumes?: string[];
 }
 
 export interface Pool {
@@ -392,6 +470,22 @@ export interface Progress {
   tookMs: number;
   totalBytes: number;
   what: string;
+}
+
+export interface ProtectedVolume {
+  backup?: PointAge;
+  id: number;
+  name: string;
+  policies: string[];
+  snapshot?: PointAge;
+}
+
+export interface Protection {
+  pausedByRestore: boolean;
+  policies: Policy[];
+  unprotected: string[];
+  unprotectedCount: number;
+  volumes: ProtectedVolume[];
 }
 
 export interface QEMU {
@@ -441,6 +535,15 @@ export interface Recovered {
   who: string;
 }
 
+export interface RecoveryPoint {
+  created: string;
+  kind: string;
+  name: string;
+  sequence: number;
+  state: string;
+  tiers: string[];
+}
+
 export interface Report {
   bird: BIRD;
   links: Link[];
@@ -449,6 +552,25 @@ export interface Report {
   protocol: string;
   routes: Route[];
   sessions: Session[];
+}
+
+export interface Repository {
+  created: string;
+  credentialsKey?: string;
+  encrypted: boolean;
+  endpoint?: string;
+  hosts: string[];
+  id: string;
+  lockSeconds: number;
+  name: string;
+  region?: string;
+  swept?: string;
+  tenant?: string;
+  url: string;
+}
+
+export interface Resumed {
+  wasPaused: boolean;
 }
 
 export interface Route {
@@ -496,8 +618,10 @@ export interface SlowRequest {
 export interface Snapshot {
   clones: string[];
   created: string;
+  holds?: string[];
   layer: number;
   name: string;
+  owner?: string;
   parent?: string;
   sizeBytes: number;
   volume: string;
@@ -539,6 +663,29 @@ export interface StoreDetail {
   volumesLiveBytes: Record<string, number>;
 }
 
+export interface Subject {
+  backup?: PointAge;
+  backupOverdue: boolean;
+  drillBlocked?: string;
+  drillOverdue: boolean;
+  drillTask?: number;
+  kind: string;
+  lastDrill?: Outcome;
+  lastPassed?: string;
+  lastRun?: Outcome;
+  missedRuns: number;
+  name: string;
+  needsFullBackup: boolean;
+  points?: RecoveryPoint[];
+  runs: number;
+  selected: boolean;
+  snapshot?: PointAge;
+  snapshotOverdue: boolean;
+  state: string;
+  task?: number;
+  waiting?: string;
+}
+
 export interface Summary {
   ageMs: number;
   cluster: string;
@@ -547,6 +694,11 @@ export interface Summary {
   meta: MetaNode[];
   problems: string[];
   volumes: Counts;
+}
+
+export interface Swept {
+  freedObjects: number;
+  lockedObjects: number;
 }
 
 export interface Taken {
@@ -559,6 +711,7 @@ export interface Taken {
 
 export interface Task {
   began: string;
+  cluster?: TaskView;
   command: string;
   error?: string;
   id: number;
@@ -566,6 +719,26 @@ export interface Task {
   progress?: Progress;
   state: string;
   tookMs: number;
+  what: string;
+  who: string;
+}
+
+export interface TaskView {
+  attempt: number;
+  began: string;
+  doneBytes: number;
+  host?: string;
+  id: number;
+  kind: string;
+  log: string[];
+  policy?: string;
+  reason?: string;
+  result?: unknown;
+  state: string;
+  step?: string;
+  tenant?: string;
+  tookMs: number;
+  totalBytes: number;
   what: string;
   who: string;
 }
@@ -613,6 +786,39 @@ export interface VM {
   step?: string;
   tenant?: string;
   why?: string;
+}
+
+export interface VMBackup {
+  clusterId?: string;
+  complete: boolean;
+  created?: string;
+  damaged?: string;
+  id: string;
+  manifest: boolean;
+  missing?: string[];
+  policy?: string;
+  sizeBytes: number;
+  vm: string;
+  volumes: string[];
+  writtenBytes: number;
+}
+
+export interface VMSnapshot {
+  cpus: number;
+  created: string;
+  disks: string[];
+  frozen: boolean;
+  memoryBytes: number;
+  missing?: string[];
+  name: string;
+  owner?: string;
+  vm: string;
+}
+
+export interface Verification {
+  backups: number;
+  bad: BadBackup[];
+  objects: number;
 }
 
 export interface Volume {
