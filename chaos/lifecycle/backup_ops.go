@@ -55,14 +55,33 @@ func planBackup(r *round, a []string) *command {
 	return c
 }
 
-// verifyBackup reads a backup without the cluster.
+func (r *round) verifyBackups(ctx context.Context) error {
+	for _, id := range sortedKeys(r.model.backups) {
+		if err := r.verifyBackup(ctx, id); err != nil {
+			return err
+		}
+	}
+	return r.verifyVMBackup(ctx)
+}
+
 func (r *round) verifyBackup(ctx context.Context, id string) error {
-	b, file := r.model.backups[id], filepath.Join(r.dir, "backup.raw")
-	if _, err := r.must(ctx, "volume", "backup", "export", r.repository(), b.name, file); err != nil {
+	b := r.model.backups[id]
+	err := r.readBackup(ctx, &b)
+	r.model.backups[id] = b
+	return err
+}
+
+// readBackup reads a backup without the cluster.
+func (r *round) readBackup(ctx context.Context, b *backup) error {
+	file := filepath.Join(r.dir, "backup.raw")
+	args := []string{"volume", "backup", "export", r.repository(), b.name, file}
+	if b.registered {
+		args = []string{"backup", "export", r.registeredDir(), b.name, file, "--passphrase-file", r.secretFile()}
+	}
+	if _, err := r.must(ctx, args...); err != nil {
 		return err
 	}
 	b.image = b.copy() // reading narrows down the possible values
-	r.model.backups[id] = b
 	return errors.Join(readFile(file, b.image, "backup "+b.name), os.Remove(file))
 }
 
@@ -89,12 +108,18 @@ func planRestore(r *round, a []string) *command {
 	if key == "" {
 		keys = b.of.keys
 	}
-	return &command{args: append([]string{"volume", "restore", r.repository(), b.name, name, "--replicas", a[2]}, flags...), volumes: a[1:2],
+	return r.inRepositoryOf(b, &command{args: append([]string{"volume", "restore", r.repository(), b.name, name, "--replicas", a[2]}, flags...), volumes: a[1:2],
 		promised: r.roomFor(replicas) && !slices.Contains(keys, rareKey),
-		effect: func(m *model) {
-			v := m.add(name, b.image, replicas, keys...)
-			v.tenant, v.tag, v.iops = b.of.tenant, b.of.tag, b.of.iops
-		}}
+		effect:   func(m *model) { m.restore(b, name, replicas, keys) }})
+}
+
+// inRepositoryOf makes a command name the registered repository if the backup is there.
+func (r *round) inRepositoryOf(b backup, c *command) *command {
+	if !b.registered {
+		return c
+	}
+	c.args[slices.Index(c.args, r.repository())], c.setup = registered, r.register
+	return when(r.canRunTasks(), c)
 }
 
 // planBackupRemoval does not require success: no backup can be removed while another is unfinished.
@@ -104,15 +129,8 @@ func planBackupRemoval(r *round, a []string) *command {
 		return nil
 	}
 	gone := func(m *model) { delete(m.backups, a[0]) }
-	return &command{args: []string{"volume", "backup", "rm", r.repository(), b.name}, volumes: []string{}, effect: gone, aborted: []effect{gone},
-		then: func(ctx context.Context, _ string) error {
-			for _, id := range sortedKeys(r.model.backups) {
-				if err := r.verifyBackup(ctx, id); err != nil {
-					return err
-				}
-			}
-			return nil
-		}}
+	return r.inRepositoryOf(b, &command{args: []string{"volume", "backup", "rm", r.repository(), b.name}, volumes: []string{}, effect: gone, aborted: []effect{gone},
+		then: func(ctx context.Context, _ string) error { return r.verifyBackups(ctx) }})
 }
 
 func planExport(r *round, a []string) *command {

@@ -48,9 +48,19 @@ func (r *round) checkSettings(m *model) error {
 		}
 	}
 	for name := range r.volumes {
+		if owner := r.volumes[name].Owner; owner != "" {
+			return violated(settings, "volume %s still belongs to %s, which has ended", name, owner)
+		}
 		if !known[name] && !strings.HasSuffix(name, ".part") {
 			return violated(settings, "volume %s should not exist", name)
 		}
+	}
+	var vms []string
+	if m.vm != nil && !m.vm.deleted {
+		vms = []string{m.vm.name}
+	}
+	if !slices.Equal(r.vms, vms) {
+		return violated(settings, "the VMs are %v, and should be %v", r.vms, vms)
 	}
 	return nil
 }

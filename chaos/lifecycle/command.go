@@ -30,6 +30,9 @@ type command struct {
 	before *command // runs first, must be refused, and is not counted as a step
 	hint   string   // of such a command: what its refusal must mention
 
+	setup   func(context.Context) error // prepares the cluster; errSkipped skips the command
+	cleanup func(context.Context) error // runs after the command and its tasks, whatever their outcome
+
 	scratch string       // a file that is removed before the command runs, with what a killed export has left
 	first   func() error // makes that file, if it is the command's input
 
@@ -51,6 +54,10 @@ func (r *round) execute(ctx context.Context, op *operation, c *command, plan *In
 		}
 	}
 	res, outcome, err := r.attempt(ctx, c, plan)
+	if errors.Is(err, errSkipped) {
+		r.trace("  skipped")
+		return nil
+	}
 	if err != nil {
 		return err
 	}
@@ -86,7 +93,7 @@ func (r *round) impaired() bool { return r.down != nil || r.full }
 
 // attempt runs a command once, and brings the model up to date.
 func (r *round) attempt(ctx context.Context, c *command, plan *Interrupt) (res result, o outcome, err error) {
-	if err := c.prepare(); err != nil {
+	if err := c.prepare(ctx); err != nil {
 		return res, 0, err
 	}
 	stopGuest := func() ([]write, error) { return nil, nil }
@@ -126,6 +133,9 @@ func (r *round) attempt(ctx context.Context, c *command, plan *Interrupt) (res r
 	if cut {
 		err = r.quiesce(ctx, plan.How == crash)
 	}
+	if err == nil && c.cleanup != nil {
+		err = c.cleanup(ctx)
+	}
 	if len(writes) > 0 {
 		possible = slices.Clone(possible)
 		for i, e := range possible {
@@ -141,7 +151,10 @@ func (r *round) attempt(ctx context.Context, c *command, plan *Interrupt) (res r
 	return res, o, err
 }
 
-func (c *command) prepare() error {
+func (c *command) prepare(ctx context.Context) error {
+	if c.setup != nil {
+		return c.setup(ctx)
+	}
 	if c.scratch == "" {
 		return nil
 	}
@@ -213,7 +226,7 @@ func (r *round) quiesce(ctx context.Context, crashed bool) error {
 	}
 	var last string
 	for range 40 {
-		if err := r.observe(ctx); err != nil {
+		if err := inOrder(ctx, r.awaitTasks, r.observe); err != nil {
 			return err
 		}
 		now := fmt.Sprint(r.volumes)

@@ -55,6 +55,7 @@ func newGenerator(r *round, seed, number uint64) (*generator, Shape) {
 	var events []string
 	for _, op := range operations {
 		switch {
+		case op.protection:
 		case op.beginsEvent() && op.name != "fill":
 			events = append(events, op.name)
 		case op.plan != nil && g.chance(share):
@@ -67,14 +68,33 @@ func newGenerator(r *round, seed, number uint64) (*generator, Shape) {
 	if shape.Hosts >= 3 && (slices.Contains(chosen, "replace-meta") || g.chance(0.1)) { // three nodes cost much CPU time when idle
 		shape.Metas, chosen = 3, append(chosen, g.oneOf("meta-backup", "readdress"))
 	}
+	if r.hasProtection {
+		chosen = append(chosen, protectionOfRound(seed, number)...)
+	}
 	g.enabled = withPartners(chosen)
 	return g, shape
+}
+
+// protectionOfRound chooses among the operations that the releases lack. It has its own random numbers,
+// so that a seed gives a release the same rounds whatever is added here.
+func protectionOfRound(seed, number uint64) (chosen []string) {
+	rng := rand.New(rand.NewPCG(^seed, number))
+	share := pick(rng, []float64{0, 0, 0.3, 0.7})
+	for _, op := range operations {
+		if op.protection && rng.Float64() < share {
+			chosen = append(chosen, op.name)
+		}
+	}
+	if slices.Contains(chosen, "task-backup") {
+		chosen = append(chosen, "restore", "backup-rm")
+	}
+	return chosen
 }
 
 // withPartners returns the chosen operations, their prerequisites, and the events that end the
 // faults they start.
 func withPartners(chosen []string) (enabled []*operation) {
-	for range 2 { // the longest chain is flatten, clone, snapshot
+	for range 2 { // the longest chains are like flatten, clone, snapshot
 		for _, op := range operations {
 			if slices.Contains(chosen, op.name) && op.after != "" {
 				chosen = union(chosen, []string{op.after})
@@ -216,10 +236,10 @@ func all(words ...string) []string {
 	return append([]string{}, words...)
 }
 
-// when returns the arguments if a condition holds.
-func when(condition bool, args []string) []string {
+// when returns a value if a condition holds, and otherwise nil.
+func when[T []string | *command](condition bool, value T) T {
 	if !condition {
 		return nil
 	}
-	return args
+	return value
 }

@@ -15,6 +15,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -67,6 +68,8 @@ func Run(ctx context.Context, cfg Config) (_ *Report, err error) {
 	}
 	defer func() { err = errors.Join(err, remove()) }()
 	run := &run{Config: cfg, dir: dir, total: newCoverage()}
+	help, _ := exec.CommandContext(ctx, cfg.Program, "--help").Output() // the first round reports a program that does not run
+	run.hasProtection = strings.Contains(string(help), "\n  protect ")
 	report := &Report{Seed: cfg.Seed, Began: time.Now(), Failures: []*Failure{}}
 	var jobs sync.WaitGroup
 	for job := range cfg.Jobs {
@@ -89,9 +92,10 @@ func Run(ctx context.Context, cfg Config) (_ *Report, err error) {
 
 type run struct {
 	Config
-	dir      string
-	looksFor rule     // of the failure that is being shrunk
-	focus    []string // not nil: the only operations of a round, besides the essential ones
+	dir           string
+	hasProtection bool
+	looksFor      rule     // of the failure that is being shrunk
+	focus         []string // not nil: the only operations of a round, besides the essential ones
 
 	mu      sync.Mutex // guards the rest
 	rounds  int        // begun
@@ -148,7 +152,8 @@ func (run *run) play(ctx context.Context, job, number, steps int, script *Script
 	if (run.Script != nil || run.Round > 0) && run.looksFor == "" {
 		trace = io.MultiWriter(&log, run.Progress)
 	}
-	r := &round{cluster: &cluster{program: run.Program, dir: filepath.Join(run.dir, fmt.Sprint(job)), subnet: job + 1}, patience: run.Patience, looksFor: run.looksFor, coverage: newCoverage()}
+	r := &round{cluster: &cluster{program: run.Program, dir: filepath.Join(run.dir, fmt.Sprint(job)), subnet: job + 1}, patience: run.Patience, looksFor: run.looksFor, coverage: newCoverage(),
+		hasProtection: run.hasProtection}
 	r.trace = func(format string, args ...any) {
 		fmt.Fprintf(trace, "%s %6.2fs  %s\n", time.Now().UTC().Format("15:04:05.000"), time.Since(began).Seconds(), fmt.Sprintf(format, args...))
 	}
@@ -187,7 +192,7 @@ const logLines = 150
 
 // explain logs the state of a cluster that has failed.
 func (r *round) explain(ctx context.Context, w io.Writer) {
-	for _, args := range [][]string{{"status"}, {"events", "--last", "80"}} {
+	for _, args := range [][]string{{"status"}, {"task", "ls", "--all"}, {"events", "--last", "80"}} {
 		if res, err := r.cairn(ctx, nil, args...); err == nil {
 			fmt.Fprintf(w, "\n== cairn %s\n%s%s", res.line, res.out, res.err)
 		}

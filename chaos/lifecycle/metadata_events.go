@@ -86,7 +86,10 @@ func restoreMetadata(ctx context.Context, r *round, _ []string) error {
 		}
 	}
 	r.model = saved.model
-	r.model.backups = latest.backups
+	r.model.backups, r.model.vmBackup, r.model.vmBackupName = latest.backups, latest.vmBackup, latest.vmBackupName
+	if err := r.afterMetadataRestore(ctx); err != nil {
+		return err
+	}
 	unpredictable := r.leftovers()
 	for id, v := range r.model.volumes {
 		if !predictable[id] {

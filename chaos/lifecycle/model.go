@@ -120,20 +120,33 @@ type snapshot struct {
 type backup struct {
 	name string // VOLUME@ID
 	image
-	of volume // for its settings
+	of         volume // for its settings
+	registered bool   // it is in the registered repository
+}
+
+// A vm is stopped. It is never changed in place.
+type vm struct {
+	name      string
+	disks     []string
+	deleted   bool
+	snapshots []string // all that were taken; the disks have those that are left
 }
 
 // model is what the cluster and the repository of backups must hold.
 type model struct {
 	volumes map[string]*volume
 	backups map[string]backup
+
+	vm           *vm
+	vmBackup     []backup // the disks of the latest backup of a VM
+	vmBackupName string
 }
 
 func newModel() *model { return &model{volumes: map[string]*volume{}, backups: map[string]backup{}} }
 
 // with returns a copy of the model after some changes.
 func (m *model) with(effects ...effect) *model {
-	out := &model{volumes: map[string]*volume{}, backups: maps.Clone(m.backups)}
+	out := &model{volumes: map[string]*volume{}, backups: maps.Clone(m.backups), vm: m.vm, vmBackup: m.vmBackup, vmBackupName: m.vmBackupName}
 	for id, v := range m.volumes {
 		c := *v
 		c.contents, c.snapshots = maps.Clone(v.contents), map[string]snapshot{}
@@ -155,6 +168,12 @@ func (m *model) add(name string, from image, replicas int, keys ...string) *volu
 	v := &volume{image: from.copy(), name: name, replicas: replicas, keys: keys, snapshots: map[string]snapshot{}}
 	m.volumes[name] = v
 	return v
+}
+
+// restore makes a volume from a backup.
+func (m *model) restore(b backup, name string, replicas int, keys []string) {
+	v := m.add(name, b.image, replicas, keys...)
+	v.tenant, v.tag, v.iops = b.of.tenant, b.of.tag, b.of.iops
 }
 
 // An effect is what a command changes.

@@ -18,6 +18,8 @@ type operation struct {
 	calls    int    // about how many calls to daemons its command makes
 	after    string // an operation without which it is pointless
 
+	protection bool // the released programs lack its command
+
 	// draw returns arguments that make sense now, or nil if there are none.
 	draw func(g *generator) []string
 	// plan returns the command for these arguments, or nil if their subject is gone.
@@ -41,6 +43,9 @@ var operations []*operation
 func init() {
 	operations = slices.Concat(volumeOperations(), settingOperations(), snapshotOperations(), backupOperations(),
 		clusterOperations(), machineEvents(), identityEvents(), metadataEvents())
+	for _, op := range slices.Concat(protectionOperations(), vmOperations()) {
+		op.protection, operations = true, append(operations, op)
+	}
 }
 
 func operationNamed(name string) *operation {

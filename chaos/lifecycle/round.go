@@ -48,10 +48,11 @@ var errSkipped = errors.New("skipped")
 // round is one cluster, the model of what it holds, and what was done to its machines.
 type round struct {
 	*cluster
-	patience time.Duration // timeout for anything the cluster does automatically
-	looksFor rule          // while a failure is shrunk: the rule that it breaks
-	coverage *coverage
-	trace    func(format string, args ...any)
+	patience      time.Duration // timeout for anything the cluster does automatically
+	looksFor      rule          // while a failure is shrunk: the rule that it breaks
+	coverage      *coverage
+	hasProtection bool // the program has tasks, policies and snapshots of VMs
+	trace         func(format string, args ...any)
 
 	step   Step // the one under way, without its interruption
 	model  *model
@@ -60,15 +61,18 @@ type round struct {
 
 	volumes    map[string]*pb.Volume // as the metadata had them last, by name; deleted ones too
 	hostStates []*pb.HostState
+	vms        []string
+	takenOfVMs []string  // the names of all snapshots of VMs that were attempted
 	observed   time.Time // before they were asked for
 
-	down     *daemon         // the host that is off or hangs
-	stranded map[string]bool // volumes that have data on that host alone
-	admitted string          // the last verdict that the cluster has admitted during this outage
-	full     bool            // the stores are full
-	image    *daemon         // the host of which an image was saved
-	saved    *metaBackup
-	restored bool // the metadata has gone back, so stores keep data that it does not know
+	down            *daemon         // the host that is off or hangs
+	stranded        map[string]bool // volumes that have data on that host alone
+	admitted        string          // the last verdict that the cluster has admitted during this outage
+	full            bool            // the stores are full
+	image           *daemon         // the host of which an image was saved
+	saved           *metaBackup
+	repositoryHosts []string // of the registered repository; nil if that is not certain
+	restored        bool     // the metadata has gone back, so stores keep data that it does not know
 }
 
 // begin starts the cluster.
@@ -131,10 +135,8 @@ func (r *round) end(ctx context.Context) error {
 	if err := r.verifyAll(ctx, ""); err != nil {
 		return err
 	}
-	for _, id := range sortedKeys(r.model.backups) {
-		if err := r.verifyBackup(ctx, id); err != nil {
-			return err
-		}
+	if err := r.verifyBackups(ctx); err != nil {
+		return err
 	}
 	if err := r.checkRecovered(ctx); err != nil || r.looksFor == data || r.looksFor == settings {
 		return err
@@ -218,7 +220,7 @@ func (r *round) observe(ctx context.Context) error {
 			r.volumes[v.Name] = v
 		}
 	}
-	return nil
+	return r.observeVMs(ctx)
 }
 
 // byAge returns the metadata's volumes, origins before their clones.
@@ -309,13 +311,28 @@ func snapshotsOf(v *pb.Volume) map[string]*pb.Layer {
 	return all
 }
 
-// userSnapshots names the snapshots that are not those of backups.
+// userSnapshots names the snapshots that are not those of backups or of the policy.
 func userSnapshots(v *pb.Volume) []string {
-	return slices.DeleteFunc(sortedKeys(snapshotsOf(v)), func(name string) bool { return strings.HasPrefix(name, "backup-") })
+	return slices.DeleteFunc(sortedKeys(snapshotsOf(v)), func(name string) bool { return kindOf(name) != name })
+}
+
+// kindOf returns "backup" or the policy's name for their snapshots, and otherwise the name itself.
+func kindOf(snapshot string) string {
+	if kind, _, _ := strings.Cut(snapshot, "-"); kind == "backup" || kind == policyName {
+		return kind
+	}
+	return snapshot
 }
 
 // discard removes volumes permanently, whatever their state: clones before their origins.
 func (r *round) discard(ctx context.Context, names ...string) error {
+	for id, v := range r.model.volumes {
+		if r.inVM(id) && slices.Contains(names, v.name) {
+			if err := r.removeVMs(ctx, ""); err != nil {
+				return err
+			}
+		}
+	}
 	if err := r.observe(ctx); err != nil {
 		return err
 	}

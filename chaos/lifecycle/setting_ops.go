@@ -30,7 +30,7 @@ func planRename(r *round, a []string) *command {
 	if v == nil || r.volumes[a[1]] != nil {
 		return nil
 	}
-	return &command{args: []string{"volume", "rename", v.name, a[1]}, volumes: a[:1], promised: r.holder(a[0]) == "", refused: r.holder(a[0]) != "",
+	return &command{args: []string{"volume", "rename", v.name, a[1]}, volumes: a[:1], promised: r.holder(a[0]) == "" && !r.inVM(a[0]), refused: r.holder(a[0]) != "",
 		effect: onVolume(a[0], func(v *volume) { v.name = a[1] })}
 }
 

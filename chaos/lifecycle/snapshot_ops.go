@@ -3,7 +3,6 @@ package lifecycle
 import (
 	"context"
 	"slices"
-	"strings"
 )
 
 // snapshotOperations change the layers of volumes.
@@ -17,11 +16,7 @@ func snapshotOperations() []*operation {
 		{name: "snapshot-rm", args: []argument{argVolume, argName, "wait|background"}, commands: []string{"volume snapshot rm"}, weight: 7, calls: 5, after: "snapshot", plan: planSnapshotRemoval,
 			draw: func(g *generator) []string {
 				id := g.volume(func(id string, _ *volume) bool { return len(snapshotsOf(g.seen(id))) > 0 })
-				name := g.oneOf(sortedKeys(snapshotsOf(g.seen(id)))...)
-				if strings.HasPrefix(name, "backup-") {
-					name = "backup"
-				}
-				return all(id, name, g.oneOf("wait", "background"))
+				return all(id, kindOf(g.oneOf(sortedKeys(snapshotsOf(g.seen(id)))...)), g.oneOf("wait", "background"))
 			}},
 		{name: "rollback", args: []argument{argVolume, argName}, commands: []string{"volume rollback"}, weight: 5, needs: detached, after: "snapshot", plan: planRollback,
 			draw: func(g *generator) []string { return all(g.snapshot()) }},
@@ -55,20 +50,21 @@ func planSnapshot(r *round, a []string) *command {
 	return c
 }
 
-// planSnapshotRemoval takes the name "backup" for the snapshot of a backup.
+// planSnapshotRemoval also takes the kind of a snapshot (kindOf) for the newest of that kind.
 func planSnapshotRemoval(r *round, a []string) *command {
 	v, seen, name := r.usable(a[0]), r.seen(a[0]), a[1]
 	for _, other := range sortedKeys(snapshotsOf(seen)) {
-		if strings.HasPrefix(other, name+"-") && a[1] == "backup" {
+		if kindOf(other) == a[1] {
 			name = other
 		}
 	}
 	if v == nil || snapshotsOf(seen)[name] == nil {
 		return nil
 	}
-	c := &command{args: []string{"volume", "snapshot", "rm", v.name + "@" + name, "--force"}, volumes: a[:1], promised: !r.hasClones(seen, name), busy: true,
-		effect: onVolume(a[0], func(v *volume) { delete(v.snapshots, name) })}
-	if a[2] == "wait" && !r.impaired() { // layers are merged only while all replicas are in sync
+	c := &command{args: []string{"volume", "snapshot", "rm", v.name + "@" + name, "--force"}, volumes: a[:1], busy: true,
+		promised: !r.hasClones(seen, name) && !r.ofVM(name),
+		effect:   onVolume(a[0], func(v *volume) { delete(v.snapshots, name) })}
+	if a[2] == "wait" && !r.impaired() { // older layers are merged only while all replicas are in sync
 		c.args = append(c.args, "--wait")
 	}
 	return c

@@ -151,7 +151,7 @@ func planRemove(now bool) func(*round, []string) *command {
 		if v == nil {
 			return nil
 		}
-		c := &command{args: []string{"volume", "rm", v.name}, volumes: a[:1], refused: r.holder(a[0]) != "",
+		c := &command{args: []string{"volume", "rm", v.name}, volumes: a[:1], refused: r.holder(a[0]) != "" || r.inVM(a[0]),
 			effect: onVolume(a[0], func(v *volume) { v.deleted = true })}
 		c.promised = !c.refused && !r.hasClones(r.seen(a[0]), "")
 		if now {

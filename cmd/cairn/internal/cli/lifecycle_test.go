@@ -22,6 +22,7 @@ var readOnly = []string{
 	"config check", "config sample", "device ls", "host here", "host ls", "host show", "image ls", "key ls",
 	"meta audit", "meta ls", "net show", "place explain", "place simulate", "repo recovery", "route ls", "route watch",
 	"store dump", "store ls", "store show", "tenant ls", "user ls",
+	"protect ls", "protect show", "repo ls", "repo show", "task ls", "task show", "vm backup ls", "vm snapshot ls",
 	"vm console", "vm display", "vm logs", "vm ls", "vm network ls", "vm show", "vm xml",
 	"volume backup export", "volume backup ls", "volume backup show", "volume backup verify",
 	"volume diff", "volume ls", "volume map", "volume show", "volume snapshot ls", "volume stats", "volume xml",
@@ -30,10 +31,13 @@ var readOnly = []string{
 // notInLifecycle are the commands that change something and that the lifecycle test does not
 // draw, by reason. A name stands for all commands below it.
 var notInLifecycle = map[string][]string{
-	"it is `store retire --undo`":                                                       {"store resume"},
-	"every round sets up and runs its cluster with them":                                {"config new", "config key", "host run", "meta run"},
-	"they make a cluster of their own":                                                  {"up", "down", "demo", "bench", "chaos", "net lab"},
-	"they need QEMU and guards; `chaos run migration` and the simulator break VMs":      {"vm", "guard", "host witnesses", "libvirt"},
+	"it is `store retire --undo`":                        {"store resume"},
+	"every round sets up and runs its cluster with them": {"config new", "config key", "host run", "meta run"},
+	"they make a cluster of their own":                   {"up", "down", "demo", "bench", "chaos", "net lab"},
+	"they need QEMU and guards; `chaos run migration` and the simulator break VMs": {
+		"vm start", "vm stop", "vm pause", "vm resume", "vm reboot", "vm reset", "vm migrate", "vm exec", "guard", "host witnesses", "libvirt"},
+	"they change a VM's devices or networks, not its data":                              {"vm set", "vm disk", "vm nic", "vm network create", "vm network rm"},
+	"rounds create repositories of the newest format; chunk/backup tests the upgrade":   {"repo upgrade"},
 	"they need the kernel's NBD client; chaos/guest tests them in a guest":              {"device", "csi"},
 	"they change routes, not storage; `chaos run fabric` breaks the network":            {"net run", "route add", "route rm"},
 	"they change who has access, not what is stored":                                    {"user", "login", "logout", "api token", "secure"},
