@@ -25,7 +25,7 @@ func TestPolicyProtectsVolumesVMsAndMetadata(t *testing.T) {
 	n.ok("vm", "create", "web", "--volume", "os", "--memory", "64M")
 	n.writeTo("db", 1)
 	n.ok("repo", "add", "safe", repo, "--hosts", "all", "--passphrase-file", passphrase)
-	n.fails("how many backups", "protect", "set", "prod", "--tag", "env=prod", "--to", "safe")
+	n.refuses("how many backups", "protect", "set", "prod", "--tag", "env=prod", "--to", "safe")
 	n.ok("protect", "set", "prod", "--tag", "env=prod", "--metadata", "--every", "300d", "--to", "safe", "--keep-backups", "last=2")
 	for range 3 {
 		n.ok("protect", "run", "prod")
