@@ -210,3 +210,49 @@ groups:
           summary: VM {{ $labels.vm }} is sending packets with spoofed addresses.
           description: The packets are dropped. A router needs a NIC with `ip=none`.
           runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnvmsendsforged
+      - alert: CairnRecoveryPointOverdue
+        expr: cairn_policy_subjects{state="overdue"} > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Policy {{ $labels.policy }} has {{ $value }} volumes or VMs with an overdue snapshot or backup.
+          description: A restore would lose more than two intervals of changes. Run `cairn protect show` for the policy.
+          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnrecoverypointoverdue
+      - alert: CairnPolicyRunFailed
+        expr: cairn_policy_subjects{state="failed"} > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Policy {{ $labels.policy }} is failing for {{ $value }} volumes or VMs.
+          description: Run `cairn protect show` for the policy to see the reasons.
+          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnpolicyrunfailed
+      - alert: CairnBackupWrong
+        expr: cairn_policy_subjects{state="bad_backup"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: A restore drill of policy {{ $labels.policy }} has found a wrong backup.
+          description: That backup and the later ones cannot be trusted. The next backup reads and writes everything.
+          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnbackupwrong
+      - alert: CairnDrillFailed
+        expr: cairn_policy_subjects{state="drill_failed"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: The last restore drill of policy {{ $labels.policy }} has failed for {{ $value }} volumes or VMs.
+          description: Run `cairn protect show` for the policy to see the reasons.
+          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairndrillfailed
+      - alert: CairnDrillOverdue
+        expr: cairn_policy_subjects{state="drill_overdue"} > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: Policy {{ $labels.policy }} has {{ $value }} volumes or VMs with an overdue restore drill.
+          description: Drills run one at a time, and only while the pool is less than 70 % full.
+          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairndrilloverdue
+      - alert: CairnVolumesWithoutPolicy
+        expr: cairn_volumes_without_policy > 0
+        for: 1d
+        labels: {severity: notice}
+        annotations:
+          summary: '{{ $value }} volumes have no policy.'
+          description: Run `cairn protect ls --volumes` to see which.
+          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnvolumeswithoutpolicy

@@ -268,3 +268,23 @@ func TestLeaderStartsTheWeeklySweep(t *testing.T) {
 		}
 	}
 }
+
+func TestRunsDoNotCrowdOutOtherEvents(t *testing.T) {
+	r := newPolicyRig(t, "v")
+	detach := func() {
+		v := state.VolumeByName(r.kv, "v")
+		r.do(&pb.Command{Op: &pb.Command_Detach{Detach: &pb.Detach{VolumeId: v.Id, Epoch: v.Epoch}}})
+	}
+	r.do(putPolicy(hourly("safe")))
+	before := len(state.Events(r.kv, 0, 0))
+	r.run(6*time.Hour, 5*time.Minute)
+	detach() // by its user, which is logged
+	r.lead(2 * time.Hour)
+	task := r.running(policy.RunKind)[0]
+	r.do(&pb.Command{Op: &pb.Command_Attach{Attach: &pb.Attach{Volume: "v", Host: "b", Session: "gateway", Borrow: true, Task: &pb.TaskAttempt{Id: task.Id, Attempt: task.Attempt}}}})
+	r.work(task)
+	detach()
+	if added := state.Events(r.kv, 0, 0)[before:]; len(added) != 1 {
+		t.Fatalf("events: %v", added)
+	}
+}

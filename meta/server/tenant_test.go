@@ -96,6 +96,9 @@ func TestTenantCommandsReachOnlyOwnObjects(t *testing.T) {
 	for _, name := range []string{"snapshot_vm", "delete_vm_snapshot", "rollback_vm", "assemble_vm", "undelete_vm"} {
 		covered[name] = true // see TestTenantsAndWholeVMs in meta/state
 	}
+	for _, name := range []string{"put_policy", "delete_policy", "request_run"} {
+		covered[name] = true // see TestTenantSeesAndChangesOnlyItsOwnPolicies in meta/leader
+	}
 	own, others, nobodys := asks("acme", 1), asks("other", 2), asks("nobody", 99)
 	for i, cmd := range own {
 		name := string(cmd.ProtoReflect().WhichOneof(cmd.ProtoReflect().Descriptor().Oneofs().ByName("op")).Name())
@@ -201,6 +204,7 @@ func TestTenantQueriesShowOnlyOwnObjects(t *testing.T) {
 		c.ok(&pb.Command{Op: &pb.Command_PutNetwork{PutNetwork: &pb.PutNetwork{Network: &pb.Network{Name: n + "-lan", Bridge: "br0", Vlan: uint32(vlan), Tenants: []string{n, "other"}}}}})
 	}
 	covered := map[string]bool{"place_vm": true, "give": true}   // place_vm is checked like vm; for give, see TestTenantCannotChooseHost
+	covered["policies"] = true                                   // see TestTenantSeesAndChangesOnlyItsOwnPolicies in meta/leader
 	covered["tasks"] = true                                      // see TestTaskHasOnlyItsCreatorsRights
 	covered["repositories"] = true                               // see TestRepositoryRegistration in meta/state
 	covered["vm_snapshots"], covered["deleted_vms"] = true, true // see TestTenantsAndWholeVMs in meta/state

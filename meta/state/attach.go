@@ -61,7 +61,9 @@ func (a *apply) attach(op *pb.Attach) (*pb.Result, error) {
 	a.attachedAt(v)
 	a.recordWriter(v)
 	put(a.kv, key(tVolume, v.Id), v)
-	a.event("volume %s attached on host %s, epoch %d", v.Name, op.Host, v.Epoch)
+	if !a.lendToPolicy(v, op) {
+		a.event("volume %s attached on host %s, epoch %d", v.Name, op.Host, v.Epoch)
+	}
 	res := &pb.Result{Volume: Leaving(a.kv, v)}
 	addMap(a.kv, res, op.MapApart)
 	return res, nil
@@ -94,7 +96,9 @@ func (a *apply) detach(op *pb.Detach) (*pb.Result, error) {
 		return nil, err
 	}
 	a.markMembers(v, op.Marks)
-	a.event("volume %s detached from host %s", v.Name, v.HolderHost)
+	if !a.returnFromPolicy(v) {
+		a.event("volume %s detached from host %s", v.Name, v.HolderHost)
+	}
 	v.Moved = false
 	clearHolder(v)
 	put(a.kv, key(tVolume, v.Id), v)

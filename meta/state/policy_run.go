@@ -240,3 +240,27 @@ func (a *apply) deletePoint(r *pb.Protection, point *pb.RecoveryPoint) (gone boo
 	})
 	return gone && err == nil // the next run tries again
 }
+
+// policyLoanKey exists while a detached volume is attached for a policy's task. Those attachments
+// are not logged, because they would crowd out all other events.
+func policyLoanKey(v *pb.Volume) []byte { return key(tMeta, "policy-loan/", v.Id) }
+
+// lendToPolicy records and reports whether an attach is for a policy's task.
+func (a *apply) lendToPolicy(v *pb.Volume, op *pb.Attach) bool {
+	if op.Borrow && v.Owner == "" && TaskByID(a.kv, op.Task.GetId()).GetPolicy() != "" {
+		a.kv.Set(policyLoanKey(v), []byte{1})
+		return true
+	}
+	a.returnFromPolicy(v)
+	return false
+}
+
+// returnFromPolicy ends such an attachment, and reports whether the volume had one. A user may have
+// taken it over meanwhile.
+func (a *apply) returnFromPolicy(v *pb.Volume) bool {
+	if a.kv.Get(policyLoanKey(v)) == nil {
+		return false
+	}
+	a.kv.Delete(policyLoanKey(v))
+	return v.Borrowed
+}

@@ -87,7 +87,7 @@ func (m *machines) checkSampleMetrics() {
 	if err != nil {
 		m.t.Fatal(err)
 	}
-	for _, row := range regexp.MustCompile("(?m)^\\| `(vm_[a-z_]+)\\{").FindAllSubmatch(reference, -1) {
+	for _, row := range regexp.MustCompile("(?m)^\\| `(vm_[a-z_]+|policy_[a-z_]+|volumes_without_policy)[{`]").FindAllSubmatch(reference, -1) {
 		metrics["cairn_"+string(row[1])] = true
 	}
 	for _, file := range []string{"alerts.yml", "grafana.json"} {

@@ -162,3 +162,41 @@ tests:
         exp_alerts: [{exp_labels: {severity: critical, instance: h1}, exp_annotations: {runbook_url: 'https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnguardwithoutlease',
           summary: All VMs on h1 are frozen.,
           description: "Its fencing agent is not running or cannot reach a majority of either the metadata nodes or the witnesses."}}]
+
+  - name: a policy has every kind of trouble
+    interval: 1m
+    input_series:
+      - {series: 'cairn_policy_subjects{policy="prod", state="overdue"}', values: '2x90'}
+      - {series: 'cairn_policy_subjects{policy="prod", state="failed"}', values: '2x90'}
+      - {series: 'cairn_policy_subjects{policy="prod", state="bad_backup"}', values: '2x90'}
+      - {series: 'cairn_policy_subjects{policy="prod", state="drill_failed"}', values: '2x90'}
+      - {series: 'cairn_policy_subjects{policy="prod", state="drill_overdue"}', values: '2x90'}
+      - {series: 'cairn_policy_subjects{policy="well", state="overdue"}', values: '0x90'}
+      - {series: 'cairn_volumes_without_policy', values: '2x90'}
+    alert_rule_test:
+      - {eval_time: 80m, alertname: CairnVolumesWithoutPolicy}
+      - eval_time: 80m
+        alertname: CairnRecoveryPointOverdue
+        exp_alerts: [{exp_labels: {severity: warning, policy: prod, state: overdue}, exp_annotations: {runbook_url: 'https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnrecoverypointoverdue',
+          summary: Policy prod has 2 volumes or VMs with an overdue snapshot or backup.,
+          description: "A restore would lose more than two intervals of changes. Run `cairn protect show` for the policy."}}]
+      - eval_time: 80m
+        alertname: CairnPolicyRunFailed
+        exp_alerts: [{exp_labels: {severity: warning, policy: prod, state: failed}, exp_annotations: {runbook_url: 'https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnpolicyrunfailed',
+          summary: Policy prod is failing for 2 volumes or VMs.,
+          description: "Run `cairn protect show` for the policy to see the reasons."}}]
+      - eval_time: 80m
+        alertname: CairnBackupWrong
+        exp_alerts: [{exp_labels: {severity: critical, policy: prod, state: bad_backup}, exp_annotations: {runbook_url: 'https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnbackupwrong',
+          summary: A restore drill of policy prod has found a wrong backup.,
+          description: "That backup and the later ones cannot be trusted. The next backup reads and writes everything."}}]
+      - eval_time: 80m
+        alertname: CairnDrillFailed
+        exp_alerts: [{exp_labels: {severity: warning, policy: prod, state: drill_failed}, exp_annotations: {runbook_url: 'https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairndrillfailed',
+          summary: The last restore drill of policy prod has failed for 2 volumes or VMs.,
+          description: "Run `cairn protect show` for the policy to see the reasons."}}]
+      - eval_time: 80m
+        alertname: CairnDrillOverdue
+        exp_alerts: [{exp_labels: {severity: warning, policy: prod, state: drill_overdue}, exp_annotations: {runbook_url: 'https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairndrilloverdue',
+          summary: Policy prod has 2 volumes or VMs with an overdue restore drill.,
+          description: "Drills run one at a time, and only while the pool is less than 70 % full."}}]
