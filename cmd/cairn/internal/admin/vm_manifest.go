@@ -212,7 +212,7 @@ func (r RepoRef) VMBackups(ctx context.Context, name string) (all []VMBackup, er
 
 // RemoveVMBackups deletes backups of VMs, each given as VM@ID, with the backups of their volumes. If
 // it is interrupted, what is left is listed as incomplete and can be removed in the same way.
-func (r RepoRef) RemoveVMBackups(ctx context.Context, names []string, breakLock bool) error {
+func (r RepoRef) RemoveVMBackups(ctx context.Context, names []string, breakLock bool) (err error) {
 	var parts []string
 	names = slices.Compact(slices.Sorted(slices.Values(names)))
 	for _, name := range names {
@@ -225,8 +225,14 @@ func (r RepoRef) RemoveVMBackups(ctx context.Context, names []string, breakLock 
 		}
 		parts = append(parts, found[0].Volumes...)
 	}
+	var kept []string
+	if r.Repo == nil {
+		if kept, err = r.keptByPolicies(ctx, names); err != nil {
+			return err
+		}
+	}
 	for _, name := range names {
-		if err := r.Ask(ctx, "expire", []string{manifestName(name)}, new([]*backup.Index)); err != nil && status.Of(err) != status.NotFound {
+		if err := r.Ask(ctx, "expire", expiry{[]string{manifestName(name)}, kept}, new([]*backup.Index)); err != nil && status.Of(err) != status.NotFound {
 			return err
 		}
 	}

@@ -46,8 +46,12 @@ func (s VMService) removeOwn(ctx context.Context, vm *pb.VM, disk string, keep t
 	if vm.Roles[disk] == state.RoleCDROM && vm.Id == 0 { // a VM with an id may have snapshots with the disc
 		keep = 0
 	}
-	if err == nil {
-		err = s.Volumes().Remove(ctx, disk, keep, false)
+	if err != nil {
+		return err
+	}
+	if err = s.Volumes().Remove(ctx, disk, keep, false); status.Of(err) == status.Held && v.HolderHost == "" && len(v.Layers) > 0 { // as by a clone of the VM
+		s.Say("keeping volume %s, which you can remove later with `cairn volume rm %[1]s`: %s", disk, status.Plain(err))
+		return nil
 	}
 	return err
 }

@@ -183,9 +183,9 @@ func TestLongVMWithUEFIAndTPMComesBack(t *testing.T) {
 	n.ok("volume", "create", "v", "--size", "320M", "--encrypt")
 	n.ok(append([]string{"vm", "create", "m", "--volume", "v", "--firmware", "uefi", "--tpm"}, boot.CreateFlags(384<<20)...)...)
 	g := start(n)
-	g.sh("mkfs.xfs -q /dev/vda", "mount /dev/vda /mnt",
+	g.sh("ip link set lo up; ip addr add 192.0.2.7/32 dev lo", "mkfs.xfs -q /dev/vda", "mount /dev/vda /mnt",
 		`mkdir -p /var/run; qemu-ga -d -m virtio-serial -p /dev/$(basename $(dirname $(grep -l org.qemu.guest_agent.0 /sys/class/virtio-ports/*/name))) -f /tmp/ga.pid -t /tmp -l /tmp/ga.log`)
-	until(t, "the guest agent answers", func() bool { return n.cairn("vm", "exec", "m", "--", "true").status == 0 })
+	until(t, "the guest agent answers", func() bool { return len(g.show().IPs) > 0 })
 	g.tpm(tpmDefine)
 	g.store("aaaa")
 	if snap := decodeJSON[admin.VMSnapshot](t, n.ok("vm", "snapshot", "m@a", "-o", "json")); !snap.Frozen {
