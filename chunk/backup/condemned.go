@@ -109,51 +109,62 @@ func (r *Repo) getCondemned(ctx context.Context, sweep string) (names []uint64, 
 	return names, nil
 }
 
-// condemned holds the sorted short names of each sweep's list.
-type condemned map[string][]uint64
+// condemned holds the lists of sweeps by their names.
+type condemned map[string]*condemnedList
+
+type condemnedList struct {
+	names    []uint64 // short and sorted
+	finished bool     // the sweep had finished when the list was read
+}
 
 func (c condemned) has(name string) bool {
 	short := shortName(name)
 	for _, list := range c {
-		if _, found := slices.BinarySearch(list, short); found {
+		if _, found := slices.BinarySearch(list.names, short); found {
 			return true
 		}
 	}
 	return false
 }
 
-// load adds the lists that c lacks.
+// load adds the lists that c lacks. After an error, c must not be used.
 func (c condemned) load(ctx context.Context, r *Repo) error {
 	all, err := r.sweeps(ctx)
 	if err != nil {
 		return err
 	}
+	g := r.newGroup(ctx)
 	for _, sweep := range slices.Sorted(maps.Keys(all)) {
-		if _, known := c[sweep]; known || !all[sweep].list {
+		if c[sweep] != nil || !all[sweep].list {
 			continue
 		}
-		list, err := r.getCondemned(ctx, sweep)
-		switch kind := status.Of(err); {
-		case kind == status.NotFound, kind == status.Corrupt && all[sweep].finished != "": // nothing more is deleted
-		case kind == status.Corrupt:
-			return fmt.Errorf("%w; make sure that no sweep and no `cairn backup rm` is running, and delete that file", err)
-		case err != nil:
+		list := &condemnedList{finished: all[sweep].finished != ""}
+		c[sweep] = list
+		g.start(func(ctx context.Context) (err error) {
+			list.names, err = r.getCondemned(ctx, sweep)
+			switch kind := status.Of(err); {
+			case kind == status.NotFound, kind == status.Corrupt && list.finished: // nothing more is deleted
+				return nil
+			case kind == status.Corrupt && r.Immutable(): // what a backup has locked cannot be deleted
+				return nil
+			case kind == status.Corrupt:
+				return fmt.Errorf("%w; make sure that no sweep and no `cairn backup rm` is running, and delete that file", err)
+			}
 			return err
-		default:
-			c[sweep] = list
-		}
+		})
 	}
-	return nil
+	return g.wait()
 }
 
 // avoidCondemned reads the lists of new sweeps. Whatever the backup has from its base or from earlier
-// rounds under a name in these lists is read from the snapshot again, and gets another salt.
+// rounds under a name in these lists is read from the snapshot again, and gets another salt. That is
+// not necessary for a sweep that has finished: it has kept whatever is still referenced.
 func (b *backupRun) avoidCondemned(ctx context.Context) error {
 	if err := b.condemned.load(ctx, b.r); err != nil {
 		return err
 	}
 	x, fresh := b.x, maps.Clone(b.condemned)
-	maps.DeleteFunc(fresh, func(sweep string, _ []uint64) bool { return slices.Contains(x.Avoids, sweep) })
+	maps.DeleteFunc(fresh, func(sweep string, l *condemnedList) bool { return l.finished || slices.Contains(x.Avoids, sweep) })
 	if len(fresh) > 0 {
 		g, chunks := b.r.newGroup(ctx), maps.Clone(x.Chunks)
 		for _, c := range slices.Sorted(maps.Keys(chunks)) {

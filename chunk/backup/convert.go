@@ -135,13 +135,19 @@ func (c *Conversion) Run(ctx context.Context, step func(int64)) error {
 			return err
 		}
 	}
-	if err := c.bucket.Remove(ctx, nextName); err != nil {
+	pins, err := (&Repo{b: c.bucket}).names(ctx, "locks/", pinPath.MatchString) // each holds an unencrypted index
+	for _, name := range append(pins, nextName) {
+		if err == nil {
+			err = c.bucket.Remove(ctx, name)
+		}
+	}
+	if err != nil {
 		return err
 	}
 	if err := c.Encrypted.prepare(ctx); err != nil {
 		return err
 	}
-	_, err := c.Encrypted.freeSpace(ctx)
+	_, err = c.Encrypted.freeSpace(ctx)
 	return err
 }
 

@@ -357,3 +357,29 @@ func TestImmutableBackups(t *testing.T) {
 		t.Errorf("with a wrong clock: %v", err)
 	}
 }
+
+// racing is a bucket in which another command creates a repository right after the first read.
+type racing struct {
+	*memory
+	other func()
+}
+
+func (r *racing) Get(ctx context.Context, name string) ([]byte, error) {
+	data, err := r.memory.Get(ctx, name)
+	if r.other != nil {
+		r.other()
+		r.other = nil
+	}
+	return data, err
+}
+
+// Two commands that create a repository at the same time both make their backups.
+func TestTwoFirstBackups(t *testing.T) {
+	b := &racing{memory: newMemory()}
+	b.other = func() { newRepoIn(t, b.memory, "") }
+	r, err := Open(t.Context(), b, true, nil)
+	ok(t, err)
+	delete(b.objects, formatName)
+	newRepoIn(t, b.memory, "") // a third one has found it empty too
+	backUpText(t, r, "1", "one")
+}

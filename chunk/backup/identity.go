@@ -68,7 +68,9 @@ func OpenKnown(ctx context.Context, b Bucket, want Identity) (*Repo, error) {
 		d.writing = true
 		_ = d.removeStaleTemps() // a read-only directory can still be restored from
 	}
-	return newRepo(b, rec, k), nil
+	r := newRepo(b, rec, k)
+	r.known = true
+	return r, nil
 }
 
 // NewRecoveryPhrase returns a new master key for Init.
@@ -96,6 +98,9 @@ func Init(ctx context.Context, b Bucket, o InitOptions) (r *Repo, err error) {
 	}
 	if err != nil {
 		return nil, err
+	}
+	if _, err := findRecord(ctx, b); err == nil {
+		return nil, status.Errorf(status.Exists, "%s holds an immutable repository, although its files are hidden: open it, or use another location", b)
 	}
 	rec.upgrade()
 	r = newRepo(b, rec, k)

@@ -3,6 +3,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -48,13 +49,16 @@ func Open(ctx context.Context, b Bucket, create bool, p *Passphrase) (*Repo, err
 		if !create {
 			return nil, status.Errorf(status.NotFound, "there are no backups in %s: create one with `cairn backup create VOLUME %s`", b, ids.ShellWord(b.String()))
 		}
-		if err := checkEmpty(ctx, b); err != nil {
-			return nil, err
-		}
 		if given {
-			return nil, status.Errorf(status.NotFound, "%s is empty: run `cairn backup repo encrypt %s` to create an encrypted repository and print its recovery phrase", b, ids.ShellWord(b.String()))
+			return nil, cmp.Or(checkEmpty(ctx, b), status.Errorf(status.NotFound, "%s is empty: run `cairn backup repo encrypt %s` to create an encrypted repository and print its recovery phrase", b, ids.ShellWord(b.String())))
 		}
-		return Init(ctx, b, InitOptions{})
+		r, initErr := Init(ctx, b, InitOptions{})
+		if status.Of(initErr) != status.Exists {
+			return r, initErr
+		}
+		if rec, err = findRecord(ctx, b); status.Of(err) == status.NotFound { // or another command was faster
+			err = initErr
+		}
 	}
 	switch {
 	case err != nil:
@@ -128,7 +132,7 @@ func (r *Repo) checkRecord(ctx context.Context) error {
 		how = "encrypted"
 	case rec.Version != r.rec.Version:
 		how = "upgraded"
-	case rec.ID != r.rec.ID:
+	case rec.ID != r.rec.ID && (r.known || r.Encrypted()): // two first backups at once each write a record
 		how = "replaced with another repository"
 	case rec.LockSeconds != r.rec.LockSeconds:
 		how = "made immutable"

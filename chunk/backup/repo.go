@@ -116,7 +116,7 @@ type Index struct {
 	// LockedUntilUnix is the date until which the backup was made immutable. RenewLock may have
 	// extended it.
 	LockedUntilUnix int64 `json:"lockedUntilUnix,omitempty"`
-	// Avoids lists the sweeps whose condemned names the backup does not use.
+	// Avoids lists the sweeps that cannot delete any object of the backup.
 	Avoids []string `json:"avoids,omitempty"`
 	// Left is the work that remains. It is nil in a complete backup, and before Create has run.
 	Left *Work `json:"left,omitempty"`
@@ -166,11 +166,12 @@ func (x *Index) Created() time.Time { return time.Unix(0, x.CutUnixNs).UTC() }
 
 // Repo is a backup repository in a bucket.
 type Repo struct {
-	b    Bucket
-	rec  record    // as it was when the repository was opened
-	lost bool      // the repository was opened without its record
-	asOf time.Time // of a view that AsOf returned
-	sim  *simulation
+	b     Bucket
+	rec   record    // as it was when the repository was opened
+	lost  bool      // the repository was opened without its record
+	known bool      // OpenKnown has checked its ID
+	asOf  time.Time // of a view that AsOf returned
+	sim   *simulation
 }
 
 // simulation replaces the clock and the random names, and runs all work on the caller's goroutine,

@@ -128,13 +128,19 @@ func (s *restoreRun) isThere(name string, off uint64) (same bool, err error) {
 	return same, err
 }
 
-// withPiece reads a piece, checks that its length is right for offset off, and lends it to use.
+// piece reads a piece and checks that its length is right for offset off. The result may be in buf.
+func (r *Repo) piece(ctx context.Context, x *Index, name string, off uint64, buf []byte) ([]byte, error) {
+	data, err := r.object(ctx, name, buf)
+	if err == nil && (off >= x.SizeBytes || uint64(len(data)) != min(PieceBytes, x.SizeBytes-off)) {
+		return nil, status.Errorf(status.Corrupt, "%s/%s has %d bytes, which is the wrong size for its offset", r.b, objectPath(name), len(data))
+	}
+	return data, err
+}
+
+// withPiece reads a piece and lends it to use.
 func (r *Repo) withPiece(ctx context.Context, x *Index, name string, off uint64, use func([]byte) error) error {
 	return withBuffer(func(buf []byte) error {
-		data, err := r.object(ctx, name, buf)
-		if err == nil && (off >= x.SizeBytes || uint64(len(data)) != min(PieceBytes, x.SizeBytes-off)) {
-			err = status.Errorf(status.Corrupt, "%s/%s has %d bytes, which is the wrong size for its offset", r.b, objectPath(name), len(data))
-		}
+		data, err := r.piece(ctx, x, name, off, buf)
 		if err != nil {
 			return fmt.Errorf("backup %s cannot be restored at byte %d: %w", x.Name(), off, err)
 		}

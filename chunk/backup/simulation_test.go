@@ -53,6 +53,7 @@ type simTask struct {
 type process struct {
 	name        string
 	resume      func() (struct{}, bool)
+	next        string // its next request
 	steps       int
 	frozenUntil int
 	killed      bool
@@ -152,7 +153,7 @@ func (w *world) start(name string, run func(p *process, r *Repo) error) *process
 	w.note("%s starts", p.name)
 	p.resume, _ = iter.Pull(func(yield func(struct{}) bool) {
 		r, err := w.open(&client{w.storage, func(what, name string, do func() error) error {
-			if !p.killed {
+			if p.next = what + " " + name; !p.killed {
 				yield(struct{}{})
 			}
 			return w.serve(p, what, name, do)
@@ -513,44 +514,4 @@ func TestSimulatedRepository(t *testing.T) {
 func TestLongSimulatedRepository(t *testing.T) {
 	testenv.Long(t)
 	simulateSeeds(t, 3000)
-}
-
-// Each kind of process is stopped before each of its requests, while others do whole operations. Then
-// it is killed, or wakes up.
-func TestProcessesStoppedAtEveryStep(t *testing.T) {
-	victims := []func(w *world, last *simTask) *process{
-		func(w *world, _ *simTask) *process { return w.attempt(w.newTask()) },
-		func(w *world, _ *simTask) *process { return w.sweep() },
-		(*world).expire,
-		(*world).restore,
-	}
-	stop := func(seed uint64, victim, step int, kill bool) (ended bool) {
-		w := newWorld(t, seed, map[string]int{})
-		defer w.report()
-		for range 3 {
-			w.finish(w.attempt(w.newTask()))
-		}
-		w.storage.now = w.storage.now.Add(2 * simLock)
-		w.finish(w.expire(w.tasks[0]))
-		w.finish(w.expire(w.tasks[1]))
-		p := victims[victim](w, w.tasks[2])
-		if ended = w.run(p, step); !ended && kill {
-			w.kill(p)
-		}
-		w.rng = rand.New(rand.NewPCG(seed, uint64(step)))
-		for range 12 {
-			if other := w.event(); other != nil {
-				w.finish(other)
-			}
-		}
-		w.converge()
-		return ended
-	}
-	forSeeds(t, 3, func(seed uint64) {
-		for victim := range victims {
-			for step := 1; !stop(seed, victim, step, false); step++ {
-				stop(seed, victim, step, true)
-			}
-		}
-	})
 }

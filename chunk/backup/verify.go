@@ -65,7 +65,9 @@ func (r *Repo) Verify(ctx context.Context, xs []*Index, step func(int64)) (bad [
 			}
 			err := r.forEachPiece(ctx, nonZeroPieces(names), func(ctx context.Context, p int) error {
 				off := begin + uint64(p)*PieceBytes
-				return look(x, off, names[p], func() error { return r.withPiece(ctx, x, names[p], off, func([]byte) error { return nil }) })
+				return look(x, off, names[p], func() error {
+					return withBuffer(func(buf []byte) error { _, err := r.piece(ctx, x, names[p], off, buf); return err })
+				})
 			})
 			if err != nil {
 				return bad, len(seen), err
