@@ -20,6 +20,7 @@ const minCorpus = 12
 var fuzzed = map[string]string{
 	"chaos/fault FuzzParse":        "fault scripts",
 	"chaos/scenario FuzzParse":     "chaos scenarios",
+	"chunk/backup FuzzObject":      "stored pieces and lists, and the names of indexes",
 	"chunk/backup FuzzRecord":      "repository records and recovery phrases",
 	"chunk/cipher FuzzHeader":      "headers of encrypted volumes",
 	"chunk/disk FuzzParseRules":    "disk fault injection rules",

@@ -234,12 +234,10 @@ func TestDocuments(t *testing.T) {
 	if got, err := r.ReadDocument(ctx, docs[0]); err != nil || !bytes.Equal(got, content) {
 		t.Errorf("read %d bytes: %v", len(got), err)
 	}
-	var ranges []string
 	reader, tail := r.NewReader(ctx, docs[0]), make([]byte, 20)
-	ok(t, reader.Ranges(func(off, n uint64) error { ranges = append(ranges, fmt.Sprint(off, "+", n)); return nil }))
 	n, err := reader.ReadAt(tail, 2*PieceBytes-1)
-	if fmt.Sprint(ranges) != "[0+1048576 2097152+8]" || err != io.EOF || !bytes.Equal(tail[:n], content[2*PieceBytes-1:]) {
-		t.Errorf("ranges %v; the end is %q, %v", ranges, tail[:n], err)
+	if err != io.EOF || !bytes.Equal(tail[:n], content[2*PieceBytes-1:]) {
+		t.Errorf("the end is %q, %v", tail[:n], err)
 	}
 	ok(t, r.Expire(ctx, docs[0].Name()))
 	if s, err := r.Sweep(ctx, SweepOptions{}); err != nil || s.Freed != 3 || b.countData() != 2 {
@@ -382,4 +380,23 @@ func TestTwoFirstBackups(t *testing.T) {
 	delete(b.objects, formatName)
 	newRepoIn(t, b.memory, "") // a third one has found it empty too
 	backUpText(t, r, "1", "one")
+}
+
+// FuzzObject checks that stored bytes are accepted only under the name of their content, and that the
+// name of an index file round-trips.
+func FuzzObject(f *testing.F) {
+	r := &Repo{b: newMemory()}
+	f.Fuzz(func(t *testing.T, raw []byte) {
+		if _, err := r.decodeObject(r.nameOf(append(raw[:len(raw):len(raw)], "other"...)), raw, nil); status.Of(err) != status.Corrupt {
+			t.Errorf("under another name: %v", err)
+		}
+		if len(raw) <= PieceBytes {
+			if got, err := r.decodeObject(r.salted(r.nameOf(raw), 1), encodeObject(nil, raw, 1), nil); err != nil || !bytes.Equal(got, raw) {
+				t.Errorf("%x is read as %x, %v", raw, got, err)
+			}
+		}
+		if file, ok := parseIndexFile(string(raw)); ok && (file.path() != string(raw) || file.volume == "..") {
+			t.Errorf("%q is %+v", raw, file)
+		}
+	})
 }

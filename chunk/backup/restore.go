@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"os"
 	"slices"
 	"sync"
 
@@ -46,6 +47,9 @@ func (s *restoreRun) run(ctx context.Context) error {
 	if !x.pinned {
 		defer r.pinForProcess(ctx, x)()
 	}
+	if f, ok := s.to.(*os.File); ok {
+		s.to = &serialWriter{to: f}
+	}
 	g, due := r.newGroup(ctx), r.newTimer()
 	err := r.eachPiece(ctx, x, s.from, func(off uint64, name string) error {
 		g.start(func(ctx context.Context) error { return s.restorePiece(ctx, name, off) })
@@ -62,6 +66,19 @@ func (s *restoreRun) run(ctx context.Context) error {
 		err = last
 	}
 	return r.explainLoss(ctx, x, err)
+}
+
+// serialWriter writes to a file one piece at a time. The kernel does that anyway, but its waiting
+// threads spin.
+type serialWriter struct {
+	mu sync.Mutex
+	to io.WriterAt
+}
+
+func (w *serialWriter) WriteAt(p []byte, off int64) (int, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.to.WriteAt(p, off)
 }
 
 // explainLoss tells a backup that was deleted, because it could not be pinned, from a damaged one.
@@ -164,13 +181,6 @@ const cachedLists = 64
 // NewReader returns a Reader whose requests end with ctx.
 func (r *Repo) NewReader(ctx context.Context, x *Index) *Reader {
 	return &Reader{ctx: ctx, r: r, x: x, lists: map[uint32][]string{}}
-}
-
-// Ranges calls each, in order, for the pieces that are not all zeros.
-func (b *Reader) Ranges(each func(off, n uint64) error) error {
-	return b.r.eachPiece(b.ctx, b.x, 0, func(off uint64, _ string) error {
-		return each(off, min(PieceBytes, b.x.SizeBytes-min(off, b.x.SizeBytes)))
-	})
 }
 
 // ReadAt implements io.ReaderAt.
