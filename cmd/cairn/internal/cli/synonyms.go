@@ -62,7 +62,8 @@ func addConfirmations(c *cobra.Command) {
 	if text, run := confirmations[command.Canonical(c)], c.RunE; text != "" {
 		c.RunE = func(cmd *cobra.Command, args []string) error {
 			err := run(cmd, args)
-			if err == nil {
+			detached, _ := cmd.Flags().GetBool("detach") // false for a command without the flag
+			if err == nil && !detached {
 				command.Say(text, args[0])
 			}
 			return err
