@@ -96,7 +96,7 @@ func (b *bench) deepReads(ctx context.Context, dir string, snapshots int, r *Lim
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
 	deep, flat := &volumeSide{Cluster: c, name: "deep"}, &volumeSide{Cluster: c, name: "flat"}
-	if _, err := c.Cairn(ctx, "host", "drain", victimHost); err != nil { // so that it gets no replicas
+	if err := retireStoreOf(ctx, c, victimHost); err != nil {
 		return err
 	}
 	for s, n := range map[*volumeSide]int{deep: snapshots, flat: 0} {
@@ -109,9 +109,6 @@ func (b *bench) deepReads(ctx context.Context, dir string, snapshots int, r *Lim
 		return err
 	}
 	r.Local = b.twinsResult(own, "none, read locally", deepJobs)
-	if _, err := c.Cairn(ctx, "host", "drain", victimHost, "--undo"); err != nil {
-		return err
-	}
 	for _, s := range []*volumeSide{deep, flat} {
 		if err := c.Detach(ctx, s.name); err != nil {
 			return err
@@ -126,6 +123,19 @@ func (b *bench) deepReads(ctx context.Context, dir string, snapshots int, r *Lim
 	r.Remote = b.twinsResult(own, "none, read from another host", deepJobs)
 	r.Local.Replicas, r.Remote.Replicas = 1, 1
 	return nil
+}
+
+// retireStoreOf keeps all replicas off a host.
+func retireStoreOf(ctx context.Context, c *cluster.Cluster, host string) error {
+	var stores []struct{ ID, Host string }
+	err := c.Query(ctx, &stores, "store", "ls")
+	for _, s := range stores {
+		if s.Host == host {
+			_, err = c.Cairn(ctx, "store", "retire", s.ID)
+			return err
+		}
+	}
+	return cmp.Or(err, fmt.Errorf("host %s has no store", host))
 }
 
 // overwrite creates and fills a volume, and then changes it in rounds. The first rounds each begin

@@ -166,6 +166,24 @@ func TestSparseReadOfHolesHasNoData(t *testing.T) {
 	}
 }
 
+func TestSurveyPagesAreBoundedWithManyLayers(t *testing.T) {
+	s := open(t, formatMem(t), testBoot)
+	const chunks, layers = 40, 1000
+	for c := range ids.ChunkID(chunks) {
+		for l := range ids.LayerID(layers) {
+			s.vol(1).chunk(c+1, l, true)
+		}
+	}
+	first, err := s.Survey(1, 0)
+	if err != nil || !first.More || len(first.Chunks)*layers > surveyLayers+layers {
+		t.Fatalf("%d chunks, %v", len(first.GetChunks()), err)
+	}
+	rest, err := s.Survey(1, ids.ChunkID(len(first.Chunks)))
+	if err != nil || rest.More || len(first.Chunks)+len(rest.Chunks) != chunks {
+		t.Errorf("then %d chunks, %v", len(rest.GetChunks()), err)
+	}
+}
+
 // irregularList returns the longest list, in a form that packs badly.
 func irregularList() wire.Request {
 	rng := rand.New(rand.NewPCG(1, 2))

@@ -23,8 +23,11 @@ const (
 	labelLayer = ids.LayerID(math.MaxUint32)
 )
 
-// surveyChunks limits the chunks in one page of a survey.
-const surveyChunks = 256
+// Limits of one page of a survey, which must fit into a reply of 4 MiB.
+const (
+	surveyChunks = 256
+	surveyLayers = 32_768 // in all its chunks; the last chunk may exceed it
+)
 
 // label stores the chunk index that a change carries, if it is the first change to a layer of its
 // chunk.
@@ -47,12 +50,17 @@ func (v *vol) unlabelled() []*chunk {
 // that is not being written.
 func (s *Store) Survey(id ids.VolumeID, after ids.ChunkID) (*pb.StoreSurvey, error) {
 	out, chunks := s.beginSurvey(id, after)
+	layers := 0
 	for _, c := range chunks {
+		if layers >= surveyLayers {
+			out.More = true
+			break
+		}
 		found, err := s.surveyChunk(id, c)
 		if err != nil {
 			return nil, err
 		}
-		out.Chunks = append(out.Chunks, found)
+		out.Chunks, layers = append(out.Chunks, found), layers+len(found.Layers)
 	}
 	return out, nil
 }

@@ -34,6 +34,9 @@ func FindHeader(v *pb.Volume, data map[ids.ChunkID]bool, list *pb.VolumeLayers, 
 			continue
 		}
 		start, err := ask(&wire.Request{Kind: wire.List, Flags: wire.FlagFrozen, Volume: id, Chunk: c, Count: wire.DigestBlocks})
+		if status.Of(err) == status.TooBig { // guest data in many layers; a header changes too little for that
+			continue
+		}
 		if err != nil {
 			return nil, err
 		}

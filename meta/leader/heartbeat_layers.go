@@ -1,6 +1,7 @@
 package leader
 
 import (
+	"math/rand/v2"
 	"time"
 
 	"github.com/cairnstore/cairn/proto/pb"
@@ -20,10 +21,13 @@ func thinLayers(volumes []*pb.Volume, now time.Duration) {
 			total += len(v.Layers)
 		}
 	}
-	turns := uint64(total/heartbeatLayers + 1)
-	turn := uint64(now) * 0x9e3779b97f4a7c15 >> 32 // scrambled, because heartbeats are periodic
+	if total < heartbeatLayers {
+		return
+	}
+	turns := total/heartbeatLayers + 1
+	turn := rand.New(rand.NewPCG(uint64(now), 0)).IntN(turns) // not now itself, because heartbeats are periodic
 	for i, v := range volumes {
-		if len(v.Layers) > wire.FewLayers && (uint64(i)+turn)%turns != 0 {
+		if len(v.Layers) > wire.FewLayers && i%turns != turn {
 			v.Layers = nil
 		}
 	}

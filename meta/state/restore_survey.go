@@ -122,6 +122,9 @@ func (a *apply) takeLayers(v *pb.Volume, f *pb.FoundVolume) {
 			l.CreatedUnixNs = a.now
 		}
 		l.Kept, l.MayStay = false, mayStay && l.State == pb.LayerState_LAYER_STATE_DELETED // its child may have changed
+		if l.State != pb.LayerState_LAYER_STATE_SNAPSHOT {                                 // it was deleted after the backup
+			l.Owner, l.Holds = "", nil
+		}
 		v.Layers, v.Top = append(v.Layers, l), l.Id
 	}
 	reap(v)

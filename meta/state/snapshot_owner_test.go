@@ -139,6 +139,18 @@ func TestEndOfOwner(t *testing.T) {
 	}
 }
 
+// The snapshot was released and deleted after the metadata backup. Nobody could release it again.
+func TestSurveyDropsHoldsOfDeletedSnapshots(t *testing.T) {
+	c := ownersCluster(t, 3)
+	c.snapFor("s", "", "audit")
+	v, found := c.volume("v"), &pb.FoundVolume{Layers: c.volume("v").Layers}
+	found.Layers[0].State, found.Layers[0].Name = pb.LayerState_LAYER_STATE_DELETED, ""
+	(&apply{kv: c.kv}).takeLayers(v, found)
+	if err := checkNoUsersHolds(v); err != nil {
+		t.Error(err)
+	}
+}
+
 // seedSnapshots gives v snapshots without a command for each.
 func (c *cluster) seedSnapshots(n int, owner string) {
 	v := c.volume("v")
