@@ -51,6 +51,15 @@ func TestRotationGoesOnWithoutAMember(t *testing.T) {
 	}
 }
 
+// The member's disk is slow, so that snapshots are deleted while it joins.
+func TestRotationDuringAJoin(t *testing.T) {
+	s := rotations(apart, Fault{At: 30, Kind: KillStore, Host: 2, For: 400 * ms}, Fault{At: 31, Kind: SlowDisk, Host: 2, For: 2 * time.Second, Arg: 30},
+		Fault{At: 150, Kind: KillStore, Host: 2, For: 200 * ms})
+	if sum := runRotations(t, s); sum.MergedAway == 0 {
+		t.Error("no layer was merged without a member")
+	}
+}
+
 // The restored metadata knows none of the merges, and lists a store that has missed them.
 func TestRotationBeforeAMetadataRestore(t *testing.T) {
 	s := rotations(moves, Fault{At: 10, Kind: MetaRestore}, Fault{At: 110, Kind: KillStore, Host: 1, For: 3 * time.Second})
