@@ -70,6 +70,17 @@ func (a *apply) releaseKept(v *pb.Volume) {
 	}
 }
 
+// reopenKept makes kept layers await a merge again if the volume's next writer does not know them.
+// It merges them upward, and if it is interrupted, a later writer must finish that before it
+// compares the replicas.
+func (a *apply) reopenKept(v *pb.Volume, writer string) {
+	if len(v.Layers) > 1 && !HasFeature(HostByName(a.kv, writer), FeatureMergeDown) {
+		for _, l := range v.Layers {
+			l.Kept = false
+		}
+	}
+}
+
 // checkMerged returns the only child of a deleted layer.
 func (a *apply) checkMerged(v *pb.Volume, l *pb.Layer) (*pb.Layer, error) {
 	ch := children(v, l.Id)

@@ -66,6 +66,19 @@ func TestKeptLayerAwaitsItsNextChild(t *testing.T) {
 	c.awaitingMerge("[0]")
 }
 
+func TestOlderWriterReopensKeptLayers(t *testing.T) {
+	c := mergingCluster(t, Format, 3)
+	c.snap("v", "a")
+	c.snap("v", "b")
+	c.ok(deleteSnap("v", "a"))
+	c.ok(keepOf(c.volume("v"), 0, 1))
+	c.ok(attach("v", "host-2", true))
+	c.awaitingMerge("[]")
+	c.ok(&pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: "host-3", DataAddr: "host-3:1"}}}})
+	c.ok(attach("v", "host-3", true))
+	c.awaitingMerge("[0]")
+}
+
 func TestLayersStayOnlyInAnUpgradedCluster(t *testing.T) {
 	for _, x := range []struct {
 		format   uint32

@@ -121,7 +121,7 @@ func snapshotRemove(c *command.Cluster) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "rm VOLUME@SNAPSHOT…", Short: "Delete snapshots and reclaim their space", Args: cobra.MinimumNArgs(1),
 		Long: `Delete snapshots, in any order. Data that only these snapshots reference is freed. Data that a newer
-snapshot or the volume still needs is merged into it, in the background while the volume is attached.
+snapshot or the volume still needs is merged with it, in the background while the volume is attached.
 
 A snapshot that has clones, holds or connected clients is not deleted, and the error names them.`,
 		Example: "  cairn snapshot rm db@monday db@tuesday\n  cairn snapshot rm db@monday --wait",
