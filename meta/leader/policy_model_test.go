@@ -5,13 +5,12 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/meta/policy"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -62,11 +61,16 @@ type retentionModel struct {
 }
 
 // Retention never removes a point that a tier, a hold or a drill keeps, nor one that is not its own,
-// whatever the clocks, the workers and the administrator do. CAIRN_POLICY_SEEDS raises the number of
-// seeds, and -run 'TestRetentionModel/N$' replays one.
-func TestRetentionModel(t *testing.T) {
-	seeds, _ := strconv.Atoi(os.Getenv("CAIRN_POLICY_SEEDS"))
-	for seed := range uint64(max(seeds, 16)) {
+// whatever the clocks, the workers and the administrator do. Each subtest is named for its seed.
+func TestRetentionModel(t *testing.T) { testRetentionModel(t, 3) }
+
+func TestLongRetentionModel(t *testing.T) {
+	testenv.Long(t)
+	testRetentionModel(t, 200)
+}
+
+func testRetentionModel(t *testing.T, seeds uint64) {
+	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			m := &retentionModel{policyRig: newPolicyRig(t, "v"), rng: rand.New(rand.NewPCG(seed, 4)), faults: true}
 			m.before, m.backedUp, m.expiring, m.reported = m.interfere, m.checkBackup, m.checkExpiry, m.checkRecord

@@ -163,3 +163,13 @@ func TestCheckSaysWhatIsWrong(t *testing.T) {
 		}
 	}
 }
+
+func TestNothingExpiresWithoutANewerGoodPoint(t *testing.T) {
+	s := &pb.PointSeries{Points: []*pb.RecoveryPoint{{Sequence: 1, Complete: true, Bad: true}, {Sequence: 2, Complete: true, Bad: true}, {Sequence: 3}}}
+	if got := expired(s, nil); len(got) > 0 {
+		t.Errorf("without a good point, %v expire", got)
+	}
+	if s.Points[2].Complete = true; len(expired(s, nil)) != 2 {
+		t.Errorf("with one, %v expire", expired(s, nil))
+	}
+}

@@ -81,8 +81,8 @@ func (m *machines) checkSampleMetrics() {
 		m.scrape(fmt.Sprintf("127.0.0.%d%s", n, m.port[":7102"]), metrics)
 		m.scrape(fmt.Sprintf("127.0.0.%d%s", n, m.port[":7112"]), metrics)
 	}
-	// This cluster has no VMs, so VM metrics are taken from the reference, which is generated from
-	// the code.
+	// This cluster has no VMs or policies, so their metrics are taken from the reference, which is
+	// generated from the code.
 	reference, err := os.ReadFile("../../../../docs/reference/metrics.md")
 	if err != nil {
 		m.t.Fatal(err)
