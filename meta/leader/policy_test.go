@@ -288,3 +288,19 @@ func TestRunsDoNotCrowdOutOtherEvents(t *testing.T) {
 		t.Fatalf("events: %v", added)
 	}
 }
+
+func TestSnapshotThatIsDeletedDuringItsRunReplacesNoOther(t *testing.T) {
+	r := newPolicyRig(t, "v")
+	r.do(putPolicy(hourly("")))
+	r.run(5*time.Hour, 5*time.Minute)
+	before := r.snapshots("v")
+	r.before = func(action string) error {
+		if now := r.snapshots("v"); action == "after report" && len(now) > len(before) {
+			r.do(&pb.Command{Op: &pb.Command_DeleteSnapshot{DeleteSnapshot: &pb.DeleteSnapshot{Volume: "v", Name: now[len(before)]}}})
+		}
+		return nil
+	}
+	if r.run(3*time.Hour, 5*time.Minute); !slices.Equal(r.snapshots("v"), before) {
+		t.Fatalf("snapshots %v, were %v", r.snapshots("v"), before)
+	}
+}

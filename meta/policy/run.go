@@ -64,7 +64,11 @@ func (s *steps) report(op *pb.ReportRun) error {
 
 // snapshot also applies the retention, so that snapshots do not pile up while backups fail.
 func (s *steps) snapshot() error {
-	if !Find(s.record.Snapshots, s.record.Sequence).GetComplete() {
+	point := Find(s.record.Snapshots, s.record.Sequence)
+	if point == nil {
+		return status.Errorf(status.NotFound, "snapshot %s was deleted before its run had ended: the next run takes another", s.record.Current.Name)
+	}
+	if !point.Complete {
 		volumes, err := s.Snapshot()
 		if err != nil {
 			return err

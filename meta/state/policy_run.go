@@ -214,7 +214,7 @@ func (a *apply) dropLostSnapshots(r *pb.Protection) {
 			}
 			return PolicySnapshot(volumes[id], r.Policy, point.Name) != nil
 		})
-		if underWay := r.Run.Task != 0 && point.Sequence == r.Sequence; !exists && !underWay {
+		if expected := r.Run.Task != 0 && point.Sequence == r.Sequence && !point.Complete; !exists && !expected {
 			policy.Drop(r.Snapshots, point.Sequence, true)
 		}
 	}
