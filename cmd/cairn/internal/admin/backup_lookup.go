@@ -41,11 +41,15 @@ func checkUnambiguous(ctx context.Context, repo *backup.Repo, name string, x *ba
 	if ids.IsSnapshot(name) || x.ClusterUUID == "" || x.ClusterUUID == own {
 		return nil
 	}
-	all, err := repo.Backups(ctx, x.Volume)
-	for _, o := range slices.Backward(all) {
+	what, subject := "volume", x.Volume
+	if kind, name := x.Document(); kind == backup.DocumentVM {
+		what, subject = "VM", name
+	}
+	l, err := repo.List(ctx, x.Volume)
+	for _, o := range slices.Backward(slices.Concat(l.Complete, l.Documents)) {
 		if o.ClusterUUID != "" && o.ClusterUUID != x.ClusterUUID {
-			return status.Errorf(status.Conflict, "several clusters have backed up a volume named %s to %s: specify the backup, for example %s of %s or %s of %s",
-				x.Volume, repo, x.Name(), whichCluster(x, own), o.Name(), whichCluster(o, own))
+			return status.Errorf(status.Conflict, "several clusters have backed up a %s named %s to %s: specify the backup, for example %s of %s or %s of %s",
+				what, subject, repo, ids.SnapshotName(subject, x.ID), whichCluster(x, own), ids.SnapshotName(subject, o.ID), whichCluster(o, own))
 		}
 	}
 	return err

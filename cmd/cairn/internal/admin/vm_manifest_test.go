@@ -74,6 +74,23 @@ func TestVMBackupsOfListing(t *testing.T) {
 	}
 }
 
+// A bare name never selects another cluster's VM of that name.
+func TestVMNameOfSeveralClustersIsAmbiguous(t *testing.T) {
+	h := &fakeHost{t: t}
+	h.row = h.register(t.TempDir())
+	h.addBackup(&backup.Index{Volume: manifestName("web"), ID: "1", ClusterUUID: "a", CutUnixNs: 1})
+	h.addBackup(&backup.Index{Volume: manifestName("web"), ID: "2", ClusterUUID: "b", CutUnixNs: 2})
+	ask := func(name, cluster string) error {
+		return h.ask(RepoList, "vm-manifest", backupQuery{Name: name, Cluster: &cluster}, new(any))
+	}
+	if err := ask("web", "a"); status.Of(err) != status.Conflict || !strings.Contains(err.Error(), " web@1 of this cluster") {
+		t.Errorf("in the first cluster: %v", err)
+	}
+	if err := errors.Join(ask("web", "b"), ask("web@2", "a")); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestVolumeNamesForACopy(t *testing.T) {
 	long := strings.Repeat("x", VolumeNameMax)
 	vm := &pb.VM{Name: "acme.web", Volume: "acme.web", Needs: &pb.VMNeeds{Tenant: "acme"}, Disks: []string{"acme.web-logs", "acme.logs", "acme.website", long, "id:7"}}

@@ -33,7 +33,7 @@ func (n *localCluster) throughCrash(exists []string, command ...string) {
 // cluster says what it lacks.
 func TestLongVMOfATenantComesBack(t *testing.T) {
 	testenv.Long(t)
-	n := startUp(t, dir(t), "--hosts", "1", "--meta-nodes", "1")
+	n := startUp(t, dir(t), "--hosts", "1", "--meta-nodes", "1", "--processes")
 	base := filepath.Dir(n.dir)
 	repo, file, data := filepath.Join(base, "repo"), filepath.Join(base, "disk"), bytes.Repeat([]byte("data"), 2<<20)
 	n.must(os.WriteFile(file, data, 0o600))
