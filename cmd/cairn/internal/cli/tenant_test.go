@@ -43,6 +43,11 @@ func TestTenantIsolation(t *testing.T) {
 	ok("volume", "snapshot", "acme.v", "--name", "s")
 	ok("volume", "clone", "acme.v@s", "acme.w")
 	ok("volume", "diff", "acme.v@s")
+	ok("volume", "flatten", "acme.w")
+	if out := ok("task", "ls"); !strings.Contains(out, "flatten volume acme.w  done") {
+		t.Errorf("cairn task ls: %s", out)
+	}
+	ok("task", "show", "1")
 	ok("vm", "create", "acme.vm", "--volume", "acme.w")
 	if r := bob("volume", "attach", "acme.w", "--host", "host-2"); r.status != exitFailed || !strings.Contains(r.err, "only cluster operators can choose the host") {
 		t.Errorf("a tenant chooses a host: status %d: %s %s", r.status, r.out, r.err)

@@ -59,8 +59,7 @@ export function Tasks() {
               </td>
               <td>{t.who}</td>
               <td>
-                <How t={t} />
-                <Control t={t} />
+                <How t={t} /> <Control t={t} />
               </td>
               <td class="wide">
                 {t.log.map((l) => (
