@@ -142,6 +142,9 @@ func (w *policyRun) BackUp(point *pb.RecoveryPoint) error {
 		r.Rewrite = true
 		err = w.copy(r)
 	}
+	if status.Of(err) == status.Conflict { // the base's snapshot was deleted, and the next attempt chooses another
+		return Postpone(err)
+	}
 	return w.outsideCause(err)
 }
 
