@@ -119,3 +119,15 @@ func TestSweepSchedule(t *testing.T) {
 	c.ok(deleteRepositoryOf("nas"))
 	c.taskIs(first.Id, taskCancelled)
 }
+
+// A backup that the original cluster may have completed is never begun again.
+func TestRestoredMetadataFailsBegunBackups(t *testing.T) {
+	c := newTaskCluster(t)
+	c.ok(putRepositoryOf(func(r *pb.Repository) { r.WrappedBy, r.Secrets = "", nil }))
+	scope := &pb.TaskScope{Repository: "nas", ReadVolumes: []uint64{1}}
+	begun, queued := c.runTask(scope), c.ok(newTaskOf(scope)).Task
+	c.taskIs(begun.Id, taskRunning)
+	n := c.restored(77)
+	n.taskIs(begun.Id, taskFailed)
+	n.taskIs(queued.Id, taskPaused)
+}

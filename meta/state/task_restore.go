@@ -38,6 +38,10 @@ func (a *apply) pauseTasks(random uint64) {
 			a.abandonRestored(t)
 		case t.Policy != "":
 			a.abandonRun(t)
+		case t.Attempt > 0 && t.Scope.GetRepository() != "" && (len(t.Scope.ReadVolumes) > 0 || t.Scope.Vm != ""):
+			// The original may have completed its backup, which a further attempt would replace.
+			t.Status = uint32(status.Conflict)
+			a.endTask(t, taskFailed, "the metadata was restored from a backup that was made while this task ran: `cairn backup ls` shows whether its backup was completed")
 		default:
 			a.unlock(t) // users' new tasks must not wait for it
 			t.State, t.Reason, t.RetryClockNs = taskPaused, pausedReason, 0

@@ -41,7 +41,7 @@ func (s BackupService) finishBackup(ctx context.Context, repo *backup.Repo, of [
 	made(x)
 	s.sayCopied(repo, x)
 	if len(o.Complete) == 0 && !repo.Encrypted() {
-		s.Say("anyone who can read %s can read the volume's data: encrypt the repository with `cairn backup repo encrypt %s`", repo, ids.ShellWord(repo.String()))
+		s.Say("anyone who can read %s can read the volume's data: encrypt the repository with `cairn repo encrypt %s`", repo, ids.ShellWord(repo.String()))
 	}
 	return s.replaceBases(ctx, repo, o, x)
 }

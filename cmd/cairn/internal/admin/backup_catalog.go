@@ -60,6 +60,21 @@ func ofTenant(tenant string, x *backup.Index) bool {
 	return tenant == "" || x.Settings != nil && x.Settings.Tenant == tenant
 }
 
+// isMetadata reports whether a backup's name is that of a metadata backup.
+func isMetadata(name string) bool {
+	volume, _ := ids.ParseName(name)
+	kind, _ := (&backup.Index{Volume: volume}).Document()
+	return kind == backup.DocumentMeta
+}
+
+// checkMayTouch reserves reading and deleting metadata backups for those who may make them.
+func (c *repoCall) checkMayTouch(names ...string) error {
+	if c.limited && slices.ContainsFunc(names, isMetadata) {
+		return status.Errorf(status.Permission, "only an administrator may export or delete a backup of the metadata")
+	}
+	return nil
+}
+
 func errNoBackup(repo, name string) error {
 	return status.Errorf(status.NotFound, "%s has no backup %s: list backups with `cairn backup ls %s`", repo, name, ids.ShellWord(repo))
 }

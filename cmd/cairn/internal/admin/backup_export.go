@@ -49,6 +49,9 @@ func exportBackup(ctx context.Context, c *repoCall) (any, error) {
 		return nil, err
 	}
 	x, err := c.find(ctx, q)
+	if err == nil {
+		err = c.checkMayTouch(x.Name())
+	}
 	if err != nil {
 		return nil, err
 	}

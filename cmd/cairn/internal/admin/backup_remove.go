@@ -3,6 +3,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -117,7 +118,7 @@ func expireBackups(ctx context.Context, c *repoCall) (any, error) {
 		return nil, err
 	}
 	names := slices.Compact(slices.Sorted(slices.Values(e.Names)))
-	if err := CheckBackupNames(names); err != nil {
+	if err := cmp.Or(CheckBackupNames(names), c.checkMayTouch(names...)); err != nil {
 		return nil, err
 	}
 	var found []*backup.Index

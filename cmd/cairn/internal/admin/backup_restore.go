@@ -47,6 +47,9 @@ func (r RestoreBackup) check() error {
 	if r.Unencrypted && r.Key != "" {
 		return status.Errorf(status.Invalid, "a volume cannot be restored both encrypted and unencrypted: choose one")
 	}
+	if isMetadata(r.Backup) {
+		return status.Errorf(status.Invalid, "%s is a backup of the metadata, not of a volume: use `cairn meta restore`", r.Backup)
+	}
 	return cmp.Or(checkBackupName(r.Backup), state.CheckName("volume", r.Name))
 }
 

@@ -22,6 +22,7 @@ import (
 // RepositoryJob is what a host passes to the process that runs an operation for it.
 type RepositoryJob struct {
 	Allowed    RepoAccess  `json:"allowed"` // what the host has authorized the caller for
+	Admin      bool        `json:"admin"`   // the caller has that role
 	Operation  string      `json:"operation"`
 	Request    []byte      `json:"request"`    // pb.RepositoryCall.arguments
 	Repository []byte      `json:"repository"` // an encoded pb.Repository with its secrets; may be empty for RepoSetUp
@@ -63,7 +64,7 @@ func (job RepositoryJob) run(ctx context.Context, w *frameWriter) (any, error) {
 		return nil, status.Errorf(status.Invalid, "cannot read the request: %w", err)
 	}
 	s := &Session{Who: "host", Vault: vault.New(job.Keys), Say: w.say, Progress: w.startProgress}
-	c := &repoCall{Session: s, name: row.Name, row: row, arguments: req.Arguments, data: w}
+	c := &repoCall{Session: s, name: row.Name, row: row, limited: !job.Admin, arguments: req.Arguments, data: w}
 	if op.needs < RepoSetUp {
 		var err error
 		if c.repo, err = openRegistered(ctx, s.Vault, row, req.AsOf); err != nil {

@@ -72,9 +72,10 @@ func TestRepositorySecrets(t *testing.T) {
 
 // fakeHost runs operations as a host's process does.
 type fakeHost struct {
-	t    *testing.T
-	keys []vault.Key
-	row  *pb.Repository
+	t     *testing.T
+	keys  []vault.Key
+	row   *pb.Repository
+	admin bool // the caller
 }
 
 func (h *fakeHost) output(allowed RepoAccess, op string, arguments any) *bytes.Buffer {
@@ -82,7 +83,7 @@ func (h *fakeHost) output(allowed RepoAccess, op string, arguments any) *bytes.B
 	args, err1 := json.Marshal(arguments)
 	request, err2 := json.Marshal(repoRequest{Arguments: args})
 	row, err3 := proto.Marshal(h.row)
-	job, err4 := json.Marshal(RepositoryJob{Allowed: allowed, Operation: op, Request: request, Repository: row, Keys: h.keys})
+	job, err4 := json.Marshal(RepositoryJob{Allowed: allowed, Admin: h.admin, Operation: op, Request: request, Repository: row, Keys: h.keys})
 	var out bytes.Buffer
 	for _, err := range []error{err1, err2, err3, err4, ServeRepositoryJob(h.t.Context(), bytes.NewReader(job), &out)} {
 		if err != nil {
@@ -181,6 +182,29 @@ func TestRepositoryOperationsOnAHost(t *testing.T) {
 	}
 	if left, err := os.ReadDir(empty); err != nil || len(left) > 0 {
 		t.Errorf("the mount point holds %v, %v", left, err)
+	}
+}
+
+func TestDocumentsThroughAHost(t *testing.T) {
+	h := &fakeHost{t: t}
+	h.row = h.register(t.TempDir())
+	meta, web := backup.DocumentName(backup.DocumentMeta, "c"), backup.DocumentName(backup.DocumentVM, "web")
+	h.addBackup(&backup.Index{Volume: meta, ID: "1"})
+	for _, h.admin = range []bool{false, true} {
+		for _, err := range []error{h.ask(RepoUse, "export", backupQuery{Name: meta}, new(any)), h.ask(RepoUse, "expire", expiry{Names: []string{meta + "@1"}}, new(any))} {
+			if h.admin && err != nil || !h.admin && status.Of(err) != status.Permission {
+				t.Errorf("a metadata backup for an administrator (%t): %v", h.admin, err)
+			}
+		}
+	}
+	if err := (RestoreBackup{Backup: meta + "@1", Name: "v"}).check(); status.Of(err) != status.Invalid {
+		t.Errorf("a metadata backup is restored as a volume: %v", err)
+	}
+
+	h.addBackup(&backup.Index{Volume: web, ID: "1", CutUnixNs: 1, ClusterUUID: "own"})
+	h.addBackup(&backup.Index{Volume: web, ID: "2", CutUnixNs: 2, ClusterUUID: "other"})
+	if err := h.ask(RepoList, "find", backupQuery{Name: web, Cluster: new("own")}, new(any)); status.Of(err) != status.Conflict {
+		t.Errorf("the newest backup of a VM is another cluster's: %v", err)
 	}
 }
 

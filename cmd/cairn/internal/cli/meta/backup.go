@@ -46,7 +46,7 @@ only that repository's passphrase or recovery phrase.`,
 			return command.ToPipe(args[0], os.Stdout, func(file string) error { return s.MetaNodes().Backup(ctx, file, args[0], repo) })
 		}),
 	}
-	cmd.Flags().StringVar(&keyOf, "key-of", "", "encrypted backup repository whose key encrypts the file (see \"cairn backup repo encrypt\")")
+	cmd.Flags().StringVar(&keyOf, "key-of", "", "encrypted backup repository whose key encrypts the file (see \"cairn repo encrypt\")")
 	pass.Register(cmd.Flags())
 	return command.WithFile(cmd)
 }

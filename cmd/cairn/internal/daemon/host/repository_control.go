@@ -22,6 +22,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/meta/access"
+	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -85,6 +87,7 @@ func (h *Host) callRepository(allowed admin.RepoAccess, r *pb.RepositoryCall, ou
 // not be registered.
 func (h *Host) repositoryJob(ctx context.Context, allowed admin.RepoAccess, r *pb.RepositoryCall) ([]byte, error) {
 	job := admin.RepositoryJob{Allowed: allowed, Operation: r.Operation, Request: r.Arguments, Keys: h.cfg.Wraps}
+	job.Admin = access.RoleOf(keyring.Caller(ctx))&access.Admin != 0
 	if r.Repository != "" || allowed != admin.RepoSetUp {
 		q := &pb.RepositoryQuery{Name: r.Repository, WithSecrets: true, ForHost: h.cfg.Name}
 		rep, err := h.meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Repositories{Repositories: q}})
