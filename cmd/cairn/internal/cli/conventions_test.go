@@ -22,7 +22,8 @@ var withoutJSON = map[string][]string{
 	"they change or remove something and print no result": {
 		"backup rm", "chaos allow", "device detach", "down", "host ban", "host maintenance", "host resume", "host rm", "image rm",
 		"key adopt", "logout", "meta remove", "net lab cut", "net lab drop-data", "net lab heal", "net lab narrow", "net lab silence",
-		"repo passphrase", "repo rm", "repo upgrade", "route rm", "snapshot rm", "store resume", "store retire", "store rm", "tenant rm", "user rm",
+		"repo passphrase", "repo rm", "repo upgrade", "route rm", "snapshot hold", "snapshot release", "snapshot rm",
+		"store resume", "store retire", "store rm", "tenant rm", "user rm",
 		"vm disk rm", "vm network rm", "vm nic rm", "vm nic set", "vm pause", "vm reboot", "vm reset", "vm resume", "vm rm", "vm set", "vm stop",
 		"volume detach", "volume flatten", "volume purge", "volume rekey", "volume rename", "volume rm", "volume rollback", "volume set",
 		"volume trust", "volume undo-shrink",
