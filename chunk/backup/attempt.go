@@ -204,8 +204,8 @@ func (r *Repo) errOutranked(x *Index, top indexFile) error {
 	return status.Errorf(status.Fenced, "backup %s was deleted from %s while it was being made", x.Name(), r.b)
 }
 
-// Drop deletes an incomplete backup, and keeps a complete one. If x gives an attempt, later attempts
-// are not affected.
+// Drop deletes an incomplete backup. It keeps a complete one, even if a later attempt has begun since.
+// If x gives an attempt, later attempts are not affected.
 func (r *Repo) Drop(ctx context.Context, x *Index) error {
 	if r.Format() < CurrentFormat {
 		return r.remove(ctx, indexFile{x.Volume, x.ID, 1, stateRunning}.path())
@@ -215,7 +215,61 @@ func (r *Repo) Drop(ctx context.Context, x *Index) error {
 	if err != nil || a.top().state != stateRunning || attempt == 0 || a.top().attempt > attempt {
 		return err
 	}
+	if _, ok := a.succeeded(); ok {
+		return r.reinstate(ctx, &Index{Version: Version, Volume: x.Volume, ID: x.ID, Attempt: attempt + 1})
+	}
 	return r.markDropped(ctx, indexFile{x.Volume, x.ID, attempt, stateDropped}, a)
+}
+
+// succeeded returns the index of an attempt that has seen its own success, and so has removed its
+// entry. It may have been reported as a backup.
+func (a attempts) succeeded() (indexFile, bool) {
+	for _, f := range a {
+		if f.state == stateDropped {
+			break
+		}
+		if f.state == stateComplete && !slices.Contains(a, indexFile{f.volume, f.id, f.attempt, stateRunning}) {
+			return f, true
+		}
+	}
+	return indexFile{}, false
+}
+
+// reinstate copies the index of an attempt that succeeded to attempt x, above the later ones that
+// hide it. Like any attempt, it writes an entry before it relies on what it finds.
+func (r *Repo) reinstate(ctx context.Context, x *Index) error {
+	a, err := r.attemptsOf(ctx, x.Volume, x.ID)
+	f, ok := a.succeeded()
+	if err != nil || !ok {
+		return err
+	}
+	was, err := r.getIndex(ctx, f.path())
+	if err != nil {
+		return err
+	}
+	was.Attempt = x.Attempt
+	entry := *was
+	entry.takeProgress(&Index{})
+	if err := r.putIndex(ctx, stateRunning, &entry); err != nil {
+		return err
+	}
+	a, err = r.attemptsOf(ctx, x.Volume, x.ID)
+	if still, _ := a.succeeded(); err != nil || still != f || a.top() != x.file(stateRunning) {
+		return err // another process was faster; the next Drop removes the entry
+	}
+	lockUntil := int64(0)
+	if r.versioned() {
+		if _, lockUntil, err = r.indexVersion(ctx, &Index{Volume: f.volume, ID: f.id, Attempt: f.attempt}); err != nil {
+			return err
+		}
+		if now, err := r.versions().Now(ctx); err != nil || lockUntil <= now.Unix() {
+			lockUntil = 0
+		}
+	}
+	if err := r.putJSON(ctx, x.file(stateComplete).path(), was, lockUntil); err != nil {
+		return err
+	}
+	return cmp.Or(r.removeOutranked(ctx, append(attempts{x.file(stateComplete)}, a...)), r.remove(ctx, x.file(stateRunning).path()))
 }
 
 // markDropped writes f, which outranks the other files, and removes those.

@@ -55,7 +55,7 @@ func (r *Repo) storageTime(ctx context.Context) (int64, error) {
 
 // lockDate returns the date of a backup that begins now.
 func (r *Repo) lockDate(now int64) int64 {
-	third := r.rec.LockSeconds / 3
+	third := max(1, r.rec.LockSeconds/3)
 	return (now + r.rec.LockSeconds + third - 1) / third * third
 }
 

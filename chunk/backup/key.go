@@ -207,7 +207,7 @@ func decodeRecord(name string, raw []byte) (*record, error) {
 	switch a := rec.Argon2; {
 	case rec.Version < Version || rec.Version > CurrentFormat:
 		return nil, status.Errorf(status.Unsupported, "%s has format version %d; this cairn supports %d to %d", name, rec.Version, Version, CurrentFormat)
-	case rec.Version == CurrentFormat && (!summed || rec.ID == "" || rec.LockSeconds < 0 || rec.LockSeconds > int64(MaxLock.Seconds())):
+	case rec.Version == CurrentFormat && (!summed || rec.ID == "" || rec.LockSeconds != 0 && rec.LockSeconds < int64(MinLock.Seconds()) || rec.LockSeconds > int64(MaxLock.Seconds())):
 		return nil, status.Errorf(status.Corrupt, "%s is damaged: its checksum, ID or lock period is missing or invalid", name)
 	case !rec.encrypted():
 	case !summed || a == nil || a.Passes == 0 || a.Passes > argonMax.Passes || a.MemoryKiB > argonMax.MemoryKiB || a.Threads == 0:

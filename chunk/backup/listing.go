@@ -74,6 +74,7 @@ func (r *Repo) load(ctx context.Context, files attempts, l *Listing) error {
 			l.misplaced = append(l.misplaced, f.path())
 		case f.state == stateRunning:
 			l.Running = append(l.Running, x)
+			l.earlier = append(l.earlier, files[1:]...)
 		case isDocument(x.Volume):
 			l.Documents = append(l.Documents, x)
 		default:
@@ -121,8 +122,9 @@ type Listing struct {
 	Documents         []*Index // complete ones
 	Damaged           []Damaged
 
-	misplaced  []string // files that hold the index of another backup
-	unreadable []string // broken links
+	earlier    []indexFile // the lower files of incomplete backups
+	misplaced  []string    // files that hold the index of another backup
+	unreadable []string    // broken links
 }
 
 // all returns the intact backups and documents, complete or not.

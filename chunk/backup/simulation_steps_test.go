@@ -105,3 +105,51 @@ func TestBaseHandsOnACondemnedName(t *testing.T) {
 	}
 	w.converge()
 }
+
+// A sweep keeps the objects of a complete attempt while the empty entry of the next one hides it.
+func TestSweepKeepsAHiddenAttempt(t *testing.T) {
+	w := newWorld(t, 1, map[string]int{})
+	defer w.report()
+	task := w.unchanged()
+	first, sweep := w.attempt(task), w.sweep()
+	w.runUntil(first, "put volumes/")
+	w.runUntil(sweep, "put condemned/")
+	second := w.attempt(task)
+	w.finish(first)
+	for range 2 {
+		w.runUntil(sweep, "list running/")
+	}
+	w.runUntil(second, "list condemned/")
+	w.finish(sweep)
+	w.converge()
+}
+
+// A task that is repeated from restored metadata, and then fails, does not destroy the backup that it
+// had made.
+func TestDropKeepsAnAttemptThatSucceeded(t *testing.T) {
+	for _, seed := range []uint64{1, 3} {
+		w := newWorld(t, seed, map[string]int{})
+		defer w.report()
+		task := w.unchanged()
+		w.finish(w.attempt(task))
+		task.expiring = true // it is hidden for a while
+		again := w.attempt(task)
+		w.runUntil(again, "list condemned/")
+		w.finish(w.sweep())
+		task.expiring = false
+		w.check()
+		w.converge()
+	}
+}
+
+// A sweep that gives up waiting leaves no list for every backup to read.
+func TestSweepThatGivesUpLeavesNoList(t *testing.T) {
+	w := newWorld(t, 1, map[string]int{})
+	defer w.report()
+	w.runUntil(w.attempt(w.unchanged()), "put volumes/")
+	w.finish(w.sweep())
+	if lists := w.storage.names(condemnedDir); w.reached["waiting sweep"] == 0 || len(lists) > 0 {
+		t.Errorf("after %d waits, %v are left", w.reached["waiting sweep"], lists)
+	}
+	w.converge()
+}

@@ -214,8 +214,12 @@ func (s *sweepRun) keepReferenced(ctx context.Context, doomed objectSet) error {
 			s.Pinned = append(s.Pinned, x.Name())
 		}
 	}
+	earlier, err := s.r.readEarlier(ctx, l)
+	if err != nil {
+		return errUndetermined(err)
+	}
 	read := objectSet{}
-	for _, x := range slices.Concat(l.all(), pinned) {
+	for _, x := range slices.Concat(l.all(), earlier, pinned) {
 		err := s.keepObjectsOf(ctx, x, doomed, read)
 		if status.Of(err) == status.Corrupt { // unless it is incomplete, or has expired and was swept meanwhile
 			if a, lerr := s.r.attemptsOf(ctx, x.Volume, x.ID); lerr == nil && a.top() != x.file(stateComplete) {
@@ -227,6 +231,20 @@ func (s *sweepRun) keepReferenced(ctx context.Context, doomed objectSet) error {
 		}
 	}
 	return nil
+}
+
+// readEarlier reads the earlier attempts at incomplete backups, whose work may yet be taken over.
+func (r *Repo) readEarlier(ctx context.Context, l Listing) (xs []*Index, err error) {
+	for _, f := range l.earlier {
+		switch x, err := r.getIndex(ctx, f.path()); status.Of(err) {
+		case status.OK:
+			xs = append(xs, x)
+		case status.NotFound, status.Corrupt:
+		default:
+			return nil, err
+		}
+	}
+	return xs, nil
 }
 
 // keepObjectsOf takes a backup's objects out of doomed. It skips the lists in read, and adds to them.
@@ -268,14 +286,17 @@ func (s *sweepRun) sweepSome(ctx context.Context, names []string) (done int, err
 	if err != nil {
 		return 0, err
 	}
+	if err := s.awaitBackups(ctx, sweep); err != nil { // nothing was deleted, and the next try writes a new list
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lockRefresh)
+		defer cancel()
+		_ = r.remove(ctx, condemnedDir+sweep) // otherwise it stays, like that of a killed sweep
+		return 0, err
+	}
 	defer func() { // also after a failure: this process will delete no more
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lockRefresh)
 		defer cancel()
 		err = cmp.Or(err, r.putEmpty(ctx, fmt.Sprintf("%s%s.finished-%d", condemnedDir, sweep, max(0, r.now().Unix()))))
 	}()
-	if err := s.awaitBackups(ctx, sweep); err != nil {
-		return 0, err
-	}
 	doomed := objectSet{}
 	for _, n := range names {
 		doomed[objectKey(n)] = struct{}{}
