@@ -32,6 +32,9 @@ const MemoryBytes = 160 << 20
 // take an eighth of an emulated boot.
 const Append = "console=ttyS0 quiet panic=-1 random.trust_cpu=on cryptomgr.notests"
 
+// StartAgent, added to the kernel command line, makes a guest with Config.Storage start its agent.
+const StartAgent = "cairn.agent"
+
 // Config holds the options of Ensure.
 type Config struct {
 	Cache    string            // "": $CAIRN_CACHE, else ~/.cache/cairn
