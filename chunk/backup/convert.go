@@ -92,7 +92,7 @@ func (r *Repo) checkNotConverting(ctx context.Context) error {
 	}
 	has, err := r.b.Has(ctx, nextName)
 	if err == nil && has {
-		err = status.Errorf(status.Held, "%s is being encrypted: wait, or finish that with `cairn backup repo encrypt %s`", r.b, ids.ShellWord(r.b.String()))
+		err = status.Errorf(status.Held, "%s is being encrypted: wait, or finish that with `cairn repo encrypt %s`", r.b, ids.ShellWord(r.b.String()))
 	}
 	return cmp.Or(err, r.checkRecord(ctx))
 }

@@ -41,7 +41,7 @@ func (r *Repo) needCurrentFormat(to string) error {
 	if r.Format() == CurrentFormat {
 		return nil
 	}
-	return status.Errorf(status.Unsupported, "%s has format %d, which cannot %s: run `cairn backup repo upgrade %s`", r.b, r.Format(), to, ids.ShellWord(r.b.String()))
+	return status.Errorf(status.Unsupported, "%s has format %d, which cannot %s: run `cairn repo upgrade %s`", r.b, r.Format(), to, ids.ShellWord(r.b.String()))
 }
 
 // OpenKnown opens a repository for reading and writing, and fails unless it is the expected one. It

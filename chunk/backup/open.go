@@ -50,7 +50,7 @@ func Open(ctx context.Context, b Bucket, create bool, p *Passphrase) (*Repo, err
 			return nil, status.Errorf(status.NotFound, "there are no backups in %s: create one with `cairn backup create VOLUME %s`", b, ids.ShellWord(b.String()))
 		}
 		if given {
-			return nil, cmp.Or(checkEmpty(ctx, b), status.Errorf(status.NotFound, "%s is empty: run `cairn backup repo encrypt %s` to create an encrypted repository and print its recovery phrase", b, ids.ShellWord(b.String())))
+			return nil, cmp.Or(checkEmpty(ctx, b), status.Errorf(status.NotFound, "%s is empty: run `cairn repo encrypt %s` to create an encrypted repository and print its recovery phrase", b, ids.ShellWord(b.String())))
 		}
 		r, initErr := Init(ctx, b, InitOptions{})
 		if status.Of(initErr) != status.Exists {
@@ -65,7 +65,7 @@ func Open(ctx context.Context, b Bucket, create bool, p *Passphrase) (*Repo, err
 		return nil, err
 	case !rec.encrypted() && given:
 		return nil, status.Errorf(status.Permission, "%s is not encrypted, but a passphrase was given: if it used to be encrypted, it has been tampered "+
-			"with; otherwise encrypt it with `cairn backup repo encrypt %s`", b, ids.ShellWord(b.String()))
+			"with; otherwise encrypt it with `cairn repo encrypt %s`", b, ids.ShellWord(b.String()))
 	case !rec.encrypted():
 		return newRepo(b, rec, key{}), nil
 	}
@@ -198,7 +198,7 @@ func (r *Repo) checkCopy(ctx context.Context) error {
 		return nil
 	}
 	if err != nil {
-		err = fmt.Errorf("%w; run `cairn backup repo passphrase %s` to rewrite it", err, ids.ShellWord(r.b.String()))
+		err = fmt.Errorf("%w; run `cairn repo passphrase %s` to rewrite it", err, ids.ShellWord(r.b.String()))
 	}
 	return err
 }
@@ -226,7 +226,7 @@ func (r *Repo) key() (*encryptedBucket, error) {
 	if s, ok := r.b.(*encryptedBucket); ok {
 		return s, nil
 	}
-	return nil, status.Errorf(status.Conflict, "%s is not encrypted: encrypt it with `cairn backup repo encrypt %s`", r.b, ids.ShellWord(r.b.String()))
+	return nil, status.Errorf(status.Conflict, "%s is not encrypted: encrypt it with `cairn repo encrypt %s`", r.b, ids.ShellWord(r.b.String()))
 }
 
 // Recovery returns the recovery phrase, which opens the repository regardless of later passphrase

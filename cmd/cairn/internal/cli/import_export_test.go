@@ -42,7 +42,8 @@ func TestImportRefusesBadImages(t *testing.T) {
 	n := startUp(t, d, "--hosts", "1")
 	base := filepath.Dir(d)
 	at := func(name string) string { return filepath.Join(base, name) }
-	data := bytes.Repeat([]byte("cairn"), 1<<20)
+	data := make([]byte, 5<<20) // random, so that its backup does not shrink to fit the small file system
+	_, _ = rand.NewChaCha8([32]byte{}).Read(data)
 	write := func(name string, b []byte) {
 		t.Helper()
 		if err := os.WriteFile(at(name), b, 0o600); err != nil {
