@@ -161,7 +161,7 @@ func (a *apply) execute(cmd *pb.Command) (*pb.Result, error) {
 	case *pb.Command_UpdateTask:
 		return nil, status.Errorf(status.Invalid, "a task's report must name its attempt")
 	}
-	return a.do(cmd)
+	return a.doWithinQuota(cmd)
 }
 
 // createTask queues a user's task. It refuses one that no host of the cluster could run, because

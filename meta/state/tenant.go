@@ -52,10 +52,10 @@ func (a *apply) removeTenant(op *pb.RemoveTenant) (*pb.Result, error) {
 	if r := repositoryThat(a.kv, func(r *pb.Repository) bool { return r.Tenant == t.Name }); r != nil {
 		return nil, status.Errorf(status.Held, "repository %s belongs to tenant %s: remove it first with `cairn repo rm %[1]s`", r.Name, t.Name)
 	}
-	a.purgeLeftovers(leftovers)
 	if err := a.checkNoPolicy("tenant "+t.Name, func(p *pb.ProtectionPolicy) bool { return p.Tenant == t.Name }); err != nil {
 		return nil, err
 	}
+	a.purgeLeftovers(leftovers)
 	a.kv.Delete(k)
 	a.event("tenant %s removed", t.Name)
 	return &pb.Result{}, nil

@@ -1,13 +1,19 @@
 // This file purges the deleted auxiliary volumes of VMs early when nothing else keeps an image or a
-// tenant from being removed. Users did not create these volumes and do not see them in listings.
+// tenant from being removed, or a volume from fitting into its tenant's quota. Users did not create
+// these volumes and do not see them in listings.
 
 package state
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
+
+// maxPurgedForQuota bounds the leftovers that one command purges to make room.
+const maxPurgedForQuota = 64
 
 // isLeftover reports whether v is a deleted auxiliary volume that one command can purge.
 func (a *apply) isLeftover(v *pb.Volume) bool {
@@ -39,4 +45,52 @@ func (a *apply) purgeLeftovers(volumes []*pb.Volume) {
 		a.event("volume %s purged", v.Name)
 		a.purgeSome(VolumeByID(a.kv, v.Id))
 	}
+}
+
+// doWithinQuota is do. If a new or larger volume fits into its tenant's quota only without some
+// leftovers, it purges those: the largest first, which are discs, and then the oldest. It spares
+// those that are kept for longer than the default.
+func (a *apply) doWithinQuota(cmd *pb.Command) (*pb.Result, error) {
+	res, refusal := a.do(cmd)
+	if status.Of(refusal) != status.NoSpace {
+		return res, refusal
+	}
+	t := one[pb.Tenant](a.kv, key(tTenant, a.chargedFor(cmd)))
+	if t.GetLogicalQuotaBytes() == 0 {
+		return nil, refusal
+	}
+	spare := slices.DeleteFunc(a.leftoversOf(t), func(v *pb.Volume) bool { return v.PurgeUnixNs-v.DeletedUnixNs > retiredKeepSeconds*1e9 })
+	slices.SortStableFunc(spare, func(x, y *pb.Volume) int {
+		return cmp.Or(cmp.Compare(y.SizeBytes, x.SizeBytes), cmp.Compare(x.DeletedUnixNs, y.DeletedUnixNs))
+	})
+	err := a.atomically(func(a *apply) error {
+		err := refusal
+		for i := 0; i < min(len(spare), maxPurgedForQuota) && status.Of(err) == status.NoSpace; i++ {
+			a.purgeLeftovers(spare[i : i+1])
+			res, err = a.do(cmd)
+		}
+		return err
+	})
+	if err != nil {
+		return nil, refusal
+	}
+	return res, nil
+}
+
+// chargedFor returns the tenant for which a command creates or grows a volume, or "".
+func (a *apply) chargedFor(cmd *pb.Command) string {
+	switch op := cmd.Op.(type) {
+	case *pb.Command_CreateVolume:
+		return op.CreateVolume.GetTenant()
+	case *pb.Command_CreateVolumes:
+		return op.CreateVolumes.GetLike().GetTenant()
+	case *pb.Command_ResizeVolume:
+		return VolumeByName(a.kv, op.ResizeVolume.Volume).GetTenant()
+	case *pb.Command_CloneVolume:
+		if op.CloneVolume.Tenant != nil {
+			return *op.CloneVolume.Tenant
+		}
+		return VolumeByName(a.kv, op.CloneVolume.Volume).GetTenant()
+	}
+	return ""
 }

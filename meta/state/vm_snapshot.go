@@ -216,9 +216,15 @@ func (a *apply) rollbackVM(op *pb.RollbackVM) (*pb.Result, error) {
 		id := VolumeByName(a.kv, name).GetId()
 		return slices.ContainsFunc(snap.Volumes, func(m *pb.VMVolume) bool { return m.VolumeId == id })
 	})
-	retired := a.retire(old, added, retiredKeepSeconds)
-	names := map[string]string{}
+	names, added := a.successors(old, snap, op.Without, added)
+	if names[VolumeWithRole(snap.Vm, RoleFirmware)] != "" { // UEFI variables fit only their own firmware
+		snap.Vm.Firmware = old.Firmware
+	}
+	retired := a.retireReplaced(old, added)
 	for _, m := range snap.Volumes {
+		if names[m.Name] != "" {
+			continue
+		}
 		if names[m.Name], err = a.rollBackDisk(old, snap, m, slices.Contains(op.Without, m.Name)); err != nil {
 			return nil, err
 		}
@@ -234,6 +240,32 @@ func (a *apply) rollbackVM(op *pb.RollbackVM) (*pb.Result, error) {
 	return res, nil
 }
 
+// successors finds the volumes that stay in the place of those that a rollback leaves out: the added
+// ones with the same role or, if they have none, the same name. It returns them by the names in the
+// snapshot, and the remaining added volumes.
+func (a *apply) successors(vm *pb.VM, snap *pb.VMSnapshot, without, added []string) (names map[string]string, rest []string) {
+	names = map[string]string{}
+	for _, m := range snap.Volumes {
+		role := snap.Vm.Roles[m.Name]
+		at := slices.IndexFunc(added, func(name string) bool { return vm.Roles[name] == role && (role != "" || name == m.Name) })
+		if at >= 0 && slices.Contains(without, m.Name) && !a.hasDisk(vm, m.VolumeId) {
+			names[m.Name] = added[at]
+			added = slices.Delete(added, at, at+1)
+		}
+	}
+	return names, added
+}
+
+func (a *apply) hasDisk(vm *pb.VM, id uint64) bool {
+	return slices.ContainsFunc(VolumesOf(vm), func(name string) bool { return VolumeByName(a.kv, name).GetId() == id })
+}
+
+// givenAway reports whether a volume has left a VM, and belongs to a tenant that neither the VM nor
+// its first disk belongs to.
+func (a *apply) givenAway(vm *pb.VM, v *pb.Volume) bool {
+	return !slices.Contains([]string{"", vm.GetNeeds().GetTenant(), VolumeByName(a.kv, vm.Volume).GetTenant()}, v.Tenant) && !a.hasDisk(vm, v.Id)
+}
+
 // rollBackDisk rolls one volume of a snapshot back, unless leave is set. It returns the volume's
 // present name, or "" if the VM is not to have it. A disc is read-only, so it never holds up a rollback.
 func (a *apply) rollBackDisk(vm *pb.VM, snap *pb.VMSnapshot, m *pb.VMVolume, leave bool) (string, error) {
@@ -242,7 +274,7 @@ func (a *apply) rollBackDisk(vm *pb.VM, snap *pb.VMSnapshot, m *pb.VMVolume, lea
 	users := vmsUsing(a.kv, v)
 	other := slices.IndexFunc(users, func(o *pb.VM) bool { return o.Name != vm.Name })
 	switch {
-	case leave || snap.Vm.Roles[m.Name] == RoleCDROM && (lost || other >= 0):
+	case leave || snap.Vm.Roles[m.Name] == RoleCDROM && (lost || other >= 0 || a.givenAway(vm, v)):
 		if slices.ContainsFunc(users, func(o *pb.VM) bool { return o.Name == vm.Name }) {
 			return v.Name, nil
 		}
@@ -252,6 +284,9 @@ func (a *apply) rollBackDisk(vm *pb.VM, snap *pb.VMSnapshot, m *pb.VMVolume, lea
 	case other >= 0:
 		return "", status.Errorf(status.Held, "volume %s is now a disk of %s, whose data a rollback would destroy: remove it from that VM, or add --without %s",
 			v.Name, a.asKnownTo(vm, users[other].Name), m.Name)
+	case a.givenAway(vm, v):
+		return "", status.Errorf(status.Held, "volume %s now belongs to tenant %s, whose data a rollback would destroy: move it back with `cairn volume set --tenant`, or add --without %s",
+			v.Name, v.Tenant, m.Name)
 	}
 	name, err := a.takeBack(v, vm.Name, v.Name)
 	if err != nil {

@@ -112,7 +112,7 @@ func (a *apply) assembleVM(op *pb.AssembleVM) (res *pb.Result, err error) {
 		if err := checkStopped(old); err != nil {
 			return nil, err
 		}
-		retired = a.retire(old, op.Retire, retiredKeepSeconds)
+		retired = a.retireReplaced(old, op.Retire)
 	}
 	for i, c := range op.Sources {
 		if v := VolumeByName(a.kv, op.Clones[i].Volume); v == nil || v.Id != c.VolumeId || !hasSnapshotAt(v, op.Clones[i].Snapshot, c.Layer) {
@@ -265,6 +265,30 @@ func (a *apply) retire(vm *pb.VM, names []string, keepSeconds int64) (deleted []
 		if res, err := a.deleteVolume(&pb.DeleteVolume{Volume: name, KeepSeconds: keepSeconds}); err == nil {
 			deleted = append(deleted, res.Volume)
 		}
+	}
+	return deleted
+}
+
+// retireReplaced is retire for a VM that stays. A volume that a user's snapshot of the VM needs is
+// kept for as long as possible. No snapshot needs a disc.
+func (a *apply) retireReplaced(vm *pb.VM, names []string) (deleted []*pb.Volume) {
+	if len(names) == 0 {
+		return nil
+	}
+	needed := map[uint64]bool{}
+	for _, snap := range VMSnapshots(a.kv, vm) {
+		for _, m := range snap.Volumes {
+			if snap.Owner == "" && !m.Missing && snap.Vm.Roles[m.Name] != RoleCDROM {
+				needed[m.VolumeId] = true
+			}
+		}
+	}
+	for _, name := range names {
+		keep := int64(retiredKeepSeconds)
+		if needed[VolumeByName(a.kv, name).GetId()] {
+			keep = maxKeepNs / 1e9
+		}
+		deleted = append(deleted, a.retire(vm, []string{name}, keep)...)
 	}
 	return deleted
 }

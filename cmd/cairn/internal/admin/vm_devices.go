@@ -89,7 +89,7 @@ func (s VMService) commitDevices(ctx context.Context, c deviceChange) error {
 }
 
 // setDevices changes the devices of a stopped VM. Another firmware starts with new UEFI variables.
-// The volumes that the VM gives up can be undeleted for a day.
+// The volumes that the VM gives up can be undeleted for at least a day.
 func (s VMService) setDevices(ctx context.Context, name string, to VMDevices) error {
 	vm, err := s.Get(ctx, name)
 	if err != nil {

@@ -1,0 +1,97 @@
+// This file tests that the commands for whole VMs destroy no volume that is still needed.
+
+package state
+
+import (
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// replaceDevices gives the VM new volumes for these roles, and returns the old ones.
+func (c vmCluster) replaceDevices(firmware string, roles ...string) []*pb.Volume {
+	c.t.Helper()
+	op := &pb.AssembleVM{Put: &pb.PutVM{Vm: c.web()}}
+	op.Put.Vm.Firmware = firmware
+	for _, role := range roles {
+		op.Retire = append(op.Retire, webVM+"-"+role)
+		addAuxiliary(op, role)
+	}
+	return c.ok(assemble(op)).Volumes
+}
+
+func TestRefusedTenantRemovalPurgesNothing(t *testing.T) {
+	c := newVMCluster(t)
+	c.ok(dropVM(webVM, 60))
+	c.ok(remove(webVM))
+	c.ok(remove("acme.data"))
+	put(c.kv, key(tPolicy, "p"), &pb.ProtectionPolicy{Name: "p", Tenant: "acme"})
+	c.refused(&pb.Command{Op: &pb.Command_RemoveTenant{RemoveTenant: &pb.RemoveTenant{Tenant: "acme"}}}, status.Held, "policy p")
+}
+
+func TestVMSnapshotsOutlastReplacedDevices(t *testing.T) {
+	c := newVMCluster(t)
+	c.snapshotWeb("a", "")
+	c.replaceDevices("uefi-secure", RoleFirmware, RoleTPM)
+	c.snapshotWeb("b", "")
+	for i, to := range []struct{ snapshot, firmware string }{{"a", "uefi"}, {"b", "uefi-secure"}} {
+		late := rollbackVM(to.snapshot)
+		late.ClockNs = int64(i+1) * 2 * retiredKeepSeconds * 1e9
+		late.TimeUnixNs = late.ClockNs
+		c.seq = 0 // its session has expired
+		c.raw(&pb.Command{Session: "s", ClockNs: late.ClockNs, TimeUnixNs: late.TimeUnixNs, Op: &pb.Command_OpenSession{OpenSession: &pb.OpenSession{}}})
+		if vm := c.ok(late).Vm; vm.Firmware != to.firmware {
+			t.Errorf("rolled back to %s: %v", to.snapshot, vm)
+		}
+	}
+	c.ok(dropVMSnapshot("b"))
+	if v := c.replaceDevices("uefi-secure", RoleTPM)[0]; v.PurgeUnixNs-v.DeletedUnixNs > retiredKeepSeconds*1e9 {
+		t.Errorf("no snapshot needs %v", v)
+	}
+}
+
+func TestVMRollbackWithoutDeviceKeepsItsSuccessor(t *testing.T) {
+	c := newVMCluster(t)
+	c.snapshotWeb("a", "")
+	for _, v := range c.replaceDevices("uefi-secure", RoleFirmware, RoleTPM) {
+		c.ok(&pb.Command{Op: &pb.Command_PurgeVolume{PurgeVolume: &pb.PurgeVolume{Volume: idName(v.Id)}}})
+	}
+	tpm := c.volume("acme.web-tpm").Id
+	c.refused(rollbackVM("a", "acme.web-firmware"), status.NotFound, "--without acme.web-tpm")
+	res := c.ok(rollbackVM("a", "acme.web-firmware", "acme.web-tpm"))
+	if vm := res.Vm; len(res.Volumes) > 0 || c.volume(VolumeWithRole(vm, RoleTPM)).GetId() != tpm || vm.Firmware != "uefi-secure" || len(vm.Disks) != 4 {
+		t.Errorf("rolled back: %v; deleted: %v", vm, res.Volumes)
+	}
+}
+
+func TestVMRollbackSparesOtherTenants(t *testing.T) {
+	c := newVMCluster(t)
+	c.snapshotWeb("a", "")
+	c.edit(func(vm *pb.VM) { vm.Disks, vm.Boot = vm.Disks[1:], nil })
+	c.ok(&pb.Command{Op: &pb.Command_UpdateVolume{UpdateVolume: &pb.UpdateVolume{Volume: "acme.data", Tenant: proto.String("beta")}}})
+	c.refused(rollbackVM("a"), status.Held, "tenant beta", "--without acme.data")
+	c.ok(rollbackVM("a", "acme.data"))
+}
+
+// A script that removes a VM and creates it again needs no more quota than one VM.
+func TestDeletedAuxiliaryVolumesYieldTheirQuota(t *testing.T) {
+	c := newVMCluster(t)
+	c.ok(&pb.Command{Op: &pb.Command_SetTenant{SetTenant: &pb.SetTenant{Tenant: "acme", LogicalQuotaBytes: 5 << 20}}})
+	c.ok(dropVM(webVM, 2*retiredKeepSeconds))
+	c.refused(newDisk("acme.a"), status.NoSpace, "quota")
+	c.ok(undeleteVM(&pb.UndeleteVM{Vm: webVM}))
+	c.ok(dropVM(webVM, retiredKeepSeconds))
+	large := newDisk("acme.a")
+	large.GetCreateVolume().SizeBytes = 4 << 20
+	c.refused(large, status.NoSpace, "quota")
+	for i, name := range []string{"acme.a", "acme.b", "acme.c"} {
+		if c.ok(newDisk(name)); len(DeletedVolumes(c.kv)) != 2-i {
+			t.Errorf("after %s, the deleted volumes are %v", name, DeletedVolumes(c.kv))
+		}
+	}
+	c.ok(&pb.Command{Op: &pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{Volume: "acme.data", KeepSeconds: 60}}})
+	c.refused(newDisk("acme.d"), status.NoSpace, "quota")
+}
