@@ -38,6 +38,11 @@ func runPolicy(ctx context.Context, run *TaskRun) (any, error) {
 	if err := run.Arguments(&w.args); err != nil {
 		return nil, err
 	}
+	if !w.args.Metadata { // each attempt starts that backup over
+		if err := run.commitFurthest(ctx); err != nil {
+			return nil, err
+		}
+	}
 	err := w.args.Do(w)
 	slices.Sort(w.expired)
 	for _, id := range slices.Compact(w.expired) { // a detached volume merges nothing by itself

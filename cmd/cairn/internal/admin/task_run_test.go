@@ -222,3 +222,49 @@ func TestRecentTasksKeepsUnfinishedOnes(t *testing.T) {
 		t.Error(ids)
 	}
 }
+
+func TestCommandDoesNotJoinAPausedTask(t *testing.T) {
+	m := newTaskMeta(t, state.FeatureTasks)
+	old := m.start()
+	restored, restorer := state.NewMem(), &state.Restorer{MadeUnixNs: time.Now().UnixNano()}
+	m.mu.Lock()
+	m.kv.Scan(nil, nil, func(k, v []byte) bool {
+		if k, v = restorer.Pair(k, v); k != nil {
+			restored.Set(k, v)
+		}
+		return true
+	})
+	for _, mark := range restorer.Marks() {
+		restored.Set(mark[0], mark[1])
+	}
+	state.Apply(restored, &pb.Command{TimeUnixNs: time.Now().UnixNano(), Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Restored: 1}}})
+	m.kv = restored
+	m.mu.Unlock()
+	if again := m.row(m.start()); taskState(m.row(old)) != "paused" || taskState(again) != "queued" {
+		t.Errorf("the command waits for %v, and the restored task is %v", again, m.row(old))
+	}
+}
+
+// The leader replaces a run that has waited five times in a row, and the status calls it stuck.
+func TestWaitsCountOnlyWhileACopyGetsNoFurther(t *testing.T) {
+	m := newTaskMeta(t, state.FeatureTasks)
+	id := m.start()
+	for i, c := range []struct {
+		disks []int64
+		waits uint32
+	}{{[]int64{10}, 1}, {[]int64{20}, 1}, {[]int64{20}, 2}, {nil, 3}, {[]int64{20, 5}, 1}, {[]int64{20, 5}, 2}} {
+		row := m.attempt(id, func(ctx context.Context, run *TaskRun) (any, error) {
+			m.must(run.commitFurthest(ctx))
+			lost := Postpone(errors.New("the link is down"))
+			for _, n := range c.disks {
+				bar := run.Progress("backing up", 20)
+				bar.Add(n)
+				bar.Finish(lost)
+			}
+			return nil, lost
+		})
+		if row.Waits != c.waits {
+			t.Fatalf("attempt %d: %d waits, want %d", i+1, row.Waits, c.waits)
+		}
+	}
+}

@@ -44,7 +44,8 @@ type TaskSpec struct {
 	Summary   string // one line for listings, such as "flatten volume db"
 	Scope     *pb.TaskScope
 	// Join makes an unfinished task of the same kind with the same arguments stand in for a new one,
-	// so that repeating an interrupted command continues it.
+	// so that repeating an interrupted command continues it. A task that a restore of the metadata has
+	// paused does not: the command would wait until an administrator resumes it.
 	Join bool
 }
 
@@ -112,7 +113,9 @@ func (s TaskService) Start(ctx context.Context, spec TaskSpec) (*pb.Task, error)
 		return nil, err
 	}
 	if spec.Join {
-		t, err := s.Unfinished(ctx, func(t *pb.Task) bool { return t.Kind == row.Kind && bytes.Equal(t.Arguments, row.Arguments) })
+		t, err := s.Unfinished(ctx, func(t *pb.Task) bool {
+			return t.Kind == row.Kind && bytes.Equal(t.Arguments, row.Arguments) && t.State != pb.TaskState_TASK_STATE_PAUSED
+		})
 		if t != nil {
 			s.Say("task %d is already doing this: %s", t.Id, t.Summary)
 		}
