@@ -67,13 +67,14 @@ func WorkOfTasks(tasks []*pb.Task, now time.Time) []Work {
 // is over, and its command has usually reported it already.
 func taskHealth(w *Cluster, now time.Time) (out []Finding) {
 	var waiting, queued, failed []Finding
-	paused, succeeded := 0, map[string]bool{}
+	paused, succeeded, reported := 0, map[string]bool{}, w.Protection.reportedTasks()
 	for _, t := range slices.Backward(w.Tasks) {
 		name := fmt.Sprintf("task %d (%s)", t.Id, t.Summary)
 		cancel := fmt.Sprintf("`cairn task cancel %d`", t.Id)
 		switch {
 		case t.State == pb.TaskState_TASK_STATE_DONE:
 			succeeded[t.Summary] = true
+		case reported[t.Id]:
 		case t.State == pb.TaskState_TASK_STATE_FAILED && !succeeded[t.Summary] && now.Sub(time.Unix(0, t.EndedUnixNs)) < failureShown:
 			failed = append(failed, Finding{Severity: Info, What: name + " has failed: " + t.Reason, Since: units.Time(t.EndedUnixNs),
 				Next: fmt.Sprintf("see `cairn task show %d`, remove the cause and start it again", t.Id)})
@@ -88,7 +89,7 @@ func taskHealth(w *Cluster, now time.Time) (out []Finding) {
 				Next: "it starts when a host can run it; or stop it with " + cancel})
 		}
 	}
-	if w.TasksPaused {
+	if w.TasksPaused && (paused > 0 || w.Protection == nil) { // otherwise the policies report it
 		f := Finding{Severity: Info, What: "policies are paused, because the metadata was restored from a backup", Means: "no scheduled snapshot or backup is made",
 			Next: "make sure that the original cluster no longer runs, then run `cairn task resume`"}
 		if paused > 0 {
@@ -97,6 +98,27 @@ func taskHealth(w *Cluster, now time.Time) (out []Finding) {
 		out = append(out, f)
 	}
 	return slices.Concat(out, firstOf(waiting, "waiting"), firstOf(queued, "queued"), firstOf(failed, "failed"))
+}
+
+// reportedTasks returns the waiting and failed tasks that the policies' findings cover. w may be nil.
+func (w *Protection) reportedTasks() map[uint64]bool {
+	if w == nil {
+		return nil
+	}
+	tasks := map[uint64]bool{}
+	for _, p := range w.Policies {
+		for _, s := range p.Subjects {
+			if s.Selected && s.Waiting != "" {
+				tasks[s.Task] = true
+			}
+			for _, o := range []*Outcome{s.LastRun, s.LastDrill} {
+				if s.Selected && o.failed() {
+					tasks[o.Task] = true
+				}
+			}
+		}
+	}
+	return tasks
 }
 
 // firstOf shortens a long list of findings about tasks in one state.

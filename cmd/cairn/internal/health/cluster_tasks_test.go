@@ -55,3 +55,29 @@ func TestWorkOfTasks(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 }
+
+func TestTroubleOfAPolicyIsReportedOnce(t *testing.T) {
+	now := time.Unix(1_000_000, 0)
+	w := &Cluster{TasksPaused: true, Tasks: []*pb.Task{
+		{Id: 1, Policy: "p", Summary: "last run", State: pb.TaskState_TASK_STATE_FAILED, Reason: "broken", EndedUnixNs: now.UnixNano()},
+		{Id: 2, Policy: "p", Summary: "run", State: pb.TaskState_TASK_STATE_WAITING, Reason: "full"},
+		{Id: 3, Policy: "p", Summary: "drill", State: pb.TaskState_TASK_STATE_WAITING, Reason: "full"},
+		{Id: 4, Policy: "p", Summary: "no longer selected", State: pb.TaskState_TASK_STATE_WAITING, Reason: "full"},
+	}}
+	w.Protection = &Protection{Paused: true, Policies: []Policy{{Name: "p", Subjects: []Subject{
+		{Kind: "volume", Name: "a", Selected: true, Task: 2, Waiting: "full", DrillTask: 3, LastRun: &Outcome{Task: 1, Failed: true, Reason: "broken"}},
+		{Kind: "volume", Name: "b", Task: 4, Waiting: "full"},
+	}}}}
+	var got []string
+	for _, f := range append(w.Protection.Findings(), taskHealth(w, now)...) {
+		got = append(got, f.What)
+	}
+	want := []string{
+		"all policies are paused, because the metadata was restored from a backup",
+		"policy p: the last run failed for volume a: broken", "policy p: the run makes no progress for volume a: full",
+		"task 4 (no longer selected) is waiting: full", "task 3 (drill) is waiting: full",
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("%q", got)
+	}
+}
