@@ -87,6 +87,7 @@ func Inventory(kv KV) (inv policy.Inventory) {
 	EachVolume(kv, func(v *pb.Volume) {
 		if v.DeletedUnixNs == 0 && v.Owner == "" {
 			inv.Volumes, byName[v.Name] = append(inv.Volumes, WithOriginKeys(kv, v)), v
+			byName[idName(v.Id)] = v // older versions stored a VM's disk id:N as it was typed
 		}
 	})
 	for _, vm := range VMs(kv) {

@@ -181,10 +181,24 @@ func (a *apply) createTask(from *pb.Task, creator string) (*pb.Result, error) {
 		}
 	}
 	if _, err := TaskHosts(a.kv, t, hosts); err != nil {
-		return nil, err
+		return nil, cmp.Or(a.checkNeedsOldHost(t), err)
 	}
 	t, err := a.startTask(t)
 	return &pb.Result{Task: t}, err
+}
+
+// checkNeedsOldHost returns Unsupported if a host would run a task once it is upgraded, because it has
+// the encryption keys. The user's command then does the work itself, as it did before the upgrade.
+func (a *apply) checkNeedsOldHost(t *pb.Task) error {
+	hosts := Hosts(a.kv)
+	for _, h := range hosts {
+		h.Features = append(h.Features, FeatureTasks)
+	}
+	able, _ := TaskHosts(a.kv, t, hosts)
+	if len(able) == 0 || t.Scope.GetRepository() != "" {
+		return nil
+	}
+	return status.Errorf(status.Unsupported, "the cairn version on host %s, which has the task's encryption keys, does not support tasks: upgrade it", able[0])
 }
 
 // startTask queues a task for which the caller has set the kind, arguments, summary and scope, and

@@ -369,3 +369,15 @@ func TestTaskHintsAndWords(t *testing.T) {
 		t.Error("nodes that word a reason differently have diverged")
 	}
 }
+
+// Unsupported makes a flatten or rekey run in its command, on the host that has the key.
+func TestTaskWhoseKeyIsOnlyOnAnOldHostIsUnsupported(t *testing.T) {
+	c := newTaskCluster(t)
+	h := HostByName(c.kv, "host-3")
+	h.Features, h.Wraps = nil, map[string]string{"k": "mark"}
+	c.ok(&pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: h}}})
+	v := c.ok(create("secret")).Volume
+	v.WrappedBy = "k"
+	put(c.kv, key(tVolume, v.Id), v)
+	c.refused(status.Unsupported, "host-3", newTaskOf(&pb.TaskScope{WriteVolumes: []uint64{v.Id}}))
+}
