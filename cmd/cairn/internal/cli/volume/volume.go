@@ -111,7 +111,7 @@ func volumeList(c *command.Cluster) *cobra.Command {
 				return nil
 			}))
 			if err == nil && aside > 0 {
-				command.Say("%s not shown (images and cloud-init volumes); use --all to include them", units.Count(aside, "volume"))
+				command.Say("%s not shown (images, and cloud-init, UEFI and TPM volumes); use --all to include them", units.Count(aside, "volume"))
 			}
 			return err
 		}),
