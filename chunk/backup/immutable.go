@@ -39,6 +39,10 @@ var ErrLocked = errors.New("immutable")
 // Immutable reports whether the repository locks its backups.
 func (r *Repo) Immutable() bool { return r.rec.LockSeconds > 0 }
 
+// FormerLock returns a period other than the present one that an earlier version of the record has,
+// or 0. Anybody with the storage's credentials may have changed it.
+func (r *Repo) FormerLock() time.Duration { return time.Duration(r.rec.formerLock) * time.Second }
+
 // storageTime returns the storage's time in seconds, and fails if this machine disagrees.
 func (r *Repo) storageTime(ctx context.Context) (int64, error) {
 	b, ok := r.raw().(VersionedBucket)

@@ -107,7 +107,8 @@ type record struct {
 	ID          string `json:"id,omitempty"`          // from format 3 on
 	LockSeconds int64  `json:"lockSeconds,omitempty"` // how long backups are immutable
 
-	first *record // in an immutable repository: the oldest version, which cannot be forged
+	first      *record // in an immutable repository: the oldest version, which cannot be forged
+	formerLock int64   // and the LockSeconds of an earlier version, if they differ
 }
 
 func (rec *record) encrypted() bool {

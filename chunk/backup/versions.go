@@ -265,6 +265,9 @@ func findRecord(ctx context.Context, b Bucket) (*record, error) {
 			if n > 1 {
 				recs[n-1].first = recs[0]
 			}
+			if i := slices.IndexFunc(recs, func(rec *record) bool { return rec.LockSeconds != recs[n-1].LockSeconds }); i >= 0 {
+				recs[n-1].formerLock = recs[i].LockSeconds
+			}
 			return recs[n-1], nil
 		}
 	}

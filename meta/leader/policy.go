@@ -281,8 +281,11 @@ func (w *policyView) planRun(s protected) *pb.SchedulePolicy {
 	}
 	scarce := w.scarcity(s)
 	if args.Repository == "" && (scarce != "" || s.ID.Metadata) {
-		op.Reason = cmp.Or(args.NoBackup, scarce)
-		return op
+		if len(policy.ExpiredSnapshots(s.policy, s.record, w.now.Clock)) == 0 {
+			op.Reason = cmp.Or(args.NoBackup, scarce)
+			return op
+		}
+		args.NoSnapshot, what = cmp.Or(args.NoBackup, scarce), "expire the snapshots of"
 	}
 	op.Run = &pb.PolicyRun{Name: args.Point, StoredAs: s.Name, Volumes: s.VolumeIDs(), Backup: args.Repository != "", OnlyForBackup: scarce != ""}
 	op.Task = s.task(policy.RunKind, what, args, scope)

@@ -77,6 +77,12 @@ func (w *policyView) assess(s protected, details, points bool) *pb.ProtectionSta
 	left := func(point *pb.RecoveryPoint) bool {
 		return slices.ContainsFunc(point.Volumes, func(id uint64) bool { return exists(point, id) })
 	}
+	if s.ID.Vm != "" { // the record learns this only at the next run
+		volume := state.VolumeCache(w.kv, s.Volumes...)
+		for _, point := range r.Snapshots.Points {
+			point.Bad = point.Bad || point.Complete && state.LacksPart(w.kv, r, point, volume)
+		}
+	}
 	snapshot, backup := newest(r.Snapshots, left), policy.NewestGood(r.Backups)
 	st.Snapshot, st.Backup = w.age(snapshot), w.age(backup)
 	if s.selected {

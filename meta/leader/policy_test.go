@@ -304,3 +304,50 @@ func TestSnapshotThatIsDeletedDuringItsRunReplacesNoOther(t *testing.T) {
 		t.Fatalf("snapshots %v, were %v", r.snapshots("v"), before)
 	}
 }
+
+func TestVMSnapshotThatLacksADiskIsNoRecoveryPoint(t *testing.T) {
+	r := newPolicyRig(t, "v", "w")
+	r.do(&pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Create: true, Vm: &pb.VM{Name: "web", Volume: "v", Disks: []string{"w"}, Desired: "stopped"}}}})
+	r.do(putPolicy(hourly("")))
+	r.run(5*time.Hour, 5*time.Minute)
+	names := r.snapshots("w")
+	r.do(&pb.Command{Op: &pb.Command_DeleteSnapshot{DeleteSnapshot: &pb.DeleteSnapshot{Volume: "w", Name: names[2]}}})
+	if st := r.status("web"); st.Snapshot.GetName() != names[1] {
+		t.Errorf("the newest recovery point of %v is %v", names, st.Snapshot)
+	}
+	if r.run(time.Hour, 5*time.Minute); len(r.snapshots("w")) != 3 {
+		t.Errorf("it took the place of a whole one: %v, were %v", r.snapshots("w"), names)
+	}
+	if r.run(4*time.Hour, 5*time.Minute); slices.Contains(r.snapshots("v"), names[2]) {
+		t.Errorf("its other part does not expire: %v", r.snapshots("v"))
+	}
+}
+
+func TestShorterRetentionFreesAFullStore(t *testing.T) {
+	r := newPolicyRig(t, "v")
+	v := state.VolumeByName(r.kv, "v")
+	r.do(&pb.Command{Op: &pb.Command_Allocate{Allocate: &pb.Allocate{VolumeId: v.Id, Epoch: v.Epoch, Revision: v.Revision, Indices: []uint32{0}, Chunks: []*pb.Chunk{{Stores: [][]byte{storeOf('a')}}}}}})
+	r.do(putPolicy(hourly("")))
+	r.run(5*time.Hour, 5*time.Minute)
+	before := r.snapshots("v")
+	r.percent = 95
+	r.change(func(p *pb.ProtectionPolicy) { p.Keep["hourly"] = 1 })
+	r.run(policy.ShorterAfter+2*time.Hour, 10*time.Minute)
+	if last := r.status("v").Record.Run.Last; !slices.Equal(r.snapshots("v"), before[2:]) || !strings.Contains(last.Reason, "nearly full") {
+		t.Errorf("snapshots %v, were %v: %v", r.snapshots("v"), before, last)
+	}
+}
+
+func TestRunWaitsForAFlatten(t *testing.T) {
+	r := newPolicyRig(t, "v")
+	scope := &pb.TaskScope{WriteVolumes: []uint64{state.VolumeByName(r.kv, "v").Id}}
+	r.do(&pb.Command{Op: &pb.Command_CreateTask{CreateTask: &pb.CreateTask{Task: &pb.Task{Kind: state.FlattenKind, Scope: scope}}}})
+	r.do(putPolicy(hourly("")))
+	if r.run(2*time.Hour, time.Minute); len(r.snapshots("v")) > 0 {
+		t.Fatalf("snapshots during the flatten: %v", r.snapshots("v"))
+	}
+	r.end(r.running(state.FlattenKind)[0], nil)
+	if r.run(time.Minute, time.Minute); len(r.snapshots("v")) != 1 {
+		t.Errorf("snapshots after the flatten: %v", r.snapshots("v"))
+	}
+}

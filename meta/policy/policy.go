@@ -50,6 +50,8 @@ type Run struct {
 	Repository string `json:"repository,omitempty"`
 	// NoBackup says why a backup that is due cannot be made. The run then fails after its snapshot.
 	NoBackup string `json:"noBackup,omitempty"`
+	// NoSnapshot says why the run takes no snapshot. It fails after it has applied the retention.
+	NoSnapshot string `json:"noSnapshot,omitempty"`
 }
 
 // Drill is the arguments of a restore drill. The drill has passed if its task is done. It has found

@@ -56,6 +56,10 @@ func Begin(p *pb.ProtectionPolicy, r *pb.Protection, plan *pb.PolicyRun, task ui
 		beginBackup(p, r, nil, now)
 		return
 	}
+	if plan.OnlyForBackup && !plan.Backup { // the run only applies the retention
+		r.Missed++
+		return
+	}
 	r.Snapshots.Points = append(r.Snapshots.Points, newPoint(r, plan.Volumes, now))
 }
 
@@ -150,8 +154,7 @@ func EndDrill(r *pb.Protection, o *pb.PolicyOutcome, now Now) {
 	case o.Mismatch:
 		for _, later := range r.Backups.Points {
 			if later.Sequence >= r.Drilled {
-				later.Bad = true
-				vacate(r.Backups, later)
+				MarkBad(r.Backups, later)
 			}
 		}
 		if r.Passed == r.Drilled {

@@ -76,6 +76,12 @@ func vacate(s *pb.PointSeries, point *pb.RecoveryPoint) {
 	maps.DeleteFunc(s.Tiers, func(_ string, latest *pb.CalendarSlot) bool { return latest.ClockNs == point.ClockNs })
 }
 
+// MarkBad records that a point cannot be restored.
+func MarkBad(s *pb.PointSeries, point *pb.RecoveryPoint) {
+	point.Bad = true
+	vacate(s, point)
+}
+
 // Find returns the point with a sequence number, or nil.
 func Find(s *pb.PointSeries, sequence uint64) *pb.RecoveryPoint {
 	for _, point := range s.GetPoints() {

@@ -4,6 +4,7 @@
 package policy
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/cairnstore/cairn/proto/pb"
@@ -41,6 +42,9 @@ type steps struct {
 func (args Run) Do(w Worker) error {
 	s := &steps{Worker: w}
 	err := s.report(&pb.ReportRun{})
+	if err == nil && args.NoSnapshot != "" {
+		return cmp.Or(s.expireSnapshots(), status.Errorf(status.Held, "%s", args.NoSnapshot))
+	}
 	if err == nil && !args.Metadata {
 		err = s.snapshot()
 	}

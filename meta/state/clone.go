@@ -84,6 +84,9 @@ func (a *apply) cloneVolume(op *pb.CloneVolume) (*pb.Result, error) {
 	return &pb.Result{Volume: v}, nil
 }
 
+// FlattenKind is the kind of the tasks that flatten a clone.
+const FlattenKind = "flatten"
+
 // shrunkCloneFormat is the first state version that refuses to flatten a shrunk clone.
 const shrunkCloneFormat = 7
 

@@ -203,19 +203,42 @@ func PolicySnapshot(v *pb.Volume, policyName, name string) *pb.Layer {
 	return nil
 }
 
-// dropLostSnapshots forgets the snapshots that a user has deleted and those that were never taken, so
-// that they take no other's place in a tier.
-func (a *apply) dropLostSnapshots(r *pb.Protection) {
+// VolumeCache returns a VolumeByID that reads each volume once, and none of those in known.
+func VolumeCache(kv KV, known ...*pb.Volume) func(id uint64) *pb.Volume {
 	volumes := map[uint64]*pb.Volume{}
+	for _, v := range known {
+		volumes[v.Id] = v
+	}
+	return func(id uint64) *pb.Volume {
+		if _, read := volumes[id]; !read {
+			volumes[id] = VolumeByID(kv, id)
+		}
+		return volumes[id]
+	}
+}
+
+// LacksPart reports whether a policy's snapshot has lost a part that a rollback needs: that of any
+// volume but a disc.
+func LacksPart(kv KV, r *pb.Protection, point *pb.RecoveryPoint, volume func(id uint64) *pb.Volume) bool {
+	return slices.ContainsFunc(point.Volumes, func(id uint64) bool {
+		if PolicySnapshot(volume(id), r.Policy, point.Name) != nil {
+			return false
+		}
+		snap := one[pb.VMSnapshot](kv, key(tVMSnapshot, VMByName(kv, r.Subject.Vm).GetId(), point.Name))
+		return !slices.ContainsFunc(snap.GetVolumes(), func(m *pb.VMVolume) bool { return m.VolumeId == id && snap.Vm.Roles[m.Name] == RoleCDROM })
+	})
+}
+
+// dropLostSnapshots forgets the snapshots that a user has deleted and those that were never taken, so
+// that they take no other's place in a tier. One that has lost only some parts is bad, and expires.
+func (a *apply) dropLostSnapshots(r *pb.Protection) {
+	volume := VolumeCache(a.kv)
 	for _, point := range slices.Clone(r.Snapshots.Points) {
-		exists := slices.ContainsFunc(point.Volumes, func(id uint64) bool {
-			if _, read := volumes[id]; !read {
-				volumes[id] = VolumeByID(a.kv, id)
-			}
-			return PolicySnapshot(volumes[id], r.Policy, point.Name) != nil
-		})
+		exists := slices.ContainsFunc(point.Volumes, func(id uint64) bool { return PolicySnapshot(volume(id), r.Policy, point.Name) != nil })
 		if expected := r.Run.Task != 0 && point.Sequence == r.Sequence && !point.Complete; !exists && !expected {
 			policy.Drop(r.Snapshots, point.Sequence, true)
+		} else if policy.Good(point) && LacksPart(a.kv, r, point, volume) {
+			policy.MarkBad(r.Snapshots, point)
 		}
 	}
 }

@@ -183,6 +183,9 @@ func (a *apply) createTask(from *pb.Task, creator string) (*pb.Result, error) {
 	if _, err := TaskHosts(a.kv, t, hosts); err != nil {
 		return nil, cmp.Or(a.checkNeedsOldHost(t), err)
 	}
+	if _, err := TaskHosts(a.kv, t, slices.DeleteFunc(hosts, TakesNothing)); err != nil && t.Scope.GetRepository() == "" { // the user's command does the work itself
+		return nil, status.Errorf(status.Unsupported, "every host that could run the task is drained or in maintenance: see `cairn host ls`")
+	}
 	t, err := a.startTask(t)
 	return &pb.Result{Task: t}, err
 }

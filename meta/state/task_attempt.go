@@ -14,6 +14,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cairnstore/cairn/meta/policy"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -159,11 +160,20 @@ func TaskLocks(t *pb.Task) (locks []string) {
 func LockHolder(kv KV, lock string) uint64 { return u64(kv.Get(key(tTaskIndex, "l", lock))) }
 
 // TaskBlocked returns a lock that a task needs and another task has, or "". promised are free locks
-// that other tasks are about to get.
+// that other tasks are about to get. A policy's run also waits for a flatten of its volumes, which its
+// snapshot would make fail.
 func TaskBlocked(kv KV, t *pb.Task, promised map[string]bool) (lock string) {
 	for _, lock := range TaskLocks(t) {
 		if id := LockHolder(kv, lock); id != t.Id && (id != 0 || promised[lock]) {
 			return lock
+		}
+	}
+	if t.Kind != policy.RunKind {
+		return ""
+	}
+	for _, id := range t.Scope.GetReadVolumes() {
+		if TaskByID(kv, LockHolder(kv, idName(id))).GetKind() == FlattenKind {
+			return idName(id)
 		}
 	}
 	return ""

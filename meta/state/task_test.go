@@ -381,3 +381,13 @@ func TestTaskWhoseKeyIsOnlyOnAnOldHostIsUnsupported(t *testing.T) {
 	put(c.kv, key(tVolume, v.Id), v)
 	c.refused(status.Unsupported, "host-3", newTaskOf(&pb.TaskScope{WriteVolumes: []uint64{v.Id}}))
 }
+
+// The command then does the work itself, or fails at once.
+func TestTaskIsRefusedIfAllHostsAreDrained(t *testing.T) {
+	c := newTaskCluster(t)
+	for _, h := range Hosts(c.kv) {
+		c.ok(newTaskOf(nil))
+		c.ok(drain(h.Name, true))
+	}
+	c.rejected(newTaskOf(&pb.TaskScope{WriteVolumes: []uint64{1}}), status.Unsupported, "drained")
+}

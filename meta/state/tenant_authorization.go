@@ -99,7 +99,7 @@ func Narrow(kv KV, tenant string, cmd *pb.Command) error {
 	case *pb.Command_NameSnapshots:
 		return s.cuts(op.NameSnapshots)
 	case *pb.Command_UpdateSnapshot:
-		return s.volume(op.UpdateSnapshot.Volume)
+		return s.updateSnapshot(op.UpdateSnapshot)
 	case *pb.Command_ResizeVolume:
 		return s.volume(op.ResizeVolume.Volume)
 	case *pb.Command_DeleteVolume:
@@ -198,6 +198,32 @@ func (s scope) cuts(op *pb.NameSnapshots) error {
 			return err
 		}
 	}
+	return cmp.Or(s.owner(op.Owner), s.holders(op.Holds...))
+}
+
+func (s scope) updateSnapshot(op *pb.UpdateSnapshot) error {
+	err := cmp.Or(s.volume(op.Volume), s.holders(op.Hold, op.Release))
+	if err != nil || op.Owner == nil {
+		return err
+	}
+	return cmp.Or(s.owner(*op.Owner), s.owner(snapshot(VolumeByName(s.kv, op.Volume), op.Name).GetOwner()))
+}
+
+// owner allows the owners of snapshots that a user's own commands need: backups and clones.
+func (s scope) owner(owner string) error {
+	if kind := OwnerKind(owner); kind == OwnerTask || kind == OwnerPolicy {
+		return s.adminOnly("giving a snapshot to a " + kind + ", or taking one from it,")
+	}
+	return nil
+}
+
+// holders allows only the holds that users name.
+func (s scope) holders(holders ...string) error {
+	for _, h := range holders {
+		if !usersHold(h) {
+			return s.adminOnly("changing the holds of tasks and policies")
+		}
+	}
 	return nil
 }
 
@@ -212,11 +238,24 @@ func (s scope) putVM(op *pb.PutVM) error {
 	if err = cmp.Or(err, s.disks(vm), s.nics(vm)); err != nil {
 		return err
 	}
-	n := vm.GetNeeds()
+	if err := CheckTenantVM(s.tenant, vm, VMByName(s.kv, vm.Name).GetHost()); err != nil {
+		return err
+	}
+	if vm.Needs == nil {
+		vm.Needs = &pb.VMNeeds{}
+	}
+	vm.Needs.Tenant = s.tenant
+	return nil
+}
+
+// CheckTenantVM refuses the settings of a VM that a tenant's users may not choose, apart from its
+// disks and NICs. host is the VM's present host.
+func CheckTenantVM(tenant string, vm *pb.VM, host string) (err error) {
+	s, n := scope{tenant: tenant}, vm.GetNeeds()
 	switch {
 	case vm.Kernel+vm.Initrd+vm.Append != "":
 		return s.adminOnly("booting a kernel from a host's files")
-	case vm.Host != VMByName(s.kv, vm.Name).GetHost() || len(n.GetLabels())+len(n.GetNetworks()) > 0:
+	case vm.Host != host || len(n.GetLabels())+len(n.GetNetworks()) > 0:
 		return s.adminOnly("choosing a VM's host")
 	case n.GetPriority() > 0:
 		return s.adminOnly("setting a priority above 0")
@@ -228,10 +267,6 @@ func (s scope) putVM(op *pb.PutVM) error {
 			err = cmp.Or(err, s.name("group", group))
 		}
 	}
-	if n == nil {
-		vm.Needs = &pb.VMNeeds{}
-	}
-	vm.Needs.Tenant = s.tenant
 	return err
 }
 

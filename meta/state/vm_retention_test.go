@@ -95,3 +95,61 @@ func TestDeletedAuxiliaryVolumesYieldTheirQuota(t *testing.T) {
 	c.ok(&pb.Command{Op: &pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{Volume: "acme.data", KeepSeconds: 60}}})
 	c.refused(newDisk("acme.d"), status.NoSpace, "quota")
 }
+
+func TestVMUndeleteSparesOtherTenants(t *testing.T) {
+	c := newVMCluster(t)
+	give := func(tenant string) {
+		c.ok(&pb.Command{Op: &pb.Command_UpdateVolume{UpdateVolume: &pb.UpdateVolume{Volume: "acme.data", Tenant: &tenant}}})
+	}
+	c.edit(func(vm *pb.VM) { vm.Needs = nil }) // an administrator's VM with a tenant's disks
+	c.ok(dropVM(webVM, 60))
+	give("beta")
+	c.refused(undeleteVM(&pb.UndeleteVM{Vm: webVM}), status.Held, "tenant beta", "--without acme.data")
+	c.ok(undeleteVM(&pb.UndeleteVM{Vm: webVM, Without: []string{"acme.data"}}))
+}
+
+func TestRunningVMIsTheLastReasonToRefuseARollback(t *testing.T) {
+	c := newVMCluster(t)
+	c.snapshotWeb("a", "")
+	c.edit(func(vm *pb.VM) { vm.Disks, vm.Boot = vm.Disks[1:], nil })
+	c.other("db", "acme.data")
+	running := c.web()
+	running.Desired, running.Host = "running", "host-1"
+	put(c.kv, key(tVM, webVM), running)
+	for _, disk := range VolumesOf(running) {
+		c.ok(attach(disk, "host-1", false))
+	}
+	c.refused(rollbackVM("a"), status.Held, "is now a disk of")
+	c.refused(rollbackVM("a", "acme.data"), status.Held, "is running: stop it first with `cairn vm stop acme.web`")
+	if !IsNotStopped(checkStopped(running)) || c.volume(webVM).HolderSession == "" {
+		t.Errorf("after the refusal: %v", c.volume(webVM))
+	}
+}
+
+func TestTenantsLeaveTheOwnersAndHoldsOfTasksAndPolicies(t *testing.T) {
+	c := newVMCluster(t)
+	c.snapshotWeb("base", OwnerBackup)
+	c.snapshotWeb("hourly", "policy:p")
+	check := func(want status.Kind, cmd *pb.Command) {
+		t.Helper()
+		if err := Narrow(c.kv, "acme", cmd); status.Of(err) != want {
+			t.Errorf("%v: %v, want %v", cmd.Op, err, want)
+		}
+	}
+	for op, want := range map[*pb.UpdateSnapshot]status.Kind{
+		{Name: "base", Hold: "keep", Release: "audit"}: status.OK,
+		{Name: "base", Owner: new("backup:aa.1")}:      status.OK,
+		{Name: "base", Owner: new("policy:p")}:         status.Permission,
+		{Name: "hourly", Owner: new("")}:               status.Permission,
+		{Name: "base", Hold: "task:1"}:                 status.Permission,
+		{Name: "base", Release: "task:1"}:              status.Permission,
+	} {
+		op.Volume = webVM
+		check(want, &pb.Command{Op: &pb.Command_UpdateSnapshot{UpdateSnapshot: op}})
+	}
+	for op, want := range map[*pb.NameSnapshots]status.Kind{
+		{Owner: "backup:aa.1"}: status.OK, {Owner: OwnerClone}: status.OK, {Owner: "task:1"}: status.Permission, {Holds: []string{"task:1"}}: status.Permission,
+	} {
+		check(want, &pb.Command{Op: &pb.Command_SnapshotVm{SnapshotVm: &pb.SnapshotVM{Vm: webVM, Snapshots: op}}})
+	}
+}

@@ -204,13 +204,19 @@ func (a *apply) checkNotOfVM(v *pb.Volume, l *pb.Layer) error {
 
 // rollbackVM keeps the VM's tenant and placement settings, which are not part of the guest. A disk
 // that was added after the snapshot leaves the VM, and one that was removed returns.
+//
+// That the VM is not stopped is the last reason for a refusal, so that nobody stops it in vain.
 func (a *apply) rollbackVM(op *pb.RollbackVM) (*pb.Result, error) {
 	old, snap, err := findVMSnapshot(a.kv, op.Vm, op.Snapshot)
 	if err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(checkStopped(old), CheckWithout(snap.Volumes, op.Without)); err != nil {
+	if err := CheckWithout(snap.Volumes, op.Without); err != nil {
 		return nil, err
+	}
+	notStopped := checkStopped(old)
+	if notStopped != nil {
+		old = a.asIfStopped(old)
 	}
 	added := slices.DeleteFunc(VolumesOf(old), func(name string) bool {
 		id := VolumeByName(a.kv, name).GetId()
@@ -232,12 +238,27 @@ func (a *apply) rollbackVM(op *pb.RollbackVM) (*pb.Result, error) {
 	vm := snap.Vm
 	vm.Host, vm.Needs, vm.Owner = old.Host, old.Needs, old.Owner
 	res, err := a.reinstate(&pb.PutVM{Vm: vm, Revision: old.Revision}, names, op.NewAddresses)
-	if err != nil {
+	if err := cmp.Or(err, notStopped); err != nil {
 		return nil, err
 	}
 	a.event("VM %s rolled back to snapshot %s", vm.Name, snap.Name)
 	res.Volumes = retired
 	return res, nil
+}
+
+// asIfStopped stops a VM and detaches its volumes, for a command whose changes are discarded.
+func (a *apply) asIfStopped(running *pb.VM) *pb.VM {
+	vm := definitionOf(running)
+	vm.Owner = running.Owner
+	a.storeVM(running, vm)
+	for _, name := range VolumesOf(vm) {
+		if v := VolumeByName(a.kv, name); v != nil {
+			v.HolderHost, v.HolderSession = "", ""
+			giveUpOpen(v)
+			put(a.kv, key(tVolume, v.Id), v)
+		}
+	}
+	return vm
 }
 
 // successors finds the volumes that stay in the place of those that a rollback leaves out: the added

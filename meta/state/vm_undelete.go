@@ -21,6 +21,10 @@ const tDeletedVM = 'D'
 // expiredPerDelete is how many expired records one deletion removes; more than the one that it adds.
 const expiredPerDelete = 4
 
+// diskTenantsKey holds the tenants, other than its own, whose volumes a VM had when it was deleted.
+// Zero bytes separate them.
+func diskTenantsKey(vm uint64) []byte { return key(tMeta, "deleted-vm-tenants/", vm) }
+
 // DeletedVMs returns the VMs that can be undeleted, ordered by id.
 func DeletedVMs(kv KV) []*pb.DeletedVM {
 	clock, offset := Clock(kv), Offset(kv)
@@ -43,8 +47,15 @@ func (a *apply) keepDeletedVM(vm *pb.VM, keepSeconds int64) *pb.Result {
 		vm.Id = next(a.kv, "vm")
 	}
 	d := &pb.DeletedVM{Vm: definitionOf(vm), DeletedUnixNs: a.now, PurgeClockNs: a.clock + keepSeconds*1e9}
+	var foreign []string
 	for _, name := range VolumesOf(vm) {
-		d.Volumes = append(d.Volumes, &pb.VMVolume{Name: name, VolumeId: VolumeByName(a.kv, name).GetId()})
+		v := VolumeByName(a.kv, name)
+		if d.Volumes = append(d.Volumes, &pb.VMVolume{Name: name, VolumeId: v.GetId()}); v.GetTenant() != "" && v.Tenant != vm.GetNeeds().GetTenant() {
+			foreign = append(foreign, v.Tenant)
+		}
+	}
+	if len(foreign) > 0 {
+		a.kv.Set(diskTenantsKey(vm.Id), []byte(strings.Join(foreign, "\x00")))
 	}
 	put(a.kv, key(tDeletedVM, vm.Id), d)
 	d.PurgeUnixNs = a.now + keepSeconds*1e9
@@ -62,6 +73,7 @@ func (a *apply) dropExpiredVMs() {
 // dropVMRecords forgets a deleted VM. The snapshots of the volumes that it leaves behind remain.
 func (a *apply) dropVMRecords(id uint64) {
 	a.kv.Delete(key(tDeletedVM, id))
+	a.kv.Delete(diskTenantsKey(id))
 	for _, snap := range all[pb.VMSnapshot](a.kv, key(tVMSnapshot, id), nil, 0) {
 		a.kv.Delete(key(tVMSnapshot, id, snap.Name))
 	}
@@ -112,6 +124,7 @@ func (a *apply) undeleteVM(op *pb.UndeleteVM) (*pb.Result, error) {
 	res.Vm.Id, res.Vm.CreatedUnixNs = id, d.Vm.CreatedUnixNs
 	put(a.kv, key(tVM, res.Vm.Name), res.Vm)
 	a.kv.Delete(key(tDeletedVM, id))
+	a.kv.Delete(diskTenantsKey(id))
 	a.event("VM %s undeleted", res.Vm.Name)
 	return res, nil
 }
@@ -125,6 +138,9 @@ func (a *apply) undeleteDisk(vm *pb.VM, was string, m *pb.VMVolume) (string, err
 			return "", nil
 		}
 		return "", status.Errorf(status.NotFound, "volume %s of VM %s has been removed permanently: add --without %[1]s to undelete the rest", m.Name, was)
+	}
+	if had := strings.Split(string(a.kv.Get(diskTenantsKey(vm.Id))), "\x00"); !slices.Contains(append(had, "", vm.GetNeeds().GetTenant()), v.Tenant) {
+		return "", status.Errorf(status.Held, "volume %s now belongs to tenant %s: move it back with `cairn volume set --tenant`, or add --without %s", v.Name, v.Tenant, m.Name)
 	}
 	if _, auxiliary := v.Tags[AuxiliaryTag]; !auxiliary {
 		return a.takeBack(v, vm.Name, v.Name)

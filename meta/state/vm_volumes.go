@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -135,9 +136,16 @@ func (a *apply) assembleVM(op *pb.AssembleVM) (res *pb.Result, err error) {
 
 func checkStopped(vm *pb.VM) error {
 	if vm.Desired != "stopped" {
-		return status.Errorf(status.Held, "VM %s is %s: stop it first with `cairn vm stop %[1]s`", vm.Name, vm.Desired)
+		return status.Errorf(status.Held, "VM %s is %s: %s %[1]s`", vm.Name, vm.Desired, stopFirst)
 	}
 	return nil
+}
+
+const stopFirst = "stop it first with `cairn vm stop"
+
+// IsNotStopped reports whether a command was refused because its VM is not stopped.
+func IsNotStopped(err error) bool {
+	return status.Of(err) == status.Held && strings.Contains(err.Error(), stopFirst)
 }
 
 // checkSeed refuses to start a VM whose guest would take another VM's name and addresses.
@@ -269,28 +277,29 @@ func (a *apply) retire(vm *pb.VM, names []string, keepSeconds int64) (deleted []
 	return deleted
 }
 
-// retireReplaced is retire for a VM that stays. A volume that a user's snapshot of the VM needs is
-// kept for as long as possible. No snapshot needs a disc.
+// retireReplaced is retire for a VM that stays.
 func (a *apply) retireReplaced(vm *pb.VM, names []string) (deleted []*pb.Volume) {
 	if len(names) == 0 {
 		return nil
 	}
-	needed := map[uint64]bool{}
-	for _, snap := range VMSnapshots(a.kv, vm) {
+	snapshots := VMSnapshots(a.kv, vm)
+	for _, name := range names {
+		deleted = append(deleted, a.retire(vm, []string{name}, RetiredKeepSeconds(snapshots, VolumeByName(a.kv, name).GetId()))...)
+	}
+	return deleted
+}
+
+// RetiredKeepSeconds returns how long an auxiliary volume is kept after it has left a VM with these
+// snapshots: for as long as possible if a user's snapshot needs it. No snapshot needs a disc.
+func RetiredKeepSeconds(snapshots []*pb.VMSnapshot, volume uint64) int64 {
+	for _, snap := range snapshots {
 		for _, m := range snap.Volumes {
-			if snap.Owner == "" && !m.Missing && snap.Vm.Roles[m.Name] != RoleCDROM {
-				needed[m.VolumeId] = true
+			if m.VolumeId == volume && snap.Owner == "" && !m.Missing && snap.Vm.Roles[m.Name] != RoleCDROM {
+				return maxKeepNs / 1e9
 			}
 		}
 	}
-	for _, name := range names {
-		keep := int64(retiredKeepSeconds)
-		if needed[VolumeByName(a.kv, name).GetId()] {
-			keep = maxKeepNs / 1e9
-		}
-		deleted = append(deleted, a.retire(vm, []string{name}, keep)...)
-	}
-	return deleted
+	return retiredKeepSeconds
 }
 
 // beingPurged reports whether a volume was deleted and can no longer be undeleted.

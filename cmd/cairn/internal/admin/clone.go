@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -41,7 +42,7 @@ func (s VolumeService) Flatten(ctx context.Context, name string, dropSnapshots b
 	if err := s.Snapshots().ClearForFlatten(ctx, v, dropSnapshots); err != nil {
 		return err
 	}
-	return s.Tasks().Run(ctx, TaskSpec{Kind: "flatten", Arguments: flattenArgs{v.Id}, Summary: "flatten volume " + v.Name,
+	return s.Tasks().Run(ctx, TaskSpec{Kind: state.FlattenKind, Arguments: flattenArgs{v.Id}, Summary: "flatten volume " + v.Name,
 		Scope: &pb.TaskScope{WriteVolumes: []uint64{v.Id}}, Join: true}, nil)
 }
 

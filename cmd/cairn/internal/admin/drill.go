@@ -156,7 +156,7 @@ func (d *drill) restore(ctx context.Context) (err error) {
 		err = d.Backups().Restore(ctx, d.repo, r)
 	} else {
 		r.Backup = ids.SnapshotName(d.args.VM, d.args.Point)
-		_, err = d.VMs().Restore(ctx, d.repo, RestoreVM{RestoreBackup: r, NoNICs: true})
+		_, err = d.VMs().Restore(ctx, d.repo, RestoreVM{RestoreBackup: r, NoNICs: true, neverStarts: !d.args.Boot})
 	}
 	if err != nil {
 		return err

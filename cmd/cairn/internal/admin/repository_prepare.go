@@ -82,6 +82,9 @@ func prepareRepository(ctx context.Context, c *repoCall) (any, error) {
 			row.Url, repo.Format(), ids.ShellWord(row.Url))
 	case row.Id != "" && row.Id != repo.Identity().ID || row.Encrypted != repo.Encrypted():
 		return nil, status.Errorf(status.Conflict, "%s holds another repository than %s: register it under a new name", row.Url, row.Name)
+	case row.LockSeconds == 0 && repo.FormerLock() != 0:
+		return nil, status.Errorf(status.Conflict, "the lock period in %s was changed from %s to %s, which anybody with its credentials can do: name the right one with --lock",
+			row.Url, units.Span(repo.FormerLock()), units.Span(repo.Identity().Lock))
 	}
 	if want := time.Duration(row.LockSeconds) * time.Second; want != repo.Identity().Lock && (want > 0 || setup.Stored) {
 		if err := repo.SetLock(ctx, want); err != nil {

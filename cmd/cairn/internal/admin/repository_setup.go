@@ -280,6 +280,9 @@ func (s RepositoryService) setSecrets(ctx context.Context, row *pb.Repository, r
 	setup := repoSetup{Credentials: r.Credentials, Stored: r.Location == nil}
 	row.WrappedBy = cmp.Or(r.Key, row.WrappedBy, vault.Default)
 	if r.Lock != nil {
+		if err := r.checkKeepsLock(row); err != nil {
+			return err
+		}
 		row.LockSeconds = units.Seconds(*r.Lock)
 	}
 	switch l := r.Location; {
@@ -299,10 +302,18 @@ func (s RepositoryService) setSecrets(ctx context.Context, row *pb.Repository, r
 	if err == nil {
 		row, err = s.prepare(ctx, host, row, setup)
 	}
-	if err != nil {
+	if err = cmp.Or(err, r.checkKeepsLock(row)); err != nil { // the new location may have a lock
 		return err
 	}
 	return s.put(ctx, row)
+}
+
+// checkKeepsLock refuses to remove the lock of an immutable repository.
+func (r SetRepository) checkKeepsLock(row *pb.Repository) error {
+	if r.Lock != nil && units.Seconds(*r.Lock) == 0 && row.GetLockSeconds() > 0 {
+		return status.Errorf(status.Invalid, "repository %s is immutable, and its lock cannot be removed: choose a shorter period, of at least %s", r.Name, units.Span(backup.MinLock))
+	}
+	return nil
 }
 
 // prepare makes a host open or create the repository, and returns row with its id and secrets.

@@ -10,6 +10,7 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
@@ -290,5 +291,13 @@ func TestDirectoryOrRegisteredName(t *testing.T) {
 		if MayBeRegistered(arg) != want {
 			t.Errorf("%s may be registered: %t", arg, !want)
 		}
+	}
+}
+
+func TestLockIsNotRemovedWithANewLocation(t *testing.T) {
+	r := SetRepository{Name: "r", Lock: new(time.Duration), Location: &RepoLocation{URL: "/mnt/backup"}}
+	err := RepositoryService{}.setSecrets(t.Context(), &pb.Repository{Name: "r", LockSeconds: 3600}, r)
+	if status.Of(err) != status.Invalid || !strings.Contains(err.Error(), "cannot be removed") {
+		t.Error(err)
 	}
 }

@@ -26,6 +26,8 @@ type taskMeta struct {
 	addr string
 	mu   sync.Mutex // guards kv
 	kv   state.KV
+
+	others *pb.QueryReply // the answer to all queries but those for tasks
 }
 
 func (m *taskMeta) Do(_ context.Context, cmd *pb.Command) (*pb.Result, error) {
@@ -38,6 +40,9 @@ func (m *taskMeta) Do(_ context.Context, cmd *pb.Command) (*pb.Result, error) {
 func (m *taskMeta) Query(_ context.Context, q *pb.QueryRequest) (*pb.QueryReply, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if q.GetTasks() == nil {
+		return m.others, nil
+	}
 	return &pb.QueryReply{Tasks: slices.DeleteFunc(state.Tasks(m.kv), func(t *pb.Task) bool {
 		return q.GetTasks().Id != 0 && t.Id != q.GetTasks().Id || q.GetTasks().Active && TaskEnded(t)
 	})}, nil
@@ -266,5 +271,34 @@ func TestWaitsCountOnlyWhileACopyGetsNoFurther(t *testing.T) {
 		if row.Waits != c.waits {
 			t.Fatalf("attempt %d: %d waits, want %d", i+1, row.Waits, c.waits)
 		}
+	}
+}
+
+// answer sets the reply to queries that are not about tasks.
+func (m *taskMeta) answer(rep *pb.QueryReply) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.others = rep
+}
+
+func TestRekeyWithoutAKeyKeepsThatOfAnEarlierTask(t *testing.T) {
+	m := newTaskMeta(t, state.FeatureTasks)
+	s := m.session(nil)
+	res, err := s.Meta.Do(t.Context(), &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: "v", SizeBytes: 1 << 20}}})
+	m.must(err)
+	s.TaskOptions.Detach = true
+	rekey := func(wrappedBy string) *pb.Task {
+		m.answer(&pb.QueryReply{Volumes: []*pb.Volume{{Id: res.Volume.Id, Name: "v", WrappedBy: wrappedBy}}})
+		var d *Detached
+		if err := s.Volumes().Rekey(t.Context(), "v", ""); !errors.As(err, &d) {
+			t.Fatal(err)
+		}
+		return d.Task
+	}
+	first := rekey("old")
+	var args rekeyArgs
+	m.must(newTaskRun(s, first).Arguments(&args))
+	if key := args.keyFor(&pb.Volume{WrappedBy: "new"}); key != "new" || rekey("new").Id != first.Id {
+		t.Errorf("the task moves the volume to key %s, or is not joined", key)
 	}
 }

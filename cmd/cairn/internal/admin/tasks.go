@@ -69,7 +69,7 @@ func (s TaskService) Run(ctx context.Context, spec TaskSpec, result any) error {
 }
 
 // notUpgraded is the reason for running a task's steps in the command's own process.
-const notUpgraded = "this cluster cannot run the task until its machines are upgraded"
+const notUpgraded = "this cluster cannot run the task until its machines are upgraded and in service"
 
 // Here returns a run for steps that must stay in this process, for example because they read a
 // local file. If the session is not to wait, it fails with the reason why.

@@ -34,6 +34,9 @@ type RestoreVM struct {
 	NoNICs       bool      `json:"noNics,omitempty"`
 	NewAddresses bool      `json:"newAddresses,omitempty"` // even if the original's are free
 	Without      []string  `json:"without,omitempty"`      // volumes to leave out
+
+	neverStarts bool   // the VM is removed without having run, so its definition can do no harm
+	writtenBy   string // the tenant that may have written the definition
 }
 
 // vmRestoreArguments are the arguments of a task of the kind "vm-restore".
@@ -148,6 +151,9 @@ func (s VMService) Restore(ctx context.Context, repo *backup.Repo, r RestoreVM) 
 	if err := s.checkNameFree(ctx, r.Name); status.Of(err) == status.Exists {
 		return nil, status.Errorf(status.Exists, "VM %s already exists: give the restored VM another name, or remove that VM first", r.Name)
 	} else if err != nil {
+		return nil, err
+	}
+	if err := s.distrustTenant(ctx, &r); err != nil {
 		return nil, err
 	}
 	p, err := s.readRestore(ctx, repo, r)
@@ -292,11 +298,14 @@ func (s VMService) restoredDefinition(ctx context.Context, p *vmRestore) (*pb.VM
 	}
 	vm := proto.CloneOf(p.original)
 	vm.Name, vm.Id, vm.Host, vm.Desired, vm.Needs = p.Name, 0, "", "stopped", cmp.Or(vm.Needs, &pb.VMNeeds{})
+	if err := p.checkAsTenant(vm); err != nil {
+		return nil, err
+	}
 	vm.Needs.Tenant = valueOr(p.Tenant, vm.Needs.Tenant)
 	if err := cmp.Or(state.RenameVolumes(vm, p.names), s.checkTenantsExist(ctx, p)); err != nil {
 		return nil, err
 	}
-	renew := p.NewAddresses || len(p.NICs) > 0
+	renew := p.NewAddresses || len(p.NICs) > 0 || p.writtenBy != "" && len(vm.Nics) > 0 && !p.NoNICs
 	if p.NoNICs || len(p.NICs) > 0 {
 		vm.Nics = nil
 	} else if err := s.restoreNICs(ctx, p, vm, &renew); err != nil {

@@ -60,6 +60,44 @@ func (s VMService) restoreNICs(ctx context.Context, p *vmRestore, vm *pb.VM, ren
 		}
 	}
 	state.KeepAddresses(vm)
+	return p.checkTenantsNetworks(vm, networks)
+}
+
+// distrustTenant prepares the restore from a tenant's repository by a task that is not the tenant's.
+// The tenant can write any manifest there, and the metadata would not restrict this task.
+func (s VMService) distrustTenant(ctx context.Context, r *RestoreVM) error {
+	if s.run == nil || s.run.task.Tenant != "" || s.run.task.Scope.GetRepository() == "" || r.neverStarts {
+		return nil
+	}
+	row, err := s.Repositories().query(ctx, &pb.RepositoryQuery{Name: s.run.task.Scope.Repository, WithSecrets: true}) // as in Open
+	if r.writtenBy = row.GetTenant(); r.writtenBy != "" && r.Tenant == nil {
+		r.Tenant = &row.Tenant
+	}
+	return err
+}
+
+// checkAsTenant refuses a definition from a tenant's repository that the tenant could not create.
+func (r RestoreVM) checkAsTenant(vm *pb.VM) error {
+	if r.writtenBy == "" {
+		return nil
+	}
+	if err := state.CheckTenantVM(r.writtenBy, vm, ""); err != nil {
+		return status.Errorf(status.Permission, "backup %s is in a repository of tenant %s, and has a setting that the tenant may not choose (%s): "+
+			"if you trust it, restore it with the repository's location instead of its name", r.Backup, r.writtenBy, status.Plain(err))
+	}
+	return nil
+}
+
+// checkTenantsNetworks is checkAsTenant for the NICs.
+func (r RestoreVM) checkTenantsNetworks(vm *pb.VM, networks []*pb.Network) error {
+	for _, n := range vm.Nics {
+		if r.writtenBy != "" && !slices.ContainsFunc(networks, func(net *pb.Network) bool {
+			return net.Bridge == n.Bridge && net.Vlan == n.Vlan && slices.Contains(net.Tenants, r.writtenBy)
+		}) {
+			return status.Errorf(status.Permission, "backup %s is in a repository of tenant %s, which may not use the network of %s: restore the VM with --nic or --no-nics",
+				r.Backup, r.writtenBy, n.Name)
+		}
+	}
 	return nil
 }
 

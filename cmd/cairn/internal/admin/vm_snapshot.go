@@ -212,17 +212,21 @@ func (s VMService) Rollback(ctx context.Context, r RollbackVM) (err error) {
 	if err != nil {
 		return err
 	}
-	if old.Desired != "stopped" {
+	rollBack := func() (*pb.Result, error) {
+		op := &pb.RollbackVM{Vm: r.VM, Snapshot: r.Snapshot, Without: r.Without, NewAddresses: r.NewAddresses}
+		return s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_RollbackVm{RollbackVm: op}})
+	}
+	res, err := rollBack()
+	if state.IsNotStopped(err) { // and nothing else is in the way
 		if !r.Restart {
-			return status.Errorf(status.Held, "VM %s is %s: stop it first with `cairn vm stop %[1]s`, or add --restart", r.VM, old.Desired)
+			return fmt.Errorf("%w, or add --restart", err)
 		}
 		if err := s.Stop(ctx, r.VM, old.Desired == "paused", DefaultShutdownTimeout); err != nil { // a paused guest cannot shut down
 			return err
 		}
 		defer func() { err = errors.Join(err, s.Start(ctx, r.VM, "", false)) }()
+		res, err = rollBack()
 	}
-	op := &pb.RollbackVM{Vm: r.VM, Snapshot: r.Snapshot, Without: r.Without, NewAddresses: r.NewAddresses}
-	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_RollbackVm{RollbackVm: op}})
 	if err != nil {
 		return err
 	}

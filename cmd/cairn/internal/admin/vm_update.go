@@ -8,10 +8,12 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/vmhook/machine"
@@ -168,6 +170,10 @@ func (s VMService) RemoveDisk(ctx context.Context, name, volume string) error {
 	if machine.Kind(vm.Roles[volume]) == machine.Firmware {
 		return status.Errorf(status.Invalid, "volume %s holds the UEFI variables of VM %s and cannot be removed", volume, name)
 	}
+	keep, err := s.keepRemoved(ctx, vm, volume)
+	if err != nil {
+		return err
+	}
 	if vm.Host != "" {
 		err := metaclient.TellHost(ctx, s.Meta, vm.Host, pb.HostControlClient.UnplugVM, &pb.UnplugVMRequest{Vm: name, Disk: volume})
 		if err != nil && status.Of(err) != status.NotFound {
@@ -182,5 +188,18 @@ func (s VMService) RemoveDisk(ctx context.Context, name, volume string) error {
 	}); err != nil {
 		return err
 	}
-	return s.removeOwn(ctx, vm, volume, DefaultKeep)
+	return s.removeOwn(ctx, vm, volume, keep)
+}
+
+// keepRemoved returns how long a volume is kept if its removal from a VM deletes it.
+func (s VMService) keepRemoved(ctx context.Context, vm *pb.VM, volume string) (time.Duration, error) {
+	if vm.Id == 0 { // it never had a snapshot
+		return DefaultKeep, nil
+	}
+	v, err := s.Meta.Volume(ctx, volume)
+	if err != nil && status.Of(err) != status.NotFound {
+		return 0, err
+	}
+	snapshots, err := s.SnapshotsOf(ctx, vm.Name)
+	return time.Duration(state.RetiredKeepSeconds(snapshots, v.GetId())) * time.Second, err
 }

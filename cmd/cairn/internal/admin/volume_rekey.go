@@ -17,15 +17,18 @@ func (s VolumeService) Rekey(ctx context.Context, name, key string) error {
 	if err != nil {
 		return err
 	}
-	return s.Tasks().Run(ctx, TaskSpec{Kind: "rekey", Arguments: rekeyArgs{v.Id, cmp.Or(key, v.WrappedBy, vault.Default)}, Summary: "rekey volume " + v.Name,
+	return s.Tasks().Run(ctx, TaskSpec{Kind: "rekey", Arguments: rekeyArgs{v.Id, key}, Summary: "rekey volume " + v.Name,
 		Scope: &pb.TaskScope{WriteVolumes: []uint64{v.Id}}, Join: true}, nil)
 }
 
 // rekeyArgs are the arguments of a rekey task.
 type rekeyArgs struct {
 	Volume uint64 `json:"volume"`
-	Key    string `json:"key"`
+	Key    string `json:"key"` // "" for the volume's key when the task runs, which an earlier task may have changed
 }
+
+// keyFor returns the name of the key that is to wrap the new key of v.
+func (a rekeyArgs) keyFor(v *pb.Volume) string { return cmp.Or(a.Key, v.WrappedBy, vault.Default) }
 
 // stepRewrite is the step of a rekey task once the new key is in use.
 const stepRewrite = "rewrite"
@@ -39,6 +42,7 @@ func runRekey(ctx context.Context, run *TaskRun) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	args.Key = args.keyFor(v)
 	return nil, run.failEarly(run.Volumes().WhileAttached(ctx, v.Name, func(host string) error {
 		if run.ID() != 0 {
 			return rekeyInHalves(ctx, run, v, host, args.Key)

@@ -1,0 +1,51 @@
+package admin
+
+import (
+	"testing"
+	"time"
+
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+func TestVMFromATenantsRepositoryGetsOnlyWhatTheTenantMay(t *testing.T) {
+	m := newTaskMeta(t)
+	vms := m.session(nil).VMs()
+	vms.run = newTaskRun(vms.Session, &pb.Task{Id: 1, Scope: &pb.TaskScope{Repository: "r"}})
+	for what, c := range map[string]struct {
+		vm   *pb.VM
+		want status.Kind
+	}{
+		"its network":      {&pb.VM{Nics: []*pb.NIC{{Bridge: "br0", Mac: "52:54:00:00:00:01"}}}, status.OK},
+		"a kernel":         {&pb.VM{Kernel: "/boot/vmlinuz"}, status.Permission},
+		"an initrd":        {&pb.VM{Initrd: "/boot/initrd"}, status.Permission},
+		"a priority":       {&pb.VM{Needs: &pb.VMNeeds{Priority: 1}}, status.Permission},
+		"another bridge":   {&pb.VM{Nics: []*pb.NIC{{Bridge: "br2"}}}, status.Permission},
+		"others' networks": {&pb.VM{Nics: []*pb.NIC{{Bridge: "br0", Network: "storage"}}}, status.Permission},
+	} {
+		for tenant, want := range map[string]status.Kind{"acme": c.want, "": status.OK} {
+			m.answer(&pb.QueryReply{Repositories: []*pb.Repository{{Name: "r", Tenant: tenant}},
+				Networks: []*pb.Network{{Name: "lan", Bridge: "br0", Tenants: []string{"acme"}}, {Name: "storage", Bridge: "br1"}}})
+			c.vm.Name, c.vm.Volume = "acme.web", "acme.web"
+			p := &vmRestore{original: c.vm, names: map[string]string{"acme.web": "acme.web"}}
+			p.Name = "acme.web"
+			m.must(vms.distrustTenant(t.Context(), &p.RestoreVM))
+			vm, err := vms.restoredDefinition(t.Context(), p)
+			if status.Of(err) != want || err == nil && (vm.Needs.Tenant != tenant || tenant != "" && vm.Nics[0].Mac != "") {
+				t.Errorf("%s, in a repository of %q: %v, %v", what, tenant, vm, err)
+			}
+		}
+	}
+}
+
+func TestRemovedDeviceIsKeptForAUsersSnapshot(t *testing.T) {
+	m := newTaskMeta(t)
+	vm := &pb.VM{Name: "web", Id: 1, Roles: map[string]string{"tpm": state.RoleTPM}}
+	for owner, want := range map[string]time.Duration{"": 366 * 24 * time.Hour, "policy:p": DefaultKeep} {
+		m.answer(&pb.QueryReply{Volumes: []*pb.Volume{{Id: 7}}, VmSnapshots: []*pb.VMSnapshot{{Vm: vm, Owner: owner, Volumes: []*pb.VMVolume{{Name: "tpm", VolumeId: 7}}}}})
+		if keep, err := m.session(nil).VMs().keepRemoved(t.Context(), vm, "tpm"); err != nil || keep != want {
+			t.Errorf("with a snapshot of %q: %v, %v", owner, keep, err)
+		}
+	}
+}
