@@ -284,6 +284,8 @@ func (m *taskMeta) answer(rep *pb.QueryReply) {
 func TestRekeyWithoutAKeyKeepsThatOfAnEarlierTask(t *testing.T) {
 	m := newTaskMeta(t, state.FeatureTasks)
 	s := m.session(nil)
+	store := &pb.Store{Id: []byte("0123456789abcdef"), Incarnation: 1, Host: "h", CapacityBytes: 1 << 40}
+	m.must(s.Do(t.Context(), &pb.Command{Op: &pb.Command_RegisterStore{RegisterStore: &pb.RegisterStore{Store: store}}}))
 	res, err := s.Meta.Do(t.Context(), &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: "v", SizeBytes: 1 << 20}}})
 	m.must(err)
 	s.TaskOptions.Detach = true
