@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io"
 	"net/http"
 	"regexp"
 	"slices"
@@ -100,10 +101,14 @@ func (s *S3) LockVersion(ctx context.Context, name, id string, until time.Time) 
 }
 
 // LockedUntil implements VersionedBucket. A lock in governance mode can be lifted, and does not count.
-// It reads the version's headers, because servers disagree on the reply to GetObjectRetention.
+// It asks twice if it must: Versity's gateway omits the lock from the headers of a version that is not
+// the current one, and servers disagree on the error of GetObjectRetention for an unlocked version.
 func (s *S3) LockedUntil(ctx context.Context, name, id string) (time.Time, error) {
 	info, err := s.c.StatObject(ctx, s.bucket, s.prefix+name, minio.StatObjectOptions{VersionID: id})
-	if err != nil || info.Metadata.Get("X-Amz-Object-Lock-Mode") != minio.Compliance.String() {
+	switch mode := info.Metadata.Get("X-Amz-Object-Lock-Mode"); {
+	case err == nil && mode == "":
+		return s.retention(ctx, name, id)
+	case err != nil || mode != minio.Compliance.String():
 		return time.Time{}, s.lockError(name, err)
 	}
 	until, err := time.Parse(time.RFC3339, info.Metadata.Get("X-Amz-Object-Lock-Retain-Until-Date"))
@@ -111,6 +116,19 @@ func (s *S3) LockedUntil(ctx context.Context, name, id string) (time.Time, error
 		return until, status.Errorf(status.Unsupported, "the S3 endpoint %s reports an invalid date for the lock of %s: %v", s.c.EndpointURL(), name, err)
 	}
 	return until, nil
+}
+
+// retention is LockedUntil for a version that exists, by GetObjectRetention.
+func (s *S3) retention(ctx context.Context, name, id string) (time.Time, error) {
+	mode, until, err := s.c.GetObjectRetention(ctx, s.bucket, s.prefix+name, id)
+	switch code := minio.ToErrorResponse(err).StatusCode; {
+	case code == http.StatusBadRequest, code == http.StatusNotFound: // it has no lock
+	case err != nil:
+		return time.Time{}, s.lockError(name, err)
+	case *mode == minio.Compliance && until != nil:
+		return *until, nil
+	}
+	return time.Time{}, nil
 }
 
 // Now implements VersionedBucket. Every response has the server's time, even a refusal.
@@ -123,7 +141,8 @@ func (s *S3) Now(ctx context.Context) (time.Time, error) {
 	return now, cmp.Or(err, status.Errorf(status.Unsupported, "the S3 endpoint %s does not report its time", s.c.EndpointURL()))
 }
 
-// dateReader stores the date of a response where the request's context says under dateKey.
+// dateReader stores the date of a response where the request's context says under dateKey. It also
+// corrects the name that Versity's gateway gives to the XML element of a retention.
 type dateReader struct{ http.RoundTripper }
 
 type dateKey struct{}
@@ -132,6 +151,13 @@ func (d dateReader) RoundTrip(req *http.Request) (*http.Response, error) {
 	resp, err := d.RoundTripper.RoundTrip(req)
 	if now, ok := req.Context().Value(dateKey{}).(*time.Time); ok && err == nil {
 		*now, _ = http.ParseTime(resp.Header.Get("Date")) // zero if it is missing
+	}
+	if err == nil && req.Method == http.MethodGet && req.URL.Query().Has("retention") {
+		body, rerr := io.ReadAll(io.LimitReader(resp.Body, 64<<10))
+		if err := errors.Join(rerr, resp.Body.Close()); err != nil {
+			return nil, err
+		}
+		resp.Body = io.NopCloser(strings.NewReader(strings.ReplaceAll(string(body), "ObjectLockRetention", "Retention")))
 	}
 	return resp, err
 }

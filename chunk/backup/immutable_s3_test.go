@@ -144,3 +144,26 @@ func TestLongOutsideCausesOnS3(t *testing.T) {
 		}
 	}
 }
+
+// A shorter period covers the locked record with a new version, and a delete marker covers an index.
+func TestLongCoveredVersionsKeepTheirLocksOnS3(t *testing.T) {
+	testenv.Long(t)
+	ctx := t.Context()
+	b, _ := s3Buckets(t)
+	r, err := Init(ctx, b, InitOptions{Lock: day})
+	ok(t, err)
+	first := backUpText(t, r, "1", "old")
+	ok(t, r.SetLock(ctx, 2*time.Hour))
+	backUpText(t, r, "2", "new")
+	var names []string
+	ok(t, b.List(ctx, "volumes/", func(name string) error { names = append(names, name); return nil }))
+	for _, name := range names {
+		ok(t, b.Remove(ctx, name))
+	}
+	if err := r.Expire(ctx, first.Name()); !errors.Is(err, ErrLocked) {
+		t.Errorf("a locked backup behind a delete marker expires: %v", err)
+	}
+	if s, err := r.Sweep(ctx, SweepOptions{}); err != nil || s.Freed != 0 {
+		t.Errorf("swept %+v, %v", s, err)
+	}
+}
