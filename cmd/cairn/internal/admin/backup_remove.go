@@ -57,8 +57,8 @@ func (r RepoRef) Remove(ctx context.Context, names []string, breakLock bool) err
 	return nil
 }
 
-// keptByPolicies returns the IDs among the names that a policy reports as good recovery points of
-// something that it still selects.
+// keptByPolicies returns the good recovery points of what policies still select, as far as they have
+// the ID of one of the names. They are named as by pointOf.
 func (r RepoRef) keptByPolicies(ctx context.Context, names []string) (kept []string, err error) {
 	rep, err := r.Policies().query(ctx, "", true)
 	named := map[string]bool{}
@@ -69,11 +69,23 @@ func (r RepoRef) keptByPolicies(ctx context.Context, names []string) (kept []str
 	for _, p := range rep.GetProtections() {
 		for _, point := range p.Record.GetBackups().GetPoints() {
 			if p.Selected && p.Record.Repository == r.Name && point.Complete && !point.Bad && named[point.Name] {
-				kept = append(kept, point.Name)
+				if p.Record.Subject.GetMetadata() {
+					point.StoredAs = ""
+				}
+				kept = append(kept, point.StoredAs+"@"+point.Name)
 			}
 		}
 	}
 	return kept, err
+}
+
+// pointOf names the recovery point that a backup belongs to: VM@ID, VOLUME@ID, or @ID for the metadata.
+// The points of one run of a policy can have the same ID.
+func pointOf(x *backup.Index) string {
+	if kind, _ := x.Document(); kind == backup.DocumentMeta {
+		return "@" + x.ID
+	}
+	return cmp.Or(x.VM, x.Volume) + "@" + x.ID
 }
 
 func (r RepoRef) removeHere(ctx context.Context, names []string) error {
@@ -107,7 +119,7 @@ func (s BackupService) dropBaseOf(ctx context.Context, x *backup.Index) error {
 // expiry is the argument of expireBackups.
 type expiry struct {
 	Names []string `json:"names"`
-	Kept  []string `json:"kept"` // IDs of backups that may be removed only if they are damaged
+	Kept  []string `json:"kept"` // recovery points that may be removed only if they are damaged
 }
 
 // expireBackups removes the indexes of backups, and returns what identifies their snapshots. It
@@ -130,7 +142,7 @@ func expireBackups(ctx context.Context, c *repoCall) (any, error) {
 		}
 		x := withID(slices.Concat(l.Complete, l.Documents, l.Running), id)
 		switch {
-		case x != nil && slices.Contains(e.Kept, id):
+		case x != nil && slices.Contains(e.Kept, pointOf(x)):
 			return nil, status.Errorf(status.Held, "nothing was deleted: backup %s is a recovery point of policy %s; shorten its retention with `cairn protect set %[2]s "+
 				"--keep-backups`, or remove the policy first", name, x.Policy)
 		case x != nil:

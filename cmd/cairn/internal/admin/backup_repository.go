@@ -156,6 +156,18 @@ func (s BackupService) CheckRepoArgument(ctx context.Context, repo string) error
 	return status.Errorf(status.Invalid, "%s is a volume, and the last argument must be the backup repository: add it, or write ./%[1]s to create a directory of that name", repo)
 }
 
+// CheckNotMistyped refuses a new directory whose name could be meant for a registered repository.
+func (s RepositoryService) CheckNotMistyped(ctx context.Context, repo string) error {
+	if _, err := os.Lstat(repo); err == nil || state.CheckName("repository", repo) != nil {
+		return nil
+	}
+	registered, err := s.List(ctx)
+	if err != nil || len(registered) == 0 {
+		return err
+	}
+	return status.Errorf(status.NotFound, "there is no repository %s: `cairn repo ls` lists them; to create one in a directory of that name, write ./%[1]s", repo)
+}
+
 // registeredPrefix marks the name of a registered repository where a directory has the same name.
 const registeredPrefix = "repo:"
 

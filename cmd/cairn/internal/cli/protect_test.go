@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 )
 
@@ -57,6 +58,10 @@ func TestPolicyProtectsVolumesVMsAndMetadata(t *testing.T) {
 	}
 	if r := run(t, bin(t), "meta", "restore", "latest", "--from", repo, "--passphrase-file", passphrase, "--check"); r.status != exitOK || !strings.Contains(r.out, "intact") {
 		t.Errorf("the metadata's backup: %+v", r)
+	}
+	n.refuses("there is no repository sage", "vm", "backup", "web", "sage")
+	for _, b := range decodeJSON[[]admin.Backup](t, n.ok("backup", "ls", "safe", "-o", "json")) {
+		n.refuses("is a recovery point of policy prod", "backup", "rm", "safe", b.Name())
 	}
 	n.awaitStatus(0, "volumes without a policy: scratch", "LAST BACKUP")
 

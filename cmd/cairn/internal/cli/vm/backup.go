@@ -3,6 +3,7 @@
 package vm
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -53,7 +54,7 @@ or s3://, the command does the work itself.` + command.RepoHelp,
 					return err
 				}
 				made, err := s.VMs().BackUp(ctx, r, registered, func(volumes []*pb.Volume) (*backup.Repo, error) {
-					if err := s.Backups().CheckNotUnmounted(args[1], volumes...); err != nil {
+					if err := cmp.Or(s.Repositories().CheckNotMistyped(ctx, args[1]), s.Backups().CheckNotUnmounted(args[1], volumes...)); err != nil {
 						return nil, err
 					}
 					return arg.Passphrase.Open(ctx, args[1], true)
