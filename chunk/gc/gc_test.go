@@ -86,7 +86,7 @@ func TestRoundQueriesVolumesInBatches(t *testing.T) {
 		held[i] = ids.VolumeID(i + 1)
 	}
 	r, do := Begin(ids.StoreID{1}, held)
-	for _, want := range []string{"gone of 4096", "gone of 1", "waste", "layers of 4096", "layers of 1", "over"} {
+	for _, want := range []string{"gone of 2048", "gone of 1", "waste", "layers of 2048", "layers of 1", "over"} {
 		expect(t, do, want)
 		if !do.Over {
 			do = r.Answered(&pb.QueryReply{})

@@ -4,8 +4,10 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"testing"
 
+	"github.com/cairnstore/cairn/chunk/gateway"
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
@@ -112,6 +114,6 @@ func TestHostsServeTasksWithinTheirScope(t *testing.T) {
 	borrow(worker, "new", status.Fenced)
 	eventually(t, "the host stops serving the removed volume", func() bool {
 		_, err := dev.ReadAt(make([]byte, 4096), 0)
-		return err != nil
+		return err != nil && !slices.ContainsFunc(far.gw.Volumes(), func(v *gateway.Volume) bool { return v.Name() == "new" })
 	})
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// Every host RPC that tenant users may call, except HostStatus, names a volume or a VM whose tenant
-// can be looked up first. Every reply can carry a refusal.
+// Every host RPC that tenant users may call, except HostStatus, names a volume, a VM or a repository
+// whose tenant can be looked up first. Every reply can carry a refusal.
 func TestTenantRPCsNameVolumeOrVM(t *testing.T) {
 	bob := keyring.Peer{Name: "tenant/acme/bob", Key: keyring.Key{1}}
 	calls := pb.File_proto_pb_host_proto.Services().ByName("HostControl").Methods()
@@ -31,8 +31,9 @@ func TestTenantRPCsNameVolumeOrVM(t *testing.T) {
 		may++
 		_, volume := req.(interface{ GetVolume() string })
 		_, vm := req.(interface{ GetVm() string })
-		if _, all := req.(*pb.HostStatusRequest); !volume && !vm && !all {
-			t.Errorf("%s names neither a volume nor a VM", m.Name())
+		_, repository := req.(*pb.RepositoryCall)
+		if _, all := req.(*pb.HostStatusRequest); !volume && !vm && !repository && !all {
+			t.Errorf("%s names no volume, VM or repository", m.Name())
 		}
 		rep, err := refused(string(m.FullName().Parent())+"/"+string(m.Name()), status.NotFound)
 		if err != nil {
