@@ -94,8 +94,7 @@ type run struct {
 	Config
 	dir           string
 	hasProtection bool
-	looksFor      rule     // of the failure that is being shrunk
-	focus         []string // not nil: the only operations of a round, besides the essential ones
+	looksFor      rule // of the failure that is being shrunk
 
 	mu      sync.Mutex // guards the rest
 	rounds  int        // begun
@@ -124,16 +123,38 @@ const roundsPerPair = 5
 // Some pairs need four particular steps on one volume, which even a long run may not draw.
 func (run *run) coverMissingPairs(ctx context.Context, report *Report) {
 	_, missing := run.total.volumePairs()
+	pairs := make(chan string, len(missing))
 	for _, pair := range missing {
-		first, second, _ := strings.Cut(pair, ", ")
-		run.focus = []string{first, second, "rm-now"} // removals make room for new volumes
-		for try := 0; try < roundsPerPair && run.total.pairs[first][second] == 0 && ctx.Err() == nil; try++ {
-			run.rounds++
-			if p := run.play(ctx, 0, run.rounds, RoundSteps, nil); ctx.Err() == nil {
-				run.record(report, p, RoundSteps)
-			}
-		}
+		pairs <- pair
 	}
+	close(pairs)
+	var jobs sync.WaitGroup
+	for job := range run.Jobs {
+		jobs.Go(func() {
+			for pair := range pairs {
+				first, second, _ := strings.Cut(pair, ", ")
+				for range roundsPerPair {
+					if number := run.roundFor(first, second); number > 0 && ctx.Err() == nil {
+						if p := run.play(ctx, job, number, RoundSteps, nil, first, second); ctx.Err() == nil {
+							run.record(report, p, RoundSteps)
+						}
+					}
+				}
+			}
+		})
+	}
+	jobs.Wait()
+}
+
+// roundFor returns the number of a new round for a pair, or 0 if the pair is covered.
+func (run *run) roundFor(first, second string) int {
+	run.mu.Lock()
+	defer run.mu.Unlock()
+	if run.total.pairs[first][second] > 0 {
+		return 0
+	}
+	run.rounds++
+	return run.rounds
 }
 
 // played is a round that is over.
@@ -145,8 +166,9 @@ type played struct {
 	log      string // the steps with their results, and the ends of the daemons' logs
 }
 
-// play runs a script, or the given number of generated steps, on a new cluster.
-func (run *run) play(ctx context.Context, job, number, steps int, script *Script) *played {
+// play runs a script, or the given number of generated steps, on a new cluster. With a pair of
+// operations, it draws little else, and ends when they have met.
+func (run *run) play(ctx context.Context, job, number, steps int, script *Script, pair ...string) *played {
 	var log strings.Builder
 	began, trace := time.Now(), io.Writer(&log)
 	if (run.Script != nil || run.Round > 0) && run.looksFor == "" {
@@ -158,11 +180,12 @@ func (run *run) play(ctx context.Context, job, number, steps int, script *Script
 		fmt.Fprintf(trace, "%s %6.2fs  %s\n", time.Now().UTC().Format("15:04:05.000"), time.Since(began).Seconds(), fmt.Sprintf(format, args...))
 	}
 	g, shape := newGenerator(r, run.Seed, uint64(number))
-	if run.focus != nil {
-		g.enabled = withPartners(slices.Concat(essential, run.focus))
-	}
 	p := &played{number: number, script: Script{Shape: shape}, coverage: r.coverage}
 	next, more := g.next, func() bool { return r.coverage.steps < steps }
+	if pair != nil {
+		g.enabled = withPartners(slices.Concat(essential, pair, []string{"rm-now"})) // removals make room for new volumes
+		more = func() bool { return r.coverage.steps < steps && r.coverage.pairs[pair[0]][pair[1]] == 0 }
+	}
 	if script != nil {
 		p.script.Shape = script.Shape
 		next = func() Step { return script.Steps[len(p.script.Steps)] }
