@@ -30,7 +30,7 @@ func (p *layerPlayer) deepen(n int) {
 
 // Reads through long chains match the model while blocks are merged, compacted and evicted beneath
 // what the store remembers of them, and long lists survive closes and kills.
-func TestLongChainsAgainstTheModel(t *testing.T) {
+func TestDeepChainsAgainstTheModel(t *testing.T) {
 	for seed := range uint64(2) {
 		d, pages := formatMem(t), newMemPages()
 		reopen := func() *Store {
@@ -97,7 +97,7 @@ func straightList(n int) (list, read wire.Request) {
 	return list, read
 }
 
-func TestLongChainNoticesChanges(t *testing.T) {
+func TestDeepChainNoticesChanges(t *testing.T) {
 	s := open(t, formatMem(t), testBoot)
 	list, read := straightList(wire.MaxLayers)
 	mustOK(t, ask(s, layerPut(1, 3, 0, 1, 1, 10)))
@@ -130,7 +130,7 @@ func TestLongChainNoticesChanges(t *testing.T) {
 }
 
 // A block that was read once is found again without the index page of its layer.
-func TestLongChainFetchesEachPageOnce(t *testing.T) {
+func TestDeepChainFetchesEachPageOnce(t *testing.T) {
 	s, err := Open(Config{Disk: formatMem(t), BootID: testBoot, Pages: newMemPages(), IndexBytes: 4 * pageBytes})
 	if err != nil {
 		t.Fatal(err)
@@ -198,7 +198,7 @@ func irregularList() wire.Request {
 	return q
 }
 
-func TestLongListUpgradesFormat(t *testing.T) {
+func TestBigLayerListUpgradesFormat(t *testing.T) {
 	d := formatMem(t)
 	s := open(t, d, testBoot)
 	short, _ := straightList(wire.FewLayers)
@@ -245,7 +245,7 @@ func TestIncompleteLongListIsIgnored(t *testing.T) {
 
 // The longest list must not take more of a segment's head than the longest of earlier releases took,
 // apart from a small factor: a store stops if its head outgrows half a segment.
-func TestLongListIsSmallInHeads(t *testing.T) {
+func TestBigLayerListIsSmallInHeads(t *testing.T) {
 	s := open(t, formatMem(t), testBoot)
 	list, _ := straightList(wire.MaxLayers)
 	mustOK(t, ask(s, list))

@@ -253,7 +253,7 @@ func TestWaitingTaskTriesEveryHost(t *testing.T) {
 
 // Queued tasks cause no log entries, and their rows are read once per taskRecheck, although other
 // hosts have free slots.
-func TestLongTaskQueueIsCheap(t *testing.T) {
+func TestBigTaskQueueIsCheap(t *testing.T) {
 	r := newTaskRig(t)
 	r.register("h3", map[string]string{"k": "1"})
 	const n = 1000

@@ -25,7 +25,7 @@ func decodeWith(t *testing.T, c *Chains, frame []byte) (*Request, error) {
 	return c.DecodeRequest(h, frame[HeaderBytes:])
 }
 
-func TestLongChainIsSentOnce(t *testing.T) {
+func TestDeepChainIsSentOnce(t *testing.T) {
 	var sender, receiver Chains
 	var reads []*Request
 	for i := range 2*chainSlots + 1 {
