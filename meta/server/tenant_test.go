@@ -104,6 +104,7 @@ func TestTenantCommandsReachOnlyOwnObjects(t *testing.T) {
 		name := string(cmd.ProtoReflect().WhichOneof(cmd.ProtoReflect().Descriptor().Oneofs().ByName("op")).Name())
 		covered[name] = true
 		c := newTenants(t)
+		state.Apply(c.kv, &pb.Command{Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Format: state.NeedsFormat(cmd)}}})
 		if err := access.Check(bob, "/cairn.v1.Meta/Do", cmd); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
