@@ -155,7 +155,7 @@ func TestRepositoryOperationsOnAHost(t *testing.T) {
 	fails(status.Unsupported, RepoSetUp, "of a later version", nil)
 	fails(status.Invalid, RepoList, "list", backupQuery{Name: "../.."})
 	fails(status.NotFound, RepoUse, "expire", expiry{Names: []string{"pay@1", "pay@2"}})
-	fails(status.Held, RepoUse, "expire", expiry{Names: []string{"acme.db@1"}, Kept: []string{"1"}})
+	fails(status.Held, RepoUse, "expire", expiry{Names: []string{"acme.db@1"}, Kept: []string{"acme.db@1"}})
 	if got := listed(); got != "acme.db@1 pay@1 " {
 		t.Errorf("after refused deletions the backups are %s", got)
 	}
