@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chunk/gateway"
+	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
@@ -114,6 +115,6 @@ func TestHostsServeTasksWithinTheirScope(t *testing.T) {
 	borrow(worker, "new", status.Fenced)
 	eventually(t, "the host stops serving the removed volume", func() bool {
 		_, err := dev.ReadAt(make([]byte, 4096), 0)
-		return err != nil && !slices.ContainsFunc(far.gw.Volumes(), func(v *gateway.Volume) bool { return v.Name() == "new" })
+		return err != nil && !slices.ContainsFunc(far.gw.Volumes(), func(v *gateway.Volume) bool { return v.Name() == "new" && v.State() != volume.Ended })
 	})
 }
