@@ -30,7 +30,7 @@ type VersionedBucket interface {
 	Versions(ctx context.Context, prefix string, each func([]ObjectVersion) error) error
 	// GetVersion reads a version.
 	GetVersion(ctx context.Context, name, id string) ([]byte, error)
-	// RemoveVersion deletes a version for good. A missing version is not an error.
+	// RemoveVersion permanently deletes a version. A missing version is not an error.
 	RemoveVersion(ctx context.Context, name, id string) error
 	// PutLocked is Put for a version that nobody can delete until a date.
 	PutLocked(ctx context.Context, name string, data []byte, until time.Time) error

@@ -140,7 +140,7 @@ func (s *steps) forgetMissing() error {
 	return nil
 }
 
-// expireBackups decides anew after each removal, so a worker that was frozen or replaced acts on at
+// expireBackups decides again after each removal, so a worker that was frozen or replaced acts on at
 // most one outdated decision.
 func (s *steps) expireBackups() error {
 	for {

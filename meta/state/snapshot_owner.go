@@ -147,7 +147,7 @@ func (a *apply) dropSnapshot(v *pb.Volume, l *pb.Layer) {
 }
 
 // endOwner releases an owner's holds on the snapshots of a volume, and deletes the snapshots that it
-// owns. With keep, or if somebody else holds them, they become users' snapshots instead. One that
+// owns. With keep, or if they have another hold, they become users' snapshots instead. One that
 // has clones stays until they are gone.
 func (a *apply) endOwner(volume uint64, owner string, keep bool) {
 	v := VolumeByID(a.kv, volume)
