@@ -55,7 +55,8 @@ func exportBackup(ctx context.Context, c *repoCall) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	bar := c.Progress("writing "+x.Name(), x.Bytes())
+	total, _ := c.repo.DataBytes(ctx, x, 0)
+	bar := c.Progress("writing "+x.Name(), total)
 	err = c.repo.Restore(ctx, x, nil, c.data, bar.Add)
 	bar.Finish(err)
 	return true, err

@@ -171,7 +171,8 @@ func (s BackupService) restoreAsBest(ctx context.Context, repo *backup.Repo, x *
 
 // copyBackup writes x to dev. With again, it skips what an interrupted restore has written.
 func (s BackupService) copyBackup(ctx context.Context, repo *backup.Repo, x *backup.Index, r RestoreBackup, dev *nbdclient.Patient, again bool) (err error) {
-	bar := s.Progress("restoring "+x.Name(), x.Bytes())
+	total, skipped := repo.DataBytes(ctx, x, r.From.Offset)
+	bar := s.Progress("restoring "+x.Name(), total)
 	defer func() { bar.Finish(err) }()
 	if r.Save == nil {
 		var there io.ReaderAt
@@ -180,11 +181,7 @@ func (s BackupService) copyBackup(ctx context.Context, repo *backup.Repo, x *bac
 		}
 		return repo.Restore(ctx, x, there, failFastWriter{dev}, bar.Add)
 	}
-	for c := range x.Chunks {
-		if (uint64(c)+1)*backup.ChunkBytes <= r.From.Offset {
-			bar.Add(backup.ChunkBytes)
-		}
-	}
+	bar.Add(skipped)
 	return repo.RestoreFrom(ctx, x, r.From.Offset, failFastWriter{dev}, bar.Add, func(offset uint64) error {
 		if err := dev.Flush(); err != nil {
 			return err

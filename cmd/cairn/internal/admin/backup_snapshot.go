@@ -167,8 +167,8 @@ func (s BackupService) copyChanges(ctx context.Context, repo *backup.Repo, o bac
 	bar := s.Progress("backing up "+x.Name(), dirty.Bytes())
 	err = s.Volumes().withDevice(ctx, ids.SnapshotName(o.v.Name, x.Snapshot), func(dev Reader) error {
 		return repo.Create(ctx, x, base, dirty, dev, func(n int64) {
-			if repo.Immutable() && s.run != nil {
-				n = max(n, 1) // extending locks is progress too
+			if n == 0 && repo.Immutable() && s.run != nil {
+				s.run.heartbeat() // extending locks is progress too
 			}
 			bar.Add(n)
 		})

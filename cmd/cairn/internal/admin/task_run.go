@@ -29,6 +29,7 @@ const (
 	CommitInterval = 5 * time.Second
 
 	reportInterval  = 2 * time.Second        // between reports of progress
+	heartbeatGap    = 30 * time.Second       // least time between two heartbeats
 	reportGap       = 100 * time.Millisecond // least time between reports that messages cause
 	unsentLinesMax  = 50                     // messages waiting for a report; the oldest is dropped
 	taskLabelSize   = 200                    // bytes of the label of a progress bar
@@ -52,6 +53,8 @@ type TaskRun struct {
 	mu       sync.Mutex // guards the fields below
 	progress *pb.TaskProgress
 	unsent   []string
+	beats    uint64    // heartbeats that progress.DoneBytes includes
+	lastBeat time.Time // of the last one
 }
 
 func newTaskRun(s *Session, t *pb.Task) *TaskRun {
@@ -195,6 +198,7 @@ func (r *TaskRun) startProgress(what string, total int64) Progress {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.progress.What, r.progress.DoneBytes, r.progress.TotalBytes = strings.ToValidUTF8(what[:min(len(what), taskLabelSize)], "?"), 0, uint64(max(0, total))
+	r.beats, r.lastBeat = 0, time.Time{}
 	r.reportSoon()
 	return taskProgress{run: r, what: what, total: r.progress.TotalBytes, began: time.Now()}
 }
@@ -206,6 +210,17 @@ func (p taskProgress) Add(n int64) {
 	p.run.progress.DoneBytes += uint64(n)
 }
 
+// heartbeat reports work that is not measured in bytes. The leader takes a task for stalled unless its
+// bytes or its cursor change, so this adds a byte, which ViewTask hides and Finish takes back.
+func (r *TaskRun) heartbeat() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if time.Since(r.lastBeat) >= heartbeatGap {
+		r.progress.DoneBytes++
+		r.beats, r.lastBeat = r.beats+1, time.Now()
+	}
+}
+
 // Finish implements Progress. The summary goes into the log, where it keeps its place among the
 // other messages however rarely a terminal looks.
 func (p taskProgress) Finish(err error) {
@@ -213,8 +228,8 @@ func (p taskProgress) Finish(err error) {
 		return
 	}
 	p.run.mu.Lock()
-	p.run.progress.DoneBytes = max(p.run.progress.DoneBytes, p.total) // holes are not counted on the way
-	done := p.run.progress.DoneBytes
+	done := max(p.run.progress.DoneBytes-p.run.beats, p.total) // holes are not counted on the way
+	p.run.progress.DoneBytes, p.run.progress.TotalBytes, p.run.beats = done, done, 0
 	p.run.mu.Unlock()
 	p.run.say("%s: %s in %.1f s", p.what, ids.FormatSize(done), time.Since(p.began).Seconds())
 }

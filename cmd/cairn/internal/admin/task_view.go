@@ -37,7 +37,7 @@ type TaskView struct {
 func ViewTask(t *pb.Task) TaskView {
 	p := t.GetProgress()
 	v := TaskView{ID: t.Id, Kind: t.Kind, What: t.Summary, State: taskState(t), Reason: t.Reason, Who: cmp.Or(t.Who, t.Creator), Policy: t.Policy, Tenant: t.Tenant,
-		Host: t.Host, Attempt: t.Attempt, Step: p.GetStep(), DoneBytes: p.GetDoneBytes(), TotalBytes: p.GetTotalBytes(),
+		Host: t.Host, Attempt: t.Attempt, Step: p.GetStep(), DoneBytes: doneBytes(t), TotalBytes: p.GetTotalBytes(),
 		Began: time.Unix(0, t.CreatedUnixNs), Log: append([]string{}, t.Log...)}
 	end := time.Now()
 	if TaskEnded(t) {
@@ -48,6 +48,20 @@ func ViewTask(t *pb.Task) TaskView {
 		v.Result = t.Result
 	}
 	return v
+}
+
+// doneBytes returns how far a task has come. It is at most the total, if that is known.
+func doneBytes(t *pb.Task) uint64 {
+	done, total := t.GetProgress().GetDoneBytes(), t.GetProgress().GetTotalBytes()
+	switch {
+	case total == 0 && done < 1<<10: // only heartbeats
+		return 0
+	case total == 0:
+		return done
+	case t.State == pb.TaskState_TASK_STATE_DONE:
+		return total
+	}
+	return min(done, total)
 }
 
 // RecentTasks returns those of tasks that have not ended, and the n that ended last, in their order.

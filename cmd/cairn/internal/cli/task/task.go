@@ -66,6 +66,8 @@ func progress(v admin.TaskView) string {
 		return fmt.Sprintf("%d%% of %s", int(100*float64(min(v.DoneBytes, v.TotalBytes))/float64(v.TotalBytes)), ids.FormatSize(v.TotalBytes))
 	case v.DoneBytes > 0:
 		return ids.FormatSize(v.DoneBytes)
+	case v.State == "done":
+		return "100%"
 	}
 	return "-"
 }
