@@ -4,6 +4,10 @@ package admin
 
 import (
 	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -59,7 +63,7 @@ func inspectLocation(ctx context.Context, c *repoCall) (any, error) {
 	var found locationState
 	b, err := bucketOf(row, secrets, false)
 	if status.Of(err) == status.NotFound { // a directory that is yet to be created
-		return found, nil
+		return found, checkParentExists(row.Url)
 	}
 	if err == nil {
 		found.Exists, found.Encrypted, err = backup.Inspect(ctx, b)
@@ -81,7 +85,7 @@ func prepareRepository(ctx context.Context, c *repoCall) (any, error) {
 		return nil, status.Errorf(status.Unsupported, "the repository in %s has format %d, which tasks cannot use: run `cairn repo upgrade %s` on a machine that can reach it",
 			row.Url, repo.Format(), ids.ShellWord(row.Url))
 	case row.Id != "" && row.Id != repo.Identity().ID || row.Encrypted != repo.Encrypted():
-		return nil, status.Errorf(status.Conflict, "%s holds another repository than %s: register it under a new name", row.Url, row.Name)
+		return nil, errOtherRepository(row)
 	case row.LockSeconds == 0 && repo.FormerLock() != 0:
 		return nil, status.Errorf(status.Conflict, "the lock period in %s was changed from %s to %s, which anybody with its credentials can do: name the right one with --lock",
 			row.Url, units.Span(repo.FormerLock()), units.Span(repo.Identity().Lock))
@@ -97,6 +101,10 @@ func prepareRepository(ctx context.Context, c *repoCall) (any, error) {
 		return nil, err
 	}
 	return proto.Marshal(row)
+}
+
+func errOtherRepository(row *pb.Repository) error {
+	return status.Errorf(status.Conflict, "%s holds another repository than %s: register it under a new name", row.Url, row.Name)
 }
 
 func (c *repoCall) openForSetup(ctx context.Context, setup repoSetup, row *pb.Repository, secrets repoSecrets) (*backup.Repo, error) {
@@ -115,10 +123,25 @@ func (c *repoCall) openForSetup(ctx context.Context, setup repoSetup, row *pb.Re
 // bucketOf opens the storage of a registered repository. It reads nothing from the environment.
 func bucketOf(row *pb.Repository, secrets repoSecrets, create bool) (backup.Bucket, error) {
 	if !isS3(row.Url) {
+		if create {
+			if err := checkParentExists(row.Url); err != nil {
+				return nil, err
+			}
+		}
 		return backup.OpenDir(row.Url, create)
 	}
 	return backup.OpenS3With(row.Url, backup.S3Config{Endpoint: row.Endpoint, Region: row.Region,
 		AccessKey: secrets.AccessKey, SecretKey: secrets.SecretKey, SessionToken: secrets.SessionToken})
+}
+
+// checkParentExists keeps a mistyped path, or one on a share that is not mounted, from becoming a
+// repository on the host's own disk.
+func checkParentExists(dir string) error {
+	parent := filepath.Dir(filepath.Clean(dir))
+	if _, err := os.Stat(parent); errors.Is(err, fs.ErrNotExist) {
+		return status.Errorf(status.NotFound, "there is no repository in %s, and the host has no directory %s: check the path and that its file system is mounted, or create that directory first", dir, parent)
+	}
+	return nil // opening the directory reports other errors
 }
 
 func identityOf(row *pb.Repository, secrets repoSecrets) backup.Identity {

@@ -64,6 +64,9 @@ func (s RepositoryService) Add(ctx context.Context, r AddRepository) (*AddedRepo
 	if r.Lock != 0 && (r.Lock < backup.MinLock || r.Lock > backup.MaxLock) { // before a recovery phrase is typed in vain
 		return nil, status.Errorf(status.Invalid, "the lock period must be between %s and %s", units.Span(backup.MinLock), units.Span(backup.MaxLock))
 	}
+	if err := s.checkAdministrator(ctx, "register a repository"); err != nil {
+		return nil, err
+	}
 	if err := cmp.Or(r.applyTo(row), s.setHosts(ctx, row, r.Hosts)); err != nil {
 		return nil, err
 	}
@@ -93,6 +96,19 @@ func (s RepositoryService) Add(ctx context.Context, r AddRepository) (*AddedRepo
 	}
 	view, err := s.Show(ctx, r.Name)
 	return &AddedRepository{view, !found.Exists, setup.NewPhrase}, err
+}
+
+// checkAdministrator refuses other callers before the steps that come first mislead them: a tenant's
+// user sees neither the hosts' names nor their features. It only explains; the servers enforce the right.
+func (s RepositoryService) checkAdministrator(ctx context.Context, to string) error {
+	_, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tokens{Tokens: true}}) // needs the same role
+	if status.Of(err) != status.Permission {
+		return err
+	}
+	if _, err := s.Meta.Hosts(ctx); err != nil { // the cluster may not know the caller at all
+		return err
+	}
+	return status.Errorf(status.Permission, "only an administrator may %s: ask one to run this command", to)
 }
 
 // applyTo records the location in row.
@@ -251,6 +267,9 @@ type SetRepository struct {
 // Set changes a registered repository. New credentials are stored only if they open it.
 func (s RepositoryService) Set(ctx context.Context, r SetRepository) (Repository, error) {
 	row, err := s.get(ctx, r.Name)
+	if err == nil {
+		err = s.checkAdministrator(ctx, "change a repository")
+	}
 	if err != nil {
 		return Repository{}, err
 	}
@@ -287,9 +306,7 @@ func (s RepositoryService) setSecrets(ctx context.Context, row *pb.Repository, r
 	}
 	switch l := r.Location; {
 	case l != nil:
-		if setup.Credentials, err = &l.S3Credentials, l.applyTo(row); err == nil && row.Encrypted {
-			setup.Passphrase, err = l.Passphrase.Get(ctx, row.Url)
-		}
+		setup.Credentials, err = &l.S3Credentials, l.applyTo(row)
 	case r.Credentials != nil && !isS3(row.Url):
 		err = status.Errorf(status.Invalid, "repository %s is a directory, and has no credentials", row.Name)
 	case r.Credentials != nil:
@@ -299,6 +316,9 @@ func (s RepositoryService) setSecrets(ctx context.Context, row *pb.Repository, r
 		return err
 	}
 	host, err := s.hostForSetup(ctx, row)
+	if err == nil && r.Location != nil {
+		err = s.checkMoved(ctx, host, row, r.Location.Passphrase, &setup)
+	}
 	if err == nil {
 		row, err = s.prepare(ctx, host, row, setup)
 	}
@@ -306,6 +326,26 @@ func (s RepositoryService) setSecrets(ctx context.Context, row *pb.Repository, r
 		return err
 	}
 	return s.put(ctx, row)
+}
+
+// checkMoved checks that the new location in row has a repository, and only then asks for its passphrase.
+func (s RepositoryService) checkMoved(ctx context.Context, host *pb.Host, row *pb.Repository, p *backup.Passphrase, setup *repoSetup) error {
+	var found locationState
+	err := s.setUp(ctx, host, "inspect", row, *setup, &found)
+	switch {
+	case err != nil && !p.IsRecovery():
+		return err
+	case err != nil: // the recovery phrase also opens a repository whose record is damaged
+	case !found.Exists:
+		return status.Errorf(status.NotFound, "there is no repository in %s: check the location and that its file system is mounted, or move the files of repository %s there first", row.Url, row.Name)
+	case found.Encrypted != row.Encrypted:
+		return errOtherRepository(row)
+	}
+	if !row.Encrypted {
+		return nil
+	}
+	setup.Passphrase, err = p.Get(ctx, row.Url)
+	return err
 }
 
 // checkKeepsLock refuses to remove the lock of an immutable repository.

@@ -53,6 +53,9 @@ func TestRegisteredRepository(t *testing.T) {
 	n := startUp(t, dir(t), "--meta-nodes", "1")
 	nas, path := n.beside("nas"), n.beside("path")
 	phrase := n.ok("repo", "add", "nas", nas, "--hosts", "host-1,host-2", "--passphrase-file", n.secretFile("some words"))
+	n.fails("is mounted", "repo", "add", "typo", n.beside("typo/nas"), "--hosts", "all", "--no-encrypt")
+	n.fails("there is no repository in", "repo", "set", "nas", "--url", t.TempDir())
+	n.ok("repo", "set", "nas", "--url", nas, "--passphrase-file", n.secretFile("some words"))
 	n.ok("volume", "create", "db", "--size", "16M", "--encrypt")
 
 	// Backups to two repositories take turns, and each builds on its own previous one.
@@ -151,6 +154,11 @@ func (n *localCluster) checkRepositoriesOfTenants() {
 	for _, line := range []string{"backup ls repo:nas", "backup create acme.v repo:nas", "backup restore repo:nas db acme.x", "repo set own --hosts h1", "repo rm own"} {
 		if r := asBob(strings.Fields(line)...); r.status == exitOK {
 			n.t.Errorf("a tenant's user may run %s: %+v", line, r)
+		}
+	}
+	for _, line := range []string{"repo add more " + n.beside("more") + " --hosts all --no-encrypt", "repo set own --lock 30d"} {
+		if r := asBob(strings.Fields(line)...); r.status == exitOK || !strings.Contains(fmt.Sprint(r), "only an administrator") {
+			n.t.Errorf("%s: %+v", line, r)
 		}
 	}
 	if r := asBob("repo", "ls"); strings.Contains(r.out, "nas") || strings.Contains(r.out, "host-1") || !strings.Contains(r.out, "own") {
