@@ -6,6 +6,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -141,10 +142,12 @@ func (s RepositoryService) OpenAsOf(ctx context.Context, name string, asOf time.
 }
 
 // outsideCause makes a task wait after an error that the repository's surroundings have caused, such
-// as a full disk or expired credentials. The reason says what to do.
+// as a full disk or expired credentials. The reason says what to do, once however many steps pass
+// the error on.
 func (s *Session) outsideCause(err error) error {
 	cause := backup.Outside(err)
-	if s.run == nil || cause == "" {
+	var marked verdict
+	if s.run == nil || cause == "" || errors.As(err, &marked) && marked.wait {
 		return err
 	}
 	name := s.run.task.Scope.GetRepository()
