@@ -6,6 +6,9 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/placement"
@@ -89,10 +92,19 @@ func (v Policy) Rows() [][]string {
 		restart = ms(v.RestartMs)
 	}
 	return [][]string{{"policy", placement.InWords(v.Policy)}, {"queue order", placement.InWords(v.Order)}, {"ageing limit", ms(v.AgeMs)}, {"batch VM time slice", ms(v.QuantumMs)},
-		{"wait for a local host", ms(max(v.DelayMs, 0))}, {"weights", fmt.Sprint(v.Weights)},
+		{"wait for a local host", ms(max(v.DelayMs, 0))}, {"weights", formatWeights(v.Weights)},
 		{"restart VMs of a down host after", restart}, {"automatic rebalancing", v.Rebalance},
 		{"move to slow stores", tieringRule(v)},
 		{"concurrent moves", fmt.Sprintf("%d VMs, %s of chunks", v.Moves, ids.FormatSize(v.Bytes))}}
+}
+
+// formatWeights formats the tenants' weights as --weight takes them.
+func formatWeights(weights map[string]float64) string {
+	var parts []string
+	for _, tenant := range slices.Sorted(maps.Keys(weights)) {
+		parts = append(parts, fmt.Sprintf("%s=%g", tenant, weights[tenant]))
+	}
+	return cmp.Or(strings.Join(parts, ","), "equal")
 }
 
 // tieringRule describes when chunks move to slow stores.
