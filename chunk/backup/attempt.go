@@ -165,6 +165,9 @@ func (r *Repo) Begin(ctx context.Context, x *Index) error {
 	if f, ok := parseIndexFile(indexFile{x.Volume, x.ID, 1, stateRunning}.path()); !ok || f.id != x.ID {
 		return status.Errorf(status.Invalid, "%q is not a valid name for a backup", x.Name())
 	}
+	if err := r.CheckLockPeriod(); err != nil {
+		return err
+	}
 	x.Version = Version
 	if r.Format() == CurrentFormat {
 		return r.beginAttempt(ctx, x)

@@ -45,7 +45,8 @@ func (r *Repo) needCurrentFormat(to string) error {
 }
 
 // OpenKnown opens a repository for reading and writing, and fails unless it is the expected one. It
-// never creates a repository. The lock period of want applies whatever the storage says.
+// never creates a repository. The lock period of want applies whatever the storage says. If want has
+// none and the storage has one, the repository takes no backups.
 func OpenKnown(ctx context.Context, b Bucket, want Identity) (*Repo, error) {
 	rec, err := findRecord(ctx, b)
 	if status.Of(err) == status.NotFound {
@@ -63,7 +64,11 @@ func OpenKnown(ctx context.Context, b Bucket, want Identity) (*Repo, error) {
 	case rec.encrypted() != (want.Key != nil), rec.encrypted() && !hmac.Equal(k.derive("check"), rec.Check):
 		return nil, status.Errorf(status.Permission, "%s does not have the registered encryption key: if nobody has encrypted or replaced it, it has been tampered with", b)
 	}
-	rec.LockSeconds = cmp.Or(int64(want.Lock/time.Second), rec.LockSeconds)
+	if want.Lock != 0 {
+		rec.LockSeconds, rec.lockDoubt = int64(want.Lock/time.Second), ""
+	} else if rec.LockSeconds != 0 {
+		rec.lockDoubt = "the repository was registered without one; name the right one with `cairn repo set NAME --lock PERIOD`"
+	}
 	if d, ok := b.(*Dir); ok {
 		d.writing = true
 		_ = d.removeStaleTemps() // a read-only directory can still be restored from

@@ -43,6 +43,15 @@ func (r *Repo) Immutable() bool { return r.rec.LockSeconds > 0 }
 // or 0. Anybody with the storage's credentials may have changed it.
 func (r *Repo) FormerLock() time.Duration { return time.Duration(r.rec.formerLock) * time.Second }
 
+// CheckLockPeriod fails if the lock period may be an intruder's. A short one would leave backups
+// unprotected, and a long one cannot be undone.
+func (r *Repo) CheckLockPeriod() error {
+	if r.rec.lockDoubt == "" {
+		return nil
+	}
+	return status.Errorf(status.Conflict, "the lock period that is recorded in %s cannot be trusted: %s", r.b, r.rec.lockDoubt)
+}
+
 // storageTime returns the storage's time in seconds, and fails if this machine disagrees.
 func (r *Repo) storageTime(ctx context.Context) (int64, error) {
 	b, ok := r.raw().(VersionedBucket)
@@ -91,6 +100,7 @@ func (r *Repo) SetLock(ctx context.Context, period time.Duration) error {
 			return err
 		}
 	}
+	r.rec.lockDoubt = ""
 	return nil // the first backup locks the record
 }
 
@@ -158,6 +168,9 @@ func (b *backupRun) chooseDate(ctx context.Context) error {
 	if !r.Immutable() {
 		x.LockedUntilUnix = 0
 		return nil
+	}
+	if err := r.CheckLockPeriod(); err != nil { // a resumed backup may not have called Begin
+		return err
 	}
 	first := b.now == 0
 	now, err := r.storageTime(ctx)
@@ -337,7 +350,7 @@ func (r *Repo) RenewLock(ctx context.Context, x *Index) (time.Time, error) {
 
 // RenewLockWithProgress is RenewLock that calls step with 0 after each chunk.
 func (r *Repo) RenewLockWithProgress(ctx context.Context, x *Index, step func(int64)) (time.Time, error) {
-	if err := r.checkWritable(); err != nil || !r.Immutable() {
+	if err := cmp.Or(r.checkWritable(), r.CheckLockPeriod()); err != nil || !r.Immutable() {
 		return time.Time{}, err
 	}
 	now, err := r.storageTime(ctx)

@@ -125,6 +125,8 @@ func TestLongImmutableBackupsOnS3(t *testing.T) {
 	}
 
 	// A later backup locks the intact versions, not those that cover them.
+	r, err = OpenKnown(ctx, b, r.Identity())
+	ok(t, err)
 	after := backUpText(t, r, "5", "found by its name")
 	ransack(t, b)
 	if !bytes.HasPrefix(restored(t, r, after), []byte("found by its name")) {

@@ -1,12 +1,19 @@
 package backup
 
 import (
+	"context"
 	"testing"
 	"time"
+
+	"github.com/cairnstore/cairn/proto/status"
 )
 
+func newLockingBucket() *client {
+	return (&storage{versioning: true, now: time.Now(), objects: map[string][]*storedVersion{}}).direct()
+}
+
 func TestChangedLockPeriodIsReported(t *testing.T) {
-	b := (&storage{versioning: true, now: time.Now(), objects: map[string][]*storedVersion{}}).direct()
+	b := newLockingBucket()
 	r, err := Init(t.Context(), b, InitOptions{Lock: day})
 	ok(t, err)
 	for _, c := range []struct{ appended, former time.Duration }{{day, 0}, {MaxLock, day}, {day, MaxLock}} {
@@ -15,6 +22,48 @@ func TestChangedLockPeriodIsReported(t *testing.T) {
 		opened, err := Open(t.Context(), b, false, nil)
 		if ok(t, err); opened.FormerLock() != c.former {
 			t.Errorf("after a version with %v, the former period is %v", c.appended, opened.FormerLock())
+		}
+	}
+}
+
+// withoutVersions is a bucket whose versions cannot be listed.
+type withoutVersions struct{ *client }
+
+func (withoutVersions) Versions(context.Context, string, func([]ObjectVersion) error) error {
+	return errNetwork
+}
+
+// Only a cluster that knows the period locks anything after the record has been given another.
+func TestChangedLockPeriodIsNotAdopted(t *testing.T) {
+	for _, changed := range []time.Duration{MinLock, MaxLock} {
+		ctx, b := t.Context(), newLockingBucket()
+		r, err := Init(ctx, b, InitOptions{Lock: day})
+		ok(t, err)
+		registered := r.Identity()
+		open := func(r *Repo, err error) *Repo { ok(t, err); return r }
+		first := backUpText(t, open(Open(ctx, b, false, nil)), "1", "one")
+		begun := &Index{Volume: "db", ID: "2", SizeBytes: 512}
+		ok(t, r.Begin(ctx, begun))
+		r.rec.LockSeconds = int64(changed / time.Second)
+		ok(t, r.putRecord(ctx))
+		for how, r := range map[string]*Repo{
+			"by its location":           open(Open(ctx, b, false, nil)),
+			"without its versions":      open(Open(ctx, withoutVersions{b}, false, nil)),
+			"registered without a lock": open(OpenKnown(ctx, b, Identity{ID: registered.ID})),
+		} {
+			r.b = b // the failure has passed
+			_, renewErr := r.RenewLock(ctx, first)
+			for what, err := range map[string]error{"renewal": renewErr, "new backup": r.Begin(ctx, &Index{Volume: "db", ID: "3"}),
+				"resumed backup": r.Create(ctx, begun, nil, Dirty{0: 1}, snapshot{0: 1}, func(int64) {})} {
+				if status.Of(err) != status.Conflict {
+					t.Errorf("%v, %s, %s: %v", changed, how, what, err)
+				}
+			}
+			restored(t, r, first)
+		}
+		x := backUpText(t, open(OpenKnown(ctx, b, registered)), "4", "four")
+		if left := time.Unix(x.LockedUntilUnix, 0).Sub(b.now); left < day-time.Second || left > day*4/3 {
+			t.Errorf("after a change to %v, the cluster locks for %v", changed, left)
 		}
 	}
 }

@@ -109,6 +109,7 @@ type record struct {
 
 	first      *record // in an immutable repository: the oldest version, which cannot be forged
 	formerLock int64   // and the LockSeconds of an earlier version, if they differ
+	lockDoubt  string  // why no backup may rely on LockSeconds, and what to do; empty if it may
 }
 
 func (rec *record) encrypted() bool {

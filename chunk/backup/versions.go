@@ -267,11 +267,17 @@ func findRecord(ctx context.Context, b Bucket) (*record, error) {
 			}
 			if i := slices.IndexFunc(recs, func(rec *record) bool { return rec.LockSeconds != recs[n-1].LockSeconds }); i >= 0 {
 				recs[n-1].formerLock = recs[i].LockSeconds
+				recs[n-1].lockDoubt = "it was changed, which anybody with the credentials can do; back up to the repository by its registered name, " +
+					"or register it with `cairn repo add NAME LOCATION --lock PERIOD`"
 			}
 			return recs[n-1], nil
 		}
 	}
-	return readRecord(ctx, b, formatName)
+	rec, err := readRecord(ctx, b, formatName)
+	if err == nil && rec.LockSeconds != 0 {
+		rec.lockDoubt = "the earlier versions of its record cannot be read; use an S3 bucket with Object Lock and credentials that may list versions, and try again"
+	}
+	return rec, err
 }
 
 // immutableRecords returns the oldest version of the record that has a lock period, and the later

@@ -155,6 +155,9 @@ func newBackupID(now time.Time, older []*backup.Index) string {
 
 // beginBackups takes one group snapshot, and records the backups as started in the repository.
 func (s BackupService) beginBackups(ctx context.Context, repo *backup.Repo, of []backupSource, r CreateBackup) (xs []*backup.Index, err error) {
+	if err := repo.CheckLockPeriod(); err != nil { // before there is a snapshot to leave behind
+		return nil, err
+	}
 	var names []string
 	var all []*backup.Index
 	for _, o := range of {

@@ -159,6 +159,9 @@ func (s VMService) snapshotForBackup(ctx context.Context, run *TaskRun, repo *ba
 			return snap, run.Commit(ctx, "copy", *id)
 		}
 	}
+	if err := repo.CheckLockPeriod(); err != nil { // before there is a snapshot to leave behind
+		return nil, err
+	}
 	l, err := repo.List(ctx, manifestName(vm))
 	if err != nil {
 		return nil, err
