@@ -67,3 +67,20 @@ func TestChangedLockPeriodIsNotAdopted(t *testing.T) {
 		}
 	}
 }
+
+// A restore as of a time ignores a pin that was added later, like any other file.
+func TestRestoreAsOfIgnoresLaterPins(t *testing.T) {
+	ctx, b, task := t.Context(), newLockingBucket(), TaskID{"c", 1}
+	r, err := Init(ctx, b, InitOptions{Lock: day})
+	ok(t, err)
+	backUpText(t, r, "1", "one")
+	then, err := r.AsOf(b.now)
+	ok(t, err)
+	b.now = b.now.Add(time.Second)
+	backUpText(t, r, "2", "two")
+	_, err = r.Pin(ctx, "db", task)
+	ok(t, err)
+	if x, err := then.Pin(ctx, "db", task); err != nil || x.ID != "1" {
+		t.Errorf("found %+v, %v", x, err)
+	}
+}

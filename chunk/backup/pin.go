@@ -32,6 +32,9 @@ func pinsOf(task TaskID) string {
 // task return the same backup, even if it has expired since. A repository that is full or read-only
 // takes no pin, which is not an error.
 func (r *Repo) Pin(ctx context.Context, name string, task TaskID) (*Index, error) {
+	if !r.asOf.IsZero() { // a pin would be from a later time
+		return r.Find(ctx, name)
+	}
 	path := pinsOf(task) + plainName([]byte(name))[:16]
 	p, _, err := r.getPin(ctx, path)
 	if kind := status.Of(err); kind == status.NotFound || kind == status.Corrupt {
