@@ -24,6 +24,7 @@ import (
 //	condemned/N                the first 8 bytes of each name, sorted, and their SHA-256
 //	condemned/N-HEX            instead, on a full disk: an empty file whose name holds a few of them
 //	condemned/N.finished-TIME  an empty file: the sweep will delete no more
+//	condemned/N.abandoned-TIME an empty file: an administrator says that the sweep was killed
 //
 // An object that merely shares its first 8 bytes with a condemned one gets another salt too.
 const (
@@ -33,13 +34,15 @@ const (
 	maxInName    = 4       // names in the name of a list
 )
 
-var condemnedPath = regexp.MustCompile(`^` + condemnedDir + `([A-Z2-7]{26}(?:-(?:[0-9a-f]{16})+)?)(?:\.finished-([0-9]{1,18}))?$`)
+var condemnedPath = regexp.MustCompile(`^` + condemnedDir + `([A-Z2-7]{26}(?:-(?:[0-9a-f]{16})+)?)(?:\.(finished|abandoned)-([0-9]{1,18}))?$`)
 
 // sweepFiles describes the files of a sweep.
 type sweepFiles struct {
-	list       bool
-	finished   string // path
-	finishedAt int64
+	list        bool
+	finished    string // path
+	finishedAt  int64
+	abandoned   string // path
+	abandonedAt int64
 }
 
 // sweeps lists the files of all sweeps, by the name of the sweep.
@@ -51,11 +54,15 @@ func (r *Repo) sweeps(ctx context.Context) (map[string]sweepFiles, error) {
 			return nil
 		}
 		s := all[m[1]]
-		if m[2] == "" {
+		switch m[2] {
+		case "":
 			s.list = true
-		} else {
+		case "finished":
 			s.finished = path
-			s.finishedAt, err = strconv.ParseInt(m[2], 10, 64)
+			s.finishedAt, err = strconv.ParseInt(m[3], 10, 64)
+		default:
+			s.abandoned = path
+			s.abandonedAt, err = strconv.ParseInt(m[3], 10, 64)
 		}
 		all[m[1]] = s
 		return err

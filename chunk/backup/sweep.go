@@ -27,7 +27,7 @@ import (
 //
 // After step 2, no backup starts to reference a listed name. So step 3 is safe at any later time, for
 // as long as the list exists. Only the sweep itself can declare that it has finished, and the list of
-// one that was killed stays.
+// one that was killed stays until an administrator abandons it.
 
 const (
 	// keepCondemned is how long a finished sweep's list stays, for requests that were delayed.
@@ -126,6 +126,9 @@ func (s *sweepRun) removeLeftovers(ctx context.Context) error {
 			if err != nil && !errors.Is(err, ErrLocked) {
 				return err
 			}
+		}
+		if err := r.removeAbandoned(ctx, name, sweeps[name]); err != nil {
+			return err
 		}
 	}
 	return r.removeProbes(ctx)

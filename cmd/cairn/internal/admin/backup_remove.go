@@ -37,7 +37,7 @@ func (r RepoRef) Remove(ctx context.Context, names []string, breakLock bool) err
 		return WithLock(ctx, r.Repo, "", r.Who, r.Say, breakLock, func(ctx context.Context) error { return r.removeHere(ctx, names) })
 	}
 	if len(names) == 0 {
-		_, err := r.Sweep(ctx, false)
+		_, err := r.Sweep(ctx, SweepRepository{})
 		return err
 	}
 	kept, err := r.keptByPolicies(ctx, names)
@@ -165,18 +165,30 @@ type Swept struct {
 	Locked int `json:"lockedObjects"` // unreferenced, but still protected by Object Lock
 }
 
+// SweepRepository holds the options of a sweep.
+type SweepRepository struct {
+	BreakLock bool `json:"-"`
+	// Abandon first ends what killed sweeps, and the restores of other clusters, have left.
+	Abandon bool `json:"abandon,omitempty"`
+}
+
 // Sweep deletes the objects that no backup needs: in a task if the repository is registered, and
 // otherwise in this process.
-func (r RepoRef) Sweep(ctx context.Context, breakLock bool) (done Swept, err error) {
+func (r RepoRef) Sweep(ctx context.Context, o SweepRepository) (done Swept, err error) {
 	if r.Repo == nil {
 		t := state.SweepTask(r.Name)
-		err = r.Repositories().Run(ctx, r.Name, TaskSpec{Kind: t.Kind, Summary: t.Summary, Scope: t.Scope}, &done)
+		err = r.Repositories().Run(ctx, r.Name, TaskSpec{Kind: t.Kind, Arguments: o, Summary: t.Summary, Scope: t.Scope}, &done)
 		return done, err
 	}
 	if _, err := r.Tasks().Here(notRegistered); err != nil {
 		return done, err
 	}
-	err = WithLock(ctx, r.Repo, "", r.Who, r.Say, breakLock, func(ctx context.Context) (err error) {
+	err = WithLock(ctx, r.Repo, "", r.Who, r.Say, o.BreakLock, func(ctx context.Context) (err error) {
+		if o.Abandon {
+			if err := abandon(ctx, r.Repo, "", r.Say); err != nil {
+				return err
+			}
+		}
 		done.Freed, err = r.Repo.Remove(ctx, nil)
 		return err
 	})
@@ -184,6 +196,15 @@ func (r RepoRef) Sweep(ctx context.Context, breakLock bool) (done Swept, err err
 		r.Say("%s removed", units.Count(done.Freed, "object"))
 	}
 	return done, err
+}
+
+// abandon keeps the pins of the given cluster, which knows when its own tasks have ended.
+func abandon(ctx context.Context, repo *backup.Repo, cluster string, say func(string, ...any)) error {
+	done, err := repo.Abandon(ctx, cluster)
+	if err == nil {
+		say("%s and %s abandoned", units.Count(done.Sweeps, "unfinished sweep"), units.Count(done.Pins, "restore"))
+	}
+	return err
 }
 
 // A sweep waits this long for incomplete backups to take note of it: first until it drops those that
@@ -195,9 +216,22 @@ const (
 
 func runSweep(ctx context.Context, run *TaskRun) (any, error) {
 	s, name := run.Backups(), run.Task().Scope.GetRepository()
+	var o SweepRepository
+	if err := run.Arguments(&o); err != nil {
+		return nil, err
+	}
 	repo, err := run.Repositories().Open(ctx, name)
 	if err != nil {
 		return nil, err
+	}
+	if o.Abandon {
+		cluster, err := s.clusterUUID(ctx)
+		if err == nil {
+			err = abandon(ctx, repo, cluster, s.Say)
+		}
+		if err != nil {
+			return nil, s.outsideCause(err)
+		}
 	}
 	steps, committed := 0, time.Now()
 	alive := func() {
@@ -229,6 +263,9 @@ func runSweep(ctx context.Context, run *TaskRun) (any, error) {
 	s.Say("%s removed", units.Count(swept.Freed, "object"))
 	if swept.Locked > 0 {
 		s.Say("%s stay until their locks end", units.Count(swept.Locked, "unreferenced object"))
+	}
+	for _, pinned := range swept.Pinned {
+		s.Say("the data of deleted backup %s stays while it is being restored; if the cluster that restores it is lost, run `cairn repo sweep %s --abandon`", pinned, name)
 	}
 	return Swept{swept.Freed, swept.Locked}, nil
 }

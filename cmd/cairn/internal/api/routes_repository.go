@@ -141,7 +141,7 @@ var repositoryOps = []op{
 	mutate(http.MethodPost, "/repositories/{name}/sweep", "sweepRepository", "Free the space of deleted backups", startsTask("sweep"),
 		func(in named) []string { return []string{"repo", "sweep", in.Name} },
 		func(ctx context.Context, s *admin.Session, in named) (admin.Swept, error) {
-			return admin.RepoRef{Session: s, Name: in.Name}.Sweep(ctx, false)
+			return admin.RepoRef{Session: s, Name: in.Name}.Sweep(ctx, admin.SweepRepository{})
 		}),
 	get("/repositories/{name}/backups", "repositoryBackups", "List the backups in a repository, of all volumes or of one", listRepository,
 		func(in backupsIn) []string {

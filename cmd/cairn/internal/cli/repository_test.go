@@ -89,6 +89,7 @@ func TestRegisteredRepository(t *testing.T) {
 	if swept := decodeJSON[admin.Swept](t, n.ok("repo", "sweep", "nas", "-o", "json")); swept.Freed == 0 {
 		t.Error("the sweep has freed nothing")
 	}
+	n.ok("repo", "sweep", "nas", "--abandon")
 	n.ok("backup", "verify", "nas")
 	n.checkSecretsStayWithListedHosts()
 	n.checkRepositoriesOfTenants()

@@ -48,15 +48,19 @@ func onlyByLocation(c *command.Cluster, cmd *cobra.Command) *cobra.Command {
 func repoSweep(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
 	arg := command.RepoArg{Cluster: c, Passphrase: pass}
 	var out output.Flag
-	var breakLock bool
+	var o admin.SweepRepository
 	cmd := out.On(&cobra.Command{
 		Use: "sweep REPO", Short: "Free the space of deleted backups", Args: cobra.ExactArgs(1),
 		Long: `Delete the objects that no backup needs. The cluster sweeps each registered repository once a week, as
-a task that runs alongside backups and restores. This command starts a sweep now.` + command.RepoHelp,
+a task that runs alongside backups and restores. This command starts a sweep now.
+
+A sweep that was killed leaves a list that every backup reads, and a lost cluster keeps the data of the
+backups that it was restoring. --abandon ends both. Use it only while no other sweep and no
+"cairn backup rm" is running or suspended, on any machine.` + command.RepoHelp,
 		Example: "  cairn repo sweep offsite",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return arg.With(cmd.Context(), args[0], func(ctx context.Context, repo admin.RepoRef) error {
-				swept, err := repo.Sweep(ctx, breakLock)
+				swept, err := repo.Sweep(ctx, o)
 				if err != nil {
 					return err
 				}
@@ -64,7 +68,8 @@ a task that runs alongside backups and restores. This command starts a sweep now
 			})
 		},
 	})
-	breakLockFlag(cmd, &breakLock)
+	breakLockFlag(cmd, &o.BreakLock)
+	cmd.Flags().BoolVar(&o.Abandon, "abandon", false, "give up on killed sweeps, and on other clusters' restores of deleted backups")
 	return c.AsTask(cmd)
 }
 
