@@ -5,6 +5,7 @@ package policy
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 
 	"github.com/cairnstore/cairn/proto/pb"
@@ -149,10 +150,31 @@ func (s *steps) expireBackups() error {
 			return nil
 		}
 		if locked, err := s.Expire(expired[0]); locked || err != nil { // later ones are locked at least as long
-			return err
+			return s.forgetExcess(expired, err)
 		}
 		if err := s.report(&pb.ReportRun{GoneBackups: []uint64{expired[0].Sequence}}); err != nil {
 			return err
 		}
 	}
+}
+
+// maxExpired is the number of expired backups that a record remembers while they cannot be deleted.
+// It exceeds what Object Lock keeps, whose locks last up to a third longer than their period.
+const maxExpired = 2 * MaxBackups
+
+// forgetExcess bounds the record after a removal has failed with why, or has met a lock. The backups
+// that it forgets stay in the repository.
+func (s *steps) forgetExcess(expired []*pb.RecoveryPoint, why error) error {
+	if len(expired) <= maxExpired {
+		return why
+	}
+	op, excess := &pb.ReportRun{}, expired[:len(expired)-maxExpired]
+	for _, point := range excess {
+		op.GoneBackups = append(op.GoneBackups, point.Sequence)
+	}
+	if err := s.report(op); err != nil {
+		return err
+	}
+	return fmt.Errorf("more than %d expired backups cannot be deleted, so the policy has forgotten those up to %s: delete them later with `cairn backup rm`: %w",
+		maxExpired, excess[len(excess)-1].Name, cmp.Or(why, status.Errorf(status.Held, "they are still immutable")))
 }
