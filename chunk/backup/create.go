@@ -156,7 +156,10 @@ func (b *backupRun) plan(ctx context.Context, base *Index, dirty Dirty) error {
 			}
 		}
 		if usable && len(x.Done) == 0 {
-			x.Avoids, x.LockedUntilUnix = base.Avoids, base.LockedUntilUnix
+			x.Avoids = base.Avoids
+			if x.LockedUntilUnix, err = b.r.confirmedDate(ctx, base); err != nil {
+				return err
+			}
 		}
 	}
 	maps.DeleteFunc(read, func(c uint32, m uint64) bool { return m == 0 || x.Done[c] || uint64(c)*ChunkBytes >= x.SizeBytes })

@@ -322,6 +322,22 @@ func (r *Repo) indexVersion(ctx context.Context, x *Index) (ObjectVersion, int64
 	return v, until.Unix(), err
 }
 
+// confirmedDate returns the date of a complete backup, or 0 unless its index is locked until then. A
+// repository that was copied to another bucket has the dates, but not the locks.
+func (r *Repo) confirmedDate(ctx context.Context, x *Index) (int64, error) {
+	if !r.Immutable() || !r.versioned() || x.LockedUntilUnix == 0 {
+		return 0, nil
+	}
+	_, is, err := r.indexVersion(ctx, x)
+	if kind := status.Of(err); kind == status.NotFound || kind == status.Corrupt {
+		return 0, nil
+	}
+	if err != nil || is < x.LockedUntilUnix {
+		return 0, err
+	}
+	return x.LockedUntilUnix, nil
+}
+
 // lockBackup extends the lock of a complete backup. The index comes last, so its date holds for all.
 func (r *Repo) lockBackup(ctx context.Context, x *Index, until, now int64, step func(int64)) error {
 	v, is, err := r.indexVersion(ctx, x)

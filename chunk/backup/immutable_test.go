@@ -2,6 +2,7 @@ package backup
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"time"
 
@@ -82,5 +83,24 @@ func TestRestoreAsOfIgnoresLaterPins(t *testing.T) {
 	ok(t, err)
 	if x, err := then.Pin(ctx, "db", task); err != nil || x.ID != "1" {
 		t.Errorf("found %+v, %v", x, err)
+	}
+}
+
+// A copy of a bucket has no locks, so the next backup locks all that it has from its base.
+func TestBackupLocksItsBaseInACopiedRepository(t *testing.T) {
+	b := newLockingBucket()
+	r, err := Init(t.Context(), b, InitOptions{Lock: day})
+	ok(t, err)
+	d := &disk{data: make([]byte, 512), dirty: Dirty{}}
+	d.write(0, []byte("inherited"))
+	base := backUp(t, r, d, "1", nil)
+	for _, vs := range b.objects {
+		vs[0].until = time.Time{}
+	}
+	x := backUp(t, r, d, "2", base)
+	for name, vs := range b.objects {
+		if strings.HasPrefix(name, dataDir) && vs[0].until.Unix() < x.LockedUntilUnix {
+			t.Errorf("%s is locked until %v", name, vs[0].until)
+		}
 	}
 }
