@@ -295,6 +295,9 @@ func (p Policy) state(restored bool) string {
 	if p.Paused || restored {
 		words = append(words, "paused")
 	}
+	if !slices.ContainsFunc(p.Subjects, func(s Subject) bool { return s.Selected }) {
+		words = append(words, "selects nothing")
+	}
 	for _, t := range protectionTroubles {
 		if n := len(p.troubled(t)); n > 0 {
 			words = append(words, fmt.Sprintf("%d %s", n, t.state))

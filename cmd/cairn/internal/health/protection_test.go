@@ -41,3 +41,20 @@ func TestProtectionFindings(t *testing.T) {
 		}
 	}
 }
+
+func TestStateOfAPolicyThatSelectsNothing(t *testing.T) {
+	record := &pb.Protection{Policy: "p"}
+	for _, c := range []struct {
+		subjects []*pb.ProtectionStatus
+		want     string
+	}{
+		{nil, "selects nothing"},
+		{[]*pb.ProtectionStatus{{Name: "untagged", Record: record}}, "selects nothing"},
+		{[]*pb.ProtectionStatus{{Name: "untagged", Record: record}, {Name: "db", Selected: true, Record: record}}, "ok"},
+	} {
+		w := ViewProtection(&pb.QueryReply{Policies: &pb.PolicyReport{Policies: []*pb.ProtectionPolicy{{Name: "p"}}}, Protections: c.subjects})
+		if got := w.Policies[0].State; got != c.want {
+			t.Errorf("with %v the state is %q, want %q", c.subjects, got, c.want)
+		}
+	}
+}
