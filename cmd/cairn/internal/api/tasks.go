@@ -83,7 +83,13 @@ func (p *Progress) advance(n int64, passed time.Duration) {
 }
 
 // Finish implements admin.Progress.
-func (p *Progress) Finish(error) {}
+func (p *Progress) Finish(err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if err == nil {
+		p.DoneBytes = max(p.DoneBytes, p.TotalBytes) // holes are not counted on the way
+	}
+}
 
 type tasks struct {
 	wg      sync.WaitGroup

@@ -1,6 +1,8 @@
 package api
 
 import (
+	"io"
+	"sync"
 	"testing"
 	"time"
 )
@@ -21,5 +23,15 @@ func TestTaskProgress(t *testing.T) {
 	}
 	if got := ts.one(task).Progress; got.TookMs != 50_000 || got.SaidMs != 40_000 || got.Rate != 80 {
 		t.Errorf("in the end: %+v", got)
+	}
+}
+
+func TestProgressEndsAtItsTotal(t *testing.T) {
+	p := &Progress{DoneBytes: 1, TotalBytes: 10, mu: new(sync.Mutex)}
+	if p.Finish(io.EOF); p.DoneBytes != 1 {
+		t.Errorf("after a failure: %+v", p)
+	}
+	if p.Finish(nil); p.DoneBytes != 10 {
+		t.Errorf("at the end: %+v", p)
 	}
 }
