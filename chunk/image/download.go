@@ -3,13 +3,14 @@
 package image
 
 import (
+	"bufio"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
+	"net/url"
 	"os"
 	"strings"
 
@@ -22,25 +23,52 @@ func IsHTTP(path string) bool {
 	return strings.HasPrefix(path, "http://") || strings.HasPrefix(path, "https://")
 }
 
-// download copies an image from a web server to a temporary file.
-func (o *opener) download(ctx context.Context) (_ *os.File, err error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, o.Path, nil)
+// get requests a file from an offset on. The caller checks the status.
+func get(ctx context.Context, path string, from int64) (*response, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, path, nil)
 	if err != nil {
-		return nil, status.Errorf(status.Invalid, "%s is not a valid URL: %w", ids.ShellWord(o.Path), err)
+		return nil, status.Errorf(status.Invalid, "%s is not a valid URL: %w", ids.ShellWord(path), err)
 	}
-	o.name = req.URL.Redacted()
 	req.Header.Set("Accept-Encoding", "identity") // the checksum covers the file's original bytes
-	o.Say("downloading %s", o.name)
+	if from > 0 {
+		req.Header.Set("Range", fmt.Sprintf("bytes=%d-", from))
+	}
 	rep, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return nil, status.Errorf(status.Unavailable, "cannot download the image: %w", err)
 	}
-	defer func() { err = errors.Join(err, rep.Body.Close()) }()
-	if rep.StatusCode != http.StatusOK {
-		return nil, status.Errorf(status.NotFound, "there is no image at %s: the server returned %s", o.name, rep.Status)
+	return &response{rep, bufio.NewReaderSize(rep.Body, headBytes)}, nil
+}
+
+// begin requests the whole image.
+func (o *opener) begin(ctx context.Context) (*response, error) {
+	if u, err := url.Parse(o.Path); err == nil { // get reports the error
+		o.name = u.Redacted()
+		o.Say("downloading %s", o.name)
 	}
+	rep, err := get(ctx, o.Path, 0)
+	if err == nil && rep.StatusCode != http.StatusOK {
+		rep.close()
+		return nil, o.errNoImage(rep)
+	}
+	return rep, err
+}
+
+func (o *opener) errNoImage(rep *response) error {
+	return status.Errorf(status.NotFound, "there is no image at %s: the server returned %s", o.name, rep.Status)
+}
+
+// download copies an image from a web server to a temporary file.
+func (o *opener) download(ctx context.Context) (_ *os.File, err error) {
+	rep := o.begun
+	if rep == nil {
+		if rep, err = o.begin(ctx); err != nil {
+			return nil, err
+		}
+	}
+	defer rep.close()
 	sum := sha256.New()
-	f, err := o.spool(ctx, io.TeeReader(rep.Body, sum))
+	f, err := o.spool(ctx, io.TeeReader(rep.Reader, sum))
 	if err == nil {
 		o.sum = sum.Sum(nil)
 	}
@@ -69,7 +97,12 @@ func (o *opener) verify(ctx context.Context, f *os.File) error {
 		}
 		is = sum.Sum(nil)
 	}
-	if string(is) != string(o.SHA256) {
+	return o.compare(is)
+}
+
+// compare returns an error if another checksum than is was expected.
+func (o *opener) compare(is []byte) error {
+	if len(o.SHA256) > 0 && string(is) != string(o.SHA256) {
 		return status.Errorf(status.Corrupt, "checksum mismatch for %s: its SHA-256 is %x, not %x; nothing was imported", o.name, is, o.SHA256)
 	}
 	return nil

@@ -15,6 +15,8 @@
 //  5. qemu-img converts the image, in a sandbox that lets it read nothing else (sandbox.go).
 //
 // The converted data is taken as the disk. Its format is not detected again.
+//
+// A raw image on a web server needs none of these stages, and can be read as a Stream (stream.go).
 package image
 
 import (
@@ -65,16 +67,23 @@ type Image struct {
 
 // Open opens an image. The caller must close it.
 func Open(ctx context.Context, s Source) (*Image, error) {
-	s.Format = strings.ToLower(s.Format)
-	if f := formatAliases[s.Format]; f != "" {
-		s.Format = f
-	}
 	if scheme, rest, ok := strings.Cut(s.Path, "://"); ok && scheme == "file" {
 		s.Path = rest
 	} else if ok && !strings.Contains(scheme, "/") && !(s.Web && IsHTTP(s.Path)) {
 		return nil, status.Errorf(status.Invalid, "%[1]s is not a local file: import it with `curl -sSL %[1]s | cairn volume import NAME -`", ids.ShellWord(s.Path))
 	}
-	o := &opener{Source: s, name: s.Path}
+	return newOpener(s).image(ctx)
+}
+
+func newOpener(s Source) *opener {
+	s.Format = strings.ToLower(s.Format)
+	if f := formatAliases[s.Format]; f != "" {
+		s.Format = f
+	}
+	return &opener{Source: s, name: s.Path}
+}
+
+func (o *opener) image(ctx context.Context) (*Image, error) {
 	f, err := o.open(ctx)
 	if err != nil {
 		return nil, err
@@ -116,6 +125,7 @@ type opener struct {
 	temps []*os.File // the temporary files, including closed ones
 	cut   int64      // end of the disk, if before the end of the file
 	sum   []byte     // SHA-256 of a download
+	begun *response  // the download, if OpenStream has begun it
 }
 
 func (o *opener) busy(n int64) {

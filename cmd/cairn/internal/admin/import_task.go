@@ -47,11 +47,13 @@ type importArgs struct {
 // importCursor is the cursor of stepCopy.
 type importCursor struct {
 	SHA256 []byte `json:"sha256"` // of the download
-	Volume uint64 `json:"volume"` // that Offset refers to
+	Volume uint64 `json:"volume"` // that the offset refers to
 	Offset int64  `json:"offset"`
+	// Stream replaces SHA256 and Offset if the image is copied while it is downloaded.
+	Stream *image.Position `json:"stream,omitempty"`
 }
 
-// The steps of an import, after the download.
+// The steps of an import, once its image is open.
 const (
 	stepCopy   = "copy"
 	stepFinish = "finish"
@@ -152,7 +154,7 @@ func importSteps(ctx context.Context, run *TaskRun, args importArgs, src image.S
 }
 
 // importImage creates the volume op from an image. If op has no size, the volume is as large as the
-// image. A later attempt downloads the image again, and then continues the copy.
+// image. If it needs a temporary file, a later attempt downloads it again, and then continues the copy.
 func importImage(ctx context.Context, run *TaskRun, op *pb.CreateVolume, src image.Source) (err error) {
 	if canStream(op, src) {
 		return run.Volumes().importStream(ctx, op, src.In)
@@ -161,19 +163,28 @@ func importImage(ctx context.Context, run *TaskRun, op *pb.CreateVolume, src ima
 	if err := run.Cursor(&at); err != nil {
 		return err
 	}
-	img, err := image.Open(ctx, src)
+	var in *image.Stream
+	var img *image.Image
+	switch {
+	case at.Stream != nil:
+		in = image.ResumeStream(src, *at.Stream)
+	case run.ID() != 0 && at.SHA256 == nil:
+		in, img, err = image.OpenStream(ctx, src)
+	default:
+		img, err = image.Open(ctx, src)
+	}
 	if err != nil {
 		return run.failEarly(err)
 	}
+	if in != nil {
+		return importDownload(ctx, run, op, in, at)
+	}
 	defer func() { err = errors.Join(err, img.Close()) }()
 	if at.SHA256 != nil && !bytes.Equal(at.SHA256, img.Downloaded) {
-		return status.Errorf(status.Conflict, "the file at %s has changed during the import, so nothing was imported: run the command again", src.Path)
+		return image.ErrChanged(src.Path)
 	}
-	if op.SizeBytes == 0 {
-		op.SizeBytes = (uint64(img.Size) + ids.BlockSize - 1) / ids.BlockSize * ids.BlockSize
-	}
-	if uint64(img.Size) > op.SizeBytes {
-		return status.Errorf(status.Invalid, "--size %d is smaller than the image, %d bytes", op.SizeBytes, img.Size)
+	if err := fitImage(op, img.Size); err != nil {
+		return err
 	}
 	at.SHA256 = img.Downloaded
 	if err := run.Commit(ctx, stepCopy, at); err != nil {
@@ -202,6 +213,17 @@ func importImage(ctx context.Context, run *TaskRun, op *pb.CreateVolume, src ima
 		bar.Finish(err)
 		return err
 	})
+}
+
+// fitImage gives the volume op the size of an image, unless it has one that is large enough.
+func fitImage(op *pb.CreateVolume, size int64) error {
+	if op.SizeBytes == 0 {
+		op.SizeBytes = (uint64(size) + ids.BlockSize - 1) / ids.BlockSize * ids.BlockSize
+	}
+	if uint64(size) > op.SizeBytes {
+		return status.Errorf(status.Invalid, "--size %d is smaller than the image, %d bytes", op.SizeBytes, size)
+	}
+	return nil
 }
 
 // copyImage returns the job that writes an image's data to a new volume.

@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"reflect"
 	"testing"
+
+	"github.com/cairnstore/cairn/chunk/image"
 )
 
 // Arguments and cursors are stored in the metadata, and a task may resume under a later version.
@@ -15,6 +17,9 @@ func TestStoredArgumentsAndCursorsOfTasks(t *testing.T) {
 		`{"name":"v","sizeBytes":4096,"replicas":2,"key":"k","image":true,"url":"https://example.net/a","format":"raw","sha256":"AQI="}`: &importArgs{
 			Name: "v", SizeBytes: 4096, Replicas: 2, Key: "k", Image: true, URL: "https://example.net/a", Format: "raw", SHA256: []byte{1, 2}},
 		`{"sha256":"AQI=","volume":7,"offset":1048576}`: &importCursor{SHA256: []byte{1, 2}, Volume: 7, Offset: 1 << 20},
+
+		`{"sha256":null,"volume":7,"offset":0,"stream":{"size":9,"version":"v","offset":4,"hash":"AQI="}}`: &importCursor{Volume: 7,
+			Stream: &image.Position{Size: 9, Version: "v", Offset: 4, Hash: []byte{1, 2}}},
 	} {
 		got := reflect.New(reflect.TypeOf(want).Elem()).Interface()
 		if err := json.Unmarshal([]byte(stored), got); err != nil || !reflect.DeepEqual(got, want) {
