@@ -121,6 +121,17 @@ func (g *generator) next() Step {
 	return step
 }
 
+// nextFor returns the next step of a round that is to cover a pair of operations. The second is not
+// drawn until the first has succeeded, because it may stand in its way, as a snapshot does for a shrink.
+func (g *generator) nextFor(first, second string) Step {
+	chosen := slices.Concat(essential, []string{first, "rm-now"})
+	if g.coverage.count(first).Done > 0 { // without new volumes, removals make room for clones and restores
+		chosen = append(slices.DeleteFunc(chosen, func(name string) bool { return name == "create" }), second)
+	}
+	g.enabled = withPartners(chosen)
+	return g.next()
+}
+
 // affords counts a machine event against the round's limit.
 func (g *generator) affords(op *operation) bool {
 	if op.beginsEvent() {

@@ -17,7 +17,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -117,7 +116,7 @@ func (run *run) nextRound() (number, steps int) {
 }
 
 // roundsPerPair is how often coverMissingPairs tries one pair.
-const roundsPerPair = 5
+const roundsPerPair = 12
 
 // coverMissingPairs plays rounds that have little else than the two operations of a missing pair.
 // Some pairs need four particular steps on one volume, which even a long run may not draw.
@@ -183,7 +182,7 @@ func (run *run) play(ctx context.Context, job, number, steps int, script *Script
 	p := &played{number: number, script: Script{Shape: shape}, coverage: r.coverage}
 	next, more := g.next, func() bool { return r.coverage.steps < steps }
 	if pair != nil {
-		g.enabled = withPartners(slices.Concat(essential, pair, []string{"rm-now"})) // removals make room for new volumes
+		next = func() Step { return g.nextFor(pair[0], pair[1]) }
 		more = func() bool { return r.coverage.steps < steps && r.coverage.pairs[pair[0]][pair[1]] == 0 }
 	}
 	if script != nil {
