@@ -3,6 +3,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -42,16 +43,18 @@ type restoreRun struct {
 	reached func(uint64) error
 }
 
-func (s *restoreRun) run(ctx context.Context) error {
+func (s *restoreRun) run(ctx context.Context) (err error) {
 	r, x := s.r, s.x
 	if !x.pinned {
 		defer r.pinForProcess(ctx, x)()
 	}
 	if f, ok := s.to.(*os.File); ok {
-		s.to = &serialWriter{to: f}
+		image := newImageFile(f)
+		defer func() { err = cmp.Or(err, image.close()) }()
+		s.to = image
 	}
 	g, due := r.newGroup(ctx), r.newTimer()
-	err := r.eachPiece(ctx, x, s.from, func(off uint64, name string) error {
+	err = r.eachPiece(ctx, x, s.from, func(off uint64, name string) error {
 		g.start(func(ctx context.Context) error { return s.restorePiece(ctx, name, off) })
 		if !g.failed() && (s.reached == nil || !due()) {
 			return nil
@@ -66,19 +69,6 @@ func (s *restoreRun) run(ctx context.Context) error {
 		err = last
 	}
 	return r.explainLoss(ctx, x, err)
-}
-
-// serialWriter writes to a file one piece at a time. The kernel does that anyway, but its waiting
-// threads spin.
-type serialWriter struct {
-	mu sync.Mutex
-	to io.WriterAt
-}
-
-func (w *serialWriter) WriteAt(p []byte, off int64) (int, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.to.WriteAt(p, off)
 }
 
 // explainLoss tells a backup that was deleted, because it could not be pinned, from a damaged one.
