@@ -31,6 +31,7 @@ type checker struct {
 	revision  uint64
 	leftAt    map[string]uint32 // by absent member: the top layer when it went out of sync
 	layers    []uint32          // of the volume, after the last command
+	kept      []uint32          // those of them that are kept
 }
 
 // epochs records when each writer epoch first reached some state.

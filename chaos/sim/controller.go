@@ -67,6 +67,9 @@ func (w *world) boot() {
 	if w.vms != nil {
 		w.vms.boot()
 	}
+	if w.tasks != nil {
+		w.tasks.boot()
+	}
 }
 
 // do commits an operator command that the metadata service must accept.

@@ -47,6 +47,7 @@ import (
 //     last mark is not detected, and the simulator does not expect it to be.
 //   - The metadata is not restored (MetaRestore) in runs with corruption, VMs or resizes, because
 //     the backup has its own VMs and its own volume size.
+//   - Runs with tasks lack the faults in notWithTasks.
 type Kind string
 
 // The fault kinds. Their values appear in replay files.
@@ -175,6 +176,12 @@ type shape struct {
 	grace           time.Duration // a member that is offline for longer is rebuilt elsewhere
 	vms             bool          // the run has VMs, which the leader manages
 	sealed          bool          // the volume is encrypted
+
+	// No seed draws these; only tests set them.
+	tasks     bool          // the run has tasks; it cannot have VMs or corruption too
+	snapshots int           // at a time; 0: fewSnapshots
+	fewLayers bool          // one host limits the volume to wire.FewLayers layers
+	think     time.Duration // mean pause between a client's operations, of which one is in flight; 0: drawn
 }
 
 func (s shape) String() string {

@@ -59,7 +59,7 @@ type gateway struct {
 	held        []func()      // events deferred until the pause ends
 	a           *attachment
 	views       []*view       // of snapshots
-	sides       []*attachment // of clones
+	sides       []*attachment // of clones, and of the volumes that tasks create
 	attaching   bool
 	vms         *vmHost // nil in runs without VMs
 }
@@ -139,7 +139,9 @@ func (g *gateway) kill() {
 	g.agent.close()
 	for _, a := range slices.Clone(g.sides) {
 		a.abandon()
-		a.side.end()
+		if a.side != nil {
+			a.side.end()
+		}
 	}
 	g.views, g.sides = nil, nil
 	g.up, g.a, g.attaching, g.held, g.pausedUntil = false, nil, false, nil, 0
@@ -200,6 +202,9 @@ func (g *gateway) renew() {
 	}
 	if g.vms != nil {
 		g.vms.renew()
+	}
+	if g.w.tasks != nil {
+		g.w.tasks.renew(g)
 	}
 }
 

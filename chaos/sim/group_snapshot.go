@@ -38,7 +38,7 @@ func (b *controller) group(c *clone) {
 	wait = func() {
 		a, s := b.serving(), c.session
 		switch {
-		case a == nil || s == nil || b.w.now > until || b.busy() || b.w.faults.healed || len(b.w.check.living()) >= maxSnapshots:
+		case a == nil || s == nil || b.w.now > until || b.busy() || b.w.faults.healed || len(b.w.check.living()) >= b.w.maxSnapshots():
 		case s.a == nil || s.a.e.State() != volume.Serving:
 			b.w.after(5*ms, wait)
 		default:

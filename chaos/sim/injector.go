@@ -34,7 +34,7 @@ type running struct {
 }
 
 func newWorld(cfg Config) *world {
-	w := &world{cfg: cfg, processes: map[*process]bool{}, rng: rand.New(rand.NewPCG(cfg.Seed, 1)), hash: 0xcbf29ce484222325}
+	w := &world{cfg: cfg, processes: map[*process]bool{}, reached: map[string]int{}, rng: rand.New(rand.NewPCG(cfg.Seed, 1)), hash: 0xcbf29ce484222325}
 	draw := rand.New(rand.NewPCG(cfg.Seed, 2))
 	w.shape = drawShape(draw)
 	if cfg.Seed%10 == 0 {
@@ -61,11 +61,17 @@ func newWorld(cfg Config) *world {
 		w.gates = append(w.gates, newGateway(w, i, w.shape.local))
 	}
 	w.load, w.tail = newLoad(w), newTail(w)
+	if w.shape.think > 0 {
+		w.load.depth, w.load.think = 1, w.shape.think
+	}
 	if w.shape.sealed {
 		w.secrets = newSecrets(w)
 	}
 	if w.shape.vms {
 		w.vms = newVMs(w)
+	}
+	if w.shape.tasks {
+		w.tasks = newTasks(w)
 	}
 	return w
 }
@@ -128,6 +134,8 @@ func (in *injector) quiet() bool {
 func (in *injector) fair(f Fault) bool {
 	switch {
 	case f.Host >= len(in.w.nodes) || f.Gate >= len(in.w.gates):
+		return false
+	case in.w.tasks != nil && slices.Contains(notWithTasks, f.Kind):
 		return false
 	case f.Kind == PowerFlush || f.Kind == Survivor:
 		return !in.w.shape.rot && (f.Kind == PowerFlush || in.w.shape.replicas > 1 && len(in.w.clones) == 0 && in.w.vms == nil)

@@ -83,6 +83,9 @@ func (m *meta) elect() {
 	if m.w.vms != nil {
 		m.w.spawn(m.w.after, l.steps)
 	}
+	if m.w.tasks != nil {
+		m.w.spawn(m.w.after, l.assignTasks)
+	}
 }
 
 // fall ends the leader's term. A random prefix of its proposals is committed, although their
@@ -165,6 +168,9 @@ func (m *meta) commit(p *proposal) {
 // apply is the log's next entry, on the production state machine.
 func (m *meta) apply(cmd *pb.Command) *pb.Result {
 	m.log = append(m.log, cmd)
+	if m.w.tasks != nil {
+		defer m.w.tasks.applying(cmd)()
+	}
 	res := state.Apply(m.kv, cmd)
 	m.w.note("meta", "commit", func() string { return describe(cmd, res) }, cmd.Seq, uint64(res.Status))
 	m.w.check.committed(cmd, res)

@@ -29,7 +29,7 @@ func drawRotations(r *rand.Rand, s shape, steps int) (plan []Fault) {
 // rotate takes a snapshot, and then deletes all but the newest one or two.
 func (b *controller) rotate(f Fault) {
 	keep := 1 + int(f.Arg%2)
-	b.removeOldest(maxSnapshots - 1)
+	b.removeOldest(b.w.maxSnapshots() - 1)
 	b.snapshotThen(func() { b.removeOldest(keep) })
 }
 
@@ -44,6 +44,9 @@ func (b *controller) removeOldest(keep int) {
 func (w *world) features(n *node) []string {
 	if w.cfg.Seed%8 == 0 && n == w.nodes[0] {
 		return nil
+	}
+	if w.shape.fewLayers && n == w.nodes[0] {
+		return slices.DeleteFunc(slices.Clone(state.Features()), func(f string) bool { return f == state.FeatureManyLayers })
 	}
 	return state.Features()
 }
@@ -86,5 +89,21 @@ func (c *checker) merged(cmd *pb.Command) {
 	c.layers = c.layers[:0]
 	for _, l := range v.GetLayers() {
 		c.layers = append(c.layers, l.Id)
+	}
+	c.measureChain(v)
+}
+
+// measureChain records the length of the longest chain, and counts the kept layers that have had to
+// make room for new ones.
+func (c *checker) measureChain(v *pb.Volume) {
+	c.w.reached["layers"] = max(c.w.reached["layers"], len(v.GetLayers()))
+	before := c.kept
+	c.kept = nil
+	for _, l := range v.GetLayers() {
+		if l.Kept {
+			c.kept = append(c.kept, l.Id)
+		} else if !l.MayStay && slices.Contains(before, l.Id) && c.w.meta.lost == nil { // a restore forgets them too
+			c.w.reached["kept layer released"]++
+		}
 	}
 }

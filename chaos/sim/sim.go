@@ -34,6 +34,8 @@
 //	rekey.go           key rotation, including interrupted rotations
 //	vms.go             VMs and their invariants
 //	vm_host.go         a host's VM supervisor and simulated machines
+//	tasks.go           tasks, their faults and their invariants
+//	task_worker.go     the worker that runs one attempt of a task
 //	coroutine.go       blocking production code
 //	workload.go        the clients, which write unique values
 //	register.go        checks of ordering and durability (P1, P2, P3) per block
@@ -68,6 +70,8 @@ type Result struct {
 	Stats   Stats
 	Failure *Failure // nil if all guarantees held
 	Trace   []Line
+
+	reached map[string]int // see world.reached
 }
 
 // Failure is a violated guarantee.
@@ -107,7 +111,7 @@ func Run(cfg Config) *Result {
 	w := newWorld(cfg)
 	w.play()
 	w.stats.Virtual, w.stats.Begun = w.now, w.load.begun
-	r := &Result{Config: cfg, Shape: w.shape.String(), Faults: w.faults.plan, Hash: w.hash, Stats: w.stats, Failure: w.failed, Trace: w.traces}
+	r := &Result{Config: cfg, Shape: w.shape.String(), Faults: w.faults.plan, Hash: w.hash, Stats: w.stats, Failure: w.failed, Trace: w.traces, reached: w.reached}
 	w.endProcesses()
 	for _, n := range w.nodes {
 		mems.Put(n.disk.mem)
@@ -132,6 +136,7 @@ func (w *world) play() {
 	for _, n := range w.nodes {
 		w.operator.drain(n, false)
 	}
+	w.tasks.finish()
 	w.converge("healed")
 	w.faults.over = true
 	w.everythingRead()
@@ -176,13 +181,15 @@ func (w *world) lastCut() {
 	w.everythingRead()
 }
 
-// everythingRead reads the volume, its snapshots, its clones and its added range once more.
+// everythingRead reads the volume, its snapshots, its clones, its added range and the results of
+// tasks once more.
 func (w *world) everythingRead() {
 	w.check.allRead()
 	w.check.equal()
 	w.check.allShown()
 	w.clonesRead()
 	w.tail.read()
+	w.tasks.readResults()
 }
 
 // finish mixes the final state into the hash.

@@ -17,10 +17,13 @@ import (
 const ms = time.Millisecond
 
 const (
-	maxSnapshots = 3 // at a time, because the disks are small
+	fewSnapshots = 3 // at a time, because the disks are small
 	cutWait      = 2 * time.Second
 	viewLonger   = 2 * time.Second // some views stay open this long, even if their snapshot is deleted
 )
+
+// maxSnapshots returns how many snapshots the volume may have at a time.
+func (w *world) maxSnapshots() int { return max(w.shape.snapshots, fewSnapshots) }
 
 // snapshot models a snapshot's content. It holds the possible values of each register until the
 // register is read, and the observed value afterwards.
@@ -319,7 +322,7 @@ func (b *controller) snapshot() { b.snapshotThen(func() {}) }
 func (b *controller) snapshotThen(named func()) {
 	w := b.w
 	a := b.serving()
-	if a == nil || b.busy() || len(w.check.living()) >= maxSnapshots {
+	if a == nil || b.busy() || len(w.check.living()) >= w.maxSnapshots() {
 		return
 	}
 	b.cutter, b.cutting = a, w.now+2*cutWait

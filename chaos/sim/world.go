@@ -33,6 +33,9 @@ type world struct {
 	tail     *tail
 	vms      *vms     // nil in runs without VMs
 	secrets  *secrets // nil in runs without encryption
+	tasks    *tasks   // nil in runs without tasks
+
+	reached map[string]int // counts of rare situations, which tests require their runs to reach
 
 	processes map[*process]bool // waiting coroutines
 	running   *process          // the running coroutine, or nil
