@@ -44,6 +44,8 @@ type Loan struct {
 	*Volume
 	by   string
 	task *pb.TaskAttempt // nil: a command
+	// others is the number of NBD clients that had the volume open when it was borrowed.
+	others int
 }
 
 // shares reports whether an attach may use this attachment. That of an unfinished volume serves only
@@ -83,6 +85,9 @@ func (g *Gateway) BorrowFor(ctx context.Context, name, by string, task *pb.TaskA
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lendWait)
 	defer cancel()
 	l := &Loan{by: by, task: task}
+	if by != "" { // background work may begin before the NBD server exists
+		l.others = g.cfg.Users(name)
+	}
 	var err error
 	if ids.IsSnapshot(name) {
 		_, err = g.show(ctx, name, l)
@@ -96,8 +101,12 @@ func (g *Gateway) BorrowFor(ctx context.Context, name, by string, task *pb.TaskA
 func (g *Gateway) Return(ctx context.Context, l *Loan) error {
 	g.mu.Lock()
 	delete(l.loans, l)
+	stay := 0
+	if l.kept { // do not wait for a running VM to disconnect
+		stay = l.others
+	}
 	g.mu.Unlock()
-	for end := linux.SinceBoot() + clientsGone; g.cfg.Users(l.name) > 0 && linux.SinceBoot() < end && ctx.Err() == nil; {
+	for end := linux.SinceBoot() + clientsGone; g.cfg.Users(l.name) > stay && linux.SinceBoot() < end && ctx.Err() == nil; {
 		time.Sleep(5 * time.Millisecond)
 	}
 	return g.detachUnused(ctx, l.Volume)

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/cairnstore/cairn/meta/state"
@@ -228,5 +229,30 @@ func TestBorrowedSnapshotDetachesWhenUnused(t *testing.T) {
 		if err != nil || len(g.Shown()) > 0 != wanted {
 			t.Fatalf("wanted by somebody else: %v; %d views are left (%v)", wanted, len(g.Shown()), err)
 		}
+	}
+}
+
+func TestReturnWaitsOnlyForTheCommandsOwnClients(t *testing.T) {
+	g := testGateway(t, newMeta(t), "h1")
+	var own atomic.Int32 // polls until the command's client is gone
+	g.cfg.Users = func(string) int {
+		if own.Add(-1) >= 0 {
+			return 2
+		}
+		return 1 // a VM
+	}
+	if _, err := g.Attach(t.Context(), "v", false); err != nil {
+		t.Fatal(err)
+	}
+	l, err := g.Borrow(t.Context(), "v", "a test")
+	if err != nil {
+		t.Fatal(err)
+	}
+	own.Store(1)
+	if err := g.Return(t.Context(), l); err != nil {
+		t.Fatal(err)
+	}
+	if polls := 1 - own.Load(); polls < 2 || polls > 3 {
+		t.Errorf("the clients were counted %d times", polls)
 	}
 }
