@@ -37,6 +37,11 @@ var deepJobs = []job{
 	{name: "4k random read, depth 1", rw: "randread", block: "4k", depth: 1, target: 0.8},
 }
 
+// firstRead reads every block once. After a snapshot, the first read of a block may have to fetch an
+// index page, which later reads do not. Without this pass, the timed rounds would measure a mixture
+// of both that depends on their length.
+var firstRead = job{name: "4k first read of each block", rw: "read", block: "4k", depth: 32}
+
 // LimitsConfig holds the options of RunLimits.
 type LimitsConfig struct {
 	Config
@@ -45,6 +50,7 @@ type LimitsConfig struct {
 
 // LimitsResult is what `cairn bench limits -o json` prints.
 type LimitsResult struct {
+	First  TwinResult   `json:"firstReads"`  // local, before the others
 	Local  TwinsResult  `json:"localReads"`  // the host that serves the volume has a replica
 	Remote TwinsResult  `json:"remoteReads"` // it has none
 	Export SparseExport `json:"sparseExport"`
@@ -90,7 +96,7 @@ func RunLimits(ctx context.Context, cfg LimitsConfig) error {
 // deepReads uses one host for the stores and attaches the volumes first there and then on another.
 // Reads use only one replica anyway.
 func (b *bench) deepReads(ctx context.Context, dir string, snapshots int, r *LimitsResult) (err error) {
-	c, err := cluster.Start(ctx, cluster.Config{Bin: b.cfg.Bin, Dir: dir, Hosts: 2})
+	c, err := cluster.Start(ctx, cluster.Config{Bin: b.cfg.Bin, Dir: dir, Hosts: 2, Args: []string{"--meta-nodes", "1"}})
 	if err != nil {
 		return err
 	}
@@ -99,10 +105,14 @@ func (b *bench) deepReads(ctx context.Context, dir string, snapshots int, r *Lim
 	if err := retireStoreOf(ctx, c, victimHost); err != nil {
 		return err
 	}
-	for s, n := range map[*volumeSide]int{deep: snapshots, flat: 0} {
-		if err := b.overwrite(ctx, s, snapshots, n); err != nil {
-			return err
-		}
+	if err := b.overwrite(ctx, deep, snapshots, snapshots); err != nil {
+		return err
+	}
+	if err := b.overwrite(ctx, flat, snapshots, 0); err != nil {
+		return err
+	}
+	if r.First, err = b.readOnce(ctx, deep, flat); err != nil {
+		return err
 	}
 	own := fmt.Sprintf("%d snapshots", snapshots)
 	if err := b.turns(ctx, []side{deep, flat}, deepJobs); err != nil {
@@ -123,6 +133,21 @@ func (b *bench) deepReads(ctx context.Context, dir string, snapshots int, r *Lim
 	r.Remote = b.twinsResult(own, "none, read from another host", deepJobs)
 	r.Local.Replicas, r.Remote.Replicas = 1, 1
 	return nil
+}
+
+// readOnce compares the first reads of two volumes.
+func (b *bench) readOnce(ctx context.Context, own, other side) (r TwinResult, err error) {
+	b.cfg.talk("%s", firstRead.name)
+	var samples [2]sample
+	for i, s := range []side{own, other} {
+		if err := b.settle(); err != nil {
+			return r, err
+		}
+		if samples[i], err = runFio(ctx, firstRead, s, b.cfg.SizeBytes, 0); err != nil {
+			return r, fmt.Errorf("%s: %w", s.label(), err)
+		}
+	}
+	return firstRead.compare(samples[:1], samples[1:]), nil
 }
 
 // retireStoreOf keeps all replicas off a host.
@@ -220,6 +245,7 @@ func (b *bench) sparseExport(ctx context.Context, dir string, r *SparseExport) (
 
 func (r *LimitsResult) table() string {
 	x := r.Export
-	return r.Local.table() + "\n" + r.Remote.table() + fmt.Sprintf("\nexport of a volume of %s that holds %s: %s ms; target < %.0f ms: %s\n",
+	first := fmt.Sprintf("%s, in sequence, depth %d: %.2f × the baseline; no target\n\n", firstRead.name, firstRead.depth, r.First.Ratio)
+	return first + r.Local.table() + "\n" + r.Remote.table() + fmt.Sprintf("\nexport of a volume of %s that holds %s: %s ms; target < %.0f ms: %s\n",
 		ids.FormatSize(x.SizeBytes), ids.FormatSize(x.DataBytes), list(x.EachMs), x.TargetBelowMs, met(x.Met))
 }

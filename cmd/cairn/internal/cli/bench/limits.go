@@ -17,7 +17,8 @@ func benchLimitsCommand() *cobra.Command {
 		Use: "limits", Short: "Measure reads through 512 snapshots, and the export of a sparse 1 TiB volume", Args: cobra.NoArgs,
 		Long: `Compare random reads of a volume that has many snapshots with those of a volume that has none, in
 alternating rounds: first on the host that stores them, then on another. Both volumes get the same
-scattered writes. Also measure the export of a 1 TiB volume that holds 1 MiB.`,
+scattered writes. The first read of each block, which may fetch an index page, is measured separately
+before the rounds. Also measure the export of a 1 TiB volume that holds 1 MiB.`,
 		Example: "  cairn bench limits\n  cairn bench limits --size 256M --snapshots 100 -o json",
 		RunE:    runBenchmark(&out, &cfg.Config, func(ctx context.Context, _ []string) error { return bench.RunLimits(ctx, cfg) }),
 	})
