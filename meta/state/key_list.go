@@ -16,8 +16,8 @@ import (
 
 // Limits of the key list, counting revoked keys.
 const (
-	maxIdentities = 20_000
-	maxOwnKeys    = 1000 // a name may add keys itself until it has had this many
+	MaxIdentities = 20_000
+	MaxOwnKeys    = 1000 // a name may add keys itself until it has had this many
 )
 
 // TrustFormat is the first state version that can have a key list.
@@ -237,7 +237,7 @@ func (a *apply) changeKey(op *pb.KeyChange) (*pb.Result, error) {
 		if len(op.Add) != sha256.Size || slices.ContainsFunc(t.Keys, func(id *pb.Identity) bool { return slices.Equal(id.Key, op.Add) }) {
 			return nil, status.Errorf(status.Permission, "%s cannot use this key: it is or was already in use", op.Name)
 		}
-		if len(own) >= maxOwnKeys {
+		if len(own) >= MaxOwnKeys {
 			return nil, status.Errorf(status.TooBig, "%s has already had %d keys: another one requires a token from an administrator", op.Name, len(own))
 		}
 		id := proto.CloneOf(own[i])
@@ -281,8 +281,8 @@ func (a *apply) addIdentity(t *pb.Trust, id *pb.Identity) error {
 
 // appendKey is the only function that grows the list, so a full list still allows revocations.
 func appendKey(t *pb.Trust, id *pb.Identity) error {
-	if len(t.Keys) >= maxIdentities {
-		return status.Errorf(status.TooBig, "the cluster has reached the limit of %d keys", maxIdentities)
+	if len(t.Keys) >= MaxIdentities {
+		return status.Errorf(status.TooBig, "the cluster has reached the limit of %d keys", MaxIdentities)
 	}
 	t.Keys = append(t.Keys, id)
 	return nil

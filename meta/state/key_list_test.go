@@ -60,11 +60,11 @@ func TestKeyListIsBounded(t *testing.T) {
 		return c.housekeep(&pb.Housekeeping{ChangeKey: &pb.KeyChange{Name: name, By: sumOf(by), Add: sumOf("more")}})
 	}
 	grow("user/bob", 1)
-	grow("user/ann", 1+maxOwnKeys)
+	grow("user/ann", 1+MaxOwnKeys)
 	if k := add("user/ann", 1); k != status.TooBig {
 		t.Errorf("one more of a name: %v", k)
 	}
-	grow("user/cem", maxIdentities)
+	grow("user/cem", MaxIdentities)
 	if k := add("user/bob", 0); k != status.TooBig {
 		t.Errorf("one more of all: %v", k)
 	}

@@ -25,8 +25,8 @@ const (
 	tCard    = 'C'
 )
 
-// networksMax limits the number of networks, all of which are scanned for each new NIC.
-const networksMax = 4096
+// MaxNetworks limits the number of networks, all of which are scanned for each new NIC.
+const MaxNetworks = 4096
 
 // Networks returns all networks, ordered by name.
 func Networks(kv KV) []*pb.Network { return all[pb.Network](kv, key(tNetwork), nil, 0) }
@@ -51,8 +51,8 @@ func (a *apply) putNetwork(op *pb.PutNetwork) (*pb.Result, error) {
 	switch {
 	case other != nil && other.Name != n.Name:
 		return nil, status.Errorf(status.Exists, "network %s already uses %s: change it with `cairn vm network set %s`", other.Name, describeLink(n.Bridge, n.Vlan), other.Name)
-	case old == nil && len(Networks(a.kv)) >= networksMax:
-		return nil, status.Errorf(status.TooBig, "the limit of %d networks has been reached", networksMax)
+	case old == nil && len(Networks(a.kv)) >= MaxNetworks:
+		return nil, status.Errorf(status.TooBig, "the limit of %d networks has been reached", MaxNetworks)
 	case old != nil && (old.Bridge != n.Bridge || old.Vlan != n.Vlan) && a.vmOn(old) != "":
 		return nil, status.Errorf(status.Held, "VM %s has an address in network %s, so the network must stay on %s", a.vmOn(old), old.Name, describeLink(old.Bridge, old.Vlan))
 	}

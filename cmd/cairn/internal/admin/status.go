@@ -13,6 +13,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // membersWait is the timeout for asking the leader about nodes that the client does not know.
@@ -100,6 +101,9 @@ func (s ClusterService) statusFrom(ctx context.Context, heard *hostReports) (*he
 	if w.Protection, err = s.Policies().forStatus(ctx); err != nil {
 		return nil, err
 	}
+	if err := s.countLimited(ctx, w); err != nil {
+		return nil, err
+	}
 	if heard == nil {
 		if heard, err = s.Hosts().collectReports(ctx, hosts); err != nil {
 			return nil, err
@@ -135,4 +139,15 @@ func (s ClusterService) statusFrom(ctx context.Context, heard *hostReports) (*he
 	slices.SortStableFunc(fs, func(a, b health.Finding) int { return health.Rank(b.Severity) - health.Rank(a.Severity) })
 	w.Find(fs...)
 	return w, nil
+}
+
+// countLimited counts the objects that the status needs only to compare them with their limits.
+func (s ClusterService) countLimited(ctx context.Context, w *health.Cluster) error {
+	networks, err := s.Networks().List(ctx)
+	if err != nil && status.Of(err) != status.Unsupported { // nodes of an older version have none
+		return err
+	}
+	repositories, err := s.Repositories().List(ctx)
+	w.Networks, w.Repositories = len(networks), len(repositories)
+	return err
 }

@@ -212,6 +212,8 @@ type Cluster struct {
 
 	DownVMs []DownVM `json:"-"`
 
+	Repositories, Networks int `json:"-"` // how many there are
+
 	Tasks       []*pb.Task `json:"-"` // oldest first
 	TasksPaused bool       `json:"-"` // the metadata was restored, and nobody has resumed them
 

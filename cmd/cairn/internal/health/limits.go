@@ -27,7 +27,7 @@ func (w *Cluster) layerLimit() int {
 	return state.LayerLimitOf(format, hosts)
 }
 
-// limitHealth has one finding for each limit, which names the volumes that are close to it.
+// limitHealth has one finding for each limit, which names what is close to it.
 func limitHealth(w *Cluster) (out []Finding) {
 	limit := w.layerLimit()
 	room := limit - state.ReservedLayers(limit) - 1 // for snapshots other than those of backups
@@ -66,5 +66,5 @@ func limitHealth(w *Cluster) (out []Finding) {
 	}
 	add(all, "snapshots of all owners, including deleted ones", room, "at the limit, new snapshots are refused, and soon after that backups", next)
 	add(deep, "levels of clones", state.MaxCloneDepth, "at the limit, their snapshots cannot be cloned", "run `cairn volume flatten` on them before you take their next snapshot")
-	return out
+	return append(out, clusterLimitHealth(w)...)
 }

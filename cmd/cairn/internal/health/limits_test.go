@@ -2,6 +2,7 @@ package health
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -50,6 +51,55 @@ func TestLimitsAreReportedBeforeTheyAreReached(t *testing.T) {
 		got := limitHealth(w)
 		if c.want == "" && len(got) > 0 || c.want != "" && (len(got) != 1 || !strings.Contains(got[0].sentence(), c.want)) {
 			t.Errorf("%+v, want %q", got, c.want)
+		}
+	}
+}
+
+func TestLimitsOfTheClusterAreReportedFrom90Percent(t *testing.T) {
+	tasks := func(tenant string) func(*Cluster, int) {
+		return func(w *Cluster, n int) {
+			w.Tasks = append(slices.Repeat([]*pb.Task{{Tenant: tenant}}, n), &pb.Task{Tenant: tenant, State: pb.TaskState_TASK_STATE_DONE})
+		}
+	}
+	policies := func(tenant string) func(*Cluster, int) {
+		return func(w *Cluster, n int) {
+			w.Protection = &Protection{Policies: slices.Repeat([]Policy{{Owner: tenant}}, n)}
+		}
+	}
+	keys := func(names int) func(*Cluster, int) {
+		return func(w *Cluster, n int) {
+			w.Keys = &pb.Trust{}
+			for i := range n {
+				w.Keys.Keys = append(w.Keys.Keys, &pb.Identity{Name: fmt.Sprint("user/", i%names), RemovedUnixNs: int64(i)})
+			}
+		}
+	}
+	volumes := func(w *Cluster, n int) {
+		v := withSnapshots(40, "")
+		v.Members = []Member{{Store: "0123456789"}}
+		w.Hosts = []Host{{Name: "h", Stores: []Store{{ID: "0123456789", Capacity: 1 << 40}, {ID: "other", Capacity: 1 << 30}}}}
+		w.Volumes = slices.Repeat([]Volume{v}, n)
+	}
+	for _, c := range []struct {
+		fill func(w *Cluster, n int)
+		from int
+		want string
+	}{
+		{tasks(""), 9000, "limit of 10000 unfinished tasks: it has 9000"},
+		{tasks("acme"), 1800, "limit of 2000 unfinished tasks: acme (1800)"},
+		{policies(""), 922, "limit of 1024 policies"},
+		{policies("acme"), 15, "limit of 16 policies: acme (15)"},
+		{keys(100), 18_000, "limit of 20000 keys"},
+		{keys(1), 900, "user/0 (900)"},
+		{func(w *Cluster, n int) { w.Repositories = n }, 922, "limit of 1024 repositories"},
+		{func(w *Cluster, n int) { w.Networks = n }, 3687, "limit of 4096 networks"},
+		{volumes, 3545, "01234567 on h (148890 of 165389 entries)"},
+	} {
+		below, at := &Cluster{}, &Cluster{}
+		c.fill(below, c.from-1)
+		c.fill(at, c.from)
+		if early, got := limitHealth(below), limitHealth(at); len(early) > 0 || len(got) != 1 || !strings.Contains(got[0].What, c.want) {
+			t.Errorf("%+v and then %+v, want nothing and then %q", early, got, c.want)
 		}
 	}
 }
