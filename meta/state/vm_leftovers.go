@@ -47,22 +47,21 @@ func (a *apply) purgeLeftovers(volumes []*pb.Volume) {
 	}
 }
 
-// doWithinQuota is do. If a new or larger volume fits into its tenant's quota only without some
-// leftovers, it purges those: the largest first, which are discs, and then the oldest. It spares
-// those that are kept for longer than the default.
+// doWithinQuota is do. If a new or larger volume, or a new chunk, fits into its tenant's quota only
+// without some leftovers, it purges those: the largest first, which are discs, and then the oldest.
+// It spares those that are kept for longer than the default.
 func (a *apply) doWithinQuota(cmd *pb.Command) (*pb.Result, error) {
 	res, refusal := a.do(cmd)
 	if status.Of(refusal) != status.NoSpace {
 		return res, refusal
 	}
-	t := one[pb.Tenant](a.kv, key(tTenant, a.chargedFor(cmd)))
-	if t.GetLogicalQuotaBytes() == 0 {
-		return nil, refusal
-	}
-	spare := slices.DeleteFunc(a.leftoversOf(t), func(v *pb.Volume) bool { return v.PurgeUnixNs-v.DeletedUnixNs > retiredKeepSeconds*1e9 })
+	spare := slices.DeleteFunc(a.leftoversInTheWay(cmd), func(v *pb.Volume) bool { return v.PurgeUnixNs-v.DeletedUnixNs > retiredKeepSeconds*1e9 })
 	slices.SortStableFunc(spare, func(x, y *pb.Volume) int {
 		return cmp.Or(cmp.Compare(y.SizeBytes, x.SizeBytes), cmp.Compare(x.DeletedUnixNs, y.DeletedUnixNs))
 	})
+	if len(spare) == 0 {
+		return nil, refusal
+	}
 	err := a.atomically(func(a *apply) error {
 		err := refusal
 		for i := 0; i < min(len(spare), maxPurgedForQuota) && status.Of(err) == status.NoSpace; i++ {
@@ -75,6 +74,23 @@ func (a *apply) doWithinQuota(cmd *pb.Command) (*pb.Result, error) {
 		return nil, refusal
 	}
 	return res, nil
+}
+
+// leftoversInTheWay returns the leftovers that count towards the quota for which cmd may have been
+// refused.
+func (a *apply) leftoversInTheWay(cmd *pb.Command) []*pb.Volume {
+	op := cmd.GetAllocate()
+	if op == nil {
+		if t := one[pb.Tenant](a.kv, key(tTenant, a.chargedFor(cmd))); t.GetLogicalQuotaBytes() > 0 {
+			return a.leftoversOf(t)
+		}
+		return nil
+	}
+	v := VolumeByID(a.kv, op.VolumeId)
+	if a.checkQuota(v.GetTenant(), 0, uint64(len(op.Indices))*v.GetChunkBytes()*uint64(v.GetReplicas())) == nil {
+		return nil
+	}
+	return slices.DeleteFunc(a.leftoversOf(one[pb.Tenant](a.kv, key(tTenant, v.Tenant))), func(v *pb.Volume) bool { return v.ChunkCount == 0 })
 }
 
 // chargedFor returns the tenant for which a command creates or grows a volume, or "".

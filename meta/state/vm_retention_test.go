@@ -3,6 +3,9 @@
 package state
 
 import (
+	"bytes"
+	"os"
+	"strings"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
@@ -94,6 +97,47 @@ func TestDeletedAuxiliaryVolumesYieldTheirQuota(t *testing.T) {
 	}
 	c.ok(&pb.Command{Op: &pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{Volume: "acme.data", KeepSeconds: 60}}})
 	c.refused(newDisk("acme.d"), status.NoSpace, "quota")
+}
+
+func TestDeletedAuxiliaryVolumesYieldTheirPhysicalQuota(t *testing.T) {
+	c := newVMCluster(t)
+	tpm := c.ok(attach("acme.web-tpm", "host-1", false)).Volume
+	c.ok(allocate(tpm, tpm.Epoch, 0))
+	c.ok(detachOf(tpm))
+	c.ok(&pb.Command{Op: &pb.Command_SetTenant{SetTenant: &pb.SetTenant{Tenant: "acme", PhysicalQuotaBytes: placed(c.volume(tpm.Name))}}})
+	write := func(name string) *pb.Command {
+		c.ok(newDisk(name))
+		v := c.ok(attach(name, "host-1", false)).Volume
+		return allocate(v, v.Epoch, 0)
+	}
+	c.ok(dropVM(webVM, 2*retiredKeepSeconds))
+	c.refused(write("acme.a"), status.NoSpace, "quota")
+	c.ok(undeleteVM(&pb.UndeleteVM{Vm: webVM}))
+	c.ok(dropVM(webVM, retiredKeepSeconds))
+	c.ok(write("acme.b"))
+	c.refused(write("acme.c"), status.NoSpace, "quota")
+	if left := DeletedVolumes(c.kv); len(left) != 2 || VolumeByID(c.kv, tpm.Id) != nil {
+		t.Errorf("only the TPM's volume used space, and the deleted volumes are %v", left)
+	}
+	c.audit()
+}
+
+// The fixture is the row of a deleted VM that has no tenant, and whose five volumes are acme's.
+func TestTenantsOfADeletedVMInStateVersion7(t *testing.T) {
+	text, err := os.ReadFile("testdata/deleted-vm-tenants-state7.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	k, val, _ := strings.Cut(strings.TrimSpace(string(text)), "=")
+	c := newVMCluster(t)
+	c.edit(func(vm *pb.VM) { vm.Needs = nil })
+	c.ok(dropVM(webVM, 60))
+	if got := c.kv.Get(fromHex(t, k)); !bytes.Equal(got, fromHex(t, val)) {
+		t.Fatalf("the row is %q", got)
+	}
+	if c.ok(undeleteVM(&pb.UndeleteVM{Vm: webVM})); c.kv.Get(fromHex(t, k)) != nil {
+		t.Error("the row outlasts the undelete")
+	}
 }
 
 func TestVMUndeleteSparesOtherTenants(t *testing.T) {
