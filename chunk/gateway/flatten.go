@@ -21,10 +21,16 @@ const (
 
 // Flatten copies into a clone all data that it reads from its origin, and then removes the
 // dependency on the origin. It can be interrupted and restarted; data already copied is kept.
-func (g *Gateway) Flatten(ctx context.Context, name string) error {
+// task is the attempt that asks for it, or nil for a command. Snapshots are refused meanwhile: by the
+// metadata until the task ends, and otherwise by this gateway.
+func (g *Gateway) Flatten(ctx context.Context, name string, task *pb.TaskAttempt) error {
 	v, err := g.Volume(name)
 	if err != nil {
 		return err
+	}
+	if task == nil {
+		v.flattens.Add(1)
+		defer v.flattens.Add(-1)
 	}
 	return v.flatten(ctx)
 }

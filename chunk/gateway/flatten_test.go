@@ -1,7 +1,9 @@
 package gateway
 
 import (
+	"context"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -34,7 +36,7 @@ func shrunkClone(t *testing.T) (*rig, *Volume) {
 
 func TestFlattenRefusedWhileUndoShrinkNeedsOrigin(t *testing.T) {
 	r, c := shrunkClone(t)
-	if err := r.g.Flatten(r.patience(), "c"); status.Of(err) != status.Conflict || !strings.Contains(err.Error(), "undo-shrink c") {
+	if err := r.g.Flatten(r.patience(), "c", nil); status.Of(err) != status.Conflict || !strings.Contains(err.Error(), "undo-shrink c") {
 		t.Errorf("flatten of a shrunk clone: %v", err)
 	}
 	r.meta.ok(&pb.Command{Op: &pb.Command_UndoShrink{UndoShrink: &pb.UndoShrink{Volume: "c"}}})
@@ -45,7 +47,7 @@ func TestFlattenRefusedWhileUndoShrinkNeedsOrigin(t *testing.T) {
 func TestFlattenCopiesTailOfUndoneShrinkBeforeGatewaySeesIt(t *testing.T) {
 	r, _ := shrunkClone(t)
 	r.meta.ok(&pb.Command{Op: &pb.Command_UndoShrink{UndoShrink: &pb.UndoShrink{Volume: "c"}}})
-	r.must(r.g.Flatten(r.patience(), "c"))
+	r.must(r.g.Flatten(r.patience(), "c", nil))
 	r.restart()
 	c, err := r.g.Attach(r.patience(), "c", true)
 	r.must(err)
@@ -54,4 +56,35 @@ func TestFlattenCopiesTailOfUndoneShrinkBeforeGatewaySeesIt(t *testing.T) {
 		t.Fatalf("after the flatten: %v, %v", now, err)
 	}
 	r.expect(c, tailBlock, 7)
+}
+
+// onFirstUse is a context that runs a function when its Done or Err is first called.
+type onFirstUse struct {
+	context.Context
+	used atomic.Bool
+	do   func()
+}
+
+func (c *onFirstUse) Done() <-chan struct{} {
+	_ = c.Err() // only to run do
+	return c.Context.Done()
+}
+
+func (c *onFirstUse) Err() error {
+	if !c.used.Swap(true) {
+		c.do()
+	}
+	return c.Context.Err()
+}
+
+func TestSnapshotIsRefusedDuringACommandsFlatten(t *testing.T) {
+	r, c := shrunkClone(t)
+	r.meta.ok(&pb.Command{Op: &pb.Command_UndoShrink{UndoShrink: &pb.UndoShrink{Volume: "c"}}})
+	r.must(c.refresh(r.patience()))
+	var during error
+	r.must(r.g.Flatten(&onFirstUse{Context: r.patience(), do: func() { during = r.g.PrepareFreeze(r.patience(), "c", nil) }}, "c", nil))
+	if !state.IsFlattening(during) {
+		t.Errorf("a snapshot during the flatten: %v", during)
+	}
+	r.snapshotOf("c", "after")
 }

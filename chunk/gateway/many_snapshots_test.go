@@ -99,7 +99,7 @@ func TestFlattenOfDeepCloneSharesQueries(t *testing.T) {
 			}
 		}})
 	c := r.attachNamed(fmt.Sprint("c", depth))
-	r.must(r.g.Flatten(r.patience(), c.Name()))
+	r.must(r.g.Flatten(r.patience(), c.Name(), nil))
 	if n := queries.Load(); n > 3*depth {
 		t.Errorf("%d queries for %d origins", n, depth)
 	}

@@ -40,7 +40,7 @@ func TestRepeatedFlattenSkipsWhatItHasCopied(t *testing.T) {
 	if first := c.leftToFlatten(r.patience(), todo, size)(0); first != 1<<20+4096 || c.CopyOffset() != uint64(first) {
 		t.Errorf("the flatten resumes at offset %d, and reports %d", first, c.CopyOffset())
 	}
-	r.must(r.g.Flatten(r.patience(), "c"))
+	r.must(r.g.Flatten(r.patience(), "c", nil))
 	r.restart()
 	c = r.attachClone()
 	if now, err := c.recorded(r.patience()); err != nil || now.Origin != nil {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/volume"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -53,6 +54,9 @@ func (g *Gateway) PrepareFreeze(ctx context.Context, name string, owner *string)
 	v, err := g.Volume(name)
 	if err != nil {
 		return err
+	}
+	if v.flattens.Load() > 0 {
+		return state.Flattening(name, "try again when that has ended")
 	}
 	if v.State() != volume.Serving { // a flush waits until the volume serves, or reports why it does not
 		if err := v.flush(ctx); err != nil {

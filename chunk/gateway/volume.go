@@ -52,6 +52,7 @@ type Volume struct {
 	extended atomic.Int64  // the lease end last given to the engine
 
 	copyOffset atomic.Uint64 // see CopyOffset
+	flattens   atomic.Int32  // in progress for commands; the metadata knows those of tasks
 
 	mu         sync.Mutex // guards the engine and the fields below
 	engine     *volume.Engine

@@ -4,6 +4,8 @@ package state
 
 import (
 	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -86,6 +88,37 @@ func (a *apply) cloneVolume(op *pb.CloneVolume) (*pb.Result, error) {
 
 // FlattenKind is the kind of the tasks that flatten a clone.
 const FlattenKind = "flatten"
+
+const beingFlattened = "is being flattened, which a snapshot would prevent"
+
+// Flattening returns the error for a snapshot of a clone that is being flattened.
+func Flattening(clone, advice string) error {
+	return status.Errorf(status.Held, "clone %s %s: %s", clone, beingFlattened, advice)
+}
+
+// IsFlattening reports whether err is from Flattening, also after it has crossed the network.
+func IsFlattening(err error) bool {
+	return status.Of(err) == status.Held && strings.Contains(err.Error(), beingFlattened)
+}
+
+// checkNoFlattenTask refuses a snapshot of a clone that a queued, waiting or running task is to
+// flatten. Only users start such tasks.
+func (a *apply) checkNoFlattenTask(v *pb.Volume) error {
+	if v.Origin == nil || FormatOf(a.kv) < TaskFormat {
+		return nil
+	}
+	tasks := []uint64{LockHolder(a.kv, idName(v.Id))}
+	a.kv.Scan(key(tTaskIndex, "q", classOf(&pb.Task{})), nil, func(k, _ []byte) bool {
+		tasks = append(tasks, u64(k[len(k)-8:]))
+		return true
+	})
+	for _, id := range tasks {
+		if t := TaskByID(a.kv, id); t.GetKind() == FlattenKind && t.State != taskPaused && slices.Contains(t.Scope.GetWriteVolumes(), v.Id) {
+			return Flattening(v.Name, fmt.Sprintf("wait for that with `cairn task wait %d`, or cancel the task", id))
+		}
+	}
+	return nil
+}
 
 // shrunkCloneFormat is the first state version that refuses to flatten a shrunk clone.
 const shrunkCloneFormat = 7

@@ -58,6 +58,9 @@ func (a *apply) prepareSnapshot(op *pb.PrepareSnapshot) (*pb.Result, error) {
 	if err := checkNotCopying(v); err != nil {
 		return nil, err
 	}
+	if err := a.checkNoFlattenTask(v); err != nil {
+		return nil, err
+	}
 	materialize(v)
 	cur := layer(v, op.Current)
 	if cur == nil || cur.State != pb.LayerState_LAYER_STATE_OPEN {

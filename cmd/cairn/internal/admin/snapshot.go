@@ -107,6 +107,9 @@ func (s SnapshotService) take(ctx context.Context, g groupSnapshot) (taken *Take
 	if err == nil {
 		err = g.commit(g.op, taken.Frozen)
 	}
+	if state.IsFlattening(err) {
+		err = Postpone(err)
+	}
 	if err != nil {
 		return nil, errors.Join(err, s.abandonCuts(ctx, group))
 	}

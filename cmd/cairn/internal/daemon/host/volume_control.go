@@ -11,6 +11,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/gateway"
 	"github.com/cairnstore/cairn/chunk/volume"
+	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -98,7 +99,7 @@ func (c *control) ReclaimVolume(ctx context.Context, r *pb.VolumeRef) (*pb.HostR
 
 // FlattenVolume implements pb.HostControlServer.
 func (c *control) FlattenVolume(ctx context.Context, r *pb.VolumeRef) (*pb.HostReply, error) {
-	return reply(c.h.gw.Flatten(ctx, r.Volume)), nil
+	return reply(c.h.gw.Flatten(ctx, r.Volume, access.CallingTask(ctx))), nil
 }
 
 // RotateVolumeKey implements pb.HostControlServer.
