@@ -17,8 +17,9 @@ import (
 )
 
 const (
-	downWait   = 3 * time.Second // timeout for a host that is known to be down
-	unusedWait = 9 * time.Second // longer than a host observes its clients
+	downWait   = 3 * time.Second        // timeout for a host that is known to be down
+	unusedWait = 9 * time.Second        // longer than a host observes its clients
+	probeAfter = 250 * time.Millisecond // a call that takes longer may have met a hung host
 )
 
 // Hosts returns the cluster's hosts, as the metadata leader sees them.
@@ -143,13 +144,13 @@ func (c *Client) Unused(ctx context.Context, volume, host string) error {
 		}
 		asked++
 		go func() {
-			alive, cancel := context.WithTimeout(ctx, downWait) // do not wait for a hung host
-			defer cancel()
-			_, err := CallHost(alive, c, h.Host, pb.HostControlClient.HostStatus, &pb.HostStatusRequest{})
-			if err == nil {
-				_, err = CallHost(ctx, c, h.Host, pb.HostControlClient.UnusedVolume, &pb.VolumeRef{Volume: volume})
-			}
-			answers <- err
+			answers <- whileAlive(ctx, func(ctx context.Context) error {
+				_, err := CallHost(ctx, c, h.Host, pb.HostControlClient.UnusedVolume, &pb.VolumeRef{Volume: volume})
+				return err
+			}, func(ctx context.Context) error {
+				_, err := CallHost(ctx, c, h.Host, pb.HostControlClient.HostStatus, &pb.HostStatusRequest{})
+				return err
+			})
 		}()
 	}
 	for range asked {
@@ -158,4 +159,20 @@ func (c *Client) Unused(ctx context.Context, volume, host string) error {
 		}
 	}
 	return err
+}
+
+// whileAlive makes a call that may take long, and gives it up if the host fails a probe. A quick call
+// needs no probe, whose cost grows with the number of the host's volumes.
+func whileAlive(ctx context.Context, call, probe func(context.Context) error) error {
+	ctx, giveUp := context.WithCancel(ctx)
+	defer giveUp()
+	slow := time.AfterFunc(probeAfter, func() {
+		alive, cancel := context.WithTimeout(ctx, downWait)
+		defer cancel()
+		if probe(alive) != nil {
+			giveUp()
+		}
+	})
+	defer slow.Stop()
+	return call(ctx)
 }
