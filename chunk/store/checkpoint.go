@@ -221,7 +221,7 @@ func (s *Store) restore(c *recovery) error {
 			c.from, s.roots = r.from, slices.Clone(c.roots[i:])
 			return nil
 		}
-		s.vols = map[ids.VolumeID]*vol{}
+		s.vols, s.listed = map[ids.VolumeID]*vol{}, listedLayers{}
 		s.idx = index{limit: s.idx.limit, pages: s.idx.pages, mark: s.idx.mark, blocks: s.idx.blocks}
 		s.live = 0
 		for _, g := range s.segs {

@@ -239,6 +239,7 @@ func (s *Store) applyDrop(k dropKey, lsn uint64) {
 	s.leaving = append(s.leaving, v.forget(func(c *chunk) bool { return k.chunk == 0 || c.id == k.chunk })...)
 	if k.chunk == 0 {
 		delete(s.vols, k.volume)
+		s.listed.known = false
 	}
 	delete(v.generations, k.chunk)
 }

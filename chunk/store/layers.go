@@ -80,6 +80,7 @@ func (s *Store) setLayers(c *caller, v *vol, q *wire.Request, out *outbox) error
 		before = v.marks
 	}
 	if v != nil && v.takeLayers(q.Layer, marksOf(q.Entries)) {
+		s.listed.known = false
 		if err := s.logLayers(v, before); err != nil {
 			return err
 		}
@@ -205,12 +206,27 @@ func marksIn(r *record) []layerMark {
 // applyLayers applies a list of layers from the log.
 func (s *Store) applyLayers(id ids.VolumeID, last ids.LayerID, marks []layerMark) {
 	if v := s.vol(id); v.takeLayers(last, marks) {
+		s.listed.known = false
 		s.dropLayers(v, nil) // no merge runs during replay
 	}
 }
 
-// layerEntries counts the table entries that the lists of layers take in a segment head.
+// listedLayers caches layerEntries, which every batch of requests needs and which visits every
+// volume. Whatever changes a list of layers or removes a volume clears known.
+type listedLayers struct {
+	entries int
+	known   bool
+}
+
+// layerEntries returns the number of table entries that the lists of layers take in a segment head.
 func (s *Store) layerEntries() int {
+	if !s.listed.known {
+		s.listed = listedLayers{s.countLayerEntries(), true}
+	}
+	return s.listed.entries
+}
+
+func (s *Store) countLayerEntries() int {
 	n := 0
 	for _, v := range s.vols {
 		if v.packed != nil {

@@ -248,10 +248,37 @@ func TestIncompleteLongListIsIgnored(t *testing.T) {
 func TestBigLayerListIsSmallInHeads(t *testing.T) {
 	s := open(t, formatMem(t), testBoot)
 	list, _ := straightList(wire.MaxLayers)
+	mustOK(t, ask(s, layerPut(1, list.Layer, 0, 1, 1, 1)))
 	mustOK(t, ask(s, list))
-	if n := s.layerEntries(); n > wire.FewLayers*4/3 {
+	if n := s.layerEntries(); n == 0 || n > wire.FewLayers*4/3 {
 		t.Errorf("%d table entries", n)
 	}
+}
+
+func TestLayerEntriesFollowTheLists(t *testing.T) {
+	s := open(t, formatMem(t), testBoot)
+	check := func(after string, want int) {
+		t.Helper()
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if got := s.layerEntries(); got != want || s.listed != (listedLayers{want, true}) {
+			t.Errorf("after %s: %d entries, remembered as %+v; want %d", after, got, s.listed, want)
+		}
+	}
+	mustOK(t, ask(s, layerPut(1, 4, 0, 1, 1, 1))) // a store ignores the list of a volume that it does not have
+	check("a write", 0)
+	list, _ := straightList(5)
+	mustOK(t, ask(s, list))
+	check("a list", 5)
+	list.Entries = list.Entries[2:]
+	mustOK(t, ask(s, list))
+	check("a shorter list", 3)
+	s.mu.Lock()
+	s.applyLayers(2, list.Layer, marksOf(list.Entries))
+	s.mu.Unlock()
+	check("replaying another volume's list", 6)
+	mustOK(t, ask(s, wire.Request{Kind: wire.Drop, Volume: 1, Epoch: 1}))
+	check("dropping a volume", 3)
 }
 
 func TestDamagedLongListIsRefusedOrValid(t *testing.T) {

@@ -119,6 +119,7 @@ type Store struct {
 	recovering        bool          // Open is waiting for disk operations
 
 	vols        map[ids.VolumeID]*vol
+	listed      listedLayers
 	idx         index
 	resolved    resolvedPages
 	live        uint64 // data blocks
