@@ -81,9 +81,11 @@ func (t *Term) renewLeases(kv state.KV, req *pb.RenewRequest, rep *pb.RenewReply
 			t.leases.release(l.VolumeId, l.Epoch, req.Host)
 		}
 	}
+	mark := state.MemberMarker(kv)
 	for _, l := range req.Leases {
 		if v := holds(kv, req, l); v != nil && t.leases.grant(l.VolumeId, l.Epoch, req.Host, now) {
-			rep.Volumes = append(rep.Volumes, state.Leaving(kv, v))
+			mark(v)
+			rep.Volumes = append(rep.Volumes, v)
 		} else {
 			rep.Refused = append(rep.Refused, l)
 		}

@@ -243,13 +243,28 @@ func Leaving(kv KV, v *pb.Volume) *pb.Volume {
 		return nil
 	}
 	v = proto.Clone(v).(*pb.Volume)
-	for _, m := range v.Members {
-		s := StoreByID(kv, m.Store)
-		h := HostByName(kv, s.GetHost())
-		m.Leaving = s.GetRetired() || h.GetDrained()
-		m.Kept = !m.Leaving && Away(h)
-	}
+	MemberMarker(kv)(v)
 	return v
+}
+
+// MemberMarker returns a function that sets the marks of Leaving in the volume itself. It reads each
+// store once, however many volumes it is called for.
+func MemberMarker(kv KV) func(*pb.Volume) {
+	type marks struct{ leaving, kept bool }
+	byStore := map[string]marks{}
+	return func(v *pb.Volume) {
+		for _, m := range v.Members {
+			k, read := byStore[string(m.Store)]
+			if !read {
+				s := StoreByID(kv, m.Store)
+				h := HostByName(kv, s.GetHost())
+				k.leaving = s.GetRetired() || h.GetDrained()
+				k.kept = !k.leaving && Away(h)
+				byStore[string(m.Store)] = k
+			}
+			m.Leaving, m.Kept = k.leaving, k.kept
+		}
+	}
 }
 
 // NeedsMaintenance reports whether a volume has work for its writer or a maintenance session: a
