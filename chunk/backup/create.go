@@ -115,6 +115,7 @@ func (b *backupRun) resume(ctx context.Context) (complete bool, err error) {
 		if was.Left != nil || len(was.Done) > 0 {
 			if x.sameSource(was) {
 				x.takeProgress(was)
+				return false, b.confirmLocks(ctx)
 			}
 			break
 		}

@@ -338,6 +338,32 @@ func (r *Repo) confirmedDate(ctx context.Context, x *Index) (int64, error) {
 	return x.LockedUntilUnix, nil
 }
 
+// confirmLocks clears the date of a resumed backup whose objects have lost their locks, as they do
+// when the repository is copied to another bucket. One object tells, so the entry is saved before any
+// is locked again.
+func (b *backupRun) confirmLocks(ctx context.Context) error {
+	r, x := b.r, b.x
+	if !r.Immutable() || !r.versioned() || x.Left == nil || x.LockedUntilUnix == 0 {
+		return nil
+	}
+	chunks := slices.DeleteFunc(slices.Sorted(maps.Keys(x.Chunks)), func(c uint32) bool { return x.Left.Lock[c] })
+	if len(chunks) == 0 {
+		return nil
+	}
+	vs, err := versionsOf(ctx, r.versions(), objectPath(x.Chunks[chunks[0]]))
+	if err != nil {
+		return err
+	}
+	for _, v := range withoutMarkers(vs) {
+		is, err := r.versions().LockedUntil(ctx, v.Name, v.ID)
+		if err != nil && status.Of(err) != status.NotFound || is.Unix() >= x.LockedUntilUnix {
+			return err
+		}
+	}
+	x.LockedUntilUnix, x.Left.SafeUntilUnix = 0, 0
+	return r.putIndex(ctx, stateRunning, x)
+}
+
 // lockBackup extends the lock of a complete backup. The index comes last, so its date holds for all.
 func (r *Repo) lockBackup(ctx context.Context, x *Index, until, now int64, step func(int64)) error {
 	v, is, err := r.indexVersion(ctx, x)

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -98,6 +99,28 @@ func TestBackupLocksItsBaseInACopiedRepository(t *testing.T) {
 		vs[0].until = time.Time{}
 	}
 	x := backUp(t, r, d, "2", base)
+	for name, vs := range b.objects {
+		if strings.HasPrefix(name, dataDir) && vs[0].until.Unix() < x.LockedUntilUnix {
+			t.Errorf("%s is locked until %v", name, vs[0].until)
+		}
+	}
+}
+
+// The repository is copied between two attempts, of which the first has stored one chunk.
+func TestResumedBackupLocksAgainInACopiedRepository(t *testing.T) {
+	ctx, b := t.Context(), newLockingBucket()
+	r, err := Init(ctx, b, InitOptions{Lock: day})
+	ok(t, err)
+	d := &disk{data: make([]byte, 512), dirty: Dirty{}}
+	d.write(0, []byte("stored before the copy"))
+	x := &Index{Volume: "db", ID: "1", SizeBytes: 512}
+	ok(t, r.Begin(ctx, x))
+	first := &backupRun{r: r, x: x, from: d, step: func(int64) {}, condemned: condemned{}}
+	ok(t, errors.Join(first.plan(ctx, nil, d.dirty), first.prepareRound(ctx), first.copyRound(ctx), r.putIndex(ctx, stateRunning, x)))
+	for _, vs := range b.objects {
+		vs[0].until = time.Time{}
+	}
+	ok(t, r.Create(ctx, x, nil, d.dirty, d, func(int64) {}))
 	for name, vs := range b.objects {
 		if strings.HasPrefix(name, dataDir) && vs[0].until.Unix() < x.LockedUntilUnix {
 			t.Errorf("%s is locked until %v", name, vs[0].until)
