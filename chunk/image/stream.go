@@ -29,7 +29,7 @@ const (
 // Position is how far a Stream has been read. It is stored as JSON.
 type Position struct {
 	Size    int64  `json:"size"`
-	Version string `json:"version"` // the file's ETag or modification time
+	Version string `json:"version"` // see versionOf
 	Offset  int64  `json:"offset"`
 	// Hash is the state of the SHA-256 of the bytes before Offset, so the checksum covers the whole
 	// file however often the download is interrupted.
@@ -96,9 +96,19 @@ func (o *opener) isRaw(rep *response, tail []byte) bool {
 	return err == nil && (o.Format == Raw || o.Format == "" && recognise(head, tail, rep.ContentLength).name == Raw)
 }
 
-// versionOf returns a header that changes with a file's content, or "". A modification time does only
-// if its second was over when the server answered.
+// versionOf identifies a file's content, or returns "". It covers the location after redirects, because
+// two files can have the same validator. The query is left out: it often holds a signature that expires.
 func versionOf(rep *response) string {
+	validator, u := validatorOf(rep), rep.Request.URL
+	if validator == "" {
+		return ""
+	}
+	return fmt.Sprintf("%s %.8x", validator, sha256.Sum256([]byte(u.Hostname()+"/"+strings.TrimPrefix(u.Path, "/"))))
+}
+
+// validatorOf returns a header that changes with a file's content, or "". A modification time does only
+// if its second was over when the server answered.
+func validatorOf(rep *response) string {
 	if tag := rep.Header.Get("ETag"); strings.HasPrefix(tag, `"`) && len(tag) <= versionMax { // not a weak one
 		return tag
 	}

@@ -137,3 +137,35 @@ func TestStreamResumes(t *testing.T) {
 		}
 	}
 }
+
+// Two builds of an image have the same size and modification time.
+func TestStreamNoticesAChangedRedirect(t *testing.T) {
+	var latest atomic.Value
+	latest.Store("/1")
+	web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/latest" {
+			http.Redirect(w, r, latest.Load().(string), http.StatusFound)
+			return
+		}
+		http.ServeContent(w, r, "", time.Unix(1e9, 0), bytes.NewReader(slices.Concat([]byte(r.URL.Path), streamed)))
+	}))
+	defer web.Close()
+	in, _, err := OpenStream(t.Context(), Source{Path: web.URL + "/latest", Web: true, Say: t.Logf})
+	if err == nil {
+		err = in.Fill(make([]byte, 100))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		target string
+		want   status.Kind
+	}{{"/1?signature=new", status.OK}, {"/2", status.Conflict}} {
+		in.Close()
+		latest.Store(c.target)
+		if err := in.Connect(t.Context()); status.Of(err) != c.want {
+			t.Errorf("redirected to %s: %v", c.target, err)
+		}
+	}
+	in.Close()
+}
