@@ -243,11 +243,26 @@ func (a *apply) checkPolicyRepository(p *pb.ProtectionPolicy) error {
 	if err := MayUseRepository(a.kv, p.Repository, p.Tenant); err != nil {
 		return err
 	}
-	if locked := RepositoryByName(a.kv, p.Repository).LockSeconds / p.BackupEverySeconds; locked > policy.MaxBackups {
-		return status.Errorf(status.TooBig, "the Object Lock of repository %s would keep %d backups of each volume, and the limit is %d: raise --backup-every", p.Repository, locked, policy.MaxBackups)
+	if err := CheckLockFits(RepositoryByName(a.kv, p.Repository), p); err != nil {
+		return err
 	}
 	if p.Selector.Metadata {
 		return CheckBackupOf(a.kv, p, policy.Metadata())
+	}
+	return nil
+}
+
+// CheckLockFits fails if a repository's Object Lock would keep more backups than one of the policies
+// that use it can track.
+func CheckLockFits(r *pb.Repository, policies ...*pb.ProtectionPolicy) error {
+	for _, p := range policies {
+		if p.Repository != r.Name {
+			continue
+		}
+		if locked := r.LockSeconds / p.BackupEverySeconds; locked > policy.MaxBackups {
+			return status.Errorf(status.TooBig, "the Object Lock of repository %s would keep %d backups of each volume, and the limit is %d: raise --backup-every of policy %s, or choose a shorter lock",
+				r.Name, locked, policy.MaxBackups, p.Name)
+		}
 	}
 	return nil
 }

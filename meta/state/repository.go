@@ -165,6 +165,9 @@ func (a *apply) checkRepositoryFits(r, old *pb.Repository) error {
 	if old == nil && len(others) >= MaxRepositories {
 		return status.Errorf(status.TooBig, "the limit of %d repositories has been reached: remove one with `cairn repo rm`", MaxRepositories)
 	}
+	if err := CheckLockFits(r, Policies(a.kv)...); err != nil {
+		return err
+	}
 	if r.Tenant == old.GetTenant() {
 		return nil
 	}

@@ -131,3 +131,17 @@ func TestRestoredMetadataFailsBegunBackups(t *testing.T) {
 	n.taskIs(begun.Id, taskFailed)
 	n.taskIs(queued.Id, taskPaused)
 }
+
+func TestLongerLockMustFitThePolicies(t *testing.T) {
+	c := newTaskCluster(t)
+	lock := func(revision uint64, days int64) *pb.Command {
+		return putRepositoryOf(func(r *pb.Repository) { r.Revision, r.Url, r.LockSeconds = revision, "s3://disks", days*24*3600 })
+	}
+	c.ok(lock(0, 30))
+	put(c.kv, key(tPolicy, "hourly"), &pb.ProtectionPolicy{Name: "hourly", Repository: "nas", BackupEverySeconds: 3600})
+	put(c.kv, key(tPolicy, "snapshots"), &pb.ProtectionPolicy{Name: "snapshots"})
+	if res := c.do(lock(1, 365)); status.Kind(res.Status) != status.TooBig {
+		t.Errorf("a year of hourly backups: %v", res)
+	}
+	c.ok(lock(1, 40))
+}

@@ -224,10 +224,13 @@ func runSweep(ctx context.Context, run *TaskRun) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if o.Abandon {
+	if o.Abandon && run.Step() == "" { // a later attempt would also end what has begun since the command
 		cluster, err := s.clusterUUID(ctx)
 		if err == nil {
 			err = abandon(ctx, repo, cluster, s.Say)
+		}
+		if err == nil {
+			err = run.Commit(ctx, "sweep", 0)
 		}
 		if err != nil {
 			return nil, s.outsideCause(err)

@@ -89,6 +89,9 @@ func prepareRepository(ctx context.Context, c *repoCall) (any, error) {
 	case row.LockSeconds == 0 && repo.FormerLock() != 0:
 		return nil, status.Errorf(status.Conflict, "the lock period in %s was changed from %s to %s, which anybody with its credentials can do: name the right one with --lock",
 			row.Url, units.Span(repo.FormerLock()), units.Span(repo.Identity().Lock))
+	case row.LockSeconds == 0 && row.Id != "" && repo.Immutable():
+		return nil, status.Errorf(status.Conflict, "repository %s was registered without a lock, but %s has a lock period of %s, which anybody with its credentials can set: "+
+			"name the right one with --lock", row.Name, row.Url, units.Span(repo.Identity().Lock))
 	}
 	if want := time.Duration(row.LockSeconds) * time.Second; want != repo.Identity().Lock && (want > 0 || setup.Stored) {
 		if err := repo.SetLock(ctx, want); err != nil {

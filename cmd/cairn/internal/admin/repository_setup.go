@@ -299,10 +299,9 @@ func (s RepositoryService) setSecrets(ctx context.Context, row *pb.Repository, r
 	setup := repoSetup{Credentials: r.Credentials, Stored: r.Location == nil}
 	row.WrappedBy = cmp.Or(r.Key, row.WrappedBy, vault.Default)
 	if r.Lock != nil {
-		if err := r.checkKeepsLock(row); err != nil {
+		if err := s.changeLock(ctx, row, *r.Lock); err != nil {
 			return err
 		}
-		row.LockSeconds = units.Seconds(*r.Lock)
 	}
 	switch l := r.Location; {
 	case l != nil:
@@ -322,7 +321,7 @@ func (s RepositoryService) setSecrets(ctx context.Context, row *pb.Repository, r
 	if err == nil {
 		row, err = s.prepare(ctx, host, row, setup)
 	}
-	if err = cmp.Or(err, r.checkKeepsLock(row)); err != nil { // the new location may have a lock
+	if err != nil {
 		return err
 	}
 	return s.put(ctx, row)
@@ -348,12 +347,18 @@ func (s RepositoryService) checkMoved(ctx context.Context, host *pb.Host, row *p
 	return err
 }
 
-// checkKeepsLock refuses to remove the lock of an immutable repository.
-func (r SetRepository) checkKeepsLock(row *pb.Repository) error {
-	if r.Lock != nil && units.Seconds(*r.Lock) == 0 && row.GetLockSeconds() > 0 {
-		return status.Errorf(status.Invalid, "repository %s is immutable, and its lock cannot be removed: choose a shorter period, of at least %s", r.Name, units.Span(backup.MinLock))
+// changeLock gives row a new lock period, unless the metadata would refuse it after a host has
+// written it to the repository.
+func (s RepositoryService) changeLock(ctx context.Context, row *pb.Repository, period time.Duration) error {
+	if units.Seconds(period) == 0 && row.LockSeconds > 0 {
+		return status.Errorf(status.Invalid, "repository %s is immutable, and its lock cannot be removed: choose a shorter period, of at least %s", row.Name, units.Span(backup.MinLock))
 	}
-	return nil
+	row.LockSeconds = units.Seconds(period)
+	rep, err := s.Policies().query(ctx, "", false)
+	if err != nil {
+		return err
+	}
+	return state.CheckLockFits(row, rep.GetPolicies().GetPolicies()...)
 }
 
 // prepare makes a host open or create the repository, and returns row with its id and secrets.

@@ -3,7 +3,9 @@ package admin
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -17,6 +19,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/chunk/vault"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -299,5 +302,42 @@ func TestLockIsNotRemovedWithANewLocation(t *testing.T) {
 	err := RepositoryService{}.setSecrets(t.Context(), &pb.Repository{Name: "r", LockSeconds: 3600}, r)
 	if status.Of(err) != status.Invalid || !strings.Contains(err.Error(), "cannot be removed") {
 		t.Error(err)
+	}
+}
+
+// Somebody with access to the storage has given the repository a lock period.
+func TestUnregisteredLockIsNotAdopted(t *testing.T) {
+	h, dir := &fakeHost{t: t, keys: hostKeys(t, 0)}, t.TempDir()
+	h.row = h.register(dir)
+	file := filepath.Join(dir, "cairn-backup")
+	record, err := os.ReadFile(file)
+	body, _, _ := strings.Cut(string(record), `,"sha256":`)
+	body += `,"lockSeconds":86400`
+	row, err2 := proto.Marshal(h.row)
+	if err := errors.Join(err, err2, os.WriteFile(file, fmt.Appendf(nil, "%s,\"sha256\":\"%x\"}\n", body, sha256.Sum256([]byte(body))), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	for _, stored := range []bool{false, true} {
+		err := h.ask(RepoSetUp, "register", repoSetup{Row: row, Stored: stored}, new([]byte))
+		if status.Of(err) != status.Conflict || !strings.Contains(err.Error(), "--lock") {
+			t.Errorf("with stored secrets %v: %v", stored, err)
+		}
+	}
+}
+
+// Later attempts of a sweep must not abandon restores that have begun since the command.
+func TestSweepAbandonsOnlyOnce(t *testing.T) {
+	h, m := &fakeHost{t: t, keys: hostKeys(t, 0)}, newTaskMeta(t, state.FeatureTasks)
+	h.row = h.register(t.TempDir())
+	m.others = &pb.QueryReply{ClusterUuid: "own", Repositories: []*pb.Repository{h.row}}
+	var said []string
+	s := m.session(nil)
+	s.Say = func(format string, args ...any) { said = append(said, fmt.Sprintf(format, args...)) }
+	s.run = newTaskRun(s, &pb.Task{Arguments: []byte(`{"abandon":true}`), Scope: &pb.TaskScope{Repository: "nas"}})
+	for attempt, want := range []bool{true, false} {
+		said = nil
+		if _, err := runSweep(t.Context(), s.run); err != nil || strings.Contains(fmt.Sprint(said), "abandoned") != want {
+			t.Errorf("attempt %d: %q, %v", attempt+1, said, err)
+		}
 	}
 }
