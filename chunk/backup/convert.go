@@ -195,7 +195,7 @@ func (c *Conversion) copy(ctx context.Context, step func(int64)) error {
 					}
 				}
 				y.Chunks[chunk] = lists[old]
-				step(ChunkBytes)
+				step(x.chunkBytes(chunk))
 			}
 			if err := c.Encrypted.putIndex(ctx, where, &y); err != nil {
 				return err

@@ -16,7 +16,17 @@ import (
 )
 
 // Bytes returns an upper bound on the non-zero bytes in the backup.
-func (x *Index) Bytes() int64 { return int64(len(x.Chunks)) * ChunkBytes }
+func (x *Index) Bytes() (n int64) {
+	for c := range x.Chunks {
+		n += x.chunkBytes(c)
+	}
+	return n
+}
+
+// chunkBytes returns the size of a chunk, of which the last may be shorter.
+func (x *Index) chunkBytes(c uint32) int64 {
+	return int64(min(ChunkBytes, x.SizeBytes-min(x.SizeBytes, uint64(c)*ChunkBytes)))
+}
 
 // Restore writes the non-zero pieces of a backup. Each object is verified against its checksum
 // before any of it is written, and the first failure stops the restore. To resume an interrupted

@@ -72,7 +72,7 @@ func (r *Repo) Verify(ctx context.Context, xs []*Index, step func(int64)) (bad [
 			if err != nil {
 				return bad, len(seen), err
 			}
-			step(ChunkBytes)
+			step(x.chunkBytes(c))
 		}
 	}
 	slices.SortFunc(bad, func(a, b Bad) int {
