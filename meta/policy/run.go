@@ -92,7 +92,7 @@ func (s *steps) expireSnapshots() error {
 			op.ExpireSnapshots = append(op.ExpireSnapshots, point.Sequence)
 		}
 	}
-	if len(op.ExpireSnapshots) == 0 {
+	if len(op.ExpireSnapshots) == 0 || s.policy.Paused {
 		return nil
 	}
 	return s.report(op)
@@ -146,7 +146,7 @@ func (s *steps) forgetMissing() error {
 func (s *steps) expireBackups() error {
 	for {
 		expired := ExpiredBackups(s.policy, s.record, beforeAll)
-		if len(expired) == 0 {
+		if len(expired) == 0 || s.policy.Paused {
 			return nil
 		}
 		if locked, err := s.Expire(expired[0]); locked || err != nil { // later ones are locked at least as long

@@ -74,6 +74,14 @@ func TestPolicyProtectsVolumesVMsAndMetadata(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.awaitStatus(0)
+	n.ok("protect", "pause", "prod")
+	n.ok("protect", "run", "prod", "db")
+	before := n.snapshotsOf("db")
+	backups := strings.Count(n.ok("backup", "ls", "safe"), "db@prod-")
+	n.ok("protect", "run", "prod", "db")
+	if after, listed := n.snapshotsOf("db"), n.ok("backup", "ls", "safe"); len(after) != len(before)+1 || strings.Count(listed, "db@prod-") != backups+1 {
+		t.Errorf("a paused policy has expired something: snapshots %v, then %v, and %d backups, then\n%s", before, after, backups, listed)
+	}
 	n.ok("protect", "rm", "prod", "--drop-snapshots")
 	if out := n.ok("snapshot", "ls", "-o", "json"); strings.Contains(out, "prod-") || !strings.Contains(n.ok("backup", "ls", "safe"), "db@prod-") {
 		t.Errorf("after the policy's removal: %s", out)
