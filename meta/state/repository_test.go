@@ -132,7 +132,7 @@ func TestRestoredMetadataFailsBegunBackups(t *testing.T) {
 	n.taskIs(queued.Id, taskPaused)
 }
 
-func TestLongerLockMustFitThePolicies(t *testing.T) {
+func TestExtendedLockMustFitThePolicies(t *testing.T) {
 	c := newTaskCluster(t)
 	lock := func(revision uint64, days int64) *pb.Command {
 		return putRepositoryOf(func(r *pb.Repository) { r.Revision, r.Url, r.LockSeconds = revision, "s3://disks", days*24*3600 })

@@ -7,6 +7,7 @@ package state
 import (
 	"cmp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -32,7 +33,7 @@ func (a *apply) doOwning(t *pb.Task, cmd *pb.Command) (*pb.Result, error) {
 	}
 	counter := key(tMeta, "volume")
 	before := u64(a.kv.Get(counter))
-	res, err := a.do(cmd)
+	res, err := a.doWithinQuota(cmd)
 	if err != nil {
 		return nil, err
 	}
@@ -201,3 +202,12 @@ func (a *apply) discardVolume(v *pb.Volume) {
 // RemovedByTask reports whether a VM that the metadata does not know was removed with its task. A
 // host that still runs it must stop it.
 func RemovedByTask(kv KV, vm string) bool { return kv.Get(key(tTaskIndex, "v", vm)) != nil }
+
+// owningTask returns the task that an owner names, or nil.
+func owningTask(kv KV, owner string) *pb.Task {
+	id, err := strconv.ParseUint(strings.TrimPrefix(owner, OwnerTask+":"), 10, 64)
+	if err != nil {
+		return nil
+	}
+	return TaskByID(kv, id)
+}

@@ -77,8 +77,11 @@ func (a *apply) doWithinQuota(cmd *pb.Command) (*pb.Result, error) {
 }
 
 // leftoversInTheWay returns the leftovers that count towards the quota for which cmd may have been
-// refused.
+// refused. They never give way to the scratch volumes of a policy's drill.
 func (a *apply) leftoversInTheWay(cmd *pb.Command) []*pb.Volume {
+	if a.task.GetPolicy() != "" {
+		return nil
+	}
 	op := cmd.GetAllocate()
 	if op == nil {
 		if t := one[pb.Tenant](a.kv, key(tTenant, a.chargedFor(cmd))); t.GetLogicalQuotaBytes() > 0 {
@@ -87,7 +90,7 @@ func (a *apply) leftoversInTheWay(cmd *pb.Command) []*pb.Volume {
 		return nil
 	}
 	v := VolumeByID(a.kv, op.VolumeId)
-	if a.checkQuota(v.GetTenant(), 0, uint64(len(op.Indices))*v.GetChunkBytes()*uint64(v.GetReplicas())) == nil {
+	if a.checkQuota(v.GetTenant(), 0, uint64(len(op.Indices))*v.GetChunkBytes()*uint64(v.GetReplicas())) == nil || owningTask(a.kv, v.Owner).GetPolicy() != "" {
 		return nil
 	}
 	return slices.DeleteFunc(a.leftoversOf(one[pb.Tenant](a.kv, key(tTenant, v.Tenant))), func(v *pb.Volume) bool { return v.ChunkCount == 0 })

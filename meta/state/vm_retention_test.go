@@ -122,6 +122,35 @@ func TestDeletedAuxiliaryVolumesYieldTheirPhysicalQuota(t *testing.T) {
 	c.audit()
 }
 
+// A user's restore gets the quota of deleted auxiliary volumes, and a policy's drill does not.
+func TestDeletedAuxiliaryVolumesDoNotYieldToDrills(t *testing.T) {
+	for _, policy := range []string{"", "nightly"} {
+		c := newVMCluster(t)
+		for _, h := range Hosts(c.kv) {
+			h.Features = []string{FeatureTasks}
+			c.ok(&pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: h}}})
+		}
+		tpm := c.ok(attach("acme.web-tpm", "host-1", false)).Volume
+		c.ok(allocate(tpm, tpm.Epoch, 0))
+		c.ok(detachOf(tpm))
+		c.ok(&pb.Command{Op: &pb.Command_SetTenant{SetTenant: &pb.SetTenant{Tenant: "acme", LogicalQuotaBytes: 6 << 20, PhysicalQuotaBytes: placed(c.volume(tpm.Name))}}})
+		c.ok(dropVM(webVM, retiredKeepSeconds))
+		at := c.runTask(&pb.TaskScope{Creates: true})
+		task := TaskByID(c.kv, at.Id)
+		task.Policy = policy
+		put(c.kv, key(tTask, task.Id), task)
+		c.ok(sentBy(at, newDisk("acme.a")))
+		v := c.ok(borrowFor(at, "acme.a", "host-2")).Volume
+		for _, cmd := range []*pb.Command{sentBy(at, newDisk("acme.b")), allocate(v, v.Epoch, 0)} {
+			if policy == "" {
+				c.ok(cmd)
+			} else {
+				c.refused(cmd, status.NoSpace, "quota")
+			}
+		}
+	}
+}
+
 // The fixture is the row of a deleted VM that has no tenant, and whose five volumes are acme's.
 func TestTenantsOfADeletedVMInStateVersion7(t *testing.T) {
 	text, err := os.ReadFile("testdata/deleted-vm-tenants-state7.txt")
