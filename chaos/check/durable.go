@@ -1,3 +1,5 @@
+// This file checks that flushed writes survive a power loss.
+
 package check
 
 import (

@@ -1,3 +1,5 @@
+// This file checks that a history of reads and writes is linearizable.
+
 package check
 
 import (

@@ -1,3 +1,5 @@
+// This file limits the size of heartbeat replies for volumes with very many snapshots.
+
 package leader
 
 import (

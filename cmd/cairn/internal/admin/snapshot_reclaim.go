@@ -1,3 +1,5 @@
+// This file frees the space of deleted snapshots by having their layers merged.
+
 package admin
 
 import (

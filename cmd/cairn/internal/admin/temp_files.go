@@ -1,3 +1,5 @@
+// This file provides temporary files, including decrypted copies of encrypted files.
+
 package admin
 
 import (

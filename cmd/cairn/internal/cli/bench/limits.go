@@ -1,3 +1,5 @@
+// This file implements `cairn bench limits`.
+
 package bench
 
 import (

@@ -1,3 +1,5 @@
+// This file logs the start-up warnings that the commands for daemons share.
+
 package command
 
 import (

@@ -1,3 +1,5 @@
+// This file implements `cairn snapshot hold` and `release`.
+
 package snapshot
 
 import (

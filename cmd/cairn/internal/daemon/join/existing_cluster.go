@@ -1,3 +1,5 @@
+// This file checks a joining machine for an earlier cluster, and renames the files of an unused one.
+
 package join
 
 import (
