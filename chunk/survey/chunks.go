@@ -19,6 +19,9 @@ type chunk struct {
 	replicas []*replica // non-empty replicas, the most complete first
 	dropped  []*Store   // stores that remember dropping it
 	stores   []*Store   // its stores in the new chunk map
+	// undecided is set if only a recovery, which compares the replicas block by block, finds all
+	// flushed writes.
+	undecided bool
 }
 
 func (c *chunk) newest() (v ids.Version) {
@@ -125,7 +128,13 @@ func (s *survey) collectChunks() []*chunk {
 		s.Header = nil // guest data that looks like a header
 	}
 	for _, c := range all {
-		slices.SortStableFunc(c.replicas, mostCompleteFirst)
+		agreeing := map[uint64]int{} // decides if a disk has silently lost a write
+		for _, r := range c.replicas {
+			agreeing[r.digest]++
+		}
+		slices.SortStableFunc(c.replicas, func(a, b *replica) int {
+			return cmp.Or(mostCompleteFirst(a, b), agreeing[b.digest]-agreeing[a.digest])
+		})
 	}
 	return slices.SortedFunc(maps.Values(all), func(a, b *chunk) int { return cmp.Compare(a.id, b.id) })
 }
@@ -195,7 +204,7 @@ func (s *survey) place(c *chunk) error {
 	}
 	// Some of these replicas may be incomplete, or left behind by a move, although their store is
 	// in sync. An attach would not notice that, so only those equal to the most complete one are
-	// used.
+	// used, and those that may have flushed writes which it lacks.
 	best := s.bestReplica(c)
 	c.stores = nil
 	for _, mapped := range []bool{true, false} {
@@ -203,13 +212,28 @@ func (s *survey) place(c *chunk) error {
 			if r.newest <= best.newest && r.entries > best.entries && r.unmerged > best.unmerged && !s.Force { // best may be an unfinished copy
 				return s.refuse("chunk %d was being moved, and neither store %s nor store %s has all of it; start all hosts, or use --force to take the first", *c.index, best.store.ID.Short(), r.store.ID.Short())
 			}
-			free := !slices.ContainsFunc(c.stores, func(st *Store) bool { return st.Domain == r.store.Domain })
-			if c.mapped(r.store) == mapped && r.digest == best.digest && free && len(c.stores) < int(s.Volume.Replicas) {
+			if c.mapped(r.store) == mapped && r.digest == best.digest && s.fits(c, r.store) {
 				c.stores = append(c.stores, r.store)
 			}
 		}
 	}
+	s.placeDivergent(c, best)
 	return nil
+}
+
+// placeDivergent adds the replicas that may have flushed writes which best lacks. An attach combines
+// them with it, unless they may be unfinished copies.
+func (s *survey) placeDivergent(c *chunk, best *replica) {
+	for _, r := range c.replicas {
+		if r.divergesFrom(best) && !slices.ContainsFunc(c.replicas, r.outdatedBy) && s.fits(c, r.store) {
+			c.stores, c.undecided = append(c.stores, r.store), c.undecided || !r.sameShape(best)
+		}
+	}
+}
+
+// fits reports whether a chunk needs another replica, and has none in the store's failure domain.
+func (s *survey) fits(c *chunk, st *Store) bool {
+	return len(c.stores) < int(s.Volume.Replicas) && !slices.ContainsFunc(c.stores, func(o *Store) bool { return o.Domain == st.Domain })
 }
 
 // bestReplica returns the most complete replica that is not outdated. It prefers one whose store can

@@ -81,6 +81,9 @@ func (s *survey) mayBeInSync(st *Store) bool {
 
 // currentStores returns those stores of a chunk that have all its flushed writes.
 func (s *survey) currentStores(c *chunk) (current []*Store) {
+	if c.undecided {
+		return nil
+	}
 	if len(c.replicas) == 0 {
 		responds := slices.ContainsFunc(c.stores, func(st *Store) bool { return !st.Silent })
 		return slices.DeleteFunc(slices.Clone(c.stores), func(st *Store) bool { return !s.mayBeInSync(st) || st.Silent && responds })

@@ -286,7 +286,7 @@ func TestTheReplicaWithAllFlushedWritesIsUsed(t *testing.T) {
 		{"a was being resynced", held{5, 10, v(5, 100), v(5, 20)}, held{5, 10, v(5, 100), v(5, 90)}, "sync:1", "0=1@2 sync:012"},
 		{"a was being resynced, and has writes that were rolled back", held{5, 18, v(6, 100), v(5, 20)}, held{5, 10, v(6, 100), v(6, 90)}, "sync:1", "neither store 02000000"},
 		{"a left the chunk before a merge and the last flush", held{5, 10, v(5, 80), v(5, 90)}, held{0, 10, v(5, 100), v(5, 90)}, "sync:1", "0=1@2 sync:012"},
-		{"a left the chunk, or b was being resynced", held{5, 10, v(5, 100), v(5, 100)}, held{5, 10, v(5, 103), v(5, 90)}, "sync:01", "0=1@2 sync:012"},
+		{"a left the chunk, or b was being resynced", held{5, 10, v(5, 100), v(5, 100)}, held{5, 10, v(5, 103), v(5, 90)}, "sync:01", "0=1@20 sync:012"},
 		{"a disk has lost a write", held{5, 10, v(5, 100), v(5, 200)}, held{5, 10, v(5, 100), v(5, 200)}, "sync:01", "0=1@0 sync:012"},
 	} {
 		for b, want := range map[int]string{1: c.mapped, 2: c.moved} {
@@ -317,4 +317,32 @@ func TestAReplicaThatAnAttachNeedsStaysInSync(t *testing.T) {
 		in.Stores[st].Has.Durable = at(c.durable)
 	}
 	check(t, []example{{"writes in flight during a resync", in, "1=2@0 sync:01"}})
+}
+
+// A chunk that was allocated after the backup has one replica on store 0, and two equal ones.
+func TestANewChunkKeepsTheReplicasWithFlushedWrites(t *testing.T) {
+	v := ids.MakeVersion
+	type held struct {
+		entries         uint32
+		newest, durable ids.Version
+	}
+	for _, c := range []struct {
+		name          string
+		first, others held
+		want          string
+	}{
+		{"only a resyncing replica has the last overwrite", held{10, v(5, 101), v(5, 20)}, held{10, v(5, 100), v(5, 90)}, "0=1@012 sync:012"},
+		{"the same, and it is an epoch behind", held{10, v(6, 101), v(5, 20)}, held{10, v(6, 80), v(6, 90)}, "0=1@012 sync:012"},
+		{"the same with a new block, or the others are unfinished copies", held{11, v(5, 101), v(5, 20)}, held{10, v(5, 100), v(5, 90)}, "0=1@012 sync:"},
+		{"one in-sync replica has the last write", held{11, v(5, 101), v(5, 90)}, held{10, v(5, 100), v(5, 90)}, "0=1@0 sync:012"},
+		{"a disk has lost a write", held{10, v(5, 100), v(5, 200)}, held{10, v(5, 100), v(5, 200)}, "0=1@12 sync:012"},
+	} {
+		in := restored()
+		in.Volume.Replicas, in.Chunks = 3, nil
+		for st, h := range []held{c.first, c.others, c.others} {
+			in.holds(st, 1, &pb.LayerSurvey{Entries: h.entries, Digest: uint64(min(st, 1) + 1), Oldest: version(1), Newest: uint64(h.newest)}).Index = new(uint32)
+			in.Stores[st].Has.Durable = uint64(h.durable)
+		}
+		check(t, []example{{c.name, in, c.want}})
+	}
 }
