@@ -3,6 +3,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -174,6 +175,8 @@ type BadBackup struct {
 type verified struct {
 	Verification
 	Damaged []string `json:"damaged"` // the backups whose index is unreadable; the last entries of Bad
+	// Lacking names the backups of VMs that lack a volume, as VM@ID. Each has one entry in Bad.
+	Lacking []string `json:"lacking,omitempty"`
 }
 
 // Verify reads the backup VOLUME@ID, the backups of VOLUME, or all backups if name is empty, and
@@ -185,14 +188,17 @@ func (r RepoRef) Verify(ctx context.Context, name string) (*Verification, error)
 	}
 	var err error
 	renamed := slices.DeleteFunc(slices.Clone(v.Bad), func(b BadBackup) bool { return b.Backup != "" })
-	if ranges := len(v.Bad) - len(v.Damaged) - len(renamed); ranges > 0 {
+	if ranges := len(v.Bad) - len(v.Damaged) - len(v.Lacking) - len(renamed); ranges > 0 {
 		err = status.Errorf(status.Corrupt, "%s in %s cannot be restored; if the volume still exists, delete the damaged objects and back it up with --full",
 			units.Count(ranges, "range"), units.Count(v.Backups-len(v.Damaged), "backup"))
-	} else if len(v.Damaged) > 0 {
+	} else if len(v.Damaged) > 0 && len(v.Lacking) == 0 {
 		err = status.Errorf(status.Corrupt, "%s cannot be restored because of a damaged index; the others are intact. Delete a damaged backup with `cairn backup rm %s %s`",
 			units.Count(len(v.Damaged), "backup"), ids.ShellWord(r.String()), v.Damaged[0])
 	} else if len(renamed) > 0 {
 		err = status.New(status.Corrupt, renamed[0].Why)
+	} else if len(v.Lacking) > 0 {
+		err = status.Errorf(status.Corrupt, "%s cannot be restored completely because a volume is missing. Back the VM up again, and delete such a backup with `cairn vm backup rm %s %s`",
+			units.Count(len(v.Lacking), "VM backup"), ids.ShellWord(r.String()), v.Lacking[0])
 	}
 	return &v.Verification, err
 }
@@ -210,10 +216,14 @@ func verifyBackups(ctx context.Context, c *repoCall) (any, error) {
 	for _, x := range xs {
 		total += x.Bytes()
 	}
+	v := verified{Verification: Verification{Backups: len(xs) + len(l.Damaged), Bad: []BadBackup{}}}
+	if err := v.checkParts(ctx, c.repo, xs); err != nil {
+		return nil, err
+	}
 	bar := c.Progress("verifying", total)
 	bad, objects, err := c.repo.Verify(ctx, xs, bar.Add)
 	bar.Finish(err)
-	v := verified{Verification: Verification{len(xs) + len(l.Damaged), objects, []BadBackup{}}}
+	v.Objects = objects
 	for _, b := range bad {
 		v.Bad = append(v.Bad, BadBackup{b.Backup, b.Offset, b.Why})
 	}
@@ -221,6 +231,34 @@ func verifyBackups(ctx context.Context, c *repoCall) (any, error) {
 		v.Bad, v.Damaged = append(v.Bad, BadBackup{Backup: d.Name(), Why: d.Err.Error()}), append(v.Damaged, d.Name())
 	}
 	return v, err
+}
+
+// checkParts records the manifests among xs that name a backup which the repository does not have.
+// A listing may overlap a backup or an expiry, so it looks again: for the parts, and then for the
+// manifest, which is written last and expires first.
+func (v *verified) checkParts(ctx context.Context, repo *backup.Repo, xs []*backup.Index) (err error) {
+	listed := map[string]bool{}
+	for _, x := range xs {
+		listed[x.Name()] = true
+	}
+	exists := func(name string) bool {
+		_, ferr := repo.Find(ctx, name)
+		if kind := status.Of(ferr); kind != status.NotFound && kind != status.Corrupt {
+			err = cmp.Or(err, ferr)
+		}
+		return status.Of(ferr) != status.NotFound
+	}
+	for _, x := range xs {
+		missing := slices.DeleteFunc(slices.Clone(x.Parts), func(part string) bool { return listed[part] || exists(part) })
+		if len(missing) > 0 && exists(x.Name()) {
+			v.Bad = append(v.Bad, BadBackup{Backup: x.Name(), Why: "lacks " + strings.Join(missing, ", ")})
+			v.Lacking = append(v.Lacking, ids.SnapshotName(x.VM, x.ID))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (c *repoCall) toVerify(ctx context.Context, q backupQuery) (backup.Listing, error) {

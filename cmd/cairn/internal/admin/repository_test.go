@@ -341,3 +341,37 @@ func TestSweepAbandonsOnlyOnce(t *testing.T) {
 		}
 	}
 }
+
+// The manifest and all remaining objects are intact, but the VM cannot be restored.
+func TestVerifyReportsAVMBackupThatLacksAVolume(t *testing.T) {
+	ctx := t.Context()
+	dir, err := backup.OpenDir(t.TempDir(), true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	repo, err := backup.Init(ctx, dir, backup.InitOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	tpm := &backup.Index{Volume: "web-tpm", ID: "1", VM: "web", SizeBytes: 4096}
+	manifest := &backup.Index{Volume: manifestName("web"), ID: "1", VM: "web", Parts: []string{tpm.Name()}}
+	if err := errors.Join(repo.Begin(ctx, tpm), repo.Create(ctx, tpm, nil, nil, bytes.NewReader(nil), func(int64) {}), repo.PutDocument(ctx, manifest, []byte("{}"))); err != nil {
+		t.Fatal(err)
+	}
+	ref, names := RepoRef{Session: newTaskMeta(t).session(nil), Repo: repo}, []string{"", manifest.Name()}
+	ref.Progress = newTaskRun(ref.Session, &pb.Task{}).startProgress
+	for _, name := range names {
+		if _, err := ref.Verify(ctx, name); err != nil {
+			t.Errorf("%q while it is complete: %v", name, err)
+		}
+	}
+	if err := repo.Expire(ctx, tpm.Name()); err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range names {
+		v, err := ref.Verify(ctx, name)
+		if status.Of(err) != status.Corrupt || !strings.HasSuffix(err.Error(), " web@1`") || len(v.Bad) != 1 || !strings.Contains(v.Bad[0].Why, tpm.Name()) {
+			t.Errorf("%q without its TPM state: %+v, %v", name, v, err)
+		}
+	}
+}
