@@ -83,6 +83,9 @@ func RunRestic(ctx context.Context, cfg ResticConfig) error {
 		return err
 	}
 	return cfg.within(ctx, func(dir string) (_ result, err error) {
+		if dir, err = filepath.Abs(dir); err != nil { // restic runs in the image's directory
+			return nil, err
+		}
 		b := &resticBench{ResticConfig: cfg, dir: dir}
 		if err := b.prepare(); err != nil {
 			return nil, err
@@ -154,11 +157,12 @@ func (b *resticBench) round(ctx context.Context, tool backupTool) (s resticSampl
 		s.storedMiB, err = float64(stored)/(1<<20), errors.Join(err, removeErr, os.RemoveAll(filepath.Dir(b.restored())))
 	}()
 	speed := func(do func(context.Context, string) error) (float64, error) {
-		if err := (&bench{cfg: b.Config}).settle(); err != nil {
+		settle := (&bench{cfg: b.Config}).settle
+		if err := settle(); err != nil {
 			return 0, err
 		}
 		began := time.Now()
-		err := do(ctx, repo)
+		err := cmp.Or(do(ctx, repo), settle()) // restic leaves a restored file in the page cache
 		return float64(b.SizeBytes) / (1 << 20) / time.Since(began).Seconds(), err
 	}
 	if err := errors.Join(tool.create(ctx, repo), os.Mkdir(filepath.Dir(b.restored()), 0o700)); err != nil {
