@@ -41,6 +41,8 @@ type Config struct {
 	Number    int        // N: the position in the configuration (side_files.go)
 	Rules     disk.Rules // faults to inject; nil for none
 
+	IndexBytes int64 // see store.Config
+
 	NextRules func() (disk.Rules, bool) // see disk.Faulty.Follow; nil if the rules are fixed
 }
 
@@ -124,7 +126,7 @@ func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 	}
 	open := func() { // existing data must stay readable, even if that uses up the headroom
 		s.Store, err = store.Open(store.Config{Disk: s.disk, Cluster: cfg.Cluster, BootID: cfg.Boot, Pages: s.pages, Run: rand.Uint64() | 1,
-			SyncFailed: s.record.advance})
+			IndexBytes: cfg.IndexBytes, SyncFailed: s.record.advance})
 	}
 	if open(); s.kind == thinFile && status.Of(err) == status.NoSpace {
 		f.Leave(0)

@@ -30,7 +30,7 @@ const (
 	maxDrops = 4096
 )
 
-var errNoRoom = errors.New("no room to copy to")
+var errNoRoom = errors.New("no free space for compaction")
 
 type compaction struct {
 	s       *Store

@@ -387,12 +387,13 @@ func (x *index) over() bool { return x.pages != nil && x.held() > x.limit }
 func (x *index) full() bool {
 	most := x.limit + x.limit/4
 	if x.failing {
-		most = unsavedLimits * x.limit
+		most = max(most, x.limit+(unsavedLimits-1)*min(x.limit, DefaultIndexBytes))
 	}
 	return x.pages != nil && x.held()-64*pageBytes > most && (x.busy || len(x.queue) > 0)
 }
 
-// unsavedLimits is the multiple of its limit that the index may use while no page can be saved.
+// unsavedLimits is the multiple of its limit that the index may use while no page can be saved. A
+// large index gets less, because the machine would not have that much memory to spare.
 const unsavedLimits = 8
 
 // short reports whether new blocks must be rejected, because pages cannot be saved and memory is

@@ -178,7 +178,8 @@ type Store struct {
 	defrag     defragmenter
 }
 
-const defaultIndexBytes = 64 << 20
+// DefaultIndexBytes holds the index of 15 GiB of data.
+const DefaultIndexBytes = 64 << 20
 
 // Make formats d as an empty store. It returns status.Exists if d already holds a store, so
 // formatting twice loses nothing.
@@ -279,7 +280,7 @@ func Open(cfg Config) (*Store, error) {
 	if cfg.BootID == "" || len(cfg.BootID) > maxBootBytes {
 		return nil, status.Errorf(status.Invalid, "a store cannot tell a kill from a power loss without the boot id of the system (1 to %d bytes)", maxBootBytes)
 	}
-	cfg.IndexBytes = cmp.Or(cfg.IndexBytes, defaultIndexBytes)
+	cfg.IndexBytes = cmp.Or(cfg.IndexBytes, DefaultIndexBytes)
 	cfg.CheckpointBytes = cmp.Or(cfg.CheckpointBytes, defaultCheckpointBytes)
 	p, bad, err := readSuper(cfg.Disk)
 	if err != nil {

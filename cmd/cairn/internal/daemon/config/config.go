@@ -104,14 +104,19 @@ type Store struct {
 	// stores when the fast ones fill up.
 	Class string `toml:"class,omitempty"` // fast (default) or slow
 	Scrub string `toml:"scrub,omitempty"` // bytes per second for the weekly scrub; "0" scrubs only on request (16M)
+	// IndexCache is the memory for the store's index. By default, a host's stores share 1/64 of its memory.
+	IndexCache string `toml:"index_cache,omitempty"`
 
-	SizeBytes uint64 `toml:"-"`
-	ScrubPace int64  `toml:"-"`
+	SizeBytes  uint64 `toml:"-"`
+	IndexBytes uint64 `toml:"-"`
+	ScrubPace  int64  `toml:"-"`
 }
 
 const (
 	DefaultStoreSize = 64 << 30 // for a store file without a size
 	defaultScrubPace = 16 << 20 // bytes per second
+	minIndexCache    = 1 << 20
+	maxIndexCache    = 1 << 40
 )
 
 // decodeFile reads a TOML file. The result lists the keys that were not decoded.
@@ -342,6 +347,13 @@ func (c *Host) checkStores() (err error) {
 			if s.SizeBytes, err = units.ParseSize(s.Size); err != nil {
 				return fmt.Errorf("store %s: size: %w", s.Path, err)
 			}
+		}
+		if s.IndexCache != "" {
+			n, err := units.ParseSize(s.IndexCache)
+			if err != nil || n < minIndexCache || n > maxIndexCache {
+				return fmt.Errorf("store %s: index_cache must be a size from 1M to 1T, not %q", s.Path, s.IndexCache)
+			}
+			s.IndexBytes = n
 		}
 		s.ScrubPace = defaultScrubPace
 		if s.Scrub != "" {

@@ -81,10 +81,15 @@ func (h *Host) loadDisks() error {
 	if err != nil {
 		return err
 	}
+	memory, err := machineMemory()
+	if err != nil {
+		return err
+	}
 	h.disks.turn = make(chan struct{}, 1)
 	for i, sc := range h.cfg.Stores {
 		h.disks.list = append(h.disks.list, &hostDisk{class: sc.Class, cfg: mount.Config{Path: sc.Path, SizeBytes: cmp.Or(sc.SizeBytes, config.DefaultStoreSize), Thin: sc.Thin, ScrubPace: sc.ScrubPace,
-			Cluster: h.cfg.Cluster, Boot: boot, Dir: h.cfg.Dir, Number: i + 1, Rules: rules, NextRules: h.followRules(rules)}})
+			IndexBytes: int64(cmp.Or(sc.IndexBytes, defaultIndexCache(memory, len(h.cfg.Stores)))),
+			Cluster:    h.cfg.Cluster, Boot: boot, Dir: h.cfg.Dir, Number: i + 1, Rules: rules, NextRules: h.followRules(rules)}})
 	}
 	if h.disks.inventory, err = h.cfg.Inventory(); err != nil {
 		return err

@@ -20,7 +20,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/keepalive"
 
@@ -273,11 +272,11 @@ func (h *Host) introduce(ctx context.Context) error {
 		host.Cpus = uint32(runtime.NumCPU())
 	}
 	if host.MemoryBytes == 0 {
-		var si unix.Sysinfo_t
-		if err := unix.Sysinfo(&si); err != nil {
-			return fmt.Errorf("cannot read this machine's memory size: %w", err)
+		total, err := machineMemory()
+		if err != nil {
+			return err
 		}
-		host.MemoryBytes = defaultVMMemory(uint64(si.Totalram) * uint64(si.Unit))
+		host.MemoryBytes = defaultVMMemory(total)
 	}
 	reg := &pb.RegisterHost{Host: host}
 	if !keyring.IsTicket(h.cfg.JoinToken) { // a ticket has already been used by join
@@ -289,10 +288,6 @@ func (h *Host) introduce(ctx context.Context) error {
 	}
 	return err
 }
-
-// defaultVMMemory returns the memory that VMs may reserve if the configuration sets none. cairn and
-// the operating system keep a tenth: at least 2 GiB, but at most half.
-func defaultVMMemory(total uint64) uint64 { return total - min(max(2<<30, total/10), total/2) }
 
 func (h *Host) startGateway() error {
 	h.keeper = keeper.New(keeper.Config{Host: h.cfg.Name, Machines: keptVMs{h}, Migrator: migrator{h}, Meta: h.meta, Epoch: h.epoch, Look: func() { h.gw.RenewNow() }, Log: h.log})

@@ -1,0 +1,28 @@
+// This file divides a machine's memory between VMs and the indexes of its stores.
+
+package host
+
+import (
+	"fmt"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cairnstore/cairn/chunk/store"
+)
+
+func machineMemory() (uint64, error) {
+	var si unix.Sysinfo_t
+	if err := unix.Sysinfo(&si); err != nil {
+		return 0, fmt.Errorf("cannot read this machine's memory size: %w", err)
+	}
+	return uint64(si.Totalram) * uint64(si.Unit), nil
+}
+
+// defaultVMMemory returns the memory that VMs may reserve if the configuration sets none. cairn and
+// the operating system keep a tenth: at least 2 GiB, but at most half.
+func defaultVMMemory(total uint64) uint64 { return total - min(max(2<<30, total/10), total/2) }
+
+// defaultIndexCache returns the memory for each store's index. It comes out of what VMs leave.
+func defaultIndexCache(total uint64, stores int) uint64 {
+	return max(store.DefaultIndexBytes, total/64/uint64(stores))
+}

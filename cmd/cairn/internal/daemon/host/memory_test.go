@@ -1,0 +1,53 @@
+package host
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// By default, part of a machine's memory is reserved for cairn and the system.
+func TestMemoryForVMs(t *testing.T) {
+	const gib = 1 << 30
+	for total, want := range map[uint64]uint64{2 * gib: gib, 8 * gib: 6 * gib, 100 * gib: 90 * gib, 0: 0} {
+		if got := defaultVMMemory(total); got != want {
+			t.Errorf("of %d bytes VMs can have %d, want %d", total, got, want)
+		}
+	}
+}
+
+func TestDefaultIndexCache(t *testing.T) {
+	for stores, want := range map[int]uint64{1: 2 << 30, 4: 512 << 20, 100: 64 << 20} {
+		if got := defaultIndexCache(128<<30, stores); got != want {
+			t.Errorf("each of %d stores gets %d bytes, want %d", stores, got, want)
+		}
+	}
+}
+
+func TestIndexCacheBoundsTheIndex(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	cfg := s.config("host-1", 1, s.path("disk"))
+	for _, bad := range []string{"0", "4K", "much", "2T"} {
+		cfg.Stores[0].IndexCache = bad
+		if err := cfg.Check(); err == nil || !strings.Contains(err.Error(), "index_cache") {
+			t.Errorf("index_cache = %q: %v", bad, err)
+		}
+	}
+	cfg.Stores[0].Size, cfg.Stores[0].IndexCache = "2G", "1M"
+	s.must(cfg.Check())
+	h := s.host(cfg)
+	const size = 512 << 20 // its index has over 2 MiB
+	_, err := s.admin.Do(t.Context(), &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: "v", SizeBytes: size, Replicas: 1}}})
+	s.must(err)
+	dev := serve(t, s.admin, "v", "host-1")
+	for off := int64(0); off < size && err == nil; off += 512 << 10 {
+		_, err = dev.WriteAt(siteText[:4096], off)
+	}
+	s.must(errors.Join(err, dev.Flush(), dev.Close()))
+	if held := h.inUse.all()[0].Usage().IndexBytes; held < 512<<10 || held > 3<<19 {
+		t.Errorf("the index takes %d bytes", held)
+	}
+}
