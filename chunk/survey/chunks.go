@@ -221,12 +221,12 @@ func (s *survey) place(c *chunk) error {
 	return nil
 }
 
-// placeDivergent adds the replicas that may have flushed writes which best lacks. An attach combines
-// them with it, unless they may be unfinished copies.
+// placeDivergent adds the replicas that may have flushed writes which best lacks. They may also be
+// orphans or unfinished copies, which an attach must not trust.
 func (s *survey) placeDivergent(c *chunk, best *replica) {
 	for _, r := range c.replicas {
 		if r.divergesFrom(best) && !slices.ContainsFunc(c.replicas, r.outdatedBy) && s.fits(c, r.store) {
-			c.stores, c.undecided = append(c.stores, r.store), c.undecided || !r.sameShape(best)
+			c.stores, c.undecided = append(c.stores, r.store), true
 		}
 	}
 }

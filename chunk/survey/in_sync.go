@@ -38,6 +38,7 @@ func (s *survey) findInSync(chunks []*chunk) {
 			}
 		}
 	}
+	excludeUnserved(chunks, served, in)
 	dropped := 0
 	for _, c := range chunks {
 		dropped += len(c.stores)
@@ -56,6 +57,22 @@ func (s *survey) findInSync(chunks []*chunk) {
 	}
 	if slices.ContainsFunc(chunks, func(c *chunk) bool { return len(c.stores) > 0 && !served(c) }) {
 		s.note("none of the replicas with its newest data is known to be intact, so it is unavailable: start all hosts, then run `cairn volume recover %s`", s.Volume.Name)
+	}
+}
+
+// excludeUnserved takes all stores of the chunks that need a recovery out of sync, which may add other
+// chunks to those. A recovery would otherwise copy an in-sync replica over the others.
+func excludeUnserved(chunks []*chunk, served func(*chunk) bool, in map[*Store]bool) {
+	for again := true; again; {
+		again = false
+		for _, c := range chunks {
+			if served(c) {
+				continue
+			}
+			for _, st := range c.stores {
+				again, in[st] = again || in[st], false
+			}
+		}
 	}
 }
 

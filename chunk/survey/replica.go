@@ -67,16 +67,12 @@ func (r *replica) outdatedBy(o *replica) bool {
 // an attach or the comparison of replicas removes their differences. That does not hold if r may have
 // left the chunk map earlier, or may be an unfinished copy.
 func (r *replica) reconcilableWith(best *replica) bool {
-	return r.digest == best.digest || r.divergesFrom(best) || r.sameShape(best) && (r.newest == best.newest || r.newest > r.durable())
+	return r.digest == best.digest || r.divergesFrom(best) ||
+		r.entries == best.entries && slices.Equal(r.deleted, best.deleted) && (r.newest == best.newest || r.newest > r.durable())
 }
 
 // divergesFrom reports whether each of the two may have flushed writes that the other lacks. best has
 // the newest write, but it may have been resyncing, since r's store has seen a later flush.
 func (r *replica) divergesFrom(best *replica) bool {
 	return r.durable() > best.durable() && r.newest > best.durable() && r.newest < best.newest
-}
-
-// sameShape reports whether neither replica looks like an unfinished copy, or has missed a merge.
-func (r *replica) sameShape(o *replica) bool {
-	return r.entries == o.entries && slices.Equal(r.deleted, o.deleted)
 }

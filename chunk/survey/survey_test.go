@@ -286,7 +286,7 @@ func TestTheReplicaWithAllFlushedWritesIsUsed(t *testing.T) {
 		{"a was being resynced", held{5, 10, v(5, 100), v(5, 20)}, held{5, 10, v(5, 100), v(5, 90)}, "sync:1", "0=1@2 sync:012"},
 		{"a was being resynced, and has writes that were rolled back", held{5, 18, v(6, 100), v(5, 20)}, held{5, 10, v(6, 100), v(6, 90)}, "sync:1", "neither store 02000000"},
 		{"a left the chunk before a merge and the last flush", held{5, 10, v(5, 80), v(5, 90)}, held{0, 10, v(5, 100), v(5, 90)}, "sync:1", "0=1@2 sync:012"},
-		{"a left the chunk, or b was being resynced", held{5, 10, v(5, 100), v(5, 100)}, held{5, 10, v(5, 103), v(5, 90)}, "sync:01", "0=1@20 sync:012"},
+		{"a left the chunk, or b was being resynced", held{5, 10, v(5, 100), v(5, 100)}, held{5, 10, v(5, 103), v(5, 90)}, "sync:01", "0=1@20 sync:1"},
 		{"a disk has lost a write", held{5, 10, v(5, 100), v(5, 200)}, held{5, 10, v(5, 100), v(5, 200)}, "sync:01", "0=1@0 sync:012"},
 	} {
 		for b, want := range map[int]string{1: c.mapped, 2: c.moved} {
@@ -331,8 +331,8 @@ func TestANewChunkKeepsTheReplicasWithFlushedWrites(t *testing.T) {
 		first, others held
 		want          string
 	}{
-		{"only a resyncing replica has the last overwrite", held{10, v(5, 101), v(5, 20)}, held{10, v(5, 100), v(5, 90)}, "0=1@012 sync:012"},
-		{"the same, and it is an epoch behind", held{10, v(6, 101), v(5, 20)}, held{10, v(6, 80), v(6, 90)}, "0=1@012 sync:012"},
+		{"only a resyncing replica has the last overwrite", held{10, v(5, 101), v(5, 20)}, held{10, v(5, 100), v(5, 90)}, "0=1@012 sync:"},
+		{"the same, and it is an epoch behind", held{10, v(6, 101), v(5, 20)}, held{10, v(6, 80), v(6, 90)}, "0=1@012 sync:"},
 		{"the same with a new block, or the others are unfinished copies", held{11, v(5, 101), v(5, 20)}, held{10, v(5, 100), v(5, 90)}, "0=1@012 sync:"},
 		{"one in-sync replica has the last write", held{11, v(5, 101), v(5, 90)}, held{10, v(5, 100), v(5, 90)}, "0=1@0 sync:012"},
 		{"a disk has lost a write", held{10, v(5, 100), v(5, 200)}, held{10, v(5, 100), v(5, 200)}, "0=1@12 sync:012"},
@@ -345,4 +345,19 @@ func TestANewChunkKeepsTheReplicasWithFlushedWrites(t *testing.T) {
 		}
 		check(t, []example{{c.name, in, c.want}})
 	}
+}
+
+// Store 1 goes out of sync for a new chunk. Store 0, which was resyncing, must not be left as the only
+// in-sync replica of the chunk that they share.
+func TestARecoveryComparesTheChunksThatNeedItsStores(t *testing.T) {
+	in := restored()
+	for _, h := range []struct {
+		store                  int
+		chunk, newest, durable uint64
+	}{{0, 1, 101, 20}, {1, 1, 100, 90}, {1, 2, 99, 90}, {2, 2, 103, 80}} {
+		base, index := version(backupEpoch)-1, uint32(h.chunk-1)
+		in.holds(h.store, h.chunk, &pb.LayerSurvey{Entries: 10, Digest: h.newest, Oldest: version(1), Newest: base + h.newest}).Index = &index
+		in.Stores[h.store].Has.Durable = base + h.durable
+	}
+	check(t, []example{{"two chunks", in, "1=2@21 sync:"}})
 }
