@@ -39,11 +39,13 @@ type Assessor struct {
 type hostEvidence struct {
 	beat        *beat // nil: the host is down
 	maintenance bool
+	row         *pb.Host
 }
 
 type storeEvidence struct {
 	up      bool
 	damaged []uint64 // volumes with unreadable blocks, sorted
+	host    *pb.Host
 }
 
 // Assessor collects the current evidence. It fails with status.Unavailable while a new
@@ -60,7 +62,7 @@ func (t *Term) Assessor(kv state.KV, now time.Duration) (*Assessor, error) {
 		if !up {
 			b = nil
 		}
-		a.hosts[h.Name] = hostEvidence{b, state.Away(h)}
+		a.hosts[h.Name] = hostEvidence{b, state.Away(h), h}
 		if keys := fmt.Sprint(h.KeepsTags, h.Wraps); b != nil && !keySets[keys] {
 			keySets[keys], a.keyed = true, append(a.keyed, h.Name)
 		}
@@ -68,7 +70,7 @@ func (t *Term) Assessor(kv state.KV, now time.Duration) (*Assessor, error) {
 	for _, s := range state.Stores(kv) {
 		b := a.hosts[s.Host].beat
 		u, up := storeUp(b, b != nil, s.Id)
-		a.stores[string(s.Id)] = storeEvidence{up, u.GetDamagedVolumes()}
+		a.stores[string(s.Id)] = storeEvidence{up, u.GetDamagedVolumes(), a.hosts[s.Host].row}
 		a.storeUp = a.storeUp || up
 	}
 	return a, nil
@@ -120,6 +122,8 @@ func (a *Assessor) Health(kv state.KV, v *pb.Volume) *pb.VolumeHealth {
 	degraded(own.damagedOn != "", false, pb.VolumeHealth_DAMAGE, func() string { return "the replica on " + own.damagedOn + " has unreadable blocks" })
 	degraded(origin.lacks(), !origin.unplanned, pb.VolumeHealth_ORIGIN, func() string { return "the clone's parent has " + origin.String() })
 	degraded(origin.damagedOn != "", false, pb.VolumeHealth_ORIGIN, func() string { return "the clone's parent has unreadable blocks on " + origin.damagedOn })
+	degraded(own.shared != "", false, pb.VolumeHealth_SHARED_DOMAIN, func() string { return own.shared })
+	degraded(origin.shared != "", false, pb.VolumeHealth_SHARED_DOMAIN, func() string { return "the clone's parent has " + origin.shared })
 	degraded(v.ReplicasWanted > v.Replicas, true, pb.VolumeHealth_WANTED, func() string {
 		return fmt.Sprintf("%d of %d replicas: the others are created when more failure domains have space", v.Replicas, v.ReplicasWanted)
 	})
@@ -166,6 +170,7 @@ type replication struct {
 	missing      []string // distinct reasons why replicas are unavailable
 	unplanned    bool     // planned maintenance does not explain all of them
 	damagedOn    string   // a host whose replica has unreadable blocks
+	shared       string   // two replicas of a chunk that are in one failure domain
 }
 
 func (r replication) lacks() bool { return len(r.missing) > 0 }
@@ -212,7 +217,11 @@ func (a *Assessor) replication(kv state.KV, v *pb.Volume, unreachable [][]byte) 
 			r.damagedOn = m.Host
 		}
 	}
-	for _, stores := range state.ReplicaSets(kv, v, func(store []byte) bool { return good[string(store)] }) {
+	sets, exact := state.ReplicaSets(kv, v, func(store []byte) bool { return good[string(store)] })
+	for _, stores := range sets {
+		if exact && r.shared == "" {
+			r.shared = a.sharedDomain(v, stores)
+		}
 		left, waits := 0, false
 		for _, id := range stores {
 			if waits = waits || awaited[string(id)]; good[string(id)] {
@@ -227,6 +236,20 @@ func (a *Assessor) replication(kv state.KV, v *pb.Volume, unreachable [][]byte) 
 		}
 	}
 	return r
+}
+
+// sharedDomain describes two of a chunk's stores that are in one failure domain, or returns "".
+// Placement never chooses those, but a disk can move to another host, and a host's labels can change.
+func (a *Assessor) sharedDomain(v *pb.Volume, stores [][]byte) string {
+	domain := func(store []byte) string { return state.Label(a.stores[string(store)].host, v.Domain) }
+	for i, one := range stores {
+		for _, other := range stores[:i] {
+			if domain(one) == domain(other) {
+				return fmt.Sprintf("two replicas in %s %s (stores %x and %x)", cmp.Or(v.Domain, "host"), domain(one), other[:4], one[:4])
+			}
+		}
+	}
+	return ""
 }
 
 // absent returns the reason why a member's replicas are unavailable, or "".
@@ -261,11 +284,11 @@ func (a *Assessor) worstOrigin(kv state.KV, v *pb.Volume) replication {
 	if o := state.VolumeByID(kv, id); o != nil {
 		r = a.replication(kv, o, nil)
 		next := a.worstOrigin(kv, o)
-		damagedOn, unplanned := cmp.Or(r.damagedOn, next.damagedOn), r.unplanned || next.unplanned
+		damagedOn, shared, unplanned := cmp.Or(r.damagedOn, next.damagedOn), cmp.Or(r.shared, next.shared), r.unplanned || next.unplanned
 		if next.lacks() && (!r.lacks() || next.left < r.left) {
 			r = next
 		}
-		r.damagedOn, r.unplanned = damagedOn, unplanned
+		r.damagedOn, r.shared, r.unplanned = damagedOn, shared, unplanned
 	}
 	a.origins[id] = r
 	return r

@@ -117,6 +117,19 @@ func (r *healthRig) damage() {
 	}
 }
 
+// moveDisk moves the store of host c to host b.
+func (r *healthRig) moveDisk() {
+	r.do(&pb.Command{Op: &pb.Command_RegisterStore{RegisterStore: &pb.RegisterStore{Store: &pb.Store{Id: storeOf('c'), Incarnation: 1, Host: "b", CapacityBytes: 1 << 40}}}})
+	r.edit = func(req *pb.RenewRequest) {
+		switch req.Host {
+		case "b":
+			req.Usage = append(req.Usage, &pb.StoreUsage{Store: storeOf('c'), State: "ok"})
+		case "c":
+			req.Usage = nil
+		}
+	}
+}
+
 func (r *healthRig) assessor() *leader.Assessor {
 	a, err := r.term.Assessor(r.kv, r.now)
 	if err != nil {
@@ -160,6 +173,9 @@ var healthCases = []healthCase{
 	}, "degraded: 2 of 3 replicas reachable and in sync (the others are being created)"},
 	{"a replica has bad blocks", abc, "abc", (*healthRig).damage, "degraded: the replica on b has unreadable blocks"},
 	{"the only replica has bad blocks", []string{"b"}, "abc", (*healthRig).damage, "unavailable: the only replica, on b,"},
+	{"a disk has moved to another replica's host", abc, "abc", (*healthRig).moveDisk, "degraded: two replicas in host b (stores 62626262 and 63636363)"},
+	{"a disk has moved to a host with other chunks", []string{"ab", "ac"}, "abc", (*healthRig).moveDisk, "healthy"},
+	{"a disk of a clone's origin has moved", abc, "abc", func(r *healthRig) { r.clone("o"); r.clone("p"); r.moveDisk() }, "degraded: the clone's parent has two replicas in host b"},
 
 	{"its host is down", []string{"bcd"}, "bcd", nil, "unavailable: attached on a, which is down"},
 	{"its host has restarted without it", abc, "abc", func(r *healthRig) {
@@ -207,6 +223,19 @@ func TestVolumeHealthFollowsTheEvidence(t *testing.T) {
 			r.expect(c.want)
 		})
 	}
+}
+
+func TestRelabelledHostsShareARack(t *testing.T) {
+	r := newHealthRig(t)
+	label := func(rack string) {
+		r.do(&pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: "b", Labels: map[string]string{"rack": rack}}}}})
+	}
+	label("two")
+	r.create(&pb.CreateVolume{Replicas: 2, Domain: "rack"}, "ab")
+	r.pass()
+	r.expect("healthy")
+	label("one")
+	r.expect("degraded: two replicas in rack one")
 }
 
 func TestEncryptedVolumeNeedsAHostWithItsKey(t *testing.T) {

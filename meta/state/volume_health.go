@@ -20,15 +20,16 @@ const chunksScanned = 16
 
 // ReplicaSets returns the distinct sets of stores that hold the complete replicas of a volume's
 // chunks. A large volume from before state version 6 may have no layout counts yet. For such a
-// volume the result is the worst set that its members allow, with as few good stores as possible.
-func ReplicaSets(kv KV, v *pb.Volume, good func(store []byte) bool) (sets [][][]byte) {
+// volume the result is the worst set that its members allow, with as few good stores as possible,
+// and is not exact.
+func ReplicaSets(kv KV, v *pb.Volume, good func(store []byte) bool) (sets [][][]byte, exact bool) {
 	all := &pb.Chunk{}
 	for _, m := range v.Members {
 		all.Stores = append(all.Stores, m.Store)
 	}
 	// Most volumes have every chunk on all members. One lookup shows that, and a scan costs more.
 	if v.ChunkCount > 0 && u64(kv.Get(key(tLaid, v.Id, layoutKey(all)))) == v.ChunkCount {
-		return [][][]byte{all.Stores}
+		return [][][]byte{all.Stores}, true
 	}
 	if v.ChunkCount > chunksScanned && kv.Get(key(tLaid, v.Id)) == nil {
 		var bad, rest [][]byte
@@ -39,12 +40,12 @@ func ReplicaSets(kv KV, v *pb.Volume, good func(store []byte) bool) (sets [][][]
 				bad = append(bad, m.Store)
 			}
 		}
-		return [][][]byte{slices.Concat(bad, rest)[:min(int(v.Replicas), len(v.Members))]}
+		return [][][]byte{slices.Concat(bad, rest)[:min(int(v.Replicas), len(v.Members))]}, false
 	}
 	for _, l := range layouts(kv, v.Id) {
 		sets = append(sets, l.stores)
 	}
-	return sets
+	return sets, true
 }
 
 // WithHealth adds the result of assess to each volume row.

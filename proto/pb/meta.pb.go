@@ -79,14 +79,15 @@ func (ChunkState) EnumDescriptor() ([]byte, []int) {
 type VolumeHealth_Cause int32
 
 const (
-	VolumeHealth_NONE     VolumeHealth_Cause = 0
-	VolumeHealth_REPLICAS VolumeHealth_Cause = 1 // some of its own replicas are unreachable, out of sync or not created yet
-	VolumeHealth_UNSERVED VolumeHealth_Cause = 2 // the host that has it attached does not serve it
-	VolumeHealth_ORIGIN   VolumeHealth_Cause = 3 // a clone's origin lacks replicas
-	VolumeHealth_KEY      VolumeHealth_Cause = 4 // no host that is up has its encryption key
-	VolumeHealth_CLOSED   VolumeHealth_Cause = 5 // it was restored from a metadata backup and is not trusted yet
-	VolumeHealth_DAMAGE   VolumeHealth_Cause = 6 // a replica has unreadable blocks
-	VolumeHealth_WANTED   VolumeHealth_Cause = 7 // it has fewer replicas than Volume.replicas_wanted
+	VolumeHealth_NONE          VolumeHealth_Cause = 0
+	VolumeHealth_REPLICAS      VolumeHealth_Cause = 1 // some of its own replicas are unreachable, out of sync or not created yet
+	VolumeHealth_UNSERVED      VolumeHealth_Cause = 2 // the host that has it attached does not serve it
+	VolumeHealth_ORIGIN        VolumeHealth_Cause = 3 // a clone's origin lacks replicas
+	VolumeHealth_KEY           VolumeHealth_Cause = 4 // no host that is up has its encryption key
+	VolumeHealth_CLOSED        VolumeHealth_Cause = 5 // it was restored from a metadata backup and is not trusted yet
+	VolumeHealth_DAMAGE        VolumeHealth_Cause = 6 // a replica has unreadable blocks
+	VolumeHealth_WANTED        VolumeHealth_Cause = 7 // it has fewer replicas than Volume.replicas_wanted
+	VolumeHealth_SHARED_DOMAIN VolumeHealth_Cause = 8 // two replicas of a chunk, its own or its origin's, are in one failure domain
 )
 
 // Enum value maps for VolumeHealth_Cause.
@@ -100,16 +101,18 @@ var (
 		5: "CLOSED",
 		6: "DAMAGE",
 		7: "WANTED",
+		8: "SHARED_DOMAIN",
 	}
 	VolumeHealth_Cause_value = map[string]int32{
-		"NONE":     0,
-		"REPLICAS": 1,
-		"UNSERVED": 2,
-		"ORIGIN":   3,
-		"KEY":      4,
-		"CLOSED":   5,
-		"DAMAGE":   6,
-		"WANTED":   7,
+		"NONE":          0,
+		"REPLICAS":      1,
+		"UNSERVED":      2,
+		"ORIGIN":        3,
+		"KEY":           4,
+		"CLOSED":        5,
+		"DAMAGE":        6,
+		"WANTED":        7,
+		"SHARED_DOMAIN": 8,
 	}
 )
 
@@ -11643,13 +11646,13 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x06health\x18\xf8\x05 \x01(\v2\x16.cairn.v1.VolumeHealthR\x06health\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x99\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xac\x02\n" +
 	"\fVolumeHealth\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x122\n" +
 	"\x05cause\x18\x03 \x01(\x0e2\x1c.cairn.v1.VolumeHealth.CauseR\x05cause\x12#\n" +
 	"\rreplicas_left\x18\x04 \x01(\rR\freplicasLeft\x12\x1a\n" +
-	"\bexpected\x18\x05 \x01(\bR\bexpected\"f\n" +
+	"\bexpected\x18\x05 \x01(\bR\bexpected\"y\n" +
 	"\x05Cause\x12\b\n" +
 	"\x04NONE\x10\x00\x12\f\n" +
 	"\bREPLICAS\x10\x01\x12\f\n" +
@@ -11662,7 +11665,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
 	"\x06DAMAGE\x10\x06\x12\n" +
 	"\n" +
-	"\x06WANTED\x10\a\"`\n" +
+	"\x06WANTED\x10\a\x12\x11\n" +
+	"\rSHARED_DOMAIN\x10\b\"`\n" +
 	"\tRecovered\x12\x17\n" +
 	"\aunix_ns\x18\x01 \x01(\x03R\x06unixNs\x12\x10\n" +
 	"\x03who\x18\x02 \x01(\tR\x03who\x12\x14\n" +
