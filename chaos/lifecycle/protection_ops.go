@@ -1,3 +1,5 @@
+// This file defines the operations on registered repositories, tasks, policies and held snapshots.
+
 package lifecycle
 
 import (

@@ -59,7 +59,7 @@ func (s PolicyService) Request(ctx context.Context, r RequestRuns) ([]health.Sub
 	failures := skipped
 	for pending := slices.Clone(all); len(pending) > 0 && !r.Detach; {
 		if err := linux.Sleep(ctx, policyPoll+time.Duration(len(rep.Protections))*policyPollPerSubject); err != nil {
-			return nil, fmt.Errorf("policy %s goes on in the cluster, and `cairn protect show %[1]s` has its results: %w", r.Policy, err)
+			return nil, fmt.Errorf("policy %s continues in the cluster, and `cairn protect show %[1]s` has its results: %w", r.Policy, err)
 		}
 		now, err := s.one(ctx, r.Policy, false)
 		if k := status.Of(err); k == status.Unavailable || k == status.Timeout {
@@ -86,7 +86,7 @@ func (s PolicyService) choose(rep *pb.QueryReply, r RequestRuns) (chosen []*pb.P
 	}
 	for _, name := range r.Names {
 		if !slices.ContainsFunc(rep.Protections, func(st *pb.ProtectionStatus) bool { return st.Selected && st.Name == name }) {
-			return nil, nil, status.Errorf(status.NotFound, "policy %s does not select %q by itself: `cairn protect show %[1]s` lists its volumes and VMs", r.Policy, name)
+			return nil, nil, status.Errorf(status.NotFound, "policy %s does not select %q directly: `cairn protect show %[1]s` lists its volumes and VMs", r.Policy, name)
 		}
 	}
 	for _, st := range rep.Protections {

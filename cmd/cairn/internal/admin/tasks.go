@@ -150,7 +150,7 @@ func (s TaskService) Follow(ctx context.Context, t *pb.Task, result any) error {
 		defer cancel()
 		cerr := s.Cancel(ctx, t.Id)
 		if ended, _ = s.Get(ctx, t.Id); !TaskEnded(ended) && cerr != nil {
-			return fmt.Errorf("the command was interrupted, but task %d goes on; stop it with `cairn task cancel %[1]d`: %w", t.Id, cerr)
+			return fmt.Errorf("the command was interrupted, but task %d continues; stop it with `cairn task cancel %[1]d`: %w", t.Id, cerr)
 		}
 		if !TaskEnded(ended) || ended.State == pb.TaskState_TASK_STATE_CANCELLED {
 			return status.Errorf(status.Shutdown, "the command was interrupted, and task %d is cancelled", t.Id)
@@ -232,7 +232,7 @@ func (w *taskWatch) untilEnd(ctx context.Context, id uint64) (*pb.Task, error) {
 		case <-changed:
 		case <-time.After(taskPoll):
 		case <-ctx.Done():
-			return nil, status.Errorf(status.Of(ctx.Err()), "stopped waiting for task %d, which goes on: follow it with `cairn task wait %[1]d`", id)
+			return nil, status.Errorf(status.Of(ctx.Err()), "stopped waiting for task %d, which continues: follow it with `cairn task wait %[1]d`", id)
 		}
 	}
 }

@@ -112,7 +112,7 @@ func TestTasksOutliveTheirCommands(t *testing.T) {
 	if v := decodeJSON[admin.TaskView](t, n.ok("volume", "import", "b", web.url, "--detach", "-o", "json")); v.ID != 3 || v.What != "import b from disk.raw" {
 		t.Errorf("%+v", v)
 	}
-	n.fails("task 3, which goes on", "task", "wait", "3", "--timeout", "1s")
+	n.fails("task 3, which continues", "task", "wait", "3", "--timeout", "1s")
 	var cancelled admin.TaskView
 	if n.askAPI("ann", "POST", "/tasks/3/cancel", &cancelled); cancelled.State != "cancelled" {
 		t.Errorf("%+v", cancelled)

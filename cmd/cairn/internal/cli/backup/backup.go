@@ -57,7 +57,7 @@ The command takes a snapshot and copies what has changed since the snapshot of t
 Data that the repository already has is not written again. The snapshot is kept until the next
 backup. Several volumes are snapshotted at the same instant, and their backups get the same name.
 
-With a registered repository, the cluster runs the backup as a task (see "cairn task"), which goes on
+With a registered repository, the cluster runs the backup as a task (see "cairn task"), which continues
 if the terminal or a host is lost, and waits while the repository is full or unreachable. Ctrl-C
 cancels it.
 
@@ -139,7 +139,7 @@ thick provisioning, I/O limits and tags. The flags override them. If the cluster
 restore is refused. If it cannot place the replicas as before, the command warns and continues.
 
 The volume is named NEW.part until the restore is complete. From a registered repository, the cluster
-restores it as a task (see "cairn task"), which goes on if the terminal or a host is lost; Ctrl-C
+restores it as a task (see "cairn task"), which continues if the terminal or a host is lost; Ctrl-C
 cancels it. Otherwise, run the same command again to resume an interrupted restore, even after kill -9.
 Corrupt data is never restored: the command fails, names the damaged object, and leaves no volume.` + command.RepoHelp,
 		Example: "  cairn backup restore offsite db db-restored\n  cairn backup restore s3://disks/cluster-1 db@20260102-030405-678 db-then",

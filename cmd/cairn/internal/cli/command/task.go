@@ -14,9 +14,9 @@ import (
 
 // TaskHelp is a paragraph for the help of commands that run as tasks, and ImportHelp one for imports.
 const (
-	TaskHelp = `The cluster runs this as a task (see "cairn task"), which goes on if the terminal is lost. Repeat
+	TaskHelp = `The cluster runs this as a task (see "cairn task"), which continues if the terminal is lost. Repeat
 the command to wait for it again. Ctrl-C cancels it.`
-	ImportHelp = `A host downloads a URL as a task (see "cairn task"), which goes on if the terminal is lost. Repeat
+	ImportHelp = `A host downloads a URL as a task (see "cairn task"), which continues if the terminal is lost. Repeat
 the command to wait for it again. Ctrl-C cancels it. The command does the work itself if the URL has
 a password or a query string, if the host cannot reach it, or if you are not an administrator.`
 )

@@ -24,7 +24,7 @@ func Command(c *command.Cluster) *cobra.Command {
 		Use: "task", Short: "Follow and cancel long operations that run in the cluster",
 		Long: `Follow and cancel tasks: backups, restores, imports, flattens, rekeys and the runs of policies.
 
-A task runs on one of the hosts. It goes on if its command loses the terminal, and resumes on another
+A task runs on one of the hosts. It continues if its command loses the terminal, and resumes on another
 host if its own fails. Commands that start a task wait for it, unless you add --detach.`,
 	}, list(c), show(c), wait(c), cancel(c), resume(c))
 }
