@@ -243,7 +243,7 @@ type chunkCopy struct {
 // copyRound stores pieces until it is time to save the entry, and then the lists of their chunks.
 func (b *backupRun) copyRound(ctx context.Context) error {
 	x, due := b.x, b.r.newTimer()
-	w := &objectWriter{r: b.r, condemned: b.condemned, rewrite: x.Rewrite, lockUntil: x.LockedUntilUnix}
+	w := &objectWriter{r: b.r, condemned: b.condemned, rewrite: x.Rewrite, check: x.Base == "", lockUntil: x.LockedUntilUnix}
 	var copies []*chunkCopy
 	g, stop := b.r.newGroup(ctx), false
 	for _, c := range slices.Sorted(maps.Keys(x.Left.Read)) {

@@ -97,6 +97,27 @@ func TestRewrite(t *testing.T) {
 	}
 }
 
+func TestAFullBackupRepairsTheObjectsThatItShares(t *testing.T) {
+	for _, passphrase := range []string{"", "secret"} {
+		b := newMemory()
+		r := newRepoIn(t, b, passphrase)
+		first := backUpText(t, r, "1", "one")
+		if x := backUpText(t, r, "2", "one"); x.Written > 0 {
+			t.Errorf("%d intact bytes were written again", x.Written)
+		}
+		for name := range b.objects {
+			if strings.HasPrefix(name, dataDir) {
+				b.objects[name] = []byte("damaged")
+			}
+		}
+		for _, x := range []*Index{backUpText(t, r, "3", "one"), first} {
+			if !bytes.HasPrefix(restored(t, r, x), []byte("one")) {
+				t.Errorf("backup %s has other data", x.Name())
+			}
+		}
+	}
+}
+
 // slowDisk takes a second for each piece, and fails after a number of them.
 type slowDisk struct {
 	snapshot

@@ -105,6 +105,15 @@ func (r *Repo) object(ctx context.Context, name string, buf []byte) (data []byte
 	return data, err
 }
 
+// isIntact reports whether an object exists and has the content that its name says.
+func (r *Repo) isIntact(ctx context.Context, name string) (bool, error) {
+	err := withBuffer(func(buf []byte) error { _, err := r.object(ctx, name, buf); return err })
+	if status.Of(err) == status.Corrupt {
+		return false, nil
+	}
+	return err == nil, err
+}
+
 func (r *Repo) errMissing(name string) error {
 	return status.Errorf(status.Corrupt, "%s/%s is missing", r.b, objectPath(name))
 }
@@ -115,6 +124,7 @@ type objectWriter struct {
 	r         *Repo
 	condemned condemned
 	rewrite   bool  // do not rely on existing objects
+	check     bool  // read existing objects before relying on them
 	lockUntil int64 // 0 for no lock
 	claimed   sync.Map
 }
@@ -129,7 +139,11 @@ func (w *objectWriter) put(ctx context.Context, data []byte) (name string, store
 	if _, taken := w.claimed.LoadOrStore(name, true); taken { // of identical pieces, only the first is written
 		return name, 0, nil
 	}
-	if reuse, err := w.reuse(ctx, name); err != nil || reuse {
+	reuse, err := w.reuse(ctx, name)
+	if err == nil && reuse && w.check && w.lockUntil == 0 { // locking has read it already
+		reuse, err = w.r.isIntact(ctx, name)
+	}
+	if err != nil || reuse {
 		return name, 0, err
 	}
 	err = withBuffer(func(buf []byte) error {
