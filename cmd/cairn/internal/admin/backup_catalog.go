@@ -264,9 +264,30 @@ func (v *verified) checkParts(ctx context.Context, repo *backup.Repo, xs []*back
 func (c *repoCall) toVerify(ctx context.Context, q backupQuery) (backup.Listing, error) {
 	if !ids.IsSnapshot(q.Name) {
 		if l, err := c.list(ctx, q.Name); err != nil || q.Name == "" || len(l.Complete)+len(l.Documents)+len(l.Damaged) > 0 {
+			if err == nil && q.Name != "" {
+				err = c.addParts(ctx, &l)
+			}
 			return l, err
 		}
 	}
 	x, err := c.find(ctx, q) // for a volume without backups, the error says so
-	return backup.Listing{Complete: []*backup.Index{x}}, err
+	l := backup.Listing{Complete: []*backup.Index{x}}
+	if err == nil {
+		err = c.addParts(ctx, &l)
+	}
+	return l, err
+}
+
+// addParts adds the volumes of the VM backups in l. checkParts reports those that are missing.
+func (c *repoCall) addParts(ctx context.Context, l *backup.Listing) error {
+	for _, manifest := range slices.Concat(l.Complete, l.Documents) {
+		for _, part := range manifest.Parts {
+			if x, err := c.find(ctx, backupQuery{Name: part}); err == nil {
+				l.Complete = append(l.Complete, x)
+			} else if status.Of(err) != status.NotFound {
+				return err
+			}
+		}
+	}
+	return nil
 }

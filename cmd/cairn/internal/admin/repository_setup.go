@@ -82,6 +82,11 @@ func (s RepositoryService) Add(ctx context.Context, r AddRepository) (*AddedRepo
 	if err := s.setUp(ctx, host, "inspect", row, setup, &found); err != nil {
 		return nil, err
 	}
+	if !found.Exists {
+		if err := s.checkNotNested(ctx, row); err != nil {
+			return nil, err
+		}
+	}
 	if err := r.chooseSecrets(ctx, row, found, &setup); err != nil {
 		return nil, err
 	}
@@ -149,6 +154,17 @@ func (s RepositoryService) setHosts(ctx context.Context, row *pb.Repository, nam
 		}
 	}
 	return nil
+}
+
+// checkNotNested refuses a location inside a registered repository, which may delete the files in it.
+func (s RepositoryService) checkNotNested(ctx context.Context, row *pb.Repository) error {
+	all, err := s.List(ctx)
+	for _, o := range all {
+		if o.Endpoint == row.Endpoint && strings.HasPrefix(row.Url, strings.TrimSuffix(o.URL, "/")+"/") {
+			return status.Errorf(status.Invalid, "%s is inside repository %s: choose a location outside %s", row.Url, o.Name, o.URL)
+		}
+	}
+	return err
 }
 
 func (s RepositoryService) checkNameFree(ctx context.Context, name string) error {

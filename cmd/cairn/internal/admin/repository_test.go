@@ -358,11 +358,11 @@ func TestVerifyReportsAVMBackupThatLacksAVolume(t *testing.T) {
 	if err := errors.Join(repo.Begin(ctx, tpm), repo.Create(ctx, tpm, nil, nil, bytes.NewReader(nil), func(int64) {}), repo.PutDocument(ctx, manifest, []byte("{}"))); err != nil {
 		t.Fatal(err)
 	}
-	ref, names := RepoRef{Session: newTaskMeta(t).session(nil), Repo: repo}, []string{"", manifest.Name()}
+	ref, names := RepoRef{Session: newTaskMeta(t).session(nil), Repo: repo}, []string{"", manifest.Volume, manifest.Name()}
 	ref.Progress = newTaskRun(ref.Session, &pb.Task{}).startProgress
 	for _, name := range names {
-		if _, err := ref.Verify(ctx, name); err != nil {
-			t.Errorf("%q while it is complete: %v", name, err)
+		if v, err := ref.Verify(ctx, name); err != nil || v.Backups != 2 {
+			t.Errorf("%q while it is complete: %+v, %v", name, v, err)
 		}
 	}
 	if err := repo.Expire(ctx, tpm.Name()); err != nil {

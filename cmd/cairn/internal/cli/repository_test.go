@@ -53,6 +53,7 @@ func TestRegisteredRepository(t *testing.T) {
 	n := startUp(t, dir(t), "--meta-nodes", "1")
 	nas, path := n.beside("nas"), n.beside("path")
 	phrase := n.ok("repo", "add", "nas", nas, "--hosts", "host-1,host-2", "--passphrase-file", n.secretFile("some words"))
+	n.refuses("is inside repository nas", "repo", "add", "inner", nas+"/inner", "--hosts", "all", "--no-encrypt")
 	n.fails("is mounted", "repo", "add", "typo", n.beside("typo/nas"), "--hosts", "all", "--no-encrypt")
 	n.fails("there is no repository in", "repo", "set", "nas", "--url", t.TempDir())
 	n.ok("repo", "set", "nas", "--url", nas, "--passphrase-file", n.secretFile("some words"))
