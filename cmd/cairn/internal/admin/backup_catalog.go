@@ -189,7 +189,7 @@ func (r RepoRef) Verify(ctx context.Context, name string) (*Verification, error)
 	var err error
 	renamed := slices.DeleteFunc(slices.Clone(v.Bad), func(b BadBackup) bool { return b.Backup != "" })
 	if ranges := len(v.Bad) - len(v.Damaged) - len(v.Lacking) - len(renamed); ranges > 0 {
-		err = status.Errorf(status.Corrupt, "%s in %s cannot be restored; if the volume still exists, delete the damaged objects and back it up with --full",
+		err = status.Errorf(status.Corrupt, "%s in %s cannot be restored; if the volume still exists, back it up with --full",
 			units.Count(ranges, "range"), units.Count(v.Backups-len(v.Damaged), "backup"))
 	} else if len(v.Damaged) > 0 && len(v.Lacking) == 0 {
 		err = status.Errorf(status.Corrupt, "%s cannot be restored because of a damaged index; the others are intact. Delete a damaged backup with `cairn backup rm %s %s`",
