@@ -224,10 +224,18 @@ func (s *survey) place(c *chunk) error {
 // placeDivergent adds the replicas that may have flushed writes which best lacks. They may also be
 // orphans or unfinished copies, which an attach must not trust.
 func (s *survey) placeDivergent(c *chunk, best *replica) {
+	var unused *Store
 	for _, r := range c.replicas {
-		if r.divergesFrom(best) && !slices.ContainsFunc(c.replicas, r.outdatedBy) && s.fits(c, r.store) {
+		switch {
+		case !r.divergesFrom(best) || slices.ContainsFunc(c.replicas, r.outdatedBy):
+		case s.fits(c, r.store):
 			c.stores, c.undecided = append(c.stores, r.store), true
+		default:
+			unused = r.store
 		}
+	}
+	if unused != nil && !c.undecided && len(c.stores) < int(s.Volume.Replicas) { // a full set of equal replicas includes one that was in sync
+		s.note("the replica of chunk %d on store %s is not used, because its failure domain has a newer one; if that one was resyncing, it lacks some writes", *c.index, unused.ID.Short())
 	}
 }
 

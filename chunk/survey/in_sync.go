@@ -70,7 +70,9 @@ func excludeUnserved(chunks []*chunk, served func(*chunk) bool, in map[*Store]bo
 				continue
 			}
 			for _, st := range c.stores {
-				again, in[st] = again || in[st], false
+				if in[st] && !st.Silent { // a recovery waits for a silent store only if it is in sync
+					again, in[st] = true, false
+				}
 			}
 		}
 	}

@@ -360,4 +360,18 @@ func TestARecoveryComparesTheChunksThatNeedItsStores(t *testing.T) {
 		in.Stores[h.store].Has.Durable = base + h.durable
 	}
 	check(t, []example{{"two chunks", in, "1=2@21 sync:"}})
+
+	silent := &Store{ID: ids.StoreID{3}, Host: "host-3", Domain: "3", Silent: true}
+	in.Stores, in.Force = append(in.Stores, silent), true
+	in.Volume.Members = append(in.Volume.Members, &pb.Member{Store: silent.ID[:], InSync: true})
+	in.Chunks[0].Stores = append(in.Chunks[0].Stores, silent.ID[:])
+	in.Chunks = append(in.Chunks, &pb.Chunk{Index: 2, Id: 3, Stores: [][]byte{silent.ID[:]}})
+	if res, err := Reconcile(*in); err != nil || len(res.Found.InSync) != 1 || res.Found.InSync[0][0] != 3 {
+		t.Errorf("a recovery would not wait for the only store of a chunk: %+v, %v", res, err)
+	}
+
+	in.Stores[2].Domain = in.Stores[1].Domain
+	if res, err := Reconcile(*in); err != nil || !strings.Contains(fmt.Sprint(res.Notes), "chunk 1 on store 01000000 is not used") {
+		t.Errorf("a replica is dropped without a note: %+v, %v", res, err)
+	}
 }
