@@ -163,7 +163,7 @@ func (s *Store) resolvePage(v *vol, c *longChain, ref pageRef) *resolvedPage {
 	if p := c.pages[ref]; p != nil {
 		return p
 	}
-	s.resolved.trim(s.idx.limit)
+	s.resolved.trim(min(s.idx.limit, DefaultIndexBytes))
 	p := &resolvedPage{of: c, ref: ref}
 	var found blockSet
 	layers := v.layers(ref.chunk) // ascending; the chain descends
