@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -115,6 +116,25 @@ func TestAFullBackupRepairsTheObjectsThatItShares(t *testing.T) {
 				t.Errorf("backup %s has other data", x.Name())
 			}
 		}
+	}
+}
+
+// badSectors cannot read any piece or list.
+type badSectors struct{ Bucket }
+
+func (b badSectors) Get(ctx context.Context, name string) ([]byte, error) {
+	if strings.HasPrefix(name, dataDir) {
+		return nil, &os.PathError{Op: "read", Path: name, Err: syscall.EIO}
+	}
+	return b.Bucket.Get(ctx, name)
+}
+
+func TestAFullBackupReplacesUnreadableObjects(t *testing.T) {
+	r := newRepoIn(t, newMemory(), "")
+	backUpText(t, r, "1", "one")
+	r.b = badSectors{r.b}
+	if x := backUpText(t, r, "2", "one"); x.Written == 0 {
+		t.Error("the unreadable piece was not written again")
 	}
 }
 

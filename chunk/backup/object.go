@@ -8,8 +8,10 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
+	"errors"
 	"runtime"
 	"sync"
+	"syscall"
 
 	"github.com/klauspost/compress/zstd"
 
@@ -108,7 +110,7 @@ func (r *Repo) object(ctx context.Context, name string, buf []byte) (data []byte
 // isIntact reports whether an object exists and has the content that its name says.
 func (r *Repo) isIntact(ctx context.Context, name string) (bool, error) {
 	err := withBuffer(func(buf []byte) error { _, err := r.object(ctx, name, buf); return err })
-	if status.Of(err) == status.Corrupt {
+	if status.Of(err) == status.Corrupt || errors.Is(err, syscall.EIO) {
 		return false, nil
 	}
 	return err == nil, err

@@ -284,6 +284,8 @@ func (c *repoCall) addParts(ctx context.Context, l *backup.Listing) error {
 		for _, part := range manifest.Parts {
 			if x, err := c.find(ctx, backupQuery{Name: part}); err == nil {
 				l.Complete = append(l.Complete, x)
+			} else if volume, id, _ := strings.Cut(part, "@"); status.Of(err) == status.Corrupt {
+				l.Damaged = append(l.Damaged, backup.Damaged{Volume: volume, ID: id, Err: err})
 			} else if status.Of(err) != status.NotFound {
 				return err
 			}

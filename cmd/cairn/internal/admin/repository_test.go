@@ -365,6 +365,12 @@ func TestVerifyReportsAVMBackupThatLacksAVolume(t *testing.T) {
 			t.Errorf("%q while it is complete: %+v, %v", name, v, err)
 		}
 	}
+	if err := dir.List(ctx, "volumes/web-tpm/", func(index string) error { return dir.Put(ctx, index, []byte("damaged")) }); err != nil {
+		t.Fatal(err)
+	}
+	if v, err := ref.Verify(ctx, manifest.Volume); status.Of(err) != status.Corrupt || v == nil || len(v.Bad) != 1 {
+		t.Errorf("with a damaged index of its TPM state: %+v, %v", v, err)
+	}
 	if err := repo.Expire(ctx, tpm.Name()); err != nil {
 		t.Fatal(err)
 	}
