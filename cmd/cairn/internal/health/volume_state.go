@@ -128,10 +128,11 @@ func severityOf(h *pb.VolumeHealth, details []Finding) string {
 // remedy returns the advice for a cause, with one of the volumes as the example.
 func remedy(cause pb.VolumeHealth_Cause, volume string) string {
 	return cmp.Or(map[pb.VolumeHealth_Cause]string{
-		pb.VolumeHealth_UNSERVED:      "service resumes when the cause is gone; `cairn volume attach " + volume + " --takeover --host HOST` serves it on another host",
-		pb.VolumeHealth_KEY:           "start a host that has the key, or add it to a running host as a [[key]]",
-		pb.VolumeHealth_ORIGIN:        "a clone reads from its origin's replicas: bring those back; `cairn volume show " + volume + "` names the origin",
-		pb.VolumeHealth_DAMAGE:        "`cairn volume show " + volume + "` names the stores, and `cairn store show` lists their damaged blocks",
-		pb.VolumeHealth_SHARED_DOMAIN: "a disk has moved, or a host's labels have changed: empty one of the two stores with `cairn store drain ID`, then run `cairn store resume ID`",
+		pb.VolumeHealth_UNSERVED: "service resumes when the cause is gone; `cairn volume attach " + volume + " --takeover --host HOST` serves it on another host",
+		pb.VolumeHealth_KEY:      "start a host that has the key, or add it to a running host as a [[key]]",
+		pb.VolumeHealth_ORIGIN:   "a clone reads from its origin's replicas: bring those back; `cairn volume show " + volume + "` names the origin",
+		pb.VolumeHealth_DAMAGE:   "`cairn volume show " + volume + "` names the stores, and `cairn store show` lists their damaged blocks",
+		pb.VolumeHealth_SHARED_DOMAIN: "a disk has moved, or a host's labels have changed: once a failure domain without a replica has a store, " +
+			"empty one of the two with `cairn store drain ID`, then run `cairn store resume ID`",
 	}[cause], "replicas resync automatically while their stores are up; `cairn volume show "+volume+"` lists them")
 }
