@@ -133,6 +133,9 @@ func deletedAmong(kv KV, name string, among func(*pb.Volume) bool) (*pb.Volume, 
 	return nil, status.Errorf(status.Conflict, "%d deleted volumes had the name %s: specify one of %s", len(found), name, strings.Join(which, ", "))
 }
 
+// resumeShrinkFormat is the first state version in which an undelete schedules the end of a shrink again.
+const resumeShrinkFormat = 7
+
 func (a *apply) undeleteVolume(op *pb.UndeleteVolume) (*pb.Result, error) {
 	v, err := a.deleted(op.Volume)
 	if err != nil {
@@ -150,6 +153,9 @@ func (a *apply) undeleteVolume(op *pb.UndeleteVolume) (*pb.Result, error) {
 	}
 	a.kv.Delete(key(tDue, uint64(v.PurgeUnixNs), v.Id))
 	v.Name, v.DeletedUnixNs, v.PurgeUnixNs = name, 0, 0
+	if v.ShrunkFrom > 0 && FormatOf(a.kv) >= resumeShrinkFormat { // housekeeping drops this deadline of a deleted volume
+		a.kv.Set(key(tDue, uint64(v.UndoUnixNs), v.Id), []byte{})
+	}
 	a.kv.Set(key(tName, name), put64(v.Id))
 	put(a.kv, key(tVolume, v.Id), v)
 	a.event("volume %s undeleted", name)

@@ -502,3 +502,23 @@ func TestShrinkErrorSuggestsValidSizes(t *testing.T) {
 	c.refused(status.Invalid, fmt.Sprintf("shrink it to %dM", chunk>>20), shrink(v, chunk/2, true, 60))
 	c.refused(status.Invalid, fmt.Sprintf("shrink it to %dM or %dM", chunk>>20, 2*chunk>>20), shrink(v, chunk+chunk/2, true, 60))
 }
+
+func TestAShrinkThatExpiredWhileDeletedEndsAfterUndelete(t *testing.T) {
+	c := newCluster(t)
+	c.raise(Format)
+	c.tick(10)
+	c.ok(create("v"))
+	v := c.ok(attach("v", "host-1", false)).Volume
+	v = c.ok(allocate(v, v.Epoch, 15)).Volume
+	c.ok(shrink(v, 64<<20, true, 3600))
+	c.ok(undoShrink("v", true))
+	c.ok(detachOf(v))
+	c.ok(&pb.Command{Op: &pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{Volume: "v", KeepSeconds: 3600}}})
+	c.tick(20)
+	c.ok(undelete("v", ""))
+	c.tick(20)
+	if v = c.volume("v"); v.ShrunkFrom != 0 || v.ChunkCount != 0 {
+		t.Errorf("its tail is still there: %v", v)
+	}
+	c.audit()
+}
