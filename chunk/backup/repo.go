@@ -121,7 +121,8 @@ type Index struct {
 	// Left is the work that remains. It is nil in a complete backup, and before Create has run.
 	Left *Work `json:"left,omitempty"`
 
-	pinned bool // by a task
+	pinned bool       // by a task
+	lists  [][]string // of the first chunks in ascending order, where DataBytes has read them
 }
 
 // Work is what an incomplete backup has yet to do.

@@ -92,13 +92,15 @@ func (r *Repo) explainLoss(ctx context.Context, x *Index, err error) error {
 }
 
 // eachPiece calls do in order for the non-zero pieces that end after from.
-func (r *Repo) eachPiece(ctx context.Context, x *Index, from uint64, do func(off uint64, name string) error) error {
-	for _, c := range slices.Sorted(maps.Keys(x.Chunks)) {
+func (r *Repo) eachPiece(ctx context.Context, x *Index, from uint64, do func(off uint64, name string) error) (err error) {
+	for i, c := range slices.Sorted(maps.Keys(x.Chunks)) {
 		if uint64(c) < from/ChunkBytes {
 			continue
 		}
-		names, err := r.list(ctx, x, c)
-		if err != nil {
+		var names []string
+		if i < len(x.lists) && x.lists[i] != nil {
+			names = x.lists[i]
+		} else if names, err = r.list(ctx, x, c); err != nil {
 			return fmt.Errorf("backup %s cannot be restored: %w", x.Name(), err)
 		}
 		for p, name := range names {

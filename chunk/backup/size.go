@@ -14,16 +14,17 @@ const measuredChunks = 1024
 
 // DataBytes returns the bytes that a restore of x writes, and how many of them RestoreFrom skips with
 // that offset. A chunk counts as full if its list is not read, because of measuredChunks or of an
-// error, which is left to the restore to report.
+// error, which is left to the restore to report. The lists stay in x for the restore.
 func (r *Repo) DataBytes(ctx context.Context, x *Index, offset uint64) (total, skipped int64) {
 	chunks := slices.Sorted(maps.Keys(x.Chunks))
 	pieces := slices.Repeat([]uint64{wholeChunk}, len(chunks))
+	x.lists = make([][]string, min(len(chunks), measuredChunks))
 	g := r.newGroup(ctx)
-	for i, c := range chunks[:min(len(chunks), measuredChunks)] {
+	for i, c := range chunks[:len(x.lists)] {
 		g.start(func(ctx context.Context) error {
 			names, err := r.list(ctx, x, c)
 			if err == nil {
-				pieces[i] = nonZeroPieces(names)
+				x.lists[i], pieces[i] = names, nonZeroPieces(names)
 			}
 			return err
 		})
