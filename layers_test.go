@@ -138,6 +138,8 @@ var reasons = map[string]string{
 	"github.com/dgraph-io/badger/v4":              "holds the metadata state: ordered keys, transactions and snapshots in pure Go",
 	"github.com/container-storage-interface/spec": "the official CSI messages and services",
 	"github.com/kubernetes-csi/csi-test/v5":       "the official CSI conformance suite; imported only by tests",
+	"github.com/onsi/ginkgo/v2":                   "runs the CSI conformance suite, which is written with it",
+	"github.com/onsi/gomega":                      "the assertions of the CSI conformance suite",
 	"github.com/digitalocean/go-libvirt":          "a pure Go libvirt RPC client, generated from libvirt's own definitions and maintained upstream",
 	"github.com/cilium/ebpf":                      "assembles, loads and looks up the NIC firewall's eBPF programs without a C compiler",
 	"github.com/hashicorp/go-hclog":               "the logger interface that hashicorp/raft requires",

@@ -25,6 +25,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
+	"github.com/cairnstore/cairn/chaos/csisuite"
 	"github.com/cairnstore/cairn/chaos/testenv"
 )
 
@@ -89,7 +90,6 @@ func TestSanityInGuest(t *testing.T) {
 		t.Skip("it runs in a guest, which TestLongExternalClientInGuest starts")
 	}
 	cfg := sanity.NewTestConfig()
-	cfg.Address, cfg.ControllerAddress = "unix:///run/csi.sock", os.Getenv(controllerEnv)
 	if err := flag.Set("ginkgo.focus", "Node Service"); err != nil { // internal/csi tests the rest
 		t.Fatal(err)
 	}
@@ -98,7 +98,7 @@ func TestSanityInGuest(t *testing.T) {
 	cfg.TestVolumeAccessType = kind
 	cfg.TestVolumeMutableParameters = map[string]string{"iops": "100000"}
 	cfg.IdempotentCount = 2
-	sanity.Test(t, cfg)
+	csisuite.Run(t, cfg, "unix:///run/csi.sock", os.Getenv(controllerEnv))
 }
 
 // TestClaimInGuest times the steps from creating a CSI volume to a mounted file system, and back.

@@ -12,10 +12,9 @@ import (
 	"time"
 
 	"github.com/kubernetes-csi/csi-test/v5/pkg/sanity"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
+	"github.com/cairnstore/cairn/chaos/csisuite"
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/proto/linux"
 )
@@ -47,25 +46,16 @@ func TestSanityOfController(t *testing.T) {
 	serve(t, dir, socket, "csi", "--controller", "--node", "here", "--service", dir, "--endpoint", "unix://"+socket, "--dir", c.Dir())
 
 	cfg := sanity.NewTestConfig()
-	cfg.Address = "unix://" + socket
 	cfg.TargetPath, cfg.StagingPath = filepath.Join(dir, "target"), filepath.Join(dir, "staging")
 	cfg.TestVolumeSize, cfg.TestVolumeExpandSize = 64<<20, 128<<20
 	cfg.TestVolumeMutableParameters = map[string]string{"iops": "1000", "min-bandwidth": "1M"}
 	if err := flag.Set("ginkgo.skip", "Node Service"); err != nil {
 		t.Fatal(err)
 	}
-	sanity.Test(t, cfg)
+	endpoint := "unix://" + socket
+	csisuite.Run(t, cfg, endpoint, endpoint)
 
-	conn, err := grpc.NewClient(cfg.Address, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy())
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if err := conn.Close(); err != nil {
-			t.Error(err)
-		}
-	})
-	k := &kubernetes{c, conn}
+	k := &kubernetes{c, csisuite.Dial(t, endpoint)}
 	t.Run("changed blocks", k.changedBlocks)
 	t.Run("class of a clone", k.cloneUsesOwnClass)
 	t.Run("interrupted clone", k.interruptedClone)
