@@ -10,11 +10,11 @@ import (
 )
 
 // maintenance finds detached volumes that need repair, a few per heartbeat, and assigns each to a
-// host with an in-sync replica. Its state is in memory only. A new leader may pick another host,
-// whose attach is then either refused or ends the first host's session.
+// host, normally one with an in-sync replica. Its state is in memory only. A new leader may pick
+// another host, whose attach is then either refused or ends the first host's session.
 type maintenance struct {
-	mu    sync.Mutex // guards all fields
-	after uint64     // the last volume examined
+	mu    sync.Mutex        // guards all fields
+	after map[string]uint64 // by host, the last volume examined; a shared position could skip the same volumes each time
 	asked map[uint64]repairRequest
 }
 
@@ -40,21 +40,21 @@ const (
 )
 
 // find returns work for a host: volumes to repair or whose keys to verify, cross-tenant clones to
-// copy, and rekeys to finish. held reports whether a maintenance session's epoch is alive, and
-// hinted whether placement wants to move any of a volume's replicas.
-func (m *maintenance) find(kv state.KV, host string, now time.Duration, held func(*pb.Volume) bool, hinted func(uint64) bool) (repair, part, rekey []string) {
+// copy, and rekeys to finish. held reports whether a maintenance session's epoch is alive,
+// hinted whether placement wants to move any of a volume's replicas, and up whether a host is up.
+func (m *maintenance) find(kv state.KV, host string, now time.Duration, held func(*pb.Volume) bool, hinted func(uint64) bool, up func(string) bool) (repair, part, rekey []string) {
 	if state.TakesNothing(state.HostByName(kv, host)) {
 		return nil, nil, nil
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.asked == nil {
-		m.asked = map[uint64]repairRequest{}
+		m.after, m.asked = map[string]uint64{}, map[uint64]repairRequest{}
 	}
-	vs := state.VolumesAfter(kv, m.after, maintainLooked)
-	m.after = 0
+	vs := state.VolumesAfter(kv, m.after[host], maintainLooked)
+	delete(m.after, host)
 	if len(vs) == maintainLooked {
-		m.after = vs[len(vs)-1].Id
+		m.after[host] = vs[len(vs)-1].Id
 	}
 	for _, v := range vs {
 		last, ok := m.asked[v.Id]
@@ -62,7 +62,7 @@ func (m *maintenance) find(kv state.KV, host string, now time.Duration, held fun
 		// A shrink postpones the flatten, because undoing it needs the origin. Repairs must not wait.
 		parts := v.Parting && v.Origin.GetSizeBytes() <= v.SizeBytes && state.MayOpen(kv, v, host)
 		open := idle && v.DeletedUnixNs == 0
-		repairs := open && hasGood(v, host) && (state.NeedsMaintenance(kv, v) || hinted(v.Id) || behindInMerges(v))
+		repairs := open && (hasGood(v, host) || v.ChunkCount == 0 && len(v.Members) > 0 || onlyOnDrained(kv, v, up)) && (state.NeedsMaintenance(kv, v) || hinted(v.Id) || behindInMerges(v))
 		verifies := open && v.KeysUnverified && v.RestoredUnixNs == 0 && hasGood(v, host)
 		rekeys := open && v.Rekeying && v.RestoredUnixNs == 0 && state.MayOpen(kv, v, host)
 		switch {
@@ -109,4 +109,20 @@ func behindInMerges(v *pb.Volume) bool {
 // hasGood reports whether a host has an in-sync member of a volume.
 func hasGood(v *pb.Volume, host string) bool {
 	return slices.ContainsFunc(v.Members, func(m *pb.Member) bool { return m.Host == host && m.InSync })
+}
+
+// onlyOnDrained reports whether a volume has reachable in-sync members on drained hosts and on no
+// host in service. Drained hosts are given no work, so a host without a replica must move them.
+func onlyOnDrained(kv state.KV, v *pb.Volume, up func(string) bool) (drained bool) {
+	for _, m := range v.Members {
+		if !m.InSync || !up(m.Host) {
+			continue
+		}
+		h := state.HostByName(kv, m.Host)
+		if !state.TakesNothing(h) {
+			return false
+		}
+		drained = drained || h.Drained
+	}
+	return drained
 }

@@ -2,6 +2,7 @@ package leader
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 
 	"github.com/cairnstore/cairn/meta/state"
@@ -24,7 +25,7 @@ func TestMaintenanceAssignsInterruptedRekey(t *testing.T) {
 	do(&pb.Command{Op: &pb.Command_Allocate{Allocate: &pb.Allocate{VolumeId: v.Id, Epoch: v.Epoch, Revision: v.Revision, Indices: []uint32{0}, Chunks: []*pb.Chunk{chunk}}}})
 	do(&pb.Command{Op: &pb.Command_BeginRekey{BeginRekey: &pb.BeginRekey{VolumeId: v.Id, Epoch: v.Epoch, WrappedBy: "new"}}})
 	asked := func(host string) string {
-		repair, _, rekey := new(maintenance).find(kv, host, 0, func(*pb.Volume) bool { return true }, func(uint64) bool { return false })
+		repair, _, rekey := new(maintenance).find(kv, host, 0, func(*pb.Volume) bool { return true }, func(uint64) bool { return false }, func(string) bool { return true })
 		return fmt.Sprint("verify ", repair, ", finish ", rekey)
 	}
 	if got := asked("h1"); got != "verify [], finish []" {
@@ -35,5 +36,55 @@ func TestMaintenanceAssignsInterruptedRekey(t *testing.T) {
 		if got := asked(host); got != want {
 			t.Errorf("%s is asked to %s instead of %s", host, got, want)
 		}
+	}
+}
+
+// detachedOn registers three hosts and creates detached volumes, each with one chunk on h1 and h2.
+func detachedOn(t *testing.T, volumes int) (state.KV, func(*pb.Command) *pb.Result) {
+	kv, do := fleetDoes(t)
+	state.Apply(kv, &pb.Command{Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Format: state.Format}}})
+	for i := 1; i <= 3; i++ {
+		host := fmt.Sprint("h", i)
+		do(&pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: host}}}})
+		do(&pb.Command{Op: &pb.Command_RegisterStore{RegisterStore: &pb.RegisterStore{Store: &pb.Store{Id: storeID(i), Incarnation: 1, Host: host, CapacityBytes: 1 << 40}}}})
+	}
+	for i := range volumes {
+		name := fmt.Sprint("v", i)
+		do(&pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: name, SizeBytes: 1 << 30, Replicas: 2}}})
+		v := do(&pb.Command{Op: &pb.Command_Attach{Attach: &pb.Attach{Volume: name, Host: "h1", Session: "s"}}}).Volume
+		do(&pb.Command{Op: &pb.Command_Allocate{Allocate: &pb.Allocate{VolumeId: v.Id, Epoch: v.Epoch, Revision: v.Revision, Indices: []uint32{0},
+			Chunks: []*pb.Chunk{{Stores: [][]byte{storeID(1), storeID(2)}}}}}})
+		do(&pb.Command{Op: &pb.Command_Detach{Detach: &pb.Detach{VolumeId: v.Id, Epoch: v.Epoch}}})
+	}
+	return kv, do
+}
+
+func TestMaintenanceAsksHostWithoutReplicaOnlyIfNeeded(t *testing.T) {
+	kv, do := detachedOn(t, 1)
+	do(&pb.Command{Op: &pb.Command_SetHost{SetHost: &pb.SetHost{Host: "h1", Drained: true}}})
+	for _, c := range []struct {
+		up   []string
+		want int
+	}{{[]string{"h1", "h2"}, 0}, {[]string{"h1"}, 1}, {nil, 0}} {
+		up := func(host string) bool { return slices.Contains(c.up, host) }
+		if repair, _, _ := new(maintenance).find(kv, "h3", 0, nil, func(uint64) bool { return false }, up); len(repair) != c.want {
+			t.Errorf("with %v up, h3 is asked to repair %v", c.up, repair)
+		}
+	}
+}
+
+// Two hosts take turns, and the volumes fill two pages.
+func TestMaintenanceShowsEveryVolumeToEveryHost(t *testing.T) {
+	kv, do := detachedOn(t, maintainLooked+1)
+	last := fmt.Sprint("v", maintainLooked)
+	do(&pb.Command{Op: &pb.Command_SetReplicas{SetReplicas: &pb.SetReplicas{Volume: last, Replicas: 3}}})
+	var m maintenance
+	var asked []string
+	for _, host := range []string{"h1", "h3", "h1", "h3"} {
+		repair, _, _ := m.find(kv, host, 0, nil, func(uint64) bool { return false }, func(string) bool { return true })
+		asked = append(asked, repair...)
+	}
+	if !slices.Equal(asked, []string{last}) {
+		t.Errorf("repairs of %v, want %s", asked, last)
 	}
 }
