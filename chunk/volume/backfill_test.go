@@ -31,6 +31,10 @@ func (w *world) move(op *pb.MoveChunks) (*pb.Result, error) {
 	changed := false
 	for _, mv := range op.Moves {
 		c := w.chunkAt(mv.Index)
+		if c == nil {
+			changed = changed || mv.Step == pb.ChunkMove_RELEASE
+			continue
+		}
 		changed = w.moveOne(c, mv) || changed
 		if !slices.Contains(res.Chunks, c) {
 			res.Chunks = append(res.Chunks, c)
@@ -41,7 +45,7 @@ func (w *world) move(op *pb.MoveChunks) (*pb.Result, error) {
 			return slices.ContainsFunc(c.Stores, func(id []byte) bool { return bytes.Equal(id, m.Store) }) ||
 				slices.ContainsFunc(c.Filling, func(f *pb.Filling) bool { return bytes.Equal(f.Store, m.Store) })
 		})
-		w.left[i] = w.left[i] || changed && len(w.chunks) > 0 && !used
+		w.left[i] = w.left[i] || changed && !used
 	}
 	if changed {
 		w.vol.Revision++

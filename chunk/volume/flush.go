@@ -62,6 +62,7 @@ func (e *Engine) beginRound() {
 		}
 	}
 	e.sendFlushes()
+	e.roundDone() // a volume that a shrink has emptied may have no member to wait for
 }
 
 // sendFlushes sends the round's flush to the required replicas that have not been sent it yet.

@@ -164,6 +164,22 @@ func TestShrinkLimitAndCut(t *testing.T) {
 	}
 }
 
+func TestFlushCompletesAfterLastMemberIsReleased(t *testing.T) {
+	w := newWorld(t, 3)
+	w.serving()
+	w.write(uint64(testSize/ids.BlockSize-1), 9)
+	w.until("written", w.idle)
+	w.vol.SizeBytes, w.vol.Cuts, w.vol.CutUpto, w.vol.Revision = testChunk, 1, w.chunks[0].Id, w.vol.Revision+1
+	w.chunks, w.leaving[2] = nil, true
+	w.step(&Refresh{Volume: w.known(), Map: MapOf(nil)})
+	w.until("released", func() bool { return len(w.known().Members) == 0 && w.e.Info().Repairing == "" })
+	if !w.e.dirty() {
+		t.Fatal("the write was flushed before the release")
+	}
+	w.do(&Op{Kind: OpFlush}, w.ok("flush"))
+	w.until("flushed", w.idle)
+}
+
 // Hazard: a store drops a chunk that a shrink removed permanently, and then joins a writer that
 // does not know of the cut. The chunk would never be dropped again.
 //

@@ -3,6 +3,7 @@ package volume
 import (
 	"bytes"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -20,6 +21,7 @@ type relocations struct {
 	plan      []*pb.ChunkMove  // moves to request with the next command
 	unclear   []ids.ChunkIndex // chunks whose state must be fetched again
 	next      time.Duration    // earliest time of the next plan
+	release   time.Duration    // earliest time of the next request to release members
 	wait      time.Duration    // backoff while no target store is available
 	rescan    bool             // a move may be due, so scan the chunks
 	why       string           // the last failure
@@ -27,6 +29,7 @@ type relocations struct {
 
 const (
 	planEvery         = time.Second
+	releaseEvery      = 10 * time.Second // an older metadata service ignores the request
 	planWaitMax       = time.Minute
 	backfillsPlanned  = 32 // kept small, so that later moves are planned with newer information
 	relocationsAtOnce = 64 // per command
@@ -126,6 +129,31 @@ func (e *Engine) planRelocations() {
 		m.plan = append(m.plan, mv)
 	}
 	e.planHints(planned)
+	e.planReleases()
+}
+
+// noChunk is the index in a move that concerns no chunk.
+const noChunk = math.MaxUint32
+
+// planReleases asks to end the membership of stores whose last chunk a shrink has removed. They do
+// no harm until one of them is drained or lost, which no move would resolve. Then all go at once,
+// so that an empty volume is not left with out-of-sync members only.
+func (e *Engine) planReleases() {
+	m := &e.relocations
+	if e.now < m.release || e.cuts != e.cutsHeard {
+		return
+	}
+	used := map[*replica]bool{}
+	for _, l := range e.layoutsInUse() {
+		for _, r := range l.replicas {
+			used[r] = true
+		}
+	}
+	if !slices.ContainsFunc(e.replicas, func(r *replica) bool { return !r.gone && !used[r] && e.mustReplace(r) }) {
+		return
+	}
+	m.release = e.now + releaseEvery
+	m.plan = append(m.plan, &pb.ChunkMove{Index: noChunk, Step: pb.ChunkMove_RELEASE})
 }
 
 // due reports whether chunks with layout l may need a move.

@@ -46,6 +46,7 @@ func (a *apply) attach(op *pb.Attach) (*pb.Result, error) {
 	if err := a.nextEpoch(v); err != nil {
 		return nil, err
 	}
+	a.releaseIfEmpty(v)
 	giveUpOpen(v)
 	a.reopenKept(v, op.Host)
 	// Moved means that some epoch since the last detach may still be alive, so only the expiry of

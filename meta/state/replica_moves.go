@@ -15,6 +15,9 @@ import (
 // MaxMoves is the most moves in one MoveChunks command.
 const MaxMoves = 256
 
+// releaseFormat is the first state version in which a writer can release a member without chunks.
+const releaseFormat = 7
+
 // moveChunks changes where replicas are stored. Each move succeeds or fails independently: one that
 // is impossible or already done leaves its chunk unchanged, and the result has each chunk's current
 // state. A caller can therefore resolve an unknown outcome by retrying.
@@ -32,6 +35,10 @@ func (a *apply) moveChunks(op *pb.MoveChunks) (*pb.Result, error) {
 	m := &relocator{apply: a, v: proto.Clone(old).(*pb.Volume), chunks: map[uint32]*pb.Chunk{}}
 	res := &pb.Result{}
 	for _, mv := range op.Moves {
+		if mv.Step == pb.ChunkMove_RELEASE && FormatOf(a.kv) >= releaseFormat {
+			m.release()
+			continue
+		}
 		c := m.chunk(mv.Index)
 		if c == nil {
 			continue
@@ -50,7 +57,7 @@ func (a *apply) moveChunks(op *pb.MoveChunks) (*pb.Result, error) {
 			res.Chunks = append(res.Chunks, c)
 		}
 	}
-	if m.planned+m.moved+m.given > 0 {
+	if m.planned+m.moved+m.given+len(m.left) > 0 {
 		a.markMembers(m.v, op.Marks)
 		m.keep()
 	}
@@ -204,6 +211,31 @@ func (m *relocator) cancel(c *pb.Chunk, to []byte) {
 	}
 }
 
+// release ends the membership of the stores that hold no chunk of the volume. A shrink leaves such
+// members behind, because only the volume's writer may remove one.
+func (m *relocator) release() {
+	if beingCut(m.kv, m.v) { // the writer still has the removed chunks in its map
+		return
+	}
+	used := m.storesInUse(m.v)
+	for _, mb := range m.v.Members {
+		if !used[string(mb.Store)] {
+			m.left = append(m.left, mb.Store)
+		}
+	}
+}
+
+// storesInUse returns the stores that hold or are building a replica of one of v's chunks.
+func (a *apply) storesInUse(v *pb.Volume) map[string]bool {
+	used := map[string]bool{}
+	for _, l := range a.layouts(v.Id) {
+		for _, id := range slices.Concat(l.stores, l.filling) {
+			used[string(id)] = true
+		}
+	}
+	return used
+}
+
 // keep writes the changes. A store that holds no more chunks of the volume stops being a member, so
 // that the next attach does not wait for it.
 func (m *relocator) keep() {
@@ -215,12 +247,7 @@ func (m *relocator) keep() {
 	}
 	laid.keep()
 	if len(m.left) > 0 {
-		used := map[string]bool{}
-		for _, l := range m.layouts(m.v.Id) {
-			for _, id := range append(l.stores, l.filling...) {
-				used[string(id)] = true
-			}
-		}
+		used := m.storesInUse(m.v)
 		for _, id := range m.left {
 			if !used[string(id)] {
 				m.v.Members = slices.DeleteFunc(m.v.Members, func(x *pb.Member) bool { return bytes.Equal(x.Store, id) })

@@ -211,3 +211,54 @@ func attachCare(host string) *pb.Command {
 	cmd.GetAttach().Maintenance = true
 	return cmd
 }
+
+func TestMoveChunksReleasesMembersThatAShrinkEmptied(t *testing.T) {
+	c := fourHosts(t)
+	c.raise(Format)
+	c.tick(10)
+	release := &pb.ChunkMove{Index: 1<<32 - 1, Step: pb.ChunkMove_RELEASE}
+	c.ok(allocate(c.volume("v"), 1, 15))
+	c.ok(c.moves(plan(3, 3), done(3))) // store 2 keeps only chunk 15
+	before := c.ok(shrink(c.volume("v"), 64<<20, true, 3600)).Volume
+	if v := c.ok(c.moves(release)).Volume; len(v.Members) != 4 || v.Revision != before.Revision {
+		t.Fatalf("while the shrink can be undone: %v", v)
+	}
+	c.ok(undoShrink("v", true))
+	c.tick(20)
+	before = c.volume("v")
+	if v := c.ok(c.moves(release)).Volume; len(v.Members) != 3 || member(v, storeID(2)) != nil || v.Revision != before.Revision+1 {
+		t.Fatalf("after the shrink is final: %v", v)
+	}
+	c.ok(&pb.Command{Op: &pb.Command_RetireStore{RetireStore: &pb.RetireStore{Store: storeID(2), Retired: true}}})
+	c.ok(&pb.Command{Op: &pb.Command_RemoveStore{RemoveStore: &pb.RemoveStore{Store: storeID(2)}}})
+	c.audit()
+}
+
+func TestAttachReleasesMembersOfEmptiedVolume(t *testing.T) {
+	c := newCluster(t)
+	c.raise(Format)
+	c.tick(10)
+	c.ok(create("v"))
+	v := c.ok(attach("v", "host-1", false)).Volume
+	v = c.ok(allocate(v, v.Epoch, 15)).Volume
+	c.ok(shrink(v, 64<<20, true, 3600))
+	if v = c.ok(attach("v", "host-1", true)).Volume; len(v.Members) != 3 {
+		t.Fatalf("while the shrink can be undone: %v", v)
+	}
+	c.ok(undoShrink("v", true))
+	c.tick(20)
+	if v = c.ok(attach("v", "host-1", true)).Volume; len(v.Members) != 0 || len(usersOf(c.kv, storeID(0))) != 0 {
+		t.Fatalf("after the shrink is final: %v", v)
+	}
+	c.audit()
+}
+
+func TestRemoveStoreNamesDeletedVolume(t *testing.T) {
+	c := fourHosts(t)
+	c.raise(Format)
+	c.tick(10)
+	c.ok(detachOf(c.volume("v")))
+	c.ok(&pb.Command{Op: &pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{Volume: "v", KeepSeconds: 3600}}})
+	c.ok(&pb.Command{Op: &pb.Command_RetireStore{RetireStore: &pb.RetireStore{Store: storeID(2), Retired: true}}})
+	c.refused(status.Held, "cairn volume purge v", &pb.Command{Op: &pb.Command_RemoveStore{RemoveStore: &pb.RemoveStore{Store: storeID(2)}}})
+}

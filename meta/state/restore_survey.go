@@ -162,12 +162,7 @@ func (a *apply) takeChunks(v *pb.Volume, f *pb.FoundVolume) {
 		}
 	}
 	laid.keep()
-	used := map[string]bool{}
-	for _, l := range a.layouts(v.Id) {
-		for _, id := range slices.Concat(l.stores, l.filling) {
-			used[string(id)] = true
-		}
-	}
+	used := a.storesInUse(v)
 	v.Members = slices.DeleteFunc(v.Members, func(m *pb.Member) bool {
 		if !used[string(m.Store)] {
 			a.kv.Delete(key(tUse, m.Store, v.Id))

@@ -58,11 +58,20 @@ func (a *apply) removeStore(op *pb.RemoveStore) (*pb.Result, error) {
 		return nil, status.Errorf(status.Conflict, "store %x on host %s is in service: run `cairn store drain %x` first, and wait until its replicas have moved", s.Id[:4], s.Host, s.Id[:4])
 	}
 	if user := a.userOf(s.Id); user != nil {
-		return nil, status.Errorf(status.Held, "store %x on host %s still has a replica of volume %s: it moves automatically if another store has free space", s.Id[:4], s.Host, user.Name)
+		return nil, status.Errorf(status.Held, "store %x on host %s still has a replica of volume %s: %s", s.Id[:4], s.Host, user.Name,
+			moveAdvice(user, "it moves automatically if another store has free space"))
 	}
 	a.setStore(s.Id, nil)
 	a.event("store %x of host %s removed", s.Id[:4], s.Host)
 	return &pb.Result{}, nil
+}
+
+// moveAdvice says how to get a volume's replica off a store. usual applies unless it is deleted.
+func moveAdvice(v *pb.Volume, usual string) string {
+	if v.DeletedUnixNs == 0 {
+		return usual
+	}
+	return "that volume is deleted, so its replicas do not move: undelete it, or run `cairn volume purge " + v.Name + "`"
 }
 
 // usersOf lists the volumes that have a store as a member.

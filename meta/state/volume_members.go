@@ -35,6 +35,19 @@ func (a *apply) join(v *pb.Volume, store []byte) bool {
 	return true
 }
 
+// releaseIfEmpty removes the members of a volume whose chunks a shrink has all removed, so that an
+// attach does not wait for stores that hold nothing.
+func (a *apply) releaseIfEmpty(v *pb.Volume) {
+	if FormatOf(a.kv) < releaseFormat || v.ChunkCount > 0 || len(v.Members) == 0 || len(a.storesInUse(v)) > 0 {
+		return
+	}
+	for _, m := range v.Members {
+		a.kv.Delete(key(tUse, m.Store, v.Id))
+	}
+	v.Members = nil
+	v.Revision++
+}
+
 func (a *apply) changeMembers(op *pb.ChangeMembers) (*pb.Result, error) {
 	res := &pb.Result{}
 	for _, ch := range op.Changes {

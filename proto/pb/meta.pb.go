@@ -143,12 +143,14 @@ func (VolumeHealth_Cause) EnumDescriptor() ([]byte, []int) {
 	return file_proto_pb_meta_proto_rawDescGZIP(), []int{6, 0}
 }
 
+// RELEASE names no chunk: it ends the membership of every store that holds none.
 type ChunkMove_Step int32
 
 const (
-	ChunkMove_PLAN   ChunkMove_Step = 0
-	ChunkMove_DONE   ChunkMove_Step = 1
-	ChunkMove_CANCEL ChunkMove_Step = 2
+	ChunkMove_PLAN    ChunkMove_Step = 0
+	ChunkMove_DONE    ChunkMove_Step = 1
+	ChunkMove_CANCEL  ChunkMove_Step = 2
+	ChunkMove_RELEASE ChunkMove_Step = 3
 )
 
 // Enum value maps for ChunkMove_Step.
@@ -157,11 +159,13 @@ var (
 		0: "PLAN",
 		1: "DONE",
 		2: "CANCEL",
+		3: "RELEASE",
 	}
 	ChunkMove_Step_value = map[string]int32{
-		"PLAN":   0,
-		"DONE":   1,
-		"CANCEL": 2,
+		"PLAN":    0,
+		"DONE":    1,
+		"CANCEL":  2,
+		"RELEASE": 3,
 	}
 )
 
@@ -12155,19 +12159,20 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\asession\x18\x04 \x01(\tR\asession\x12&\n" +
 	"\x04also\x18\x05 \x03(\v2\x12.cairn.v1.HandOverR\x04also\x12$\n" +
 	"\x04bind\x18\x06 \x01(\v2\x10.cairn.v1.BindVMR\x04bind\x12\x1c\n" +
-	"\tmap_apart\x18\xa0\x01 \x01(\bR\bmapApart\"\xd6\x01\n" +
+	"\tmap_apart\x18\xa0\x01 \x01(\bR\bmapApart\"\xe3\x01\n" +
 	"\tChunkMove\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\fR\x04from\x12\x0e\n" +
 	"\x02to\x18\x03 \x01(\fR\x02to\x12%\n" +
 	"\x0eto_incarnation\x18\x04 \x01(\x04R\rtoIncarnation\x12,\n" +
 	"\x04step\x18\x05 \x01(\x0e2\x18.cairn.v1.ChunkMove.StepR\x04step\x12\x12\n" +
-	"\x04wish\x18P \x01(\bR\x04wish\"&\n" +
+	"\x04wish\x18P \x01(\bR\x04wish\"3\n" +
 	"\x04Step\x12\b\n" +
 	"\x04PLAN\x10\x00\x12\b\n" +
 	"\x04DONE\x10\x01\x12\n" +
 	"\n" +
-	"\x06CANCEL\x10\x02\"\xb4\x01\n" +
+	"\x06CANCEL\x10\x02\x12\v\n" +
+	"\aRELEASE\x10\x03\"\xb4\x01\n" +
 	"\n" +
 	"MoveChunks\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
