@@ -24,9 +24,10 @@ func TestDrainEmptiesHostOfUnusualVolumes(t *testing.T) {
 		tool(t, "qemu-io", "-f", "raw", "-c", "write -P 8 192M 64k", "-c", "flush", attach(name, "host-1"))
 		n.ok("volume", "detach", name)
 		n.ok("volume", "resize", name, "--size", "64M", "--discard-tail", "--force")
-		n.ok("volume", "undo-shrink", name, "--forget")
 	}
-	uri := attach("attached", "host-2")
+	uri := attach("attached", "host-2") // after the shrink is final, the attach itself would release the members
+	n.ok("volume", "undo-shrink", "attached", "--forget")
+	n.ok("volume", "undo-shrink", "detached", "--forget")
 	stores := decodeJSON[[]health.Store](t, n.ok("store", "ls", "-o", "json"))
 	id := stores[slices.IndexFunc(stores, func(s health.Store) bool { return s.Host == "host-1" })].ID
 	if got := n.store(id).CopiesLeft; got != 3 {
