@@ -130,7 +130,7 @@ func TestLongBackupTasksSurvive(t *testing.T) {
 		}
 		return cursor.Offset > 0
 	}, "backup", "restore", "s3", "db", "again")
-	if most := pieces - int64(cursor.Offset>>20) + 3; again > most { // and the lists of three chunks
+	if most := pieces - int64(cursor.Offset>>20) + 3; again == 0 || again > most { // and the lists of three chunks
 		t.Errorf("after a cursor at %d MiB the restore has fetched %d objects, want at most %d", cursor.Offset>>20, again, most)
 	}
 	if n.inSync("again"); !bytes.Equal(n.image("again"), want) || n.volumes() != "[again db]" {
