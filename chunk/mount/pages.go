@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/chunk/store"
+	"github.com/cairnstore/cairn/proto/badgercheck"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -33,7 +34,7 @@ const (
 	// has been opened since its pages were last read completely.
 	ownerFile = "CAIRN-INDEX-PAGES"
 	// openTries is the number of such opens after which the pages are discarded. Some damage makes
-	// Badger panic in its own goroutines, and the host would otherwise never start again.
+	// Badger end the process, and the host would otherwise never start again.
 	openTries = 3
 )
 
@@ -180,6 +181,9 @@ func (p *Pages) open() (*badger.DB, error) {
 	o := p.options()
 	if p.inMemory = free < openReserve; p.inMemory {
 		o = o.WithInMemory(true).WithDir("").WithValueDir("")
+	}
+	if err := badgercheck.Tables(o); err != nil {
+		return nil, err
 	}
 	return badger.OpenManaged(o)
 }

@@ -218,10 +218,10 @@ func TestPagesWipeBrokenDatabase(t *testing.T) {
 	}
 }
 
-// damagedEnv gives a child process the directory of damaged pages, which may crash it.
+// damagedEnv gives a child process the directory of damaged pages.
 const damagedEnv = "CAIRN_DAMAGED_PAGES"
 
-// Whichever part of a table is damaged, a later process recovers, and none receives a wrong page.
+// Whichever part of a table is damaged, the process survives and receives no wrong page.
 func TestPagesRecoverFromDamagedTable(t *testing.T) {
 	if dir := os.Getenv(damagedEnv); dir != "" {
 		if got, _ := as(t, open(t, dir), 9); got != "" && got != "k=v" {
@@ -239,26 +239,36 @@ func TestPagesRecoverFromDamagedTable(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	died := 0
-	for at := 0; at < len(table) && (at < 48 || died == 0); at += 3 { // the block comes first
+	for at := 0; at < len(table); at += 3 {
 		dir, damaged := filepath.Join(t.TempDir(), "pages"), slices.Clone(table)
 		damaged[at] ^= 0x40
 		if err := errors.Join(os.CopyFS(dir, os.DirFS(whole)), os.WriteFile(filepath.Join(dir, "db", filepath.Base(p.tables()[0])), damaged, 0o600)); err != nil {
 			t.Fatal(err)
 		}
-		for try := 0; ; try++ {
-			cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
-			cmd.Env = append(os.Environ(), damagedEnv+"="+dir)
-			out, err := cmd.CombinedOutput()
-			if err == nil {
-				break
-			}
-			if died++; try == openTries || bytes.Contains(out, []byte("there is")) {
-				t.Fatalf("byte %d, process %d: %v\n%s", at, try+1, err, out)
-			}
+		cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
+		cmd.Env = append(os.Environ(), damagedEnv+"="+dir)
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("byte %d: %v\n%s", at, err, out)
 		}
 	}
-	t.Logf("%d processes died", died)
+}
+
+// Pages are discarded once openTries processes have died between opening and loading them.
+func TestPagesDiscardedAfterRepeatedCrashes(t *testing.T) {
+	for crashes, want := range map[int]string{openTries - 1: "k=v", openTries: ""} {
+		dir := filepath.Join(t.TempDir(), "pages")
+		p := open(t, dir)
+		saved(t, p, 1, store.SavedPage{Key: []byte("k"), Page: []byte("v")})
+		err := p.Close()
+		for range crashes {
+			p.countTry()
+		}
+		p = open(t, dir)
+		got, _ := as(t, p, 9)
+		if err := errors.Join(err, p.Close()); err != nil || got != want {
+			t.Fatalf("after %d crashes: loaded %q, want %q (%v)", crashes, got, want, err)
+		}
+	}
 }
 
 func TestPagesRejectForeignDirectory(t *testing.T) {

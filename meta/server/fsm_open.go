@@ -14,6 +14,7 @@ import (
 	"github.com/dgraph-io/badger/v4/options"
 
 	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/badgercheck"
 )
 
 // tableBytes returns a node's memtable size, between 8 and 9 MiB. All nodes write the same data, so
@@ -29,6 +30,9 @@ func openBadger(dir string, tableBytes int64) (*badger.DB, error) {
 		WithMemTableSize(tableBytes).WithNumMemtables(2).WithBlockCacheSize(16 << 20).
 		WithChecksumVerificationMode(options.OnTableRead).WithVerifyValueChecksum(true).
 		WithValueLogFileSize(64 << 20).WithDetectConflicts(false).WithNumCompactors(2)
+	if err := badgercheck.Tables(opt); err != nil {
+		return nil, err
+	}
 	return badger.Open(opt)
 }
 
@@ -36,9 +40,8 @@ func openBadger(dir string, tableBytes int64) (*badger.DB, error) {
 // snapshot and the end of the log, and its hash must match a full scan. Otherwise the state starts
 // empty. kept reports which happened.
 //
-// Badger verifies its tables on its own goroutines, where a flipped bit causes a panic that ends
-// the process. A marker file next to dir therefore records that an open has begun. A start that
-// finds the marker does not try again, and starts empty.
+// Some damage makes Badger end the process. A marker file next to dir therefore records that an open
+// has begun. A start that finds the marker does not try again, and starts empty.
 func openFSM(dir string, tableBytes int64, boot func() time.Duration, snapIndex, logLast uint64) (f *fsm, kept bool, err error) {
 	f = &fsm{dir: dir, table: tableBytes, boot: boot, knows: state.Format}
 	// Lock first: a state that cannot be opened because another process has it open must not be

@@ -99,6 +99,25 @@ func TestFSMWipesStateOutsideLog(t *testing.T) {
 	}
 }
 
+// A state is not tried again after a start that ended while opening it.
+func TestFSMWipesStateAfterInterruptedOpen(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "state")
+	f, _ := openState(t, dir, 0, 0)
+	f.ApplyBatch(history(t, 10))
+	shut(t, f)
+	if err := os.WriteFile(dir+".opening", nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []int{0, 10} { // the marker counts only once
+		f, _ = openState(t, dir, 0, 11)
+		if got := hosts(t, f); got != want {
+			t.Fatalf("the state has %d hosts, want %d", got, want)
+		}
+		f.ApplyBatch(history(t, 10))
+		shut(t, f)
+	}
+}
+
 // TestMain also runs the child processes: one that opens a state and may crash on it, and one that
 // runs a node.
 func TestMain(m *testing.M) {
@@ -123,7 +142,8 @@ func TestMain(m *testing.M) {
 
 // Whatever a corrupt file causes in Badger (an error, a panic that ends the process, or silently
 // missing keys), the state is either intact or wiped by the second start, and the log rebuilds it.
-// Tables come from a cleanly closed state, and the other files from one whose process was killed.
+// A damaged table is found by the first start. Tables come from a cleanly closed state, and the other
+// files from one whose process was killed.
 func TestCorruptStateIsNeverServed(t *testing.T) {
 	t.Parallel()
 	wiped, crashed := map[string]int{}, map[string]int{}
@@ -145,6 +165,9 @@ func TestCorruptStateIsNeverServed(t *testing.T) {
 			damage(t, dir, kind, part, parts)
 			out, err := child(dir)
 			if err != nil {
+				if kind == "*.sst" {
+					t.Fatalf("a table damaged at %d/%d ended the process: %v\n%s", part, parts, err, out)
+				}
 				crashed[kind]++
 				if out, err = child(dir); err != nil {
 					t.Fatalf("%s damaged at %d/%d: the second start failed too: %v\n%s", kind, part, parts, err, out)
@@ -186,6 +209,9 @@ func child(dir string) (string, error) {
 	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(os.Environ(), "CAIRN_TEST_STATE="+dir)
 	out, err := cmd.Output()
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
+		out = append(out, exit.Stderr...)
+	}
 	return string(out), err
 }
 
