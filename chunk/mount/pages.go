@@ -130,6 +130,7 @@ func (p *Pages) options() badger.Options {
 		WithLogger(nil).
 		WithSyncWrites(true). // an acknowledged batch is durable
 		WithMetricsEnabled(false).
+		WithBypassLockGuard(true). // the store's disk is locked; Badger's lock would outlive a close in a forked child
 		WithDetectConflicts(false).
 		WithNumVersionsToKeep(1).      // plus all versions above Keep
 		WithCompression(options.None). // versions and checksums do not compress
@@ -182,6 +183,11 @@ func (p *Pages) open() (*badger.DB, error) {
 	if p.inMemory = free < openReserve; p.inMemory {
 		o = o.WithInMemory(true).WithDir("").WithValueDir("")
 	}
+	return openChecked(o)
+}
+
+// openChecked opens the database unless one of its tables is damaged.
+func openChecked(o badger.Options) (*badger.DB, error) {
 	if err := badgercheck.Tables(o); err != nil {
 		return nil, err
 	}

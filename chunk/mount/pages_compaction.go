@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/dgraph-io/badger/v4"
 	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/proto/status"
@@ -99,7 +98,7 @@ func (p *Pages) openAgain(compacts bool) {
 	closed := p.closeDB() // on failure the files are left as after a crash
 	p.compacts = compacts
 	var err error
-	if p.db, err = badger.OpenManaged(p.options()); err != nil {
+	if p.db, err = openChecked(p.options()); err != nil {
 		p.db, p.openErr = nil, status.Errorf(status.IO, "reopen the index pages: %w", errors.Join(err, closed))
 	}
 }

@@ -253,6 +253,50 @@ func TestPagesRecoverFromDamagedTable(t *testing.T) {
 	}
 }
 
+// A child process holds the locks that it inherited until it calls exec.
+func TestPagesSurviveInheritedLock(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "pages")
+	p := open(t, dir)
+	saved(t, p, 1, store.SavedPage{Key: []byte("k"), Page: []byte("v")})
+	if err := p.Close(); err != nil {
+		t.Fatal(err)
+	}
+	child, err := os.Open(filepath.Join(dir, "db"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer child.Close()
+	if err := syscall.Flock(int(child.Fd()), syscall.LOCK_EX); err != nil {
+		t.Fatal(err)
+	}
+	p = open(t, dir)
+	got, _ := as(t, p, 9)
+	if err := p.Close(); err != nil || got != "k=v" {
+		t.Fatalf("loaded %q: %v", got, err)
+	}
+}
+
+// A table that is damaged while the database is open causes an error after the next reopen, not a
+// crash.
+func TestPagesReopenReportsDamagedTable(t *testing.T) {
+	p := open(t, filepath.Join(t.TempDir(), "pages"))
+	defer p.Close()
+	saved(t, p, 1, store.SavedPage{Key: []byte("k"), Page: []byte("v")})
+	p.flush()
+	table, err := os.ReadFile(p.tables()[0])
+	if err != nil {
+		t.Fatal(err)
+	}
+	table[len(table)-4] ^= 0x40 // the length of the index's checksum
+	if err := os.WriteFile(p.tables()[0], table, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	p.flush()
+	if _, err := p.Get([]byte("k")); !errors.Is(err, status.IO) {
+		t.Fatalf("got %v, want an I/O error", err)
+	}
+}
+
 // Pages are discarded once openTries processes have died between opening and loading them.
 func TestPagesDiscardedAfterRepeatedCrashes(t *testing.T) {
 	for crashes, want := range map[int]string{openTries - 1: "k=v", openTries: ""} {

@@ -29,7 +29,8 @@ func openBadger(dir string, tableBytes int64) (*badger.DB, error) {
 	opt := badger.DefaultOptions(dir).WithLogger(nil).WithSyncWrites(false).
 		WithMemTableSize(tableBytes).WithNumMemtables(2).WithBlockCacheSize(16 << 20).
 		WithChecksumVerificationMode(options.OnTableRead).WithVerifyValueChecksum(true).
-		WithValueLogFileSize(64 << 20).WithDetectConflicts(false).WithNumCompactors(2)
+		WithValueLogFileSize(64 << 20).WithDetectConflicts(false).WithNumCompactors(2).
+		WithBypassLockGuard(true) // openFSM locks; Badger's lock would outlive a close in a forked child
 	if err := badgercheck.Tables(opt); err != nil {
 		return nil, err
 	}

@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"syscall"
 	"testing"
 
 	"github.com/hashicorp/raft"
@@ -116,6 +117,27 @@ func TestFSMWipesStateAfterInterruptedOpen(t *testing.T) {
 		f.ApplyBatch(history(t, 10))
 		shut(t, f)
 	}
+}
+
+// A child process holds the locks that it inherited until it calls exec.
+func TestFSMSurvivesInheritedLock(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "state")
+	f, _ := openState(t, dir, 0, 0)
+	f.ApplyBatch(history(t, 10))
+	shut(t, f)
+	child, err := os.Open(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer child.Close()
+	if err := syscall.Flock(int(child.Fd()), syscall.LOCK_EX); err != nil {
+		t.Fatal(err)
+	}
+	f, kept := openState(t, dir, 0, 11)
+	if !kept {
+		t.Error("the state was wiped")
+	}
+	shut(t, f)
 }
 
 // TestMain also runs the child processes: one that opens a state and may crash on it, and one that

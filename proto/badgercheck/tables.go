@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime/debug"
 
 	"github.com/dgraph-io/badger/v4"
 	"github.com/dgraph-io/badger/v4/table"
@@ -49,6 +50,7 @@ func openTable(path string, opt table.Options) (err error) {
 	if err != nil {
 		return err
 	}
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // an unreadable sector causes SIGBUS
 	defer func() {
 		if r := recover(); r != nil {
 			err = fmt.Errorf("the table is damaged: %.200s", fmt.Sprint(r))
