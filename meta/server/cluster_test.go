@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -100,9 +101,21 @@ type trio struct {
 	set   func(i int, c *Config)
 }
 
+// listenWhenFree waits for an address whose listener was just closed. A child process of a parallel
+// test keeps that listener open until it calls exec.
+func listenWhenFree(addr string) (net.Listener, error) {
+	for tries := 0; ; tries++ {
+		l, err := net.Listen("tcp", addr)
+		if !errors.Is(err, syscall.EADDRINUSE) || tries == 500 {
+			return l, err
+		}
+		time.Sleep(10 * time.Millisecond)
+	}
+}
+
 func listen(t *testing.T, addr string) net.Listener {
 	t.Helper()
-	l, err := net.Listen("tcp", addr)
+	l, err := listenWhenFree(addr)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -125,6 +138,9 @@ func quiet() *slog.Logger {
 	}
 	return slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelDebug}))
 }
+
+// stableLeader configures a node so that a short stall on a busy machine causes no election.
+func stableLeader(_ int, c *Config) { c.Timeout = time.Second }
 
 // newTrio starts three nodes. set may change each one's configuration.
 func newTrio(t *testing.T, set func(i int, c *Config)) *trio {

@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -42,10 +41,10 @@ func childNode(conf string) {
 	}
 	for _, p := range cfg.Peers {
 		if p.ID == cfg.ID {
-			if cfg.RaftListener, err = net.Listen("tcp", p.RaftAddr); err != nil {
+			if cfg.RaftListener, err = listenWhenFree(p.RaftAddr); err != nil {
 				fail(err)
 			}
-			if cfg.APIListener, err = net.Listen("tcp", p.APIAddr); err != nil {
+			if cfg.APIListener, err = listenWhenFree(p.APIAddr); err != nil {
 				fail(err)
 			}
 		}

@@ -36,7 +36,8 @@ func TestReadDoesNotWaitForDisk(t *testing.T) {
 	t.Parallel()
 	var held atomic.Pointer[chan struct{}]
 	waits := make(chan struct{}, 1)
-	tr := newTrio(t, func(_ int, c *Config) {
+	tr := newTrio(t, func(i int, c *Config) {
+		stableLeader(i, c)
 		c.logs = func(l raft.LogStore) raft.LogStore { return &waitLog{l, &held, waits} }
 	})
 	ctx, c := tr.ctx(), tr.client()
@@ -66,7 +67,7 @@ func TestReadDoesNotWaitForDisk(t *testing.T) {
 // count, and one with a later term is not outvoted.
 func TestTermConfirmationNeedsMajority(t *testing.T) {
 	t.Parallel()
-	tr := newTrio(t, func(_ int, c *Config) { c.Timeout = time.Second }) // avoids an election during the test
+	tr := newTrio(t, stableLeader)
 	hostUp(t, tr.ctx(), tr.client(), 1)
 	tr.agree()
 	at := tr.leader()

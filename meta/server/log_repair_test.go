@@ -61,8 +61,8 @@ func TestLogRepairWhileRunning(t *testing.T) {
 	for i := range 12 {
 		must(t, ctx, c, create(fmt.Sprintf("volume-%02d", i)))
 	}
-	tr.agree()
 	for i, s := range tr.nodes {
+		tr.agree() // a write to the log could move the entry while it is being damaged
 		file := filepath.Join(tr.dirs[i], "raft.db")
 		b, err := os.ReadFile(file)
 		if err != nil {

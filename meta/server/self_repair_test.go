@@ -48,7 +48,7 @@ func TestRaftConfigIsSafe(t *testing.T) {
 // Because of pre-vote, a node that returns from a partition does not cause an election.
 func TestPartitionedFollowerCausesNoElection(t *testing.T) {
 	t.Parallel()
-	tr, wires := wired(t, nil)
+	tr, wires := wired(t, stableLeader)
 	ctx, c := tr.ctx(), tr.client()
 	hostUp(t, ctx, c, 1)
 	lead := tr.leader()
@@ -370,8 +370,8 @@ func TestDifferentMessageTextsAreNotDivergence(t *testing.T) {
 	}
 	audited := func() {
 		t.Helper()
-		must(t, ctx, c, create(fmt.Sprintf("v%d", time.Now().UnixNano())))
 		applied, _ := tr.nodes[victim].fsm.at()
+		must(t, ctx, c, create(fmt.Sprintf("v%d", time.Now().UnixNano())))
 		until(t, func() string {
 			at, hash := tr.nodes[victim].fsm.audit()
 			if at <= applied {

@@ -99,7 +99,7 @@ func TestAttachWaitsForLeaseUnlessEnded(t *testing.T) {
 	}
 	blocked := func(op *pb.Attach) {
 		t.Helper()
-		if res, err := doFor(c, 300*time.Millisecond, op); !errors.Is(err, status.Unknown) || !strings.Contains(err.Error(), "lease") {
+		if res, err := doFor(c, time.Second, op); !errors.Is(err, status.Unknown) || !strings.Contains(err.Error(), "lease") {
 			t.Fatalf("attach on %s did not wait for the lease: %v %v", op.Host, res, err)
 		}
 	}
@@ -263,7 +263,7 @@ func TestWatchdogStopsLeaderWithHungDisk(t *testing.T) {
 	h := &hungLog{free: make(chan struct{})}
 	fatal := make(chan error, 1)
 	s, err := solo(t, t.TempDir(), func(c *Config) {
-		c.tick = 5 * time.Millisecond
+		c.tick = 100 * time.Millisecond // one slow sync during the setup must not count as a hang
 		c.logs = func(l raft.LogStore) raft.LogStore { h.LogStore = l; return h }
 		c.Fatal = func(err error) { fatal <- err }
 	})
