@@ -111,8 +111,9 @@ func hasGood(v *pb.Volume, host string) bool {
 	return slices.ContainsFunc(v.Members, func(m *pb.Member) bool { return m.Host == host && m.InSync })
 }
 
-// onlyOnDrained reports whether a volume has reachable in-sync members on drained hosts and on no
-// host in service. Drained hosts are given no work, so a host without a replica must move them.
+// onlyOnDrained reports whether a volume has reachable in-sync members on drained hosts or stores,
+// and on no host in service. Hosts that are drained or in maintenance are given no work, so a host
+// without a replica must move them.
 func onlyOnDrained(kv state.KV, v *pb.Volume, up func(string) bool) (drained bool) {
 	for _, m := range v.Members {
 		if !m.InSync || !up(m.Host) {
@@ -122,7 +123,7 @@ func onlyOnDrained(kv state.KV, v *pb.Volume, up func(string) bool) (drained boo
 		if !state.TakesNothing(h) {
 			return false
 		}
-		drained = drained || h.Drained
+		drained = drained || h.Drained || state.StoreByID(kv, m.Store).GetRetired()
 	}
 	return drained
 }

@@ -73,6 +73,19 @@ func TestMaintenanceAsksHostWithoutReplicaOnlyIfNeeded(t *testing.T) {
 	}
 }
 
+// Maintenance alone moves nothing, but it does not hold up the drain of one of the host's stores.
+func TestStoreDrainsWhileItsHostIsInMaintenance(t *testing.T) {
+	kv, do := detachedOn(t, 1)
+	do(&pb.Command{Op: &pb.Command_MaintainHost{MaintainHost: &pb.MaintainHost{Host: "h1", Seconds: 600}}})
+	for _, drained := range []bool{true, false} {
+		do(&pb.Command{Op: &pb.Command_RetireStore{RetireStore: &pb.RetireStore{Store: storeID(1), Retired: drained}}})
+		repair, _, _ := new(maintenance).find(kv, "h3", 0, nil, func(uint64) bool { return true }, func(host string) bool { return host != "h2" })
+		if (len(repair) == 1) != drained {
+			t.Errorf("store drained: %v, and h3 is asked to repair %v", drained, repair)
+		}
+	}
+}
+
 // Two hosts take turns, and the volumes fill two pages.
 func TestMaintenanceShowsEveryVolumeToEveryHost(t *testing.T) {
 	kv, do := detachedOn(t, maintainLooked+1)
