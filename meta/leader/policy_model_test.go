@@ -62,7 +62,7 @@ type retentionModel struct {
 
 // Retention never removes a point that a tier, a hold or a drill keeps, nor one that is not its own,
 // whatever the clocks, the workers and the administrator do. Each subtest is named for its seed.
-func TestRetentionModel(t *testing.T) { testRetentionModel(t, 3) }
+func TestRetentionModel(t *testing.T) { testRetentionModel(t, 10) }
 
 func TestLongRetentionModel(t *testing.T) {
 	testenv.Long(t)
