@@ -70,7 +70,8 @@ var _ store.Pages = (*Pages)(nil)
 // OpenPages uses dir, which it creates if necessary, for the pages of one store. It fails with
 // status.Exists if the directory holds anything else. A database that cannot be opened is emptied,
 // since the log has all of its information. The database opens in the background while the store
-// reads its log, and the first call waits for it.
+// reads its log, and the first call waits for it. The caller must keep other processes out of dir:
+// a host does so by locking its data directory.
 func OpenPages(dir string) (*Pages, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("create the directory of index pages: %w", err)
@@ -130,7 +131,7 @@ func (p *Pages) options() badger.Options {
 		WithLogger(nil).
 		WithSyncWrites(true). // an acknowledged batch is durable
 		WithMetricsEnabled(false).
-		WithBypassLockGuard(true). // the store's disk is locked; Badger's lock would outlive a close in a forked child
+		WithBypassLockGuard(true). // see OpenPages; Badger's lock would outlive a close in a forked child
 		WithDetectConflicts(false).
 		WithNumVersionsToKeep(1).      // plus all versions above Keep
 		WithCompression(options.None). // versions and checksums do not compress
