@@ -370,8 +370,9 @@ func TestDifferentMessageTextsAreNotDivergence(t *testing.T) {
 	}
 	audited := func() {
 		t.Helper()
-		applied, _ := tr.nodes[victim].fsm.at()
 		must(t, ctx, c, create(fmt.Sprintf("v%d", time.Now().UnixNano())))
+		applied, _ := tr.nodes[victim].fsm.at()
+		must(t, ctx, c, create(fmt.Sprintf("w%d", time.Now().UnixNano()))) // applied may already include the audit
 		until(t, func() string {
 			at, hash := tr.nodes[victim].fsm.audit()
 			if at <= applied {
