@@ -19,7 +19,8 @@ import (
 )
 
 // This benchmark measures how much a host writes to its disks when a snapshot of a full volume is
-// replaced by a newer one: by an incremental backup, and by a retention that keeps the newest few.
+// replaced by a newer one: by an incremental backup, by a retention that keeps the newest few, and
+// by deleting the only snapshot first.
 // It counts all that the host's process writes, including the index, from the end of the guest's
 // writes to the end of the merges.
 
@@ -112,7 +113,17 @@ func (b *mergeBench) measure(ctx context.Context, repo string) (err error) {
 			return err
 		}
 	}
-	return b.rows(ctx, fmt.Sprintf("new snapshot, keeping %d", mergeKeep), b.rotate)
+	if err := b.rows(ctx, fmt.Sprintf("new snapshot, keeping %d", mergeKeep), b.rotate); err != nil {
+		return err
+	}
+	for n := b.taken - mergeKeep + 1; n < b.taken; n++ {
+		if err := b.remove(ctx, n); err != nil {
+			return err
+		}
+	}
+	return b.rows(ctx, "deleting the only snapshot", func(ctx context.Context) error {
+		return errors.Join(b.remove(ctx, b.taken), b.take(ctx))
+	})
 }
 
 func (b *mergeBench) run(ctx context.Context, args ...string) error {
@@ -122,11 +133,19 @@ func (b *mergeBench) run(ctx context.Context, args ...string) error {
 
 // rotate takes a snapshot, and deletes the oldest if there are too many.
 func (b *mergeBench) rotate(ctx context.Context) error {
-	b.taken++
-	if err := b.run(ctx, "volume", "snapshot", "create", volumeName, "--name", fmt.Sprint("s", b.taken)); err != nil || b.taken <= mergeKeep {
+	if err := b.take(ctx); err != nil || b.taken <= mergeKeep {
 		return err
 	}
-	return b.run(ctx, "snapshot", "rm", "--wait", fmt.Sprint(volumeName, "@s", b.taken-mergeKeep))
+	return b.remove(ctx, b.taken-mergeKeep)
+}
+
+func (b *mergeBench) take(ctx context.Context) error {
+	b.taken++
+	return b.run(ctx, "volume", "snapshot", "create", volumeName, "--name", fmt.Sprint("s", b.taken))
+}
+
+func (b *mergeBench) remove(ctx context.Context, n int) error {
+	return b.run(ctx, "snapshot", "rm", "--wait", fmt.Sprint(volumeName, "@s", n))
 }
 
 // rows measures one way to replace snapshots, after large and after small writes.

@@ -121,7 +121,7 @@ func TestRecentImageIsOutOfSync(t *testing.T) {
 	for name, since := range map[string]func(r *recent){
 		"merge": func(r *recent) {
 			r.snapshot()
-			r.write(1)
+			r.write(0) // so much that the merge is not deferred
 			r.takeImage()
 			r.operator.remove(r.check.snaps[0])
 			r.expect("the layer is merged", func() bool { return r.stats.Merged > 0 })

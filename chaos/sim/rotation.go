@@ -64,7 +64,9 @@ func (c *checker) merged(cmd *pb.Command) {
 		volume, source = op.VolumeId, op.Layer
 		c.w.stats.Merged++
 	}
-	if op := cmd.GetKeepLayer(); op != nil {
+	if op := cmd.GetKeepLayer(); op.GetRecord() != pb.KeepLayer_MOVED {
+		c.w.reached["layer below the top: "+op.Record.String()]++
+	} else if op != nil {
 		volume, source = op.VolumeId, op.Child
 		c.w.stats.MergedDown++
 	}
@@ -100,7 +102,7 @@ func (c *checker) measureChain(v *pb.Volume) {
 	before := c.kept
 	c.kept = nil
 	for _, l := range v.GetLayers() {
-		if l.Kept {
+		if l.Kept && l.Id != v.Layers[len(v.Layers)-1].Parent { // the writer releases the one below the top
 			c.kept = append(c.kept, l.Id)
 		} else if !l.MayStay && slices.Contains(before, l.Id) && c.w.meta.lost == nil { // a restore forgets them too
 			c.w.reached["kept layer released"]++

@@ -104,25 +104,6 @@ func (v *vol) layers(id ids.ChunkID) []*chunk {
 	return rest[:sort.Search(len(rest), func(j int) bool { return rest[j].id != id })]
 }
 
-// sizes counts the data blocks in each of some layers. v may be nil.
-func (v *vol) sizes(layers ...ids.LayerID) []uint64 {
-	out := make([]uint64, len(layers))
-	if v == nil {
-		return out
-	}
-	for rest := v.unlabelled(); len(rest) > 0; {
-		id := rest[0].id
-		for i, l := range layers {
-			if c := v.chunks[chunkKey{id, l}]; c != nil {
-				out[i] += uint64(c.live)
-			}
-		}
-		next, _ := slices.BinarySearchFunc(rest, chunkKey{id + 1, 0}, (*chunk).compare)
-		rest = rest[next:]
-	}
-	return out
-}
-
 // list returns a chunk's entries in a range of blocks, layer by layer.
 func (s *Store) list(v *vol, q *wire.Request, rep *wire.Reply) error {
 	for _, c := range v.layers(q.Chunk) {

@@ -144,7 +144,8 @@ type Engine struct {
 	reclaimWhy   string    // why the last layer merge was abandoned
 	refreshCall  *MetaCall // outstanding request for the volume's current metadata
 
-	reclaimKnown  uint64  // layers from before this revision may list a layer that has been pruned
+	reclaimKnown  uint64 // layers from before this revision may list a layer that has been pruned
+	deferral      deferral
 	reclaimUpward []merge // merges that must go upward, and wait for an absent member; ⊆ layers.merges
 
 	origins       []*origin // a clone's origins, nearest first

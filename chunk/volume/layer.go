@@ -26,7 +26,7 @@ type layers struct {
 type merge struct {
 	layer, child ids.LayerID
 	mayStay      bool // the child may move down into the layer
-	kept         bool // it has done so
+	kept         bool // it has done so, or it is the top and the merge is deferred
 }
 
 // mergesOf finds the merges among a volume's layers, which are in ascending order of id.

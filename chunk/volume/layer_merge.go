@@ -20,7 +20,8 @@ import (
 //  1. Every in-sync member is told which layers exist and that this one is being merged, and
 //     reports the sizes of the two layers.
 //  2. Chunk by chunk, these members move the layer's blocks up to the child. If the child is frozen
-//     and much smaller, they move its blocks down to the layer instead.
+//     and much smaller, they move its blocks down to the layer instead. A much smaller top
+//     defers the merge (deferred_merge.go).
 //  3. When all of them have merged all chunks, metadata prunes the layer, or records that it is
 //     kept. No other merge starts until that outcome is known, because a layer that may already be
 //     gone must not receive another layer's blocks.
@@ -54,7 +55,9 @@ const (
 type reclaim struct {
 	merge
 	down      bool      // the child's blocks move; until announced: they may
-	sizes     [2]uint64 // data blocks of the layer and of its child, on all members together
+	sizes     [3]uint64 // data blocks of the layer and of its child, and those that it hides, on all members together
+	review    bool      // nothing moves: the merge is deferred, or the layer is released
+	record    pb.KeepLayer_Record
 	queue     []*chunk
 	active    int // chunks in progress (≤ reclaimChunks), or replies to the announcement
 	announced bool
@@ -127,7 +130,7 @@ func (e *Engine) beginReclaim(first ids.LayerID) {
 		e.requestRefresh()
 		e.endReclaim(reclaimRetry)
 	default:
-		e.reclaim = &reclaim{merge: m, down: down, queue: e.chunks.list()}
+		e.reclaim = &reclaim{merge: m, down: down, review: e.mayDefer(m), queue: e.chunks.list()}
 		e.announceMerge(e.reclaim)
 	}
 }
@@ -135,16 +138,21 @@ func (e *Engine) beginReclaim(first ids.LayerID) {
 // nextMerge finds the newest layer that can be merged, and reports whether its child may move down.
 func (e *Engine) nextMerge(first ids.LayerID) (m merge, down, ok bool) {
 	for _, m := range e.layers.merges {
-		if !e.layers.pending(m) {
-			continue
-		}
-		frozen := m.child < e.layers.top
-		down := m.mayStay && frozen && m.child >= first
-		if m.layer >= first || down && !slices.Contains(e.reclaimUpward, m) {
-			return m, down, true
+		if e.canMerge(m, first) || m.kept && e.reviewDue(m, first) {
+			return m, e.mayMoveDown(m, first), true
 		}
 	}
 	return merge{}, false, false
+}
+
+// canMerge reports whether m has work left that need not wait for an absent member.
+func (e *Engine) canMerge(m merge, first ids.LayerID) bool {
+	return e.layers.pending(m) && (m.layer >= first || e.mayMoveDown(m, first) && !slices.Contains(e.reclaimUpward, m))
+}
+
+func (e *Engine) mayMoveDown(m merge, first ids.LayerID) bool {
+	frozen := m.child < e.layers.top
+	return m.mayStay && frozen && m.child >= first
 }
 
 // LayerEntries encodes a volume's layers for a wire.Layers request, in ascending order of id.
@@ -208,7 +216,9 @@ func (e *Engine) announceMerge(rc *reclaim) {
 			case q.Kind == wire.Stat && len(rep.Digests) < len(rc.sizes): // an older store, which merges only upward
 				rc.down = false
 			case q.Kind == wire.Stat:
-				rc.sizes[0], rc.sizes[1] = rc.sizes[0]+rep.Digests[0], rc.sizes[1]+rep.Digests[1]
+				for i := range rc.sizes {
+					rc.sizes[i] += rep.Digests[i]
+				}
 			}
 			if rc.active--; rc.active == 0 {
 				e.chooseDirection(rc)
@@ -221,7 +231,7 @@ func (e *Engine) announceMerge(rc *reclaim) {
 			continue
 		}
 		ask(r, &wire.Request{Kind: wire.Layers, Layer: e.layers.last, Entries: list})
-		if rc.down {
+		if rc.down || rc.review {
 			ask(r, &wire.Request{Kind: wire.Stat, Flags: wire.FlagEntries, Layer: rc.layer, Block: ids.Block(rc.child)})
 		}
 	}
@@ -233,6 +243,10 @@ func (e *Engine) announceMerge(rc *reclaim) {
 // chooseDirection decides which layer moves. If that one must wait for an absent member, the merge
 // is put aside.
 func (e *Engine) chooseDirection(rc *reclaim) {
+	if rc.review {
+		e.chooseDeferral(rc)
+		return
+	}
 	rc.down, rc.announced = rc.down && rc.sizes[0] > stayRatio*rc.sizes[1], true
 	if first, _ := e.firstMovable(); rc.source() < first {
 		e.reclaimUpward = slices.DeleteFunc(e.reclaimUpward, func(m merge) bool { return !slices.Contains(e.layers.merges, m) })
@@ -257,8 +271,8 @@ func (e *Engine) mergeChunks() {
 		return
 	}
 	rc.call, rc.revision = &MetaCall{}, e.revision
-	if rc.down {
-		rc.call.Keep = &pb.KeepLayer{VolumeId: uint64(e.volume), Epoch: uint32(e.epoch), Revision: e.revision, Layer: uint32(rc.layer), Child: uint32(rc.child), Marks: e.marks()}
+	if rc.down || rc.review {
+		rc.call.Keep = &pb.KeepLayer{VolumeId: uint64(e.volume), Epoch: uint32(e.epoch), Revision: e.revision, Layer: uint32(rc.layer), Child: uint32(rc.child), Marks: e.marks(), Record: rc.record}
 	} else {
 		rc.call.Prune = &pb.PruneLayer{VolumeId: uint64(e.volume), Epoch: uint32(e.epoch), Revision: e.revision, Layer: uint32(rc.layer), Marks: e.marks()}
 	}
@@ -328,7 +342,7 @@ func (e *Engine) mergeRecorded(ev *MetaDone) {
 	rc := e.reclaim
 	if ev.Err == nil && ev.Result.GetVolume() != nil {
 		e.reclaim, e.reclaimWhy = nil, ""
-		if !rc.down {
+		if rc.call.Prune != nil {
 			e.layers.prune(rc.layer)
 		}
 		e.layers.take(ev.Result.Volume)

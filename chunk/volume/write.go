@@ -325,6 +325,7 @@ func (e *Engine) check(j *job) {
 	}
 	must(j.version.Epoch() == e.epoch, "acknowledging a write that this epoch did not issue")
 	e.inFlight.remove(j)
+	e.deferral.blocks -= int64(j.count)
 	e.flush.dirty += uint64(j.count) * ids.BlockSize
 	if e.flush.dirty >= flushBytes {
 		e.flush.wanted = true

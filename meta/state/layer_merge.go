@@ -11,7 +11,8 @@ import (
 
 // This file records the merges of deleted layers, which a volume's writer performs (package
 // chunk/volume). A layer that has moved up into its child is pruned. A layer into which its child
-// has moved down is kept, until that child is pruned in turn.
+// has moved down is kept, until that child is pruned in turn. A large layer below a small top is kept
+// too, until the top is frozen or the writer releases the layer.
 
 // mergeFormat is the first state version that keeps layers, and prunes them while a member is out
 // of sync.
@@ -19,6 +20,20 @@ const mergeFormat = 7
 
 // AwaitsMerge reports whether a layer is deleted and has not been merged with its child.
 func AwaitsMerge(l *pb.Layer) bool { return l.State == pb.LayerState_LAYER_STATE_DELETED && !l.Kept }
+
+// DefersMerge reports whether a deleted layer is kept directly below the top.
+func DefersMerge(v *pb.Volume) bool {
+	top := layer(v, v.Top)
+	return top.GetHasParent() && layer(v, top.Parent).GetKept()
+}
+
+// closeLayer makes an open layer a snapshot or deletes it. A merge that was deferred while the layer
+// was being written is due now.
+func closeLayer(v *pb.Volume, l *pb.Layer, state pb.LayerState) {
+	if l.State = state; l.HasParent {
+		layer(v, l.Parent).Kept = false
+	}
+}
 
 // MergeWaitsFor returns a member that must be in sync before a layer may give up its blocks, or nil.
 // A recovery may need what an absent member has, so only layers that it never had go without it.
@@ -138,7 +153,14 @@ func (a *apply) keepLayer(op *pb.KeepLayer) (*pb.Result, error) {
 		return nil, status.Errorf(status.Conflict, "layer %d of volume %s is not the child of layer %d", op.Child, v.Name, op.Layer)
 	}
 	a.markMembers(v, op.Marks)
-	l.Kept, child.Kept = l.MayStay, false // a deleted child is empty now, so pruning it costs nothing
+	switch op.Record {
+	case pb.KeepLayer_MOVED:
+		l.Kept, child.Kept = l.MayStay, false // a deleted child is empty now, so pruning it costs nothing
+	case pb.KeepLayer_DEFER:
+		l.Kept = l.MayStay && child.State == pb.LayerState_LAYER_STATE_OPEN
+	case pb.KeepLayer_RELEASE:
+		l.Kept, l.MayStay = false, false
+	}
 	put(a.kv, key(tVolume, v.Id), v)
 	return &pb.Result{Volume: v}, nil
 }

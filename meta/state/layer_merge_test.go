@@ -139,3 +139,23 @@ func TestKeptLayersGiveWayToSnapshots(t *testing.T) {
 	c.ok(keepOf(c.volume("v"), 2, 3)) // a late request
 	c.awaitingMerge("[2]")
 }
+
+func TestDeferredMergeLastsWhileTheChildIsWritten(t *testing.T) {
+	c := mergingCluster(t, Format, 3)
+	record := func(layer uint32, r pb.KeepLayer_Record) {
+		cmd := keepOf(c.volume("v"), layer, layer+1)
+		cmd.GetKeepLayer().Record = r
+		c.ok(cmd)
+	}
+	c.snap("v", "a")
+	c.ok(deleteSnap("v", "a"))
+	record(0, pb.KeepLayer_DEFER)
+	c.awaitingMerge("[]")
+	c.snap("v", "b")
+	record(0, pb.KeepLayer_DEFER) // arrives late
+	c.awaitingMerge("[0]")
+	c.ok(deleteSnap("v", "b"))
+	record(1, pb.KeepLayer_RELEASE)
+	record(1, pb.KeepLayer_DEFER)
+	c.awaitingMerge("[0 1]")
+}

@@ -61,7 +61,7 @@ func (a *apply) growLayer(v *pb.Volume, parent uint32) error {
 func giveUpOpen(v *pb.Volume) {
 	for _, l := range v.Layers {
 		if l.State == pb.LayerState_LAYER_STATE_OPEN && l.Id != v.Top {
-			l.State = pb.LayerState_LAYER_STATE_DELETED
+			closeLayer(v, l, pb.LayerState_LAYER_STATE_DELETED)
 		}
 	}
 	reap(v)

@@ -128,7 +128,8 @@ func (a *apply) nameSnapshots(op *pb.NameSnapshots) (*pb.Result, error) {
 			return nil, err
 		}
 		l.Owner, l.Holds = owner, slices.Clone(holds)
-		l.State, l.Name, l.CreatedUnixNs, l.SizeBytes = pb.LayerState_LAYER_STATE_SNAPSHOT, op.Name, a.now, c.SizeBytes
+		closeLayer(v, l, pb.LayerState_LAYER_STATE_SNAPSHOT)
+		l.Name, l.CreatedUnixNs, l.SizeBytes = op.Name, a.now, c.SizeBytes
 		l.OverCut = FormatOf(a.kv) >= 6 && (v.ShrunkFrom > 0 || v.SizeBytes > c.SizeBytes) // the shrink may have just been undone
 		a.markMembers(v, c.Marks)
 		a.keysNamed(v, l)
@@ -155,7 +156,8 @@ func (a *apply) giveUpCuts(cuts []*pb.Cut) (*pb.Result, error) {
 			continue
 		}
 		if l := layer(v, c.Layer); l != nil && l.Id != v.Top && l.State == pb.LayerState_LAYER_STATE_OPEN {
-			l.State = pb.LayerState_LAYER_STATE_DELETED
+			closeLayer(v, l, pb.LayerState_LAYER_STATE_DELETED)
+			l.MayStay = a.layersMayStay(v)
 			reap(v)
 			put(a.kv, key(tVolume, v.Id), v)
 		}

@@ -79,6 +79,55 @@ func (LayerState) EnumDescriptor() ([]byte, []int) {
 	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{0}
 }
 
+type KeepLayer_Record int32
+
+const (
+	KeepLayer_MOVED   KeepLayer_Record = 0
+	KeepLayer_DEFER   KeepLayer_Record = 1 // instead: nothing has moved, and the layer stays while `child` is being written
+	KeepLayer_RELEASE KeepLayer_Record = 2 // instead: the layer may no longer stay, and is about to move up
+)
+
+// Enum value maps for KeepLayer_Record.
+var (
+	KeepLayer_Record_name = map[int32]string{
+		0: "MOVED",
+		1: "DEFER",
+		2: "RELEASE",
+	}
+	KeepLayer_Record_value = map[string]int32{
+		"MOVED":   0,
+		"DEFER":   1,
+		"RELEASE": 2,
+	}
+)
+
+func (x KeepLayer_Record) Enum() *KeepLayer_Record {
+	p := new(KeepLayer_Record)
+	*p = x
+	return p
+}
+
+func (x KeepLayer_Record) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (KeepLayer_Record) Descriptor() protoreflect.EnumDescriptor {
+	return file_proto_pb_snapshot_proto_enumTypes[1].Descriptor()
+}
+
+func (KeepLayer_Record) Type() protoreflect.EnumType {
+	return &file_proto_pb_snapshot_proto_enumTypes[1]
+}
+
+func (x KeepLayer_Record) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use KeepLayer_Record.Descriptor instead.
+func (KeepLayer_Record) EnumDescriptor() ([]byte, []int) {
+	return file_proto_pb_snapshot_proto_rawDescGZIP(), []int{11, 0}
+}
+
 type Layer struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint32                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -91,7 +140,7 @@ type Layer struct {
 	Keys          []string               `protobuf:"bytes,710,rep,name=keys,proto3" json:"keys,omitempty"`                           // that wrap the header as this layer shows it; empty: it has none, or see Volume.keys_unverified
 	OverCut       bool                   `protobuf:"varint,150,opt,name=over_cut,json=overCut,proto3" json:"over_cut,omitempty"`     // a snapshot taken while a shrink could be undone; it holds the cut-off data beyond size_bytes
 	MayStay       bool                   `protobuf:"varint,820,opt,name=may_stay,json=mayStay,proto3" json:"may_stay,omitempty"`     // deleted, and its child may move down into it; from state version 7 on
-	Kept          bool                   `protobuf:"varint,821,opt,name=kept,proto3" json:"kept,omitempty"`                          // deleted, and its child has moved down into it, so nothing is left to merge
+	Kept          bool                   `protobuf:"varint,821,opt,name=kept,proto3" json:"kept,omitempty"`                          // deleted, with no merge to do: its child has moved down into it, or is a small top
 	Owner         string                 `protobuf:"bytes,800,opt,name=owner,proto3" json:"owner,omitempty"`                         // of a snapshot: "backup", "clone", "task:ID" or "policy:NAME"; "" for a user's
 	Holds         []string               `protobuf:"bytes,801,rep,name=holds,proto3" json:"holds,omitempty"`                         // owners that need the snapshot, which cannot be deleted meanwhile
 	unknownFields protoimpl.UnknownFields
@@ -883,6 +932,7 @@ type KeepLayer struct {
 	Layer         uint32                 `protobuf:"varint,4,opt,name=layer,proto3" json:"layer,omitempty"`
 	Child         uint32                 `protobuf:"varint,5,opt,name=child,proto3" json:"child,omitempty"`
 	Marks         []*ReplicaMark         `protobuf:"bytes,6,rep,name=marks,proto3" json:"marks,omitempty"`
+	Record        KeepLayer_Record       `protobuf:"varint,7,opt,name=record,proto3,enum=cairn.v1.KeepLayer_Record" json:"record,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -957,6 +1007,13 @@ func (x *KeepLayer) GetMarks() []*ReplicaMark {
 		return x.Marks
 	}
 	return nil
+}
+
+func (x *KeepLayer) GetRecord() KeepLayer_Record {
+	if x != nil {
+		return x.Record
+	}
+	return KeepLayer_MOVED
 }
 
 // PruneLayer removes a merged layer. All members that are in sync at this revision have its
@@ -1282,14 +1339,19 @@ const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\"B\n" +
 	"\rFlattenVolume\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
-	"\x05epoch\x18\x02 \x01(\rR\x05epoch\"\xb3\x01\n" +
+	"\x05epoch\x18\x02 \x01(\rR\x05epoch\"\x94\x02\n" +
 	"\tKeepLayer\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x14\n" +
 	"\x05layer\x18\x04 \x01(\rR\x05layer\x12\x14\n" +
 	"\x05child\x18\x05 \x01(\rR\x05child\x12+\n" +
-	"\x05marks\x18\x06 \x03(\v2\x15.cairn.v1.ReplicaMarkR\x05marks\"\x9f\x01\n" +
+	"\x05marks\x18\x06 \x03(\v2\x15.cairn.v1.ReplicaMarkR\x05marks\x122\n" +
+	"\x06record\x18\a \x01(\x0e2\x1a.cairn.v1.KeepLayer.RecordR\x06record\"+\n" +
+	"\x06Record\x12\t\n" +
+	"\x05MOVED\x10\x00\x12\t\n" +
+	"\x05DEFER\x10\x01\x12\v\n" +
+	"\aRELEASE\x10\x02\"\x9f\x01\n" +
 	"\n" +
 	"PruneLayer\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
@@ -1328,39 +1390,41 @@ func file_proto_pb_snapshot_proto_rawDescGZIP() []byte {
 	return file_proto_pb_snapshot_proto_rawDescData
 }
 
-var file_proto_pb_snapshot_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_proto_pb_snapshot_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
 var file_proto_pb_snapshot_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_proto_pb_snapshot_proto_goTypes = []any{
 	(LayerState)(0),         // 0: cairn.v1.LayerState
-	(*Layer)(nil),           // 1: cairn.v1.Layer
-	(*Origin)(nil),          // 2: cairn.v1.Origin
-	(*PrepareSnapshot)(nil), // 3: cairn.v1.PrepareSnapshot
-	(*ReplicaMark)(nil),     // 4: cairn.v1.ReplicaMark
-	(*Cut)(nil),             // 5: cairn.v1.Cut
-	(*NameSnapshots)(nil),   // 6: cairn.v1.NameSnapshots
-	(*UpdateSnapshot)(nil),  // 7: cairn.v1.UpdateSnapshot
-	(*DeleteSnapshot)(nil),  // 8: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),     // 9: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),  // 10: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),   // 11: cairn.v1.FlattenVolume
-	(*KeepLayer)(nil),       // 12: cairn.v1.KeepLayer
-	(*PruneLayer)(nil),      // 13: cairn.v1.PruneLayer
-	(*VolumeLayers)(nil),    // 14: cairn.v1.VolumeLayers
-	(*LayerRef)(nil),        // 15: cairn.v1.LayerRef
-	(*LayersOf)(nil),        // 16: cairn.v1.LayersOf
+	(KeepLayer_Record)(0),   // 1: cairn.v1.KeepLayer.Record
+	(*Layer)(nil),           // 2: cairn.v1.Layer
+	(*Origin)(nil),          // 3: cairn.v1.Origin
+	(*PrepareSnapshot)(nil), // 4: cairn.v1.PrepareSnapshot
+	(*ReplicaMark)(nil),     // 5: cairn.v1.ReplicaMark
+	(*Cut)(nil),             // 6: cairn.v1.Cut
+	(*NameSnapshots)(nil),   // 7: cairn.v1.NameSnapshots
+	(*UpdateSnapshot)(nil),  // 8: cairn.v1.UpdateSnapshot
+	(*DeleteSnapshot)(nil),  // 9: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),     // 10: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),  // 11: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),   // 12: cairn.v1.FlattenVolume
+	(*KeepLayer)(nil),       // 13: cairn.v1.KeepLayer
+	(*PruneLayer)(nil),      // 14: cairn.v1.PruneLayer
+	(*VolumeLayers)(nil),    // 15: cairn.v1.VolumeLayers
+	(*LayerRef)(nil),        // 16: cairn.v1.LayerRef
+	(*LayersOf)(nil),        // 17: cairn.v1.LayersOf
 }
 var file_proto_pb_snapshot_proto_depIdxs = []int32{
 	0,  // 0: cairn.v1.Layer.state:type_name -> cairn.v1.LayerState
-	4,  // 1: cairn.v1.Cut.marks:type_name -> cairn.v1.ReplicaMark
-	5,  // 2: cairn.v1.NameSnapshots.cuts:type_name -> cairn.v1.Cut
-	4,  // 3: cairn.v1.KeepLayer.marks:type_name -> cairn.v1.ReplicaMark
-	4,  // 4: cairn.v1.PruneLayer.marks:type_name -> cairn.v1.ReplicaMark
-	15, // 5: cairn.v1.VolumeLayers.layers:type_name -> cairn.v1.LayerRef
-	6,  // [6:6] is the sub-list for method output_type
-	6,  // [6:6] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	5,  // 1: cairn.v1.Cut.marks:type_name -> cairn.v1.ReplicaMark
+	6,  // 2: cairn.v1.NameSnapshots.cuts:type_name -> cairn.v1.Cut
+	5,  // 3: cairn.v1.KeepLayer.marks:type_name -> cairn.v1.ReplicaMark
+	1,  // 4: cairn.v1.KeepLayer.record:type_name -> cairn.v1.KeepLayer.Record
+	5,  // 5: cairn.v1.PruneLayer.marks:type_name -> cairn.v1.ReplicaMark
+	16, // 6: cairn.v1.VolumeLayers.layers:type_name -> cairn.v1.LayerRef
+	7,  // [7:7] is the sub-list for method output_type
+	7,  // [7:7] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_snapshot_proto_init() }
@@ -1376,7 +1440,7 @@ func file_proto_pb_snapshot_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_snapshot_proto_rawDesc), len(file_proto_pb_snapshot_proto_rawDesc)),
-			NumEnums:      1,
+			NumEnums:      2,
 			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   0,

@@ -59,7 +59,9 @@ func cutReply(c *gateway.Frozen, err error) *pb.CutReply {
 // PrepareCut implements pb.HostControlServer. If a guest with a guest agent uses the volume, its
 // file systems stay frozen until the last step of the snapshot.
 func (c *control) PrepareCut(ctx context.Context, r *pb.CutRequest) (*pb.CutReply, error) {
-	c.h.freeze(ctx, r.Volume)
+	if !r.Unnamed {
+		c.h.freeze(ctx, r.Volume)
+	}
 	err := c.h.vms.SaveTPM(ctx, r.Volume) // now, so that HoldCut rarely has to while other volumes wait
 	if err == nil {
 		err = c.h.gw.PrepareFreeze(ctx, r.Volume, r.Owner)

@@ -1,0 +1,38 @@
+package store
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/wire"
+)
+
+func TestLayerSizesCountOverwritesAndTrims(t *testing.T) {
+	s := open(t, formatMem(t), testBoot)
+	mustOK(t, ask(s, layerPut(1, 0, 120, 20, ids.MakeVersion(1, 1), 1)))
+	mustOK(t, ask(s, layerPut(1, 1, 118, 5, ids.MakeVersion(1, 2), 2)))
+	mustOK(t, ask(s, wire.Request{Kind: wire.Zero, Volume: 1, Chunk: 1, Layer: 1, Block: 128, Count: 128, Version: ids.MakeVersion(1, 3)}))
+	got := mustOK(t, ask(s, wire.Request{Kind: wire.Stat, Flags: wire.FlagEntries, Volume: 1, Block: 1})).Digests
+	if want := []uint64{20, 5, 3 + 12}; !slices.Equal(got, want) {
+		t.Errorf("the sizes are %v, want %v", got, want)
+	}
+}
+
+// The child trims the first eighth of each chunk of a 64 GiB layer.
+func TestLayerSizesSampleALargeLayer(t *testing.T) {
+	const chunks, pages = 1024, 128
+	data, trimmed := &page{slots: &slots{}}, &page{one: entry{kind: kindZero}}
+	for i := range data.slots.kind {
+		data.slots.kind[i] = kindData
+	}
+	v := &vol{chunks: map[chunkKey]*chunk{}}
+	for id := range ids.ChunkID(chunks) {
+		lower, upper := v.chunk(id+1, 0, true), v.chunk(id+1, 1, true)
+		lower.pages, lower.live = slices.Repeat([]*page{data}, pages), pages*pageBlocks
+		upper.pages = append(slices.Repeat([]*page{trimmed}, pages/8), make([]*page, pages-pages/8)...)
+	}
+	if got := v.sizes(0, 1); got[2] < got[0]*12/100 || got[2] > got[0]*13/100 {
+		t.Errorf("%d of %d blocks are hidden", got[2], got[0])
+	}
+}
