@@ -19,8 +19,9 @@ import (
 //   - The top has grown so far that moving the layer up is in proportion to it.
 //   - A store runs low on space. Only blocks of the top can be overwritten on a full store.
 //
-// Metadata releases the layer before its first block moves up. A merge that was interrupted is
-// therefore not deferred, which would leave the replicas with different layers.
+// Metadata releases the layer before its first block moves up, so that an interrupted merge is
+// finished. Restored metadata and writers of earlier releases record no release. The replicas of a
+// deferred layer may therefore differ, and the comparison unites them (mergedElsewhere).
 
 const (
 	// hiddenShare bounds the space that a deferred merge would free to 1/hiddenShare of the layer.

@@ -158,7 +158,11 @@ func (e *Engine) repairStale(cp *comparing, best map[place]wire.Entry, lists []m
 		return
 	}
 	r, lost := cp.among[i], behind(best, lists[i])
-	e.stats.Stale += uint64(len(lost))
+	for _, en := range lost {
+		if !e.mergedElsewhere(en, lists[i]) {
+			e.stats.Stale++
+		}
+	}
 	others := slices.DeleteFunc(slices.Clone(cp.among), func(o *replica) bool { return o == r })
 	t := &transfer{from: others, to: []*replica{r}, limit: cp.limit, paced: true, runs: runs(lost),
 		live: func() bool { return e.compare == cp && e.state == Serving && r.readable() }}
@@ -173,6 +177,23 @@ func (e *Engine) repairStale(cp *comparing, best map[place]wire.Entry, lists []m
 		e.repairStale(cp, best, lists, i+1)
 	}
 	e.runTransfer(t)
+}
+
+// mergedElsewhere reports whether a replica lacks an entry only because it has the block in the other
+// layer of a merge. An interrupted merge leaves that behind if it is then deferred.
+func (e *Engine) mergedElsewhere(en wire.Entry, mine map[place]wire.Entry) bool {
+	if len(e.layers.chain) == 0 {
+		return false
+	}
+	m, ok := e.layers.mergeOf(e.layers.chain[0])
+	if !ok || en.Layer != m.layer && en.Layer != m.child {
+		return false
+	}
+	shown, ok := mine[place{m.child, en.Block}]
+	if !ok {
+		shown, ok = mine[place{m.layer, en.Block}]
+	}
+	return ok && shown.Version >= en.Version && shown.Kind != wire.EntryPoison
 }
 
 // place identifies a block of one layer within a chunk.

@@ -54,3 +54,22 @@ func TestCompareRepairsSilentlyLostWrites(t *testing.T) {
 		}
 	}
 }
+
+// Store 0 had merged upward when the merge was interrupted and then deferred. Only store 1 has lost
+// a write.
+func TestCompareCountsNoLossInAHalfMergedLayer(t *testing.T) {
+	w := filled(t, 1, 6)
+	w.takeSnapshot()
+	w.write(2, 90)
+	w.until("written", w.idle)
+	w.e.deferral = deferral{blocks: 1}
+	w.keepLayer(0)
+	w.moveBlock(1, 0, 1, 0)
+	delete(w.stores[0].blocks, w.blockIn(0, 2))
+	delete(w.stores[1].blocks, w.blockIn(1, 2))
+	w.e.compareAt = w.now
+	w.until("compared", func() bool { w.step(&Tick{}); return w.idle() && w.e.compare == nil })
+	if s := w.stores[1]; w.e.Stale() != 1 || w.shows(s, s.blocks, 1)[2] != 90 {
+		w.fail("%d blocks counted as lost, and store 1 shows %v", w.e.Stale(), w.shows(s, s.blocks, 1))
+	}
+}
