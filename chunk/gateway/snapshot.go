@@ -55,8 +55,14 @@ func (g *Gateway) PrepareFreeze(ctx context.Context, name string, owner *string)
 	if err != nil {
 		return err
 	}
+	v.preparing.RLock()
+	defer v.preparing.RUnlock()
+	return v.prepareFreeze(ctx, owner)
+}
+
+func (v *Volume) prepareFreeze(ctx context.Context, owner *string) error {
 	if v.flattens.Load() > 0 {
-		return state.Flattening(name, "try again when that has ended")
+		return state.Flattening(v.name, "try again when that has ended")
 	}
 	if v.State() != volume.Serving { // a flush waits until the volume serves, or reports why it does not
 		if err := v.flush(ctx); err != nil {
@@ -66,7 +72,7 @@ func (g *Gateway) PrepareFreeze(ctx context.Context, name string, owner *string)
 	v.mu.Lock()
 	top := v.engine.Top()
 	v.mu.Unlock()
-	res, err := g.cfg.Meta.Do(ctx, &pb.Command{Op: &pb.Command_PrepareSnapshot{PrepareSnapshot: &pb.PrepareSnapshot{
+	res, err := v.g.cfg.Meta.Do(ctx, &pb.Command{Op: &pb.Command_PrepareSnapshot{PrepareSnapshot: &pb.PrepareSnapshot{
 		VolumeId: uint64(v.id), Epoch: uint32(v.epoch), Current: uint32(top), Owner: owner}}})
 	if err != nil {
 		return err

@@ -54,6 +54,8 @@ type Volume struct {
 	copyOffset atomic.Uint64 // see CopyOffset
 	flattens   atomic.Int32  // in progress for commands; the metadata knows those of tasks
 
+	preparing sync.RWMutex // read-locked while a snapshot is prepared; locked by endDeferral
+
 	mu         sync.Mutex // guards the engine and the fields below
 	engine     *volume.Engine
 	stale      uint64         // stale blocks already logged

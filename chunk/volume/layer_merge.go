@@ -344,6 +344,7 @@ func (e *Engine) mergeRecorded(ev *MetaDone) {
 		e.reclaim, e.reclaimWhy = nil, ""
 		if rc.call.Prune != nil {
 			e.layers.prune(rc.layer)
+			e.deferral = deferral{} // a deferred layer may have received blocks that the top hides
 		}
 		e.layers.take(ev.Result.Volume)
 		return

@@ -22,9 +22,21 @@ const mergeFormat = 7
 func AwaitsMerge(l *pb.Layer) bool { return l.State == pb.LayerState_LAYER_STATE_DELETED && !l.Kept }
 
 // DefersMerge reports whether a deleted layer is kept directly below the top.
-func DefersMerge(v *pb.Volume) bool {
-	top := layer(v, v.Top)
-	return top.GetHasParent() && layer(v, top.Parent).GetKept()
+func DefersMerge(v *pb.Volume) bool { return DeferredLayer(v) != nil }
+
+// DeferredLayer returns the deleted layer that is kept directly below the top, or nil.
+func DeferredLayer(v *pb.Volume) *pb.Layer {
+	if top := layer(v, v.Top); top.GetHasParent() && layer(v, top.Parent).GetKept() {
+		return layer(v, top.Parent)
+	}
+	return nil
+}
+
+// mayDefer reports whether a volume may hold on to blocks that nothing reads. They would take space
+// that a thick volume has not reserved. They could also put a tenant over its physical quota, which
+// refuses the snapshot that would free them.
+func (a *apply) mayDefer(v *pb.Volume) bool {
+	return !v.Thick && one[pb.Tenant](a.kv, key(tTenant, v.Tenant)).GetPhysicalQuotaBytes() == 0
 }
 
 // closeLayer makes an open layer a snapshot or deletes it. A merge that was deferred while the layer
@@ -138,6 +150,9 @@ func (a *apply) keepLayer(op *pb.KeepLayer) (*pb.Result, error) {
 	if err != nil {
 		return nil, err
 	}
+	if op.Record == pb.KeepLayer_FROZEN { // whatever has become of the members and the layer
+		return a.giveUpCuts([]*pb.Cut{{VolumeId: v.Id, Layer: op.Child}})
+	}
 	if v.Revision != op.Revision {
 		return nil, conflict(v, op.Revision)
 	}
@@ -157,7 +172,9 @@ func (a *apply) keepLayer(op *pb.KeepLayer) (*pb.Result, error) {
 	case pb.KeepLayer_MOVED:
 		l.Kept, child.Kept = l.MayStay, false // a deleted child is empty now, so pruning it costs nothing
 	case pb.KeepLayer_DEFER:
-		l.Kept = l.MayStay && child.State == pb.LayerState_LAYER_STATE_OPEN
+		open := child.State == pb.LayerState_LAYER_STATE_OPEN
+		l.MayStay = l.MayStay && (!open || a.mayDefer(v))
+		l.Kept = l.MayStay && open
 	case pb.KeepLayer_RELEASE:
 		l.Kept, l.MayStay = false, false
 	}

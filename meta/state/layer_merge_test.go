@@ -159,3 +159,36 @@ func TestDeferredMergeLastsWhileTheChildIsWritten(t *testing.T) {
 	record(1, pb.KeepLayer_DEFER)
 	c.awaitingMerge("[0 1]")
 }
+
+func TestMergeIsNotDeferredWhereSpaceIsAccounted(t *testing.T) {
+	for _, x := range []struct {
+		tenant        string
+		thick, defers bool
+	}{{"limited", false, false}, {"free", true, false}, {"free", false, true}} {
+		c := mergingCluster(t, Format, 3)
+		c.ok(&pb.Command{Op: &pb.Command_SetTenant{SetTenant: &pb.SetTenant{Tenant: "limited", PhysicalQuotaBytes: 1 << 30}}})
+		c.ok(&pb.Command{Op: &pb.Command_SetTenant{SetTenant: &pb.SetTenant{Tenant: "free"}}})
+		cmd := create("w")
+		cmd.GetCreateVolume().Tenant, cmd.GetCreateVolume().Thick = x.tenant, x.thick
+		c.ok(cmd)
+		c.ok(attach("w", "host-1", false))
+		c.snap("w", "a")
+		cmd = keepOf(c.ok(deleteSnap("w", "a")).Volume, 0, 1)
+		cmd.GetKeepLayer().Record = pb.KeepLayer_DEFER
+		if l := c.ok(cmd).Volume.Layers[0]; l.Kept != x.defers || l.MayStay != x.defers {
+			t.Errorf("%+v: the layer is %v", x, l)
+		}
+	}
+}
+
+// Layer 1 may have begun to move down when its writer died.
+func TestAbandonedLayerMayStillMoveDown(t *testing.T) {
+	c := mergingCluster(t, Format, 3)
+	c.snap("v", "a")
+	v := c.ok(deleteSnap("v", "a")).Volume
+	c.ok(&pb.Command{Op: &pb.Command_PrepareSnapshot{PrepareSnapshot: &pb.PrepareSnapshot{VolumeId: v.Id, Epoch: v.Epoch, Current: v.Top}}})
+	c.ok(attach("v", "host-2", true))
+	if l := c.volume("v").Layers[1]; !l.MayStay {
+		t.Errorf("the layer must move up: %v", l)
+	}
+}

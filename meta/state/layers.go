@@ -62,6 +62,7 @@ func giveUpOpen(v *pb.Volume) {
 	for _, l := range v.Layers {
 		if l.State == pb.LayerState_LAYER_STATE_OPEN && l.Id != v.Top {
 			closeLayer(v, l, pb.LayerState_LAYER_STATE_DELETED)
+			l.MayStay = l.HasParent && layer(v, l.Parent).MayStay // so that a move down that has begun is finished
 		}
 	}
 	reap(v)

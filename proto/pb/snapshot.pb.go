@@ -85,6 +85,7 @@ const (
 	KeepLayer_MOVED   KeepLayer_Record = 0
 	KeepLayer_DEFER   KeepLayer_Record = 1 // instead: nothing has moved, and the layer stays while `child` is being written
 	KeepLayer_RELEASE KeepLayer_Record = 2 // instead: the layer may no longer stay, and is about to move up
+	KeepLayer_FROZEN  KeepLayer_Record = 3 // instead: the writer has frozen `child` so that it can move down, and it will not be named
 )
 
 // Enum value maps for KeepLayer_Record.
@@ -93,11 +94,13 @@ var (
 		0: "MOVED",
 		1: "DEFER",
 		2: "RELEASE",
+		3: "FROZEN",
 	}
 	KeepLayer_Record_value = map[string]int32{
 		"MOVED":   0,
 		"DEFER":   1,
 		"RELEASE": 2,
+		"FROZEN":  3,
 	}
 )
 
@@ -1339,7 +1342,7 @@ const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\"B\n" +
 	"\rFlattenVolume\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
-	"\x05epoch\x18\x02 \x01(\rR\x05epoch\"\x94\x02\n" +
+	"\x05epoch\x18\x02 \x01(\rR\x05epoch\"\xa0\x02\n" +
 	"\tKeepLayer\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x1a\n" +
@@ -1347,11 +1350,13 @@ const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\x05layer\x18\x04 \x01(\rR\x05layer\x12\x14\n" +
 	"\x05child\x18\x05 \x01(\rR\x05child\x12+\n" +
 	"\x05marks\x18\x06 \x03(\v2\x15.cairn.v1.ReplicaMarkR\x05marks\x122\n" +
-	"\x06record\x18\a \x01(\x0e2\x1a.cairn.v1.KeepLayer.RecordR\x06record\"+\n" +
+	"\x06record\x18\a \x01(\x0e2\x1a.cairn.v1.KeepLayer.RecordR\x06record\"7\n" +
 	"\x06Record\x12\t\n" +
 	"\x05MOVED\x10\x00\x12\t\n" +
 	"\x05DEFER\x10\x01\x12\v\n" +
-	"\aRELEASE\x10\x02\"\x9f\x01\n" +
+	"\aRELEASE\x10\x02\x12\n" +
+	"\n" +
+	"\x06FROZEN\x10\x03\"\x9f\x01\n" +
 	"\n" +
 	"PruneLayer\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +

@@ -97,8 +97,7 @@ func (s SnapshotService) take(ctx context.Context, g groupSnapshot) (taken *Take
 		group = append(group, &groupMember{volume: n, host: l.host, last: n == g.tpm})
 		taken.Snapshots = append(taken.Snapshots, ids.SnapshotName(n, g.op.Name))
 	}
-	owner := state.OwnerOf(&pb.Layer{Name: g.op.Name, Owner: g.op.Owner})
-	began, cut, held, err := s.cutGroup(ctx, group, &owner)
+	began, cut, held, err := s.cutGroup(ctx, group, state.OwnerOf(&pb.Layer{Name: g.op.Name, Owner: g.op.Owner}))
 	for _, m := range group {
 		g.op.Cuts = append(g.op.Cuts, m.cut)
 		if m.frozen != "" && !slices.Contains(taken.Frozen, m.frozen) {
@@ -119,7 +118,7 @@ func (s SnapshotService) take(ctx context.Context, g groupSnapshot) (taken *Take
 	return taken, nil
 }
 
-// abandonCuts releases cuts that do not become a snapshot.
+// abandonCuts releases the cuts of a snapshot that failed.
 func (s SnapshotService) abandonCuts(ctx context.Context, group []*groupMember) error {
 	op := &pb.NameSnapshots{GiveUp: true}
 	for _, m := range group {
@@ -136,8 +135,8 @@ func (s SnapshotService) abandonCuts(ctx context.Context, group []*groupMember) 
 }
 
 // cutGroup prepares the cuts, holds writes and releases them. It returns the start times of the
-// prepare and hold phases, and the longest hold. owner is nil if the cuts will not be named.
-func (s SnapshotService) cutGroup(ctx context.Context, group []*groupMember, owner *string) (began, cut time.Time, longest time.Duration, err error) {
+// prepare and hold phases, and the longest hold.
+func (s SnapshotService) cutGroup(ctx context.Context, group []*groupMember, owner string) (began, cut time.Time, longest time.Duration, err error) {
 	hosts, err := s.Meta.Hosts(ctx)
 	if err != nil {
 		return began, cut, 0, err
@@ -160,7 +159,7 @@ func (s SnapshotService) cutGroup(ctx context.Context, group []*groupMember, own
 	opened := make(chan error, 1)
 	go func() { opened <- s.Meta.Open(ctx) }() // connect now, so that naming the cuts does not wait for it
 	err = together.Do(group, func(m *groupMember) error {
-		_, err := metaclient.AskHost(ctx, addr[m.host], m.conn, pb.HostControlClient.PrepareCut, &pb.CutRequest{Volume: m.volume, Owner: owner, Unnamed: owner == nil})
+		_, err := metaclient.AskHost(ctx, addr[m.host], m.conn, pb.HostControlClient.PrepareCut, &pb.CutRequest{Volume: m.volume, Owner: &owner})
 		m.prepared = err == nil
 		return err
 	})

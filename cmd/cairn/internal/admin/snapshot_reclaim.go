@@ -47,35 +47,14 @@ func (s SnapshotService) Reclaim(ctx context.Context, name string, wait bool) er
 	default:
 		s.Say("waiting until the space of the deleted snapshots of volume %s is reclaimed", name)
 	}
-	err = s.Volumes().WhileAttached(ctx, name, func(host string) error { return s.mergeAll(ctx, name, host) })
+	err = s.Volumes().WhileAttached(ctx, name, func(host string) error {
+		return metaclient.TellHost(ctx, s.Meta, host, pb.HostControlClient.ReclaimVolume, &pb.VolumeRef{Volume: name})
+	})
 	if cause := context.Cause(ctx); err != nil && errors.Is(cause, errMergeWaits) {
 		s.Say("volume %s is degraded, and %v: the rest of the space is reclaimed when it is attached after that", name, cause)
 		return nil
 	}
 	return err
-}
-
-// mergeAll waits for the merges of an attached volume. If one is deferred, it starts a new top layer,
-// so that the old one can move down and free what it hides.
-func (s SnapshotService) mergeAll(ctx context.Context, name, host string) error {
-	await := func() error {
-		return metaclient.TellHost(ctx, s.Meta, host, pb.HostControlClient.ReclaimVolume, &pb.VolumeRef{Volume: name})
-	}
-	if err := await(); err != nil {
-		return err
-	}
-	v, err := s.Meta.Volume(ctx, name)
-	if err != nil || !state.DefersMerge(v) {
-		return err
-	}
-	group := []*groupMember{{volume: name, host: host}}
-	if _, _, _, err := s.cutGroup(ctx, group, nil); err != nil && ctx.Err() == nil { // as during a flatten or rekey
-		s.Say("volume %s: the space of the blocks that were overwritten since the snapshot is reclaimed later: %v", name, err)
-	}
-	if err := s.abandonCuts(ctx, group); err != nil {
-		return err
-	}
-	return await()
 }
 
 // cancelIfMergesWait calls cancel once the volume's remaining merges wait for a store.

@@ -59,9 +59,7 @@ func cutReply(c *gateway.Frozen, err error) *pb.CutReply {
 // PrepareCut implements pb.HostControlServer. If a guest with a guest agent uses the volume, its
 // file systems stay frozen until the last step of the snapshot.
 func (c *control) PrepareCut(ctx context.Context, r *pb.CutRequest) (*pb.CutReply, error) {
-	if !r.Unnamed {
-		c.h.freeze(ctx, r.Volume)
-	}
+	c.h.freeze(ctx, r.Volume)
 	err := c.h.vms.SaveTPM(ctx, r.Volume) // now, so that HoldCut rarely has to while other volumes wait
 	if err == nil {
 		err = c.h.gw.PrepareFreeze(ctx, r.Volume, r.Owner)
@@ -96,7 +94,7 @@ func (c *control) ReleaseCut(ctx context.Context, r *pb.CutRequest) (*pb.CutRepl
 
 // ReclaimVolume implements pb.HostControlServer.
 func (c *control) ReclaimVolume(ctx context.Context, r *pb.VolumeRef) (*pb.HostReply, error) {
-	return reply(c.h.gw.Reclaim(ctx, r.Volume)), nil
+	return reply(c.h.gw.ReclaimAll(ctx, r.Volume)), nil
 }
 
 // FlattenVolume implements pb.HostControlServer.
