@@ -147,7 +147,7 @@ func (c condemned) load(ctx context.Context, r *Repo) error {
 		}
 		list := &condemnedList{finished: all[sweep].finished != ""}
 		c[sweep] = list
-		g.start(func(ctx context.Context) (err error) {
+		g.Start(func(ctx context.Context) (err error) {
 			list.names, err = r.getCondemned(ctx, sweep)
 			switch kind := status.Of(err); {
 			case kind == status.NotFound, kind == status.Corrupt && list.finished: // nothing more is deleted
@@ -160,7 +160,7 @@ func (c condemned) load(ctx context.Context, r *Repo) error {
 			return err
 		})
 	}
-	return g.wait()
+	return g.Wait()
 }
 
 // avoidCondemned reads the lists of new sweeps. Whatever the backup has from its base or from earlier
@@ -179,7 +179,7 @@ func (b *backupRun) avoidCondemned(ctx context.Context) error {
 				b.readAgain(c, wholeChunk)
 				continue
 			}
-			g.start(func(ctx context.Context) error {
+			g.Start(func(ctx context.Context) error {
 				names, err := b.listOf(ctx, c)
 				for p, name := range names {
 					if name != "" && fresh.has(name) {
@@ -190,7 +190,7 @@ func (b *backupRun) avoidCondemned(ctx context.Context) error {
 				return err
 			})
 		}
-		if err := g.wait(); err != nil {
+		if err := g.Wait(); err != nil {
 			return err
 		}
 	}

@@ -238,57 +238,59 @@ type chunkCopy struct {
 	chunk  uint32
 	pieces uint64
 	names  [ChunkPieces]string
+	list   string // the name of the chunk's new list
 }
 
 // copyRound stores pieces until it is time to save the entry, and then the lists of their chunks.
 func (b *backupRun) copyRound(ctx context.Context) error {
-	x, due := b.x, b.r.newTimer()
+	x, chunks := b.x, slices.Sorted(maps.Keys(b.x.Left.Read))
 	w := &objectWriter{r: b.r, condemned: b.condemned, rewrite: x.Rewrite, check: x.Base == "", lockUntil: x.LockedUntilUnix}
-	var copies []*chunkCopy
-	g, stop := b.r.newGroup(ctx), false
-	for _, c := range slices.Sorted(maps.Keys(x.Left.Read)) {
-		cc := &chunkCopy{chunk: c}
-		copies = append(copies, cc)
-		for m := x.Left.Read[c]; m != 0 && !stop; m &= m - 1 {
-			p := bits.TrailingZeros64(m)
-			cc.pieces |= 1 << p
-			g.start(func(ctx context.Context) (err error) {
-				cc.names[p], err = b.copyPiece(ctx, w, uint64(c)*ChunkBytes+uint64(p)*PieceBytes)
-				return err
-			})
-			stop = g.failed() || due()
-		}
-		if stop {
-			break
-		}
+	copies := map[uint32]*chunkCopy{}
+	job := b.r.newJob(chunks)
+	job.Next = func(off int64) int64 {
+		return nextMarked(chunks, off, func(i int) uint64 { return x.Left.Read[chunks[i]] })
 	}
-	if err := g.wait(); err != nil {
+	job.Copy = func(ctx context.Context, off, _ int64) error {
+		name, err := b.copyPiece(ctx, w, uint64(off))
+		c, p := uint32(off/ChunkBytes), off%ChunkBytes/PieceBytes
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		if copies[c] == nil {
+			copies[c] = &chunkCopy{chunk: c}
+		}
+		copies[c].pieces |= 1 << p
+		copies[c].names[p] = name
 		return err
 	}
-	g = b.r.newGroup(ctx)
-	lists := make([]string, len(copies))
-	for i, cc := range copies {
-		g.start(func(ctx context.Context) (err error) {
-			lists[i], err = b.updateList(ctx, w, cc)
+	job.Flush = func() error { return b.updateLists(ctx, w, copies) }
+	job.Commit = func(int64) error {
+		for _, cc := range copies {
+			x.recordCopy(cc)
+		}
+		maps.DeleteFunc(x.Left.Read, func(_ uint32, pieces uint64) bool { return pieces == 0 })
+		return nil
+	}
+	_, err := job.Round(ctx)
+	return err
+}
+
+func (b *backupRun) updateLists(ctx context.Context, w *objectWriter, copies map[uint32]*chunkCopy) error {
+	g := b.r.newGroup(ctx)
+	for _, c := range slices.Sorted(maps.Keys(copies)) {
+		g.Start(func(ctx context.Context) (err error) {
+			copies[c].list, err = b.updateList(ctx, w, copies[c])
 			return err
 		})
 	}
-	if err := g.wait(); err != nil {
-		return err
-	}
-	for i, cc := range copies {
-		x.recordCopy(cc, lists[i])
-	}
-	return nil
+	return g.Wait()
 }
 
-func (x *Index) recordCopy(cc *chunkCopy, list string) {
-	c := cc.chunk
+func (x *Index) recordCopy(cc *chunkCopy) {
+	c, list := cc.chunk, cc.list
 	if delete(x.Chunks, c); list != "" {
 		x.Chunks[c] = list
 	}
 	if x.Left.Read[c] &^= cc.pieces; x.Left.Read[c] == 0 {
-		delete(x.Left.Read, c)
 		if x.Done == nil {
 			x.Done = map[uint32]bool{}
 		}

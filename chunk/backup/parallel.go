@@ -1,12 +1,16 @@
-// This file runs the work on pieces concurrently.
+// This file sets up chunk/copier for the work on pieces, and lends buffers for them.
 
 package backup
 
 import (
 	"context"
+	"math"
 	"math/bits"
+	"slices"
 	"sync"
 	"time"
+
+	"github.com/cairnstore/cairn/chunk/copier"
 )
 
 const (
@@ -16,60 +20,55 @@ const (
 	saveEvery = 4 * time.Second
 )
 
-// group runs functions on at most `workers` goroutines, until the first fails.
-type group struct {
-	ctx    context.Context
-	cancel context.CancelCauseFunc
-	slots  chan struct{} // nil in a simulation
-	wg     sync.WaitGroup
-}
+// The copier's pieces must be those of the format.
+var _ [PieceBytes]struct{} = [copier.Piece]struct{}{}
 
-func (r *Repo) newGroup(ctx context.Context) *group {
-	g := &group{}
-	g.ctx, g.cancel = context.WithCancelCause(ctx)
-	if r.sim == nil {
-		g.slots = make(chan struct{}, workers)
+func (r *Repo) depth() int {
+	if r.sim != nil {
+		return 1
 	}
-	return g
+	return workers
 }
 
-func (g *group) failed() bool { return g.ctx.Err() != nil }
+func (r *Repo) newGroup(ctx context.Context) *copier.Group { return copier.NewGroup(ctx, r.depth()) }
 
-// start runs do as soon as a goroutine is free, unless the group has failed by then.
-func (g *group) start(do func(ctx context.Context) error) {
-	run := func() {
-		if g.failed() {
-			return
+// Limited returns a view of the repository whose backups and restores together copy at most so many
+// bytes of volume data per second. 0 means no limit.
+func (r *Repo) Limited(bytesPerSecond uint64) *Repo {
+	view := *r
+	view.limit = copier.NewLimit(bytesPerSecond)
+	return &view
+}
+
+// newJob returns a job that ends with the last of the chunks, which are sorted.
+func (r *Repo) newJob(chunks []uint32) copier.Job {
+	job := copier.Job{Interval: saveEvery, Limit: r.limit, Depth: r.depth(), Now: r.now}
+	if len(chunks) > 0 {
+		job.End = (int64(chunks[len(chunks)-1]) + 1) * ChunkBytes
+	}
+	return job
+}
+
+// nextMarked returns the offset of the first marked piece that ends after off, or math.MaxInt64.
+// marked returns the pieces of chunks[i].
+func nextMarked(chunks []uint32, off int64, marked func(i int) uint64) int64 {
+	for i, _ := slices.BinarySearch(chunks, uint32(off/ChunkBytes)); i < len(chunks); i++ {
+		begin := int64(chunks[i]) * ChunkBytes
+		passed := max(0, off-begin) / PieceBytes
+		if m := marked(i) >> passed << passed; m != 0 {
+			return begin + int64(bits.TrailingZeros64(m))*PieceBytes
 		}
-		if err := do(g.ctx); err != nil {
-			g.cancel(err)
-		}
 	}
-	if g.slots == nil {
-		run()
-		return
-	}
-	g.slots <- struct{}{}
-	g.wg.Go(func() {
-		defer func() { <-g.slots }()
-		run()
-	})
-}
-
-// wait ends the group and returns its first error.
-func (g *group) wait() error {
-	g.wg.Wait()
-	defer g.cancel(nil)
-	return context.Cause(g.ctx)
+	return math.MaxInt64
 }
 
 // forEachPiece calls do concurrently for every marked piece and stops at the first error.
 func (r *Repo) forEachPiece(ctx context.Context, marked uint64, do func(ctx context.Context, piece int) error) error {
 	g := r.newGroup(ctx)
 	for m := marked; m != 0; m &= m - 1 {
-		g.start(func(ctx context.Context) error { return do(ctx, bits.TrailingZeros64(m)) })
+		g.Start(func(ctx context.Context) error { return do(ctx, bits.TrailingZeros64(m)) })
 	}
-	return g.wait()
+	return g.Wait()
 }
 
 // newTimer returns a function that reports whether it is time to record progress. A clock that is

@@ -43,6 +43,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -167,6 +168,7 @@ func (x *Index) Created() time.Time { return time.Unix(0, x.CutUnixNs).UTC() }
 
 // Repo is a backup repository in a bucket.
 type Repo struct {
+	limit *copier.Limit
 	b     Bucket
 	rec   record    // as it was when the repository was opened
 	lost  bool      // the repository was opened without its record

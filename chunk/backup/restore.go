@@ -8,10 +8,12 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math"
 	"os"
 	"slices"
 	"sync"
 
+	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -37,8 +39,8 @@ func (r *Repo) Restore(ctx context.Context, x *Index, there io.ReaderAt, to io.W
 }
 
 // RestoreFrom is Restore for a caller that keeps a cursor. It skips the pieces that end at or before
-// offset. Every few seconds, while no write is in flight, it calls reached with an offset below which
-// everything has been written.
+// offset. Every few seconds and at the end, while no write is in flight, it calls reached with an offset
+// below which everything has been written. reached must flush the target before it stores the offset.
 func (r *Repo) RestoreFrom(ctx context.Context, x *Index, offset uint64, to io.WriterAt, step func(int64), reached func(offset uint64) error) error {
 	return (&restoreRun{r: r, x: x, from: offset, to: to, step: step, reached: reached}).run(ctx)
 }
@@ -51,6 +53,7 @@ type restoreRun struct {
 	to      io.WriterAt
 	step    func(int64)
 	reached func(uint64) error
+	limit   *copier.Limit // instead of the job's, so that the pieces that are there do not count
 }
 
 func (s *restoreRun) run(ctx context.Context) (err error) {
@@ -63,22 +66,37 @@ func (s *restoreRun) run(ctx context.Context) (err error) {
 		defer func() { err = cmp.Or(err, image.close()) }()
 		s.to = image
 	}
-	g, due := r.newGroup(ctx), r.newTimer()
-	err = r.eachPiece(ctx, x, s.from, func(off uint64, name string) error {
-		g.start(func(ctx context.Context) error { return s.restorePiece(ctx, name, off) })
-		if !g.failed() && (s.reached == nil || !due()) {
-			return nil
-		}
-		if err := g.wait(); err != nil {
-			return err
-		}
-		g, due = r.newGroup(ctx), r.newTimer()
-		return s.reached(min(off+PieceBytes, x.SizeBytes))
-	})
-	if last := g.wait(); err == nil {
-		err = last
+	return r.explainLoss(ctx, x, s.copy(ctx))
+}
+
+// copy covers whole chunks, so that a piece beyond the backup's size is reported as damage.
+func (s *restoreRun) copy(ctx context.Context) error {
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	pieces := s.r.newPieceFinder(s.x)
+	var names sync.Map // of the pieces in flight, by offset
+	job := s.r.newJob(pieces.chunks)
+	job.Start = int64(s.from)
+	if s.there != nil {
+		s.limit, job.Limit = job.Limit, nil
 	}
-	return r.explainLoss(ctx, x, err)
+	job.Next = func(off int64) int64 {
+		off, name, err := pieces.next(ctx, off)
+		if err != nil {
+			fail(err)
+		}
+		names.Store(off, name)
+		return off
+	}
+	job.Copy = func(ctx context.Context, off, _ int64) error {
+		name, _ := names.LoadAndDelete(off)
+		return s.restorePiece(ctx, name.(string), uint64(off))
+	}
+	if s.reached != nil {
+		job.Flush = func() error { return nil } // left to reached
+		job.Commit = func(cursor int64) error { return s.reached(min(uint64(cursor), s.x.SizeBytes)) }
+	}
+	return job.Run(ctx)
 }
 
 // explainLoss tells a backup that was deleted, because it could not be pinned, from a damaged one.
@@ -91,31 +109,42 @@ func (r *Repo) explainLoss(ctx context.Context, x *Index, err error) error {
 	return err
 }
 
-// eachPiece calls do in order for the non-zero pieces that end after from.
-func (r *Repo) eachPiece(ctx context.Context, x *Index, from uint64, do func(off uint64, name string) error) (err error) {
-	for i, c := range slices.Sorted(maps.Keys(x.Chunks)) {
-		if uint64(c) < from/ChunkBytes {
-			continue
-		}
-		var names []string
-		if i < len(x.lists) && x.lists[i] != nil {
-			names = x.lists[i]
-		} else if names, err = r.list(ctx, x, c); err != nil {
-			return fmt.Errorf("backup %s cannot be restored: %w", x.Name(), err)
-		}
-		for p, name := range names {
-			if off := uint64(c)*ChunkBytes + uint64(p)*PieceBytes; name != "" && off+PieceBytes > from {
-				if err := do(off, name); err != nil {
-					return err
-				}
+// pieceFinder finds the non-zero pieces of a backup. In ascending order, it reads each list once.
+type pieceFinder struct {
+	r      *Repo
+	x      *Index
+	chunks []uint32
+	at     int      // an index into chunks, or -1
+	names  []string // the list of that chunk
+}
+
+func (r *Repo) newPieceFinder(x *Index) *pieceFinder {
+	return &pieceFinder{r: r, x: x, chunks: slices.Sorted(maps.Keys(x.Chunks)), at: -1}
+}
+
+// next returns the first piece that ends after from. If there is none, off is math.MaxInt64.
+func (f *pieceFinder) next(ctx context.Context, from int64) (off int64, name string, err error) {
+	off = nextMarked(f.chunks, from, func(i int) uint64 {
+		if i != f.at && err == nil {
+			if f.at = i; i < len(f.x.lists) && f.x.lists[i] != nil {
+				f.names = f.x.lists[i]
+			} else if f.names, err = f.r.list(ctx, f.x, f.chunks[i]); err != nil {
+				f.at, err = -1, fmt.Errorf("backup %s cannot be restored: %w", f.x.Name(), err)
 			}
 		}
+		return nonZeroPieces(f.names)
+	})
+	if off == math.MaxInt64 {
+		return off, "", err
 	}
-	return nil
+	return off, f.names[off%ChunkBytes/PieceBytes], nil
 }
 
 func (s *restoreRun) restorePiece(ctx context.Context, name string, off uint64) error {
 	if same, err := s.isThere(name, off); err != nil || same {
+		return err
+	}
+	if err := s.limit.Wait(ctx, PieceBytes); err != nil {
 		return err
 	}
 	return s.r.withPiece(ctx, s.x, name, off, func(data []byte) error {

@@ -21,7 +21,7 @@ func (r *Repo) DataBytes(ctx context.Context, x *Index, offset uint64) (total, s
 	x.lists = make([][]string, min(len(chunks), measuredChunks))
 	g := r.newGroup(ctx)
 	for i, c := range chunks[:len(x.lists)] {
-		g.start(func(ctx context.Context) error {
+		g.Start(func(ctx context.Context) error {
 			names, err := r.list(ctx, x, c)
 			if err == nil {
 				x.lists[i], pieces[i] = names, nonZeroPieces(names)
@@ -29,7 +29,7 @@ func (r *Repo) DataBytes(ctx context.Context, x *Index, offset uint64) (total, s
 			return err
 		})
 	}
-	_ = g.wait() // see above
+	_ = g.Wait() // see above
 	for i, c := range chunks {
 		for m := pieces[i]; m != 0; m &= m - 1 {
 			off := uint64(c)*ChunkBytes + uint64(bits.TrailingZeros64(m))*PieceBytes

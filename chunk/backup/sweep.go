@@ -262,7 +262,7 @@ func (s *sweepRun) keepObjectsOf(ctx context.Context, x *Index, doomed, read obj
 		if known {
 			continue
 		}
-		g.start(func(ctx context.Context) error {
+		g.Start(func(ctx context.Context) error {
 			names, err := s.r.list(ctx, x, c)
 			if err != nil && status.Of(err) != status.Corrupt {
 				return err
@@ -278,7 +278,7 @@ func (s *sweepRun) keepObjectsOf(ctx context.Context, x *Index, doomed, read obj
 			return nil
 		})
 	}
-	err := g.wait()
+	err := g.Wait()
 	return cmp.Or(err, damage)
 }
 
@@ -358,7 +358,7 @@ func (r *Repo) pause(ctx context.Context, d time.Duration) error {
 func (s *sweepRun) deleteObjects(ctx context.Context, names []string) error {
 	g := s.r.newGroup(ctx)
 	for _, n := range names {
-		g.start(func(ctx context.Context) error {
+		g.Start(func(ctx context.Context) error {
 			switch err := s.r.remove(ctx, objectPath(n)); {
 			case errors.Is(err, ErrLocked):
 				s.progress(func() { s.Locked++ })
@@ -370,5 +370,5 @@ func (s *sweepRun) deleteObjects(ctx context.Context, names []string) error {
 			return nil
 		})
 	}
-	return g.wait()
+	return g.Wait()
 }

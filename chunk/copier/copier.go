@@ -1,16 +1,16 @@
 // Package copier is the loop that copies a disk piece by piece: several pieces at a time, skipping
-// what has no data, and with a cursor from which an interrupted copy resumes.
+// what has no data, within a rate limit, and with a cursor from which an interrupted copy resumes.
 //
 // It knows neither the source nor the destination, and leaves storing the cursor to its caller.
 package copier
 
 import (
+	"cmp"
 	"context"
-	"sync"
 	"time"
 )
 
-// Piece is the size and alignment of one request, and Depth the number of requests in flight.
+// Piece is the size and alignment of one request, and Depth the usual number of requests in flight.
 const (
 	Piece = 1 << 20
 	Depth = 4
@@ -31,46 +31,61 @@ type Job struct {
 	Interval time.Duration
 	// Commit, if set, is called after each Flush with a cursor below which everything is durable.
 	Commit func(cursor int64) error
+
+	Limit *Limit           // counts the bytes that are passed to Copy
+	Depth int              // calls of Copy at a time, if not the usual number; see NewGroup
+	Now   func() time.Time // measures Interval; nil for time.Now
 }
 
 // Run performs the copy, and stops at the first error.
-func (j Job) Run(ctx context.Context) error {
-	ctx, fail := context.WithCancelCause(ctx)
-	defer fail(nil)
-	var inFlight sync.WaitGroup
-	slots := make(chan struct{}, Depth)
-	settle := func(cursor int64) error {
-		inFlight.Wait()
-		if err := context.Cause(ctx); err != nil || j.Flush == nil {
+func (j Job) Run(ctx context.Context) (err error) {
+	for {
+		if j.Start, err = j.Round(ctx); err != nil || j.Start == j.End {
 			return err
 		}
-		if err := j.Flush(); err != nil || j.Commit == nil {
-			return err
-		}
-		return j.Commit(cursor)
 	}
-	settled := time.Now()
-	for off := j.Start; off < j.End; off += Piece {
+}
+
+// Round performs the copy up to its first Flush and Commit, and returns the cursor. It is for callers
+// whose ranges can change between rounds.
+func (j Job) Round(ctx context.Context) (cursor int64, err error) {
+	g := NewGroup(ctx, cmp.Or(j.Depth, Depth))
+	cursor = j.startPieces(g)
+	if err = g.Wait(); err == nil && j.Flush != nil {
+		err = j.settle(cursor)
+	}
+	if err != nil {
+		return j.Start, err
+	}
+	return cursor, nil
+}
+
+// startPieces starts copies until a Flush is due, and returns the offset that they reach unless g fails.
+func (j Job) startPieces(g *Group) int64 {
+	if j.Now == nil {
+		j.Now = time.Now
+	}
+	began := j.Now()
+	for off := j.Start; off < j.End && !g.failed(); off += Piece {
 		if off = j.Next(off); off >= j.End {
 			break
 		}
 		off -= off % Piece
-		if slots <- struct{}{}; ctx.Err() != nil {
+		at, n := off, min(Piece, j.End-off)
+		if j.Limit.Wait(g.ctx, n) != nil {
 			break
 		}
-		at, n := off, min(Piece, j.End-off)
-		inFlight.Go(func() {
-			if err := j.Copy(ctx, at, n); err != nil {
-				fail(err)
-			}
-			<-slots
-		})
-		if j.Flush != nil && at+n < j.End && time.Since(settled) >= j.Interval {
-			if err := settle(at + n); err != nil {
-				return err
-			}
-			settled = time.Now()
+		g.Start(func(ctx context.Context) error { return j.Copy(ctx, at, n) })
+		if j.Flush != nil && j.Now().Sub(began).Abs() >= j.Interval { // also if the clock was set back
+			return at + n
 		}
 	}
-	return settle(j.End)
+	return j.End
+}
+
+func (j Job) settle(cursor int64) error {
+	if err := j.Flush(); err != nil || j.Commit == nil {
+		return err
+	}
+	return j.Commit(cursor)
 }
