@@ -3,6 +3,7 @@
 package backup
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/sha256"
@@ -198,12 +199,28 @@ func (d *Dir) makeEmptyDirs(names ...string) error {
 }
 
 // Get implements Bucket.
-func (d *Dir) Get(_ context.Context, name string) ([]byte, error) {
-	b, err := os.ReadFile(filepath.Join(d.path, filepath.FromSlash(name)))
+func (d *Dir) Get(_ context.Context, name string) ([]byte, error) { return d.getInto(name, nil) }
+
+func (d *Dir) getInto(name string, buf []byte) ([]byte, error) {
+	b, err := readFile(filepath.Join(d.path, filepath.FromSlash(name)), buf)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, cmp.Or(d.checkMounted(), status.Errorf(status.NotFound, "there is no %s/%s", d.path, name))
 	}
 	return b, fileError(err, "")
+}
+
+// readFile reads a file, into buf if that is large enough.
+func readFile(path string, buf []byte) ([]byte, error) {
+	if buf == nil {
+		return os.ReadFile(path)
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	b := bytes.NewBuffer(buf[:0])
+	_, err = b.ReadFrom(f)
+	return b.Bytes(), cmp.Or(err, f.Close())
 }
 
 // Has implements Bucket. A backup relies on the objects that it finds, so Has makes their directory

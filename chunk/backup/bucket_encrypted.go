@@ -101,7 +101,11 @@ func (s *encryptedBucket) seal(buf []byte, name string, data []byte) []byte {
 
 // Get implements Bucket.
 func (s *encryptedBucket) Get(ctx context.Context, name string) ([]byte, error) {
-	raw, err := s.Bucket.Get(ctx, s.stored(name))
+	return s.getInto(ctx, name, nil)
+}
+
+func (s *encryptedBucket) getInto(ctx context.Context, name string, buf []byte) ([]byte, error) {
+	raw, err := getInto(ctx, s.Bucket, s.stored(name), buf)
 	if err != nil {
 		return nil, err
 	}

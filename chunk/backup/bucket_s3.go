@@ -112,6 +112,10 @@ const (
 
 // GetVersion implements VersionedBucket.
 func (s *S3) GetVersion(ctx context.Context, name, id string) ([]byte, error) {
+	return s.getInto(ctx, name, id, nil)
+}
+
+func (s *S3) getInto(ctx context.Context, name, id string, buf []byte) ([]byte, error) {
 	body, info, _, err := minio.Core{Client: s.c}.GetObject(ctx, s.bucket, s.prefix+name, minio.GetObjectOptions{VersionID: id})
 	if err != nil {
 		return nil, s.translateError(name, err)
@@ -123,7 +127,8 @@ func (s *S3) GetVersion(ctx context.Context, name, id string) ([]byte, error) {
 	if info.Size > limit {
 		return nil, errors.Join(status.Errorf(status.Corrupt, "%s/%s is damaged: it has %d bytes", s, name, info.Size), body.Close())
 	}
-	b := bytes.NewBuffer(make([]byte, 0, max(info.Size, 0)+bytes.MinRead))
+	b := bytes.NewBuffer(buf[:0])
+	b.Grow(int(max(info.Size, 0)) + bytes.MinRead)
 	_, err = b.ReadFrom(io.LimitReader(body, limit))
 	if err = errors.Join(err, body.Close()); err != nil {
 		return nil, s.translateError(name, err)

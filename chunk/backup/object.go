@@ -97,14 +97,32 @@ func (r *Repo) object(ctx context.Context, name string, buf []byte) (data []byte
 	if err := checkObjectName(name); err != nil {
 		return nil, err
 	}
-	err = r.read(ctx, objectPath(name), func(raw []byte) (err error) {
-		data, err = r.decodeObject(name, raw, buf)
-		return err
+	err = withBuffer(func(stored []byte) error {
+		return r.readInto(ctx, objectPath(name), stored, func(raw []byte) (err error) {
+			data, err = r.decodeObject(name, raw, buf)
+			if len(data) > 0 && &data[len(data)-1] == &raw[len(raw)-1] { // not compressed, so still in stored
+				data = append(buf[:0], data...)
+			}
+			return err
+		})
 	})
 	if status.Of(err) == status.NotFound {
 		return nil, cmp.Or(r.checkRecord(ctx), r.errMissing(name))
 	}
 	return data, err
+}
+
+// getInto is b.Get with a buffer that it may use.
+func getInto(ctx context.Context, b Bucket, name string, buf []byte) ([]byte, error) {
+	switch b := b.(type) {
+	case *encryptedBucket:
+		return b.getInto(ctx, name, buf)
+	case *Dir:
+		return b.getInto(name, buf)
+	case *S3:
+		return b.getInto(ctx, name, "", buf)
+	}
+	return b.Get(ctx, name)
 }
 
 // isIntact reports whether an object exists and has the content that its name says.

@@ -45,6 +45,9 @@ func (r *Repo) RestoreFrom(ctx context.Context, x *Index, offset uint64, to io.W
 	return (&restoreRun{r: r, x: x, from: offset, to: to, step: step, reached: reached}).run(ctx)
 }
 
+// Sparse wraps a new target, so that long runs of zeros within pieces are not written either.
+func Sparse(to io.WriterAt) io.WriterAt { return copier.Sparse{To: to, Block: 32 << 10} }
+
 type restoreRun struct {
 	r       *Repo
 	x       *Index
@@ -64,7 +67,9 @@ func (s *restoreRun) run(ctx context.Context) (err error) {
 	if f, ok := s.to.(*os.File); ok {
 		image := newImageFile(f)
 		defer func() { err = cmp.Or(err, image.close()) }()
-		s.to = image
+		if s.to = image; s.there == nil {
+			s.to = Sparse(image)
+		}
 	}
 	return r.explainLoss(ctx, x, s.copy(ctx))
 }

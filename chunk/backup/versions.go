@@ -149,9 +149,14 @@ func (r *Repo) existed(vs []ObjectVersion) (exists bool) {
 
 // read passes the content of a file to accept, which rejects a damaged one.
 func (r *Repo) read(ctx context.Context, name string, accept func([]byte) error) error {
+	return r.readInto(ctx, name, nil, accept)
+}
+
+// readInto is read with a buffer that it may use.
+func (r *Repo) readInto(ctx context.Context, name string, buf []byte, accept func([]byte) error) error {
 	hidden := r.versioned() && writtenOnce(name)
 	if !hidden || strings.HasPrefix(name, dataDir) { // whose name proves its content
-		raw, err := r.b.Get(ctx, name)
+		raw, err := getInto(ctx, r.b, name, buf)
 		if err == nil {
 			err = accept(raw)
 		}

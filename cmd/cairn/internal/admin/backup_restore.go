@@ -174,15 +174,19 @@ func (s BackupService) copyBackup(ctx context.Context, repo *backup.Repo, x *bac
 	total, skipped := repo.DataBytes(ctx, x, r.From.Offset)
 	bar := s.Progress("restoring "+x.Name(), total)
 	defer func() { bar.Finish(err) }()
+	to := io.WriterAt(failFastWriter{dev})
+	if !again {
+		to = backup.Sparse(to)
+	}
 	if r.Save == nil {
 		var there io.ReaderAt
 		if again {
 			there = dev
 		}
-		return repo.Restore(ctx, x, there, failFastWriter{dev}, bar.Add)
+		return repo.Restore(ctx, x, there, to, bar.Add)
 	}
 	bar.Add(skipped)
-	return repo.RestoreFrom(ctx, x, r.From.Offset, failFastWriter{dev}, bar.Add, func(offset uint64) error {
+	return repo.RestoreFrom(ctx, x, r.From.Offset, to, bar.Add, func(offset uint64) error {
 		if err := dev.Flush(); err != nil {
 			return err
 		}

@@ -266,23 +266,8 @@ func (s VolumeService) discardNow(ctx context.Context, name string) error {
 
 // writePiece writes the runs of blocks in buf that are not all zeros.
 func writePiece(dev io.WriterAt, buf []byte, off int64) error {
-	from := -1 // start of the run
-	for i := 0; ; i += ids.BlockSize {
-		data := i < len(buf) && !IsZero(buf[i:min(i+ids.BlockSize, len(buf))])
-		switch {
-		case data && from < 0:
-			from = i
-		case !data && from >= 0:
-			end := min(i, len(buf))
-			if _, err := dev.WriteAt(buf[from:end], off+int64(from)); err != nil {
-				return err
-			}
-			from = -1
-		}
-		if i >= len(buf) {
-			return nil
-		}
-	}
+	_, err := copier.Sparse{To: dev, Block: ids.BlockSize}.WriteAt(buf, off)
+	return err
 }
 
 var zeroBlock [ids.BlockSize]byte
