@@ -9,7 +9,6 @@ import (
 	"io"
 	"os"
 	"os/signal"
-	"sync"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -162,29 +161,28 @@ func (s VolumeService) ExportStream(ctx context.Context, name string, out *os.Fi
 
 // stream copies a device in order, reading several pieces at a time.
 func stream(ctx context.Context, out io.Writer, from io.ReaderAt, end int64, step func(int64)) error {
-	bufs, errs := make([][]byte, imageWorkers), make([]error, imageWorkers)
-	for i := range bufs {
-		bufs[i] = make([]byte, imagePiece)
+	var turns [copier.Depth]chan struct{} // one for each piece in flight; each passes the turn to the next
+	for i := range turns {
+		turns[i] = make(chan struct{}, 1)
 	}
-	for off := int64(0); off < end; {
-		var wg sync.WaitGroup
-		n := 0
-		for ; n < imageWorkers && off < end; n++ {
-			i, at := n, off
-			bufs[i] = bufs[i][:min(int64(imagePiece), end-off)]
-			off += int64(len(bufs[i]))
-			wg.Go(func() { _, errs[i] = from.ReadAt(bufs[i], at) })
+	turn := func(off int64) chan struct{} { return turns[off/copier.Piece%copier.Depth] }
+	turn(0) <- struct{}{}
+	return copier.Job{End: end, Next: func(off int64) int64 { return off }, Copy: func(ctx context.Context, off, n int64) error {
+		buf := pieceBuffers.Get().(*[imagePiece]byte)
+		if _, err := from.ReadAt(buf[:n], off); err != nil {
+			return err // a failed request may still refer to the buffer
 		}
-		wg.Wait()
-		for i := range n {
-			if err := errors.Join(errs[i], ctx.Err()); err != nil {
-				return err
-			}
-			if _, err := out.Write(bufs[i]); err != nil {
-				return err
-			}
-			step(int64(len(bufs[i])))
+		defer pieceBuffers.Put(buf)
+		select {
+		case <-turn(off):
+		case <-ctx.Done():
+			return ctx.Err()
 		}
-	}
-	return nil
+		if _, err := out.Write(buf[:n]); err != nil {
+			return err
+		}
+		step(n)
+		turn(off + copier.Piece) <- struct{}{}
+		return nil
+	}}.Run(ctx)
 }
