@@ -145,6 +145,20 @@ func (f *pieceFinder) next(ctx context.Context, from int64) (off int64, name str
 	return off, f.names[off%ChunkBytes/PieceBytes], nil
 }
 
+// eachPiece calls do in order for the non-zero pieces that end after from.
+func (r *Repo) eachPiece(ctx context.Context, x *Index, from uint64, do func(off uint64, name string) error) error {
+	for pieces := r.newPieceFinder(x); ; {
+		off, name, err := pieces.next(ctx, int64(from))
+		if name == "" {
+			return err
+		}
+		if err := do(uint64(off), name); err != nil {
+			return err
+		}
+		from = uint64(off) + PieceBytes
+	}
+}
+
 func (s *restoreRun) restorePiece(ctx context.Context, name string, off uint64) error {
 	if same, err := s.isThere(name, off); err != nil || same {
 		return err

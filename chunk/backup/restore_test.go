@@ -2,26 +2,11 @@ package backup
 
 import (
 	"bytes"
-	"context"
 	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 )
-
-// eachPiece calls do in order for the non-zero pieces that end after from.
-func (r *Repo) eachPiece(ctx context.Context, x *Index, from uint64, do func(off uint64, name string) error) error {
-	for pieces := r.newPieceFinder(x); ; {
-		off, name, err := pieces.next(ctx, int64(from))
-		if name == "" {
-			return err
-		}
-		if err := do(uint64(off), name); err != nil {
-			return err
-		}
-		from = uint64(off) + PieceBytes
-	}
-}
 
 // ones is a disk without zeros.
 type ones struct{}
