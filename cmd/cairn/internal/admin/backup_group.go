@@ -22,6 +22,7 @@ type CreateBackup struct {
 	Open      func() (*backup.Repo, error)
 	BeginOnly bool                // only take the snapshots; the next call copies the data
 	Full      bool                // read the whole volume, not only the changes
+	Rate      uint64              // limit of the copy in bytes per second; 0 for none
 	BreakLock bool                // proceed even if another process holds the repository lock
 	Done      func(*backup.Index) // called for each volume's backup
 }
@@ -46,6 +47,7 @@ func (s BackupService) Create(ctx context.Context, r CreateBackup) error {
 	if err != nil {
 		return err
 	}
+	repo = repo.Limited(r.Rate)
 	if slices.Sort(names); len(slices.Compact(slices.Clone(names))) != len(names) { // locking in sorted order prevents deadlocks
 		return status.Errorf(status.Invalid, "a volume is specified twice")
 	}

@@ -25,11 +25,12 @@ type RestoreBackup struct {
 	Backup      string            `json:"backup"` // VOLUME@ID, or VOLUME for its newest backup
 	Name        string            `json:"name"`   // of the new volume
 	Replicas    uint32            `json:"replicas,omitempty"`
-	Tenant      *string           `json:"tenant,omitempty"`      // a pointer to "" for no tenant
-	Key         string            `json:"key,omitempty"`         // name of the encryption key
-	Unencrypted bool              `json:"unencrypted,omitempty"` // do not encrypt the volume, although the original was
-	Tags        map[string]string `json:"tags,omitempty"`        // in addition to the original's, and set from the start
-	Bare        bool              `json:"bare,omitempty"`        // without the original's tags, I/O limits, failure domain and reservation
+	Tenant      *string           `json:"tenant,omitempty"`         // a pointer to "" for no tenant
+	Key         string            `json:"key,omitempty"`            // name of the encryption key
+	Unencrypted bool              `json:"unencrypted,omitempty"`    // do not encrypt the volume, although the original was
+	Tags        map[string]string `json:"tags,omitempty"`           // in addition to the original's, and set from the start
+	Bare        bool              `json:"bare,omitempty"`           // without the original's tags, I/O limits, failure domain and reservation
+	Rate        uint64            `json:"bytesPerSecond,omitempty"` // limit of the copy; 0 for none
 
 	// A task stores the points that Save is given in its cursor, and passes the last one as From. It
 	// must name the backup by its ID. Without them, a resumed restore compares what it has written.
@@ -157,7 +158,7 @@ func (s BackupService) restoreAsBest(ctx context.Context, repo *backup.Repo, x *
 					return err
 				}
 			}
-			if err := s.copyBackup(ctx, repo, x, r, dev, again); err != nil {
+			if err := s.copyBackup(ctx, repo.Limited(r.Rate), x, r, dev, again); err != nil {
 				return err
 			}
 			return s.applyTagsAndQoS(ctx, v.Id, was)

@@ -26,6 +26,7 @@ const (
 type backupArguments struct {
 	Volumes []uint64 `json:"volumes"`
 	Full    bool     `json:"full,omitempty"`
+	Rate    uint64   `json:"bytesPerSecond,omitempty"` // limit of the copy; 0 for none
 }
 
 // backupCursor is its cursor.
@@ -36,7 +37,7 @@ type backupCursor struct {
 
 // CreateIn backs volumes up to a registered repository, from snapshots that a task takes at the
 // same instant. It never joins an earlier task, whose snapshots would lack the latest writes.
-func (s BackupService) CreateIn(ctx context.Context, repository string, names []string, full bool) (made []Backup, err error) {
+func (s BackupService) CreateIn(ctx context.Context, repository string, names []string, full bool, bytesPerSecond uint64) (made []Backup, err error) {
 	if len(names) == 0 || len(names) > MaxBackupGroup {
 		return nil, status.Errorf(status.Invalid, "a backup to a registered repository takes 1 to %d volumes", MaxBackupGroup)
 	}
@@ -44,7 +45,7 @@ func (s BackupService) CreateIn(ctx context.Context, repository string, names []
 	if err != nil {
 		return nil, err
 	}
-	args := backupArguments{Full: full}
+	args := backupArguments{Full: full, Rate: bytesPerSecond}
 	for _, name := range slices.Sorted(slices.Values(names)) {
 		v, err := s.Meta.Volume(ctx, name)
 		if err != nil {
@@ -81,6 +82,7 @@ func runBackup(ctx context.Context, run *TaskRun) (any, error) {
 			return nil, err
 		}
 	}
+	repo = repo.Limited(args.Rate)
 	for at.Copied < len(args.Volumes) {
 		x, err := s.CopySnapshot(ctx, repo, SnapshotBackup{Volume: args.Volumes[at.Copied], Snapshot: backupSnapshot + at.ID, ID: at.ID, Full: args.Full})
 		if err != nil {

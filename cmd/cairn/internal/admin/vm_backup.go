@@ -20,7 +20,8 @@ import (
 // BackUpVM describes a backup of a VM. It is also the arguments of a task of the kind "vm-backup".
 type BackUpVM struct {
 	VM   string `json:"vm"`
-	Full bool   `json:"full,omitempty"` // read the whole volumes, not only the changes
+	Full bool   `json:"full,omitempty"`           // read the whole volumes, not only the changes
+	Rate uint64 `json:"bytesPerSecond,omitempty"` // limit of the copy; 0 for none
 
 	BreakLock bool `json:"-"` // proceed even if another command holds the repository's locks
 }
@@ -119,7 +120,7 @@ func (s VMService) backUpSteps(ctx context.Context, run *TaskRun, repo *backup.R
 		if err != nil {
 			return made, err
 		}
-		if _, err := s.BackUpSnapshot(ctx, repo, snap, SnapshotBackup{ID: id, Full: r.Full}); err != nil {
+		if _, err := s.BackUpSnapshot(ctx, repo.Limited(r.Rate), snap, SnapshotBackup{ID: id, Full: r.Full}); err != nil {
 			return made, err
 		}
 		if err := run.Commit(ctx, "bases", id); err != nil {

@@ -216,7 +216,9 @@ func (s VMService) readRestore(ctx context.Context, repo *backup.Repo, r Restore
 			p.names[d.Name] = d.Name
 		}
 	}
-	settings, err := json.Marshal(r.RestoreBackup)
+	same := r.RestoreBackup
+	same.Rate = 0 // a restore may resume at another rate
+	settings, err := json.Marshal(same)
 	p.mark = fmt.Sprintf("%.8x", sha256.Sum256(append(settings, x.Name()...)))
 	return p, cmp.Or(err, state.CheckWithout(all, r.Without))
 }

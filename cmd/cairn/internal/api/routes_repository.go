@@ -168,7 +168,7 @@ var repositoryOps = []op{
 			return appendIf(slices.Concat([]string{"backup", "create"}, in.Volumes, []string{in.Name}), in.Full, "--full")
 		},
 		func(ctx context.Context, s *admin.Session, in backUpTo) ([]admin.Backup, error) {
-			return s.Backups().CreateIn(ctx, in.Name, in.Volumes, in.Full)
+			return s.Backups().CreateIn(ctx, in.Name, in.Volumes, in.Full, 0)
 		}),
 	mutate(http.MethodDelete, "/repositories/{name}/backups/{backup}", "removeBackup", "Delete a backup", useRepository,
 		func(in removeBackup) []string { return []string{"backup", "rm", in.Name, in.Backup} },

@@ -74,7 +74,8 @@ func TestRegisteredRepository(t *testing.T) {
 	}
 	n.checkUnmountedShares(nas, path)
 
-	n.ok("backup", "restore", "nas", "db", "again")
+	n.refuses("at least 1M", "backup", "restore", "nas", "db", "again", "--bwlimit", "4K")
+	n.ok("backup", "restore", "nas", "db", "again", "--bwlimit", "1G")
 	if !bytes.Equal(n.image("again"), n.image("db")) || n.settings("again")["encryptedWith"] != "default" {
 		t.Errorf("the restored volume differs: %v", n.settings("again"))
 	}

@@ -86,6 +86,7 @@ is unencrypted. To create an encrypted one, run "cairn repo encrypt REPO" first.
 	})
 	cmd.Flags().BoolVar(&r.BeginOnly, "begin", false, "only take the snapshot, for programs that freeze the guest's file systems meanwhile")
 	cmd.Flags().BoolVar(&r.Full, "full", false, "read the whole volume, not only the changes")
+	command.BwlimitFlag(cmd, &r.Rate)
 	breakLockFlag(cmd, &r.BreakLock)
 	return c.AsTask(cmd)
 }
@@ -99,7 +100,7 @@ func create(ctx context.Context, s *admin.Session, pass *command.Passphrase, r a
 	case name != "" && r.BeginOnly:
 		return command.Usagef("--begin needs a directory or s3://: a backup to a registered repository freezes a VM's file systems through its guest agent")
 	case name != "":
-		made, err := s.Backups().CreateIn(ctx, name, r.Volumes, r.Full)
+		made, err := s.Backups().CreateIn(ctx, name, r.Volumes, r.Full, r.Rate)
 		for _, b := range made {
 			done(b)
 		}
@@ -158,6 +159,7 @@ Corrupt data is never restored: the command fails, names the damaged object, and
 	cmd.Flags().Uint32Var(&r.Replicas, "replicas", 0, "number of replicas, 1 to 5 (default: as many as the original had)")
 	cmd.Flags().StringVar(&tenant, "tenant", "", "tenant that owns the volume, or '' for none (default: the original's)")
 	cmd.Flags().BoolVar(&r.Unencrypted, "no-encrypt", false, "do not encrypt the volume, although the original was; a tenant's own key still applies")
+	command.BwlimitFlag(cmd, &r.Rate)
 	command.EncryptFlag(cmd, &r.Key, command.EncryptUsage)
 	pass.Register(cmd.Flags())
 	return c.AsTask(c.WithVolume(arg.AsOfFlag(cmd), command.Arg(2)))

@@ -67,6 +67,7 @@ or s3://, the command does the work itself.` + command.RepoHelp,
 		},
 	})
 	cmd.Flags().BoolVar(&r.Full, "full", false, "read the whole volumes, not only the changes")
+	command.BwlimitFlag(cmd, &r.Rate)
 	cmd.Flags().BoolVar(&r.BreakLock, "break-lock", false, breakLockUsage)
 	return arg.Cluster.AsTask(cmd)
 }
@@ -157,6 +158,7 @@ the same command again to resume an interrupted restore.` + command.RepoHelp,
 		},
 	})
 	f := cmd.Flags()
+	command.BwlimitFlag(cmd, &r.Rate)
 	flags.register(cmd, &r.Hostname, &r.NoNICs)
 	f.BoolVar(&r.NewAddresses, "new-addresses", false, newAddressesUsage)
 	f.StringSliceVar(&r.Without, "without", nil, "volumes to leave out")
