@@ -25,11 +25,12 @@ type RestoreBackup struct {
 	Backup      string            `json:"backup"` // VOLUME@ID, or VOLUME for its newest backup
 	Name        string            `json:"name"`   // of the new volume
 	Replicas    uint32            `json:"replicas,omitempty"`
-	Tenant      *string           `json:"tenant,omitempty"`      // a pointer to "" for no tenant
-	Key         string            `json:"key,omitempty"`         // name of the encryption key
-	Unencrypted bool              `json:"unencrypted,omitempty"` // do not encrypt the volume, although the original was
-	Tags        map[string]string `json:"tags,omitempty"`        // in addition to the original's, and set from the start
-	Bare        bool              `json:"bare,omitempty"`        // without the original's tags, I/O limits, failure domain and reservation
+	Tenant      *string           `json:"tenant,omitempty"`         // a pointer to "" for no tenant
+	Key         string            `json:"key,omitempty"`            // name of the encryption key
+	Unencrypted bool              `json:"unencrypted,omitempty"`    // do not encrypt the volume, although the original was
+	Tags        map[string]string `json:"tags,omitempty"`           // in addition to the original's, and set from the start
+	Bare        bool              `json:"bare,omitempty"`           // without the original's tags, I/O limits, failure domain and reservation
+	Rate        uint64            `json:"bytesPerSecond,omitempty"` // limit of the copy; 0 for none
 
 	// A task stores the points that Save is given in its cursor, and passes the last one as From. It
 	// must name the backup by its ID. Without them, a resumed restore compares what it has written.
@@ -157,7 +158,7 @@ func (s BackupService) restoreAsBest(ctx context.Context, repo *backup.Repo, x *
 					return err
 				}
 			}
-			if err := s.copyBackup(ctx, repo, x, r, dev, again); err != nil {
+			if err := s.copyBackup(ctx, repo.Limited(r.Rate), x, r, dev, again); err != nil {
 				return err
 			}
 			return s.applyTagsAndQoS(ctx, v.Id, was)
@@ -174,15 +175,19 @@ func (s BackupService) copyBackup(ctx context.Context, repo *backup.Repo, x *bac
 	total, skipped := repo.DataBytes(ctx, x, r.From.Offset)
 	bar := s.Progress("restoring "+x.Name(), total)
 	defer func() { bar.Finish(err) }()
+	to := io.WriterAt(failFastWriter{dev})
+	if !again {
+		to = backup.Sparse(to)
+	}
 	if r.Save == nil {
 		var there io.ReaderAt
 		if again {
 			there = dev
 		}
-		return repo.Restore(ctx, x, there, failFastWriter{dev}, bar.Add)
+		return repo.Restore(ctx, x, there, to, bar.Add)
 	}
 	bar.Add(skipped)
-	return repo.RestoreFrom(ctx, x, r.From.Offset, failFastWriter{dev}, bar.Add, func(offset uint64) error {
+	return repo.RestoreFrom(ctx, x, r.From.Offset, to, bar.Add, func(offset uint64) error {
 		if err := dev.Flush(); err != nil {
 			return err
 		}
