@@ -161,7 +161,7 @@ test-network:
 
 # Single-threaded packages, whose tests do not depend on being scheduled in time. With -short they
 # run every test, with fewer seeds and crash points.
-CORES := chunk/volume chunk/store meta/state meta/fence chaos/sim chaos/place placement
+CORES := chunk/volume chunk/store meta/state meta/fence chaos/sim chaos/sim/protection chaos/place placement
 test-idle:
 	MAKEFLAGS= nice -n 19 $(MAKE) --no-print-directory lint proto-check api-check test-cores
 test-cores:

@@ -36,6 +36,7 @@
 //	vm_host.go         a host's VM supervisor and simulated machines
 //	tasks.go           tasks, their faults and their invariants
 //	task_worker.go     the worker that runs one attempt of a task
+//	protection.go      policies, retention, backups and sweeps, which are in package protection
 //	coroutine.go       blocking production code
 //	workload.go        the clients, which write unique values
 //	register.go        checks of ordering and durability (P1, P2, P3) per block
@@ -76,7 +77,7 @@ type Result struct {
 
 // Failure is a violated guarantee.
 type Failure struct {
-	Guarantee string // P1 to P8, or "converge"
+	Guarantee string // P1 to P8, "converge", "task", "backup" or "retention"
 	At        time.Duration
 	Text      string
 }
@@ -111,7 +112,12 @@ func Run(cfg Config) *Result {
 	w := newWorld(cfg)
 	w.play()
 	w.stats.Virtual, w.stats.Begun = w.now, w.load.begun
-	r := &Result{Config: cfg, Shape: w.shape.String(), Faults: w.faults.plan, Hash: w.hash, Stats: w.stats, Failure: w.failed, Trace: w.traces, reached: w.reached}
+	shape := w.shape.String()
+	if w.protects() {
+		shape += ", backup policies"
+		w.protect()
+	}
+	r := &Result{Config: cfg, Shape: shape, Faults: w.faults.plan, Hash: w.hash, Stats: w.stats, Failure: w.failed, Trace: w.traces, reached: w.reached}
 	w.endProcesses()
 	for _, n := range w.nodes {
 		mems.Put(n.disk.mem)

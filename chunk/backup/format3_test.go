@@ -356,41 +356,57 @@ func TestLostRecordKeepsItsIdentity(t *testing.T) {
 	}
 }
 
+// snapshot is a volume whose pieces are zeros after their first byte.
+type snapshot map[uint64]byte
+
+func (s snapshot) ReadAt(p []byte, off int64) (int, error) {
+	clear(p)
+	p[0] = s[uint64(off)]
+	return len(p), nil
+}
+
+func (s snapshot) WriteAt(p []byte, off int64) (int, error) {
+	s[uint64(off)] = p[0]
+	return len(p), nil
+}
+
 // lenient is a storage that accepts locks, and does not enforce them.
-type lenient struct{ *client }
+type lenient struct{ *MemBucket }
 
 func (l lenient) RemoveVersion(_ context.Context, name, _ string) error {
-	delete(l.objects, name)
+	l.set(name, nil)
 	return nil
 }
 
 // A lock is proven before it is relied on, takes its date from a clock that agrees with the storage,
 // and is extended only when the date moves on.
 func TestImmutableBackups(t *testing.T) {
-	w := newWorld(t, 3, nil)
-	ctx, r := t.Context(), w.observer()
-	weak := newRepo(lenient{w.storage.direct()}, &r.rec, key{})
+	ctx, b, skew := t.Context(), newLockingBucket(), time.Duration(0)
+	r, err := Init(ctx, b, InitOptions{Lock: 30 * day})
+	ok(t, err)
+	r.Simulate(func() time.Time { return b.Time.Add(skew) }, new(Repo).randomName)
+	weak := newRepo(lenient{b}, &r.rec, key{})
 	if weak.sim = r.sim; !strings.Contains(fmt.Sprint(weak.SetLock(ctx, day)), "could be deleted") {
 		t.Error("a storage that ignores locks passes the probe")
 	}
-	w.storage.now = time.Unix(r.lockDate(w.storage.now.Unix())+1, 0)
+	b.Time = time.Unix(r.lockDate(b.Time.Unix())+1, 0)
 	d := &disk{data: make([]byte, ChunkBytes+512), dirty: Dirty{}}
 	d.write(0, []byte("kept"))
 	x, locks := backUp(t, r, d, "0", nil), 0
-	r.b = &client{w.storage, func(what, name string, do func() error) error {
+	r.b = b.Connect(func(what, name string, do func() error) error {
 		if what == "lock" && strings.HasPrefix(name, dataDir) {
 			locks++
 		}
 		return do()
-	}}
+	})
 	for n := 1; n <= 12; n++ {
-		w.storage.now = w.storage.now.Add(day)
+		b.Time = b.Time.Add(day)
 		d.write(ChunkBytes, []byte{byte(n)})
 		if x = backUp(t, r, d, fmt.Sprint(n), x); locks != n/10*2 { // a piece and a list
 			t.Fatalf("after %d days, %d locks were extended", n, locks)
 		}
 	}
-	w.skew = time.Hour
+	skew = time.Hour
 	y := &Index{Volume: "db", ID: "20", SizeBytes: 512}
 	if err := errors.Join(r.Begin(ctx, y), r.Create(ctx, y, nil, Dirty{0: 1}, d, func(int64) {})); Outside(err) != WrongClock {
 		t.Errorf("with a wrong clock: %v", err)

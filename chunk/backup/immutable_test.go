@@ -10,8 +10,10 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-func newLockingBucket() *client {
-	return (&storage{versioning: true, now: time.Now(), objects: map[string][]*storedVersion{}}).direct()
+const day = 24 * time.Hour
+
+func newLockingBucket() *MemBucket {
+	return NewMemStorage(true, time.Now()).Direct()
 }
 
 func TestChangedLockPeriodIsReported(t *testing.T) {
@@ -29,10 +31,10 @@ func TestChangedLockPeriodIsReported(t *testing.T) {
 }
 
 // withoutVersions is a bucket whose versions cannot be listed.
-type withoutVersions struct{ *client }
+type withoutVersions struct{ *MemBucket }
 
 func (withoutVersions) Versions(context.Context, string, func([]ObjectVersion) error) error {
-	return errNetwork
+	return ErrMemLost
 }
 
 // Only a cluster that knows the period locks anything after the record has been given another.
@@ -64,7 +66,7 @@ func TestChangedLockPeriodIsNotAdopted(t *testing.T) {
 			restored(t, r, first)
 		}
 		x := backUpText(t, open(OpenKnown(ctx, b, registered)), "4", "four")
-		if left := time.Unix(x.LockedUntilUnix, 0).Sub(b.now); left < day-time.Second || left > day*4/3 {
+		if left := time.Unix(x.LockedUntilUnix, 0).Sub(b.Time); left < day-time.Second || left > day*4/3 {
 			t.Errorf("after a change to %v, the cluster locks for %v", changed, left)
 		}
 	}
@@ -76,9 +78,9 @@ func TestRestoreAsOfIgnoresLaterPins(t *testing.T) {
 	r, err := Init(ctx, b, InitOptions{Lock: day})
 	ok(t, err)
 	backUpText(t, r, "1", "one")
-	then, err := r.AsOf(b.now)
+	then, err := r.AsOf(b.Time)
 	ok(t, err)
-	b.now = b.now.Add(time.Second)
+	b.Time = b.Time.Add(time.Second)
 	backUpText(t, r, "2", "two")
 	_, err = r.Pin(ctx, "db", task)
 	ok(t, err)
