@@ -50,6 +50,7 @@ func chaosSimCommand() *cobra.Command {
 		Long: `Simulate a whole cluster in virtual time on one thread, using the real volume engine, stores and
 metadata state machine. The seed determines the faults, and the same seed always gives the same
 state hash. If a guarantee is violated, the run is minimized, saved to a file and traced.
+Every twentieth seed (7, 27, …) also runs the backup policies of two clusters on one repository.
 With -o json, each seed prints one object, and the trace goes to standard error.`,
 		Example: "  cairn chaos sim --seed 7 --steps 2000\n  cairn chaos sim --seed 1 --forever",
 		Args:    cobra.NoArgs,
