@@ -199,7 +199,7 @@ func (s *Store) endBatch() {
 
 // openSegment closes the open segment and starts the next one by writing its head.
 func (s *Store) openSegment() error {
-	if s.headBlocks() > s.super.segBlocks/2 {
+	if s.headBlocks()*16 > s.super.segBlocks*headMost {
 		return status.Errorf(status.TooBig, "the store's tables of %d volumes and %d segments do not fit into a segment's head", len(s.vols), len(s.segs))
 	}
 	if len(s.free) == 0 {

@@ -229,11 +229,14 @@ func (s *Store) layerEntries() int {
 func (s *Store) countLayerEntries() int {
 	n := 0
 	for _, v := range s.vols {
-		if v.packed != nil {
-			n += len(v.packed) / packedPerEntry
-		} else {
-			n += len(v.marks)
-		}
+		n += v.layerEntries()
 	}
 	return n
+}
+
+func (v *vol) layerEntries() int {
+	if v.packed != nil {
+		return len(v.packed) / packedPerEntry
+	}
+	return len(v.marks)
 }

@@ -162,9 +162,12 @@ func (s *Store) roomFor(n uint32, reserve int) bool {
 
 // headBlocks returns a slight overestimate of the current size of a segment head.
 func (s *Store) headBlocks() uint32 {
+	return headBlocksFor(len(s.segs) + len(s.vols) + s.layerEntries() + len(s.drops) + len(s.back) + len(s.gaps))
+}
+
+func headBlocksFor(entries int) uint32 {
 	const perBatch = (batchRoom - recordFixed) / tableEntry
-	n := len(s.segs) + len(s.vols) + s.layerEntries() + len(s.drops) + len(s.back) + len(s.gaps)
-	return uint32(n/perBatch + 4)
+	return uint32(entries/perBatch + 4)
 }
 
 // releaseDead frees closed segments that have no live content. It logs a free record. One sync

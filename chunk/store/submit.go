@@ -301,6 +301,10 @@ func (s *Store) handle(c *caller, q *wire.Request, out *outbox) error {
 		out.fail(c, q.Kind, q.ID, errSuperseded(q))
 		return nil
 	}
+	if !s.tableAdmits(v, q) {
+		out.fail(c, q.Kind, q.ID, errTableFull)
+		return nil
+	}
 	if q.Kind != wire.Drop && s.dropped(q.Volume, q.Chunk, 0) {
 		if back, err := s.readmit(v, q); err != nil {
 			return err

@@ -1,10 +1,59 @@
 package store
 
-import "github.com/cairnstore/cairn/proto/wire"
+import (
+	"slices"
 
-// This file estimates the use of a store's tables from what the metadata knows. The tables must fit
-// into half a segment (openSegment). Segments may take half of that (maxSegments), and volumes, their
-// layers and dropped chunks share the rest.
+	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/proto/wire"
+)
+
+// This file limits the size of a store's tables, and estimates it from what the metadata knows. Every
+// segment begins with the tables, so a store whose tables outgrew a segment could neither write nor
+// open. They are meant to fit into half a segment. Segments may take half of that (maxSegments), and
+// volumes, their layers and dropped chunks share the rest.
+
+// The sizes of a head, in sixteenths of a segment, above which the store refuses to add to it.
+const (
+	headForVolumes = 8  // new volumes
+	headForLayers  = 9  // new layers; they hold data even while they are not listed
+	headForCleanup = 10 // merges and drops, which need entries before they free any
+	headMost       = 15 // no request leads here, even if the store then grows to maxSegments
+)
+
+var errTableFull = status.Errorf(status.NoSpace, "the store's table of volumes and snapshots is full: delete volumes or snapshots, or add a store")
+
+// tableAdmits reports whether the tables have room for what a request adds. v may be nil.
+func (s *Store) tableAdmits(v *vol, q *wire.Request) bool {
+	switch k := (dropKey{q.Volume, q.Chunk}); q.Kind {
+	case wire.Write, wire.Zero, wire.Install, wire.Flush, wire.Seal, wire.Settle:
+		return v != nil || s.headWithin(headForVolumes)
+	case wire.Layers:
+		return v == nil || s.headWithin(headForLayers) || s.admitsLayers(v, q)
+	case wire.Drop: // that of a volume takes the place of the volume's entry
+		return v != nil && q.Chunk == 0 || s.drops[k] > 0 || s.headWithin(headForCleanup)
+	case wire.Digest, wire.List: // see readmit
+		return q.Flags&wire.FlagBackfill == 0 || s.drops[k] == 0 || s.back[k] || s.headWithin(headForCleanup)
+	}
+	return true
+}
+
+// admitsLayers decides on a list of layers when there is no room for new layers.
+func (s *Store) admitsLayers(v *vol, q *wire.Request) bool {
+	after := &vol{marks: v.marks, lastLayer: v.lastLayer}
+	if !after.takeLayers(q.Layer, marksOf(q.Entries)) || after.layerEntries() <= v.layerEntries() {
+		return true
+	}
+	merges := slices.ContainsFunc(after.marks, func(m layerMark) bool { return m.into != 0 })
+	drops := slices.ContainsFunc(v.marks, func(m layerMark) bool { return after.layerDropped(m.id) })
+	return (merges || drops) && s.headWithin(headForCleanup)
+}
+
+// headWithin reports whether a head is within a limit. Drops are forgotten in time, so they count only
+// towards headForCleanup.
+func (s *Store) headWithin(sixteenths uint32) bool {
+	lasting := headBlocksFor(len(s.segs) + len(s.vols) + s.layerEntries())
+	return lasting*16 <= s.super.segBlocks*sixteenths && s.headBlocks()*16 <= s.super.segBlocks*headForCleanup
+}
 
 // TableRoom returns how many table entries the volumes of a store with this capacity can have at
 // least. It is too high for a store that was created with less than 4 GiB and has grown since.

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
@@ -26,4 +27,74 @@ func TestVolumesWithinTableRoomFitIntoAHead(t *testing.T) {
 			}
 		}
 	}
+}
+
+// listOfLayers returns a Layers request with the layers 0 to n-1.
+func listOfLayers(v ids.VolumeID, n int) wire.Request {
+	q := wire.Request{Kind: wire.Layers, Volume: v, Layer: ids.LayerID(n - 1)}
+	for id := range n {
+		q.Entries = append(q.Entries, wire.Entry{Layer: ids.LayerID(id)})
+	}
+	return q
+}
+
+// untilRefused submits requests, numbered from 1, until the store refuses one for lack of space.
+func untilRefused(t *testing.T, s *Store, request func(n uint64) wire.Request) uint64 {
+	t.Helper()
+	for n := uint64(1); n < testSeg/tableEntry; n++ {
+		r := ask(s, request(n))
+		if r.Status == status.NoSpace {
+			return n
+		}
+		mustOK(t, r)
+	}
+	t.Fatal("the store accepts more entries than a segment holds")
+	return 0
+}
+
+func TestFullTableRefusesEntriesAndKeepsTheStoreUsable(t *testing.T) {
+	d := formatMem(t)
+	s := open(t, d, testBoot)
+	seal := func(n uint64) wire.Request { return wire.Request{Kind: wire.Seal, Volume: ids.VolumeID(n)} }
+	newcomer := untilRefused(t, s, seal)
+	unlisted := untilRefused(t, s, func(n uint64) wire.Request { return listOfLayers(ids.VolumeID(n), wire.FewLayers) })
+	mustOK(t, ask(s, listOfLayers(1, wire.FewLayers))) // it has this list already
+	merging := listOfLayers(ids.VolumeID(unlisted), wire.FewLayers)
+	merging.Entries[0].Kind, merging.Entries[0].Block = wire.EntryZero, 1
+	mustOK(t, ask(s, merging))
+
+	m := model{}
+	for i := range uint64(testSize / blockBytes) { // through all segments
+		b, version := ids.Block(i%testBlocks), ids.Version(i+1)
+		mustOK(t, ask(s, put(1, b, 1, version, i)))
+		m.set(blockID{1, b}, state{wire.EntryData, version, i})
+	}
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	s = open(t, d, "boot-2")
+	verify(t, s, m, 0, "with a full table")
+	if r := ask(s, seal(newcomer)); r.Status != status.NoSpace {
+		t.Fatalf("a new volume after the restart: %v", r.Err())
+	}
+	for id := uint64(2); id < unlisted+2*wire.FewLayers; id++ {
+		mustOK(t, ask(s, wire.Request{Kind: wire.Drop, Volume: ids.VolumeID(id)}))
+	}
+	mustOK(t, ask(s, seal(newcomer)))
+}
+
+func TestBurstOfDropsDoesNotOverflowTheTable(t *testing.T) {
+	d := formatMem(t)
+	s := open(t, d, testBoot)
+	mustOK(t, ask(s, put(1, 0, 1, 1, 7)))
+	var drops []*wire.Request
+	for n := range uint64(testSeg / tableEntry) {
+		drops = append(drops, &wire.Request{Kind: wire.Drop, ID: n, Volume: 2, Chunk: ids.ChunkID(n + 1)})
+	}
+	s.Submit(drops, newInbox())
+	for range 2 * testSize / blockBytes { // the drops are forgotten with the segments before them
+		mustOK(t, ask(s, put(1, 0, 1, 1, 7)))
+	}
+	mustOK(t, ask(s, *drops[len(drops)-1]))
+	verify(t, s, model{{1, 0}: {wire.EntryData, 1, 7}}, 0, "after the drops")
 }

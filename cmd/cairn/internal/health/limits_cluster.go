@@ -85,5 +85,5 @@ func tableHealth(w *Cluster) []Finding {
 		return nil
 	}
 	return []Finding{{Severity: Notice, What: "stores near the limit of their table of volumes and snapshots: " + units.Some(names),
-		Means: "a store whose table overflows can no longer be written to", Next: "delete snapshots or volumes, or add stores for new volumes"}}
+		Means: "a store whose table is full refuses the replicas of further volumes", Next: "delete snapshots or volumes, or add stores for new volumes"}}
 }
