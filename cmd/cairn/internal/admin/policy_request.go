@@ -84,8 +84,15 @@ func (s PolicyService) choose(rep *pb.QueryReply, r RequestRuns) (chosen []*pb.P
 	if r.Drill && rep.Policies.Policies[0].Repository == "" {
 		return nil, nil, status.Errorf(status.Invalid, "policy %s makes no backups, so there is nothing to drill: give it a repository with `cairn protect set %[1]s --to`", r.Policy)
 	}
+	missing := health.ViewProtection(rep).Policies[0].Missing // the labels of rep.Policies.Missing
+	if len(missing) > 0 && len(r.Names) == 0 {
+		s.Say("warning: policy %s names what does not exist: %s", r.Policy, units.Some(missing))
+	}
 	for _, name := range r.Names {
 		if !slices.ContainsFunc(rep.Protections, func(st *pb.ProtectionStatus) bool { return st.Selected && st.Name == name }) {
+			if i := slices.IndexFunc(rep.Policies.Missing, func(m *pb.MissingName) bool { return m.Name == name }); i >= 0 {
+				return nil, nil, status.Errorf(status.NotFound, "policy %s names %s, which does not exist: correct the policy with `cairn protect set %[1]s`", r.Policy, missing[i])
+			}
 			return nil, nil, status.Errorf(status.NotFound, "policy %s does not select %q directly: `cairn protect show %[1]s` lists its volumes and VMs", r.Policy, name)
 		}
 	}

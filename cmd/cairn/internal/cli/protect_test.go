@@ -87,3 +87,14 @@ func TestPolicyProtectsVolumesVMsAndMetadata(t *testing.T) {
 		t.Errorf("after the policy's removal: %s", out)
 	}
 }
+
+func TestProtectRunWarnsOfMissingNames(t *testing.T) {
+	t.Parallel()
+	n := startUp(t, dir(t), "--hosts", "1", "--meta-nodes", "1")
+	n.ok("volume", "create", "db", "--size", "16M")
+	n.ok("protect", "set", "prod", "--volume", "db", "--volume", "logs", "--every", "300d", "--keep", "last=2")
+	if r := n.cairn("protect", "run", "prod"); r.status != exitOK || !strings.Contains(r.err, "does not exist: volume logs") {
+		t.Errorf("%+v", r)
+	}
+	n.refuses("names volume logs, which does not exist", "protect", "run", "prod", "logs")
+}
