@@ -5,6 +5,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -50,6 +51,14 @@ func (r RestoreBackup) check() error {
 	if isMetadata(r.Backup) {
 		return status.Errorf(status.Invalid, "%s is a backup of the metadata, not of a volume: use `cairn meta restore`", r.Backup)
 	}
+	if r.Replicas > 5 {
+		return status.Errorf(status.Invalid, "invalid replica count %d: use 1 to 5", r.Replicas)
+	}
+	if tenant := valueOr(r.Tenant, ""); tenant != "" {
+		if err := state.CheckName("tenant", tenant); err != nil {
+			return err
+		}
+	}
 	return cmp.Or(checkBackupName(r.Backup), state.CheckName("volume", r.Name))
 }
 
@@ -87,6 +96,7 @@ func (s BackupService) Restore(ctx context.Context, repo *backup.Repo, r Restore
 // explain adds to an error of creating the volume v which setting of the original may have caused it.
 func (r RestoreBackup) explain(err error, was backup.VolumeSettings, v CreateVolume) error {
 	switch kind := status.Of(err); {
+	case errors.As(err, new(refusedInput)):
 	case kind == status.NotFound && was.Key != "" && r.Key == "" && !r.Unencrypted:
 		return fmt.Errorf("the volume was encrypted with key %s, and %w; or restore it with --encrypt=KEY or --no-encrypt", was.Key, err)
 	case kind == status.NoSpace && r.Tenant == nil && was.Tenant != "" && v.Tenant == was.Tenant:

@@ -188,7 +188,8 @@ func (r RepoRef) Restore(ctx context.Context, req RestoreBackup) error {
 		return err
 	}
 	spec := TaskSpec{Kind: "restore", Arguments: restoreArguments{req, r.AsOf}, Summary: fmt.Sprintf("restore %s from %s to %s", req.Backup, r.Name, req.Name),
-		Scope: &pb.TaskScope{Creates: true, Repository: r.Name}, Join: true}
+		Scope: &pb.TaskScope{Creates: true, Repository: r.Name}, Join: true,
+		Check: func() error { return s.Volumes().checkCanFill(ctx, req.Name, req.Replicas) }}
 	if v.WrappedBy != "" {
 		spec.Scope.Keys = []string{v.WrappedBy}
 	}

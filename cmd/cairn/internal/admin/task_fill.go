@@ -3,6 +3,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -73,16 +74,36 @@ func (s VolumeService) createOwned(ctx context.Context, op *pb.CreateVolume) (_ 
 		if res, err = s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: op}}); status.Of(err) != status.Exists {
 			return res.GetVolume(), err
 		}
-		other, _ := s.Meta.Volume(ctx, op.Name) // one that the task may not see is unrelated
-		switch {
-		case other.GetTags()[partOf] != name:
-		case other.Owner != "":
-			return nil, errOwned(name, other)
-		default:
-			return nil, status.Errorf(status.Exists, "volume %s is being filled by a command, or that was interrupted; %s", op.Name, discardHint(op.Name))
+		if err := s.checkNotFilling(ctx, op.Name, name); err != nil {
+			return nil, err
 		}
 	}
 	return nil, err
+}
+
+// checkNotFilling returns an error if the volume part exists and is to get this name.
+func (s VolumeService) checkNotFilling(ctx context.Context, part, name string) error {
+	other, _ := s.Meta.Volume(ctx, part) // one that the caller may not see is unrelated
+	switch {
+	case other.GetTags()[partOf] != name:
+		return nil
+	case other.Owner != "":
+		return errOwned(name, other)
+	}
+	return status.Errorf(status.Exists, "volume %s is being filled by a command, or that was interrupted; %s", part, discardHint(part))
+}
+
+// checkCanFill refuses a volume that a new task could not create. Only the task finds out about space
+// and quotas.
+func (s VolumeService) checkCanFill(ctx context.Context, name string, replicas uint32) error {
+	if err := cmp.Or(s.Unnamed(ctx, name), s.checkNotFilling(ctx, partName(name, 1), name)); err != nil || replicas <= 1 {
+		return err
+	}
+	hosts, err := s.Meta.Hosts(ctx)
+	if err == nil && len(hosts) < int(replicas) {
+		return status.Errorf(status.NoSpace, "%d replicas need %[1]d hosts, but the cluster has only %d: add hosts or use fewer replicas", replicas, len(hosts))
+	}
+	return err
 }
 
 // errOwned returns the error for a name that a task is about to give to its volume v.

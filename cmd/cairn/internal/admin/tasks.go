@@ -47,6 +47,9 @@ type TaskSpec struct {
 	// so that repeating an interrupted command continues it. A task that a restore of the metadata has
 	// paused does not: the command would wait until an administrator resumes it.
 	Join bool
+	// Check refuses input with which a new task could only fail. It is not called if a task is joined,
+	// whose own work it might object to. It may be nil.
+	Check func() error
 }
 
 // taskPoll is the interval at which an awaited task's progress is read.
@@ -123,6 +126,11 @@ func (s TaskService) Start(ctx context.Context, spec TaskSpec) (*pb.Task, error)
 			return t, err
 		}
 	}
+	if spec.Check != nil {
+		if err := spec.Check(); err != nil {
+			return nil, refusedInput{err}
+		}
+	}
 	ctx, cancel := uninterruptible(ctx) // a caller that is interrupted needs the id to cancel the task
 	defer cancel()
 	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_CreateTask{CreateTask: &pb.CreateTask{Task: row}}})
@@ -131,6 +139,11 @@ func (s TaskService) Start(ctx context.Context, spec TaskSpec) (*pb.Task, error)
 	}
 	return res.GetTask(), err
 }
+
+// refusedInput marks an error of TaskSpec.Check.
+type refusedInput struct{ error }
+
+func (r refusedInput) Unwrap() error { return r.error }
 
 var errNoTasks = status.Errorf(status.Unsupported, "this cluster has no tasks yet: upgrade its metadata nodes")
 

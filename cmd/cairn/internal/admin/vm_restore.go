@@ -49,7 +49,7 @@ type vmRestoreArguments struct {
 // otherwise in this process.
 func (r RepoRef) RestoreVM(ctx context.Context, req RestoreVM) (*pb.VM, error) {
 	s := r.VMs()
-	m, err := r.chooseManifest(ctx, &req)
+	m, original, err := r.chooseManifest(ctx, &req)
 	if err != nil {
 		return nil, err
 	}
@@ -72,7 +72,8 @@ func (r RepoRef) RestoreVM(ctx context.Context, req RestoreVM) (*pb.VM, error) {
 		}
 	}
 	t, err := s.Tasks().Start(ctx, TaskSpec{Kind: "vm-restore", Arguments: vmRestoreArguments{req, r.AsOf},
-		Summary: fmt.Sprintf("restore VM %s from %s to %s", req.Backup, r.Name, req.Name), Scope: scope, Join: true})
+		Summary: fmt.Sprintf("restore VM %s from %s to %s", req.Backup, r.Name, req.Name), Scope: scope, Join: true,
+		Check: func() error { return s.checkRestore(ctx, r.Name, req, m, original) }})
 	if err != nil && explain != nil {
 		return nil, explain(err)
 	}
@@ -86,29 +87,29 @@ func (r RepoRef) RestoreVM(ctx context.Context, req RestoreVM) (*pb.VM, error) {
 }
 
 // chooseManifest finds the backup to restore, and completes the names in req.
-func (r RepoRef) chooseManifest(ctx context.Context, req *RestoreVM) (m vmManifest, err error) {
+func (r RepoRef) chooseManifest(ctx context.Context, req *RestoreVM) (m vmManifest, original *pb.VM, err error) {
 	vm, _, err := parseVMBackupName(req.Backup)
 	if err != nil {
-		return m, err
+		return m, nil, err
 	}
 	req.Name = cmp.Or(req.Name, vm)
 	if err := cmp.Or(state.CheckName("VM", req.Name), req.check()); err != nil {
-		return m, err
+		return m, nil, err
 	}
 	own, err := r.Session.Backups().clusterUUID(ctx)
 	if err != nil {
-		return m, err
+		return m, nil, err
 	}
 	if own == "" { // a cluster gets its id with the state version that can assemble a VM
-		return m, status.Errorf(status.Unsupported, "this cluster cannot restore a VM yet: upgrade every metadata node first (`cairn meta ls` shows their versions)")
+		return m, nil, status.Errorf(status.Unsupported, "this cluster cannot restore a VM yet: upgrade every metadata node first (`cairn meta ls` shows their versions)")
 	}
 	var content []byte
 	if err := r.Ask(ctx, "vm-manifest", backupQuery{Name: req.Backup, Cluster: &own}, &content); err != nil {
-		return m, err
+		return m, nil, err
 	}
-	m, _, err = parseManifest(req.Backup, content)
+	m, original, err = parseManifest(req.Backup, content)
 	req.Backup = ids.SnapshotName(vm, m.ID)
-	return m, err
+	return m, original, err
 }
 
 func runVMRestore(ctx context.Context, run *TaskRun) (any, error) {
@@ -148,9 +149,7 @@ func (s VMService) Restore(ctx context.Context, repo *backup.Repo, r RestoreVM) 
 	if vm, err := s.Get(ctx, r.Name); err == nil && s.run != nil && vm.Owner == s.run.Owner() { // an earlier attempt has created it
 		return vm, s.renewSeed(ctx, vm)
 	}
-	if err := s.checkNameFree(ctx, r.Name); status.Of(err) == status.Exists {
-		return nil, status.Errorf(status.Exists, "VM %s already exists: give the restored VM another name, or remove that VM first", r.Name)
-	} else if err != nil {
+	if err := s.checkRestoredName(ctx, r.Name); err != nil {
 		return nil, err
 	}
 	if err := s.distrustTenant(ctx, &r); err != nil {
@@ -201,24 +200,35 @@ func (s VMService) readRestore(ctx context.Context, repo *backup.Repo, r Restore
 	if err != nil {
 		return nil, err
 	}
+	p, err := planRestore(r, m, original)
+	if err != nil {
+		return nil, err
+	}
+	for _, d := range p.disks {
+		if _, err := s.Backups().findToRestore(ctx, repo, d.Backup); status.Of(err) == status.NotFound && backup.Outside(err) == "" {
+			return nil, status.Errorf(status.NotFound, "backup %s is incomplete, because %s was deleted: restore another backup, or add --without %s", r.Backup, d.Backup, d.Name)
+		} else if err != nil {
+			return nil, err
+		}
+	}
+	settings, err := json.Marshal(r.RestoreBackup)
+	p.mark = fmt.Sprintf("%.8x", sha256.Sum256(append(settings, x.Name()...)))
+	return p, err
+}
+
+// planRestore chooses the volumes to restore, and their names.
+func planRestore(r RestoreVM, m vmManifest, original *pb.VM) (*vmRestore, error) {
 	p := &vmRestore{RestoreVM: r, original: original, names: map[string]string{}}
 	names, all := volumeNamesFor(original, r.Name), []*pb.VMVolume{}
 	for _, d := range m.Disks {
 		if all = append(all, &pb.VMVolume{Name: d.Name}); slices.Contains(r.Without, d.Name) {
 			continue
 		}
-		if _, err := s.Backups().findToRestore(ctx, repo, d.Backup); status.Of(err) == status.NotFound && backup.Outside(err) == "" {
-			return nil, status.Errorf(status.NotFound, "backup %s is incomplete, because %s was deleted: restore another backup, or add --without %s", r.Backup, d.Backup, d.Name)
-		} else if err != nil {
-			return nil, err
-		}
 		if p.disks, p.names[d.Name] = append(p.disks, d), names[d.Name]; r.Name == original.Name && state.CheckName("volume", d.Name) == nil {
 			p.names[d.Name] = d.Name
 		}
 	}
-	settings, err := json.Marshal(r.RestoreBackup)
-	p.mark = fmt.Sprintf("%.8x", sha256.Sum256(append(settings, x.Name()...)))
-	return p, cmp.Or(err, state.CheckWithout(all, r.Without))
+	return p, state.CheckWithout(all, r.Without)
 }
 
 // disksToRestore returns the volumes that an interrupted restore has not completed. It refuses if
@@ -233,7 +243,7 @@ func (s VMService) disksToRestore(ctx context.Context, p *vmRestore) (todo []man
 			return nil, err
 		case v.Owner != "":
 			return nil, errOwned(v.Name, v)
-		case mark == p.mark && s.run == nil:
+		case marked && mark == p.mark && s.run == nil:
 			s.Say("volume %s is already restored", v.Name)
 		case marked:
 			return nil, status.Errorf(status.Exists, "volume %s is from an interrupted restore of another backup, or with other flags: repeat that command; %s", v.Name, discardHint(v.Name))

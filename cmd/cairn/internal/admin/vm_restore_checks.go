@@ -3,6 +3,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
@@ -12,6 +13,43 @@ import (
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
+
+// checkRestore makes the checks of a restore before its task is created. The task repeats them, and
+// gives the warnings.
+func (s VMService) checkRestore(ctx context.Context, repository string, r RestoreVM, m vmManifest, original *pb.VM) error {
+	quiet := *s.Session
+	quiet.Say = func(string, ...any) {}
+	s = quiet.VMs()
+	p, err := planRestore(r, m, original)
+	if err = cmp.Or(s.checkRestoredName(ctx, r.Name), err); err != nil {
+		return err
+	}
+	if _, err := s.disksToRestore(ctx, p); err != nil {
+		return err
+	}
+	for _, d := range p.disks {
+		if err := s.Volumes().checkCanFill(ctx, p.names[d.Name], r.Replicas); err != nil {
+			return err
+		}
+	}
+	row, err := s.Repositories().get(ctx, repository)
+	if err != nil {
+		return err
+	}
+	if row.Tenant != "" { // the task may replace the tenant and the addresses; see distrustTenant
+		p.Tenant, p.NewAddresses = cmp.Or(p.Tenant, &row.Tenant), true
+	}
+	_, err = s.restoredDefinition(ctx, p)
+	return err
+}
+
+func (s VMService) checkRestoredName(ctx context.Context, name string) error {
+	err := s.checkNameFree(ctx, name)
+	if status.Of(err) == status.Exists {
+		return status.Errorf(status.Exists, "VM %s already exists: give the restored VM another name, or remove that VM first", name)
+	}
+	return err
+}
 
 // checkTenantsExist refuses to create a tenant by the way: it would have neither its key nor its quotas.
 func (s VMService) checkTenantsExist(ctx context.Context, p *vmRestore) error {

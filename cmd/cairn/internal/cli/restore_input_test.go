@@ -1,0 +1,38 @@
+package cli
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+)
+
+func TestBadRestoreIsRefusedWithoutATask(t *testing.T) {
+	t.Parallel()
+	n := startUp(t, dir(t), "--hosts", "1", "--meta-nodes", "1")
+	n.ok("volume", "create", "os", "--size", "16M")
+	n.ok("vm", "create", "web", "--volume", "os", "--memory", "64M")
+	n.ok("repo", "add", "nas", n.beside("repo"), "--hosts", "all", "--no-encrypt")
+	n.ok("vm", "backup", "web", "nas")
+	for line, says := range map[string]string{
+		"backup restore nas os os":                   "volume os already exists",
+		"backup restore nas os new --replicas 6":     "1 to 5",
+		"backup restore nas os new --replicas 2":     "2 replicas need",
+		"backup restore nas os new --tenant a/b":     "tenant",
+		"backup restore nas os new --encrypt=lost":   "lost",
+		"vm restore nas web":                         "VM web already exists",
+		"vm restore nas web new --replicas 2":        "2 replicas need",
+		"vm restore nas web new --without data":      "data",
+		"vm restore nas web new --hostname a/b":      "a/b",
+		"vm restore nas web new --nic network=other": "other",
+	} {
+		if r := n.cairn(append(strings.Fields(line), "--detach")...); r.status == exitOK || !strings.Contains(r.err, says) {
+			t.Errorf("cairn %s: %+v, want %q", line, r, says)
+		}
+	}
+	tasks := decodeJSON[[]admin.TaskView](t, n.ok("task", "ls", "-o", "json"))
+	if slices.ContainsFunc(tasks, func(x admin.TaskView) bool { return strings.Contains(x.Kind, "restore") }) {
+		t.Errorf("a refused restore has a task:\n%s", n.ok("task", "ls"))
+	}
+}
