@@ -301,6 +301,10 @@ func (s *Store) handle(c *caller, q *wire.Request, out *outbox) error {
 		out.fail(c, q.Kind, q.ID, errSuperseded(q))
 		return nil
 	}
+	if !s.tableAdmits(v, q) {
+		out.fail(c, q.Kind, q.ID, errTableFull)
+		return nil
+	}
 	if q.Kind != wire.Drop && s.dropped(q.Volume, q.Chunk, 0) {
 		if back, err := s.readmit(v, q); err != nil {
 			return err
@@ -430,9 +434,9 @@ func (s *Store) admits(q *wire.Request) error {
 	if q.Kind == wire.Install {
 		blocks += uint32(len(q.Entries)/64) + 1
 	}
-	most := s.capacity
+	most := s.dataLimit()
 	if q.Flags&wire.FlagPlaced != 0 {
-		most += s.capacity / overReserve
+		most += most / overReserve
 	}
 	if blocks > 0 && s.live+uint64(blocks) > most {
 		if n := s.fresh(q); n > 0 && s.live+n > most {

@@ -5,6 +5,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -51,6 +52,11 @@ func (r RestoreBackup) check() error {
 	if isMetadata(r.Backup) {
 		return status.Errorf(status.Invalid, "%s is a backup of the metadata, not of a volume: use `cairn meta restore`", r.Backup)
 	}
+	if tenant := valueOr(r.Tenant, ""); tenant != "" {
+		if err := state.CheckName("tenant", tenant); err != nil {
+			return err
+		}
+	}
 	return cmp.Or(checkBackupName(r.Backup), state.CheckName("volume", r.Name))
 }
 
@@ -88,6 +94,7 @@ func (s BackupService) Restore(ctx context.Context, repo *backup.Repo, r Restore
 // explain adds to an error of creating the volume v which setting of the original may have caused it.
 func (r RestoreBackup) explain(err error, was backup.VolumeSettings, v CreateVolume) error {
 	switch kind := status.Of(err); {
+	case errors.As(err, new(refusedInput)):
 	case kind == status.NotFound && was.Key != "" && r.Key == "" && !r.Unencrypted:
 		return fmt.Errorf("the volume was encrypted with key %s, and %w; or restore it with --encrypt=KEY or --no-encrypt", was.Key, err)
 	case kind == status.NoSpace && r.Tenant == nil && was.Tenant != "" && v.Tenant == was.Tenant:
@@ -117,6 +124,17 @@ func (s BackupService) findToRestore(ctx context.Context, repo *backup.Repo, nam
 		return nil, errNoBackup(row.Name, name)
 	}
 	return x, err
+}
+
+// bytesToRestore estimates how much Restore writes. After an error, which Restore will meet too, it
+// returns 0.
+func (s BackupService) bytesToRestore(ctx context.Context, repo *backup.Repo, name string) int64 {
+	x, err := s.findToRestore(ctx, repo, name)
+	if err != nil {
+		return 0
+	}
+	total, _ := repo.DataBytes(ctx, x, 0)
+	return total
 }
 
 // checkSameAsInterrupted refuses to resume a restore of x that was started with other settings.

@@ -83,8 +83,14 @@ func runBackup(ctx context.Context, run *TaskRun) (any, error) {
 		}
 	}
 	repo = repo.Limited(args.Rate)
-	for at.Copied < len(args.Volumes) {
-		x, err := s.CopySnapshot(ctx, repo, SnapshotBackup{Volume: args.Volumes[at.Copied], Snapshot: backupSnapshot + at.ID, ID: at.ID, Full: args.Full})
+	part := func(i int) SnapshotBackup {
+		return SnapshotBackup{Volume: args.Volumes[i], Snapshot: backupSnapshot + at.ID, ID: at.ID, Full: args.Full}
+	}
+	for i := range s.inParts(len(args.Volumes), func(i int) int64 { return s.bytesToCopy(ctx, repo, part(i)) }) {
+		if i < at.Copied {
+			continue
+		}
+		x, err := s.CopySnapshot(ctx, repo, part(i))
 		if err != nil {
 			return nil, err
 		}
@@ -190,7 +196,8 @@ func (r RepoRef) Restore(ctx context.Context, req RestoreBackup) error {
 		return err
 	}
 	spec := TaskSpec{Kind: "restore", Arguments: restoreArguments{req, r.AsOf}, Summary: fmt.Sprintf("restore %s from %s to %s", req.Backup, r.Name, req.Name),
-		Scope: &pb.TaskScope{Creates: true, Repository: r.Name}, Join: true}
+		Scope: &pb.TaskScope{Creates: true, Repository: r.Name}, Join: true,
+		Check: func() error { return s.Volumes().checkCanFill(ctx, req.Name, req.Replicas) }}
 	if v.WrappedBy != "" {
 		spec.Scope.Keys = []string{v.WrappedBy}
 	}
