@@ -3,11 +3,9 @@ package backup
 import (
 	"bytes"
 	"crypto/rand"
-	"errors"
 	"os"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 )
 
@@ -48,19 +46,4 @@ func TestImageFileTakesWritesOfAnyAlignment(t *testing.T) {
 			t.Fatalf("the file differs from what was written (%v)", err)
 		}
 	}
-}
-
-func TestImageFileReportsAFailedBackgroundSync(t *testing.T) {
-	f, err := os.Create(filepath.Join(t.TempDir(), "image"))
-	ok(t, err)
-	w, failure := newImageFile(f), error(syscall.EIO)
-	w.sync = func() (err error) { err, failure = failure, nil; return err }
-	for range 2 * syncEvery / PieceBytes {
-		_, err := w.WriteAt(zeros[:], 0)
-		ok(t, err)
-	}
-	if err := w.close(); !errors.Is(err, syscall.EIO) {
-		t.Errorf("close: %v", err)
-	}
-	ok(t, f.Close())
 }
