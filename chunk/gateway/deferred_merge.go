@@ -10,8 +10,12 @@ import (
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
-// undeferWait bounds each step of ending a deferral, since snapshots of the volume wait meanwhile.
-const undeferWait = 10 * time.Second
+const (
+	// undeferWait bounds each step of ending a deferral, since snapshots of the volume wait meanwhile.
+	undeferWait = 10 * time.Second
+	// rewrittenWait bounds how long a complete rekey waits for merges.
+	rewrittenWait = time.Minute
+)
 
 // ReclaimAll is like Reclaim, but also frees the blocks that the top hides in a layer whose merge is
 // deferred.
@@ -28,6 +32,19 @@ func (g *Gateway) ReclaimAll(ctx context.Context, name string) error {
 		return err
 	}
 	return g.Reclaim(ctx, name)
+}
+
+// ReclaimRewritten frees the old blocks that a rekey has left in a deleted layer, before the volume is
+// detached again. Merges that fail, take long or wait for a store are left to the background.
+func (g *Gateway) ReclaimRewritten(ctx context.Context, name string) {
+	if v, err := g.Volume(name); err != nil || v.Info().MergeWhy != "" {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, rewrittenWait)
+	defer cancel()
+	if err := g.ReclaimAll(ctx, name); err != nil {
+		g.cfg.Log.Warn("the space of the blocks that the rekey replaced is reclaimed later", "volume", name, "err", err)
+	}
 }
 
 // endDeferral freezes the top, so that it can move down. If that is refused, as during a flatten or

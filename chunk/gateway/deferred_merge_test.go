@@ -86,17 +86,17 @@ func TestReclaimAllLeavesASnapshotInProgressAlone(t *testing.T) {
 	r.must(err)
 }
 
-// The caller gives up when the writer switches to the new top.
+// The caller gives up once the next layer is prepared.
 func TestInterruptedReclaimAllMovesTheTopDown(t *testing.T) {
 	r, v := deferredRig(t)
 	ctx, cancel := context.WithCancel(r.patience())
 	defer cancel()
 	r.write(v, 3, 4)
-	r.inject(faults{request: func(q *wire.Request) status.Kind {
-		if q.Kind == wire.Layers && q.Layer == 2 {
+	r.inject(faults{applied: func(cmd *pb.Command) error {
+		if cmd.GetPrepareSnapshot() != nil {
 			cancel()
 		}
-		return status.OK
+		return nil
 	}})
 	t.Log(r.g.ReclaimAll(ctx, "v"))
 	r.must(r.g.Reclaim(r.patience(), "v"))

@@ -108,14 +108,22 @@ func (c *control) RotateVolumeKey(ctx context.Context, r *pb.RekeyRequest) (*pb.
 	case r.BeginOnly:
 		return reply(c.h.gw.BeginRekey(ctx, r.Volume, r.WrappedBy)), nil
 	case r.FinishOnly:
-		return reply(c.h.gw.FinishRekey(ctx, r.Volume)), nil
+		return c.rekeyed(ctx, r.Volume, c.h.gw.FinishRekey(ctx, r.Volume)), nil
 	}
 	return c.RekeyVolume(ctx, r)
 }
 
 // RekeyVolume implements pb.HostControlServer.
 func (c *control) RekeyVolume(ctx context.Context, r *pb.RekeyRequest) (*pb.HostReply, error) {
-	return reply(c.h.gw.Rekey(ctx, r.Volume, r.WrappedBy)), nil
+	return c.rekeyed(ctx, r.Volume, c.h.gw.Rekey(ctx, r.Volume, r.WrappedBy)), nil
+}
+
+// rekeyed answers a call that has waited for a rekey.
+func (c *control) rekeyed(ctx context.Context, name string, err error) *pb.HostReply {
+	if err == nil {
+		c.h.gw.ReclaimRewritten(ctx, name)
+	}
+	return reply(err)
 }
 
 // showSnapshot opens VOLUME@SNAPSHOT here, read-only.
