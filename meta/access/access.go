@@ -225,6 +225,9 @@ var rights = map[string]Role{
 	"HostControl/AddRoute":        Admin,
 	"HostControl/RemoveRoute":     Admin,
 
+	"HostControl/PermitKey": Admin,
+	"HostControl/FetchKey":  Host, // with a permit
+
 	"HostControl/ReceiveVM":  Host,
 	"HostControl/ArriveVM":   Host,
 	"HostControl/LandVM":     Host,

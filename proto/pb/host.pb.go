@@ -5181,7 +5181,7 @@ var File_proto_pb_host_proto protoreflect.FileDescriptor
 
 const file_proto_pb_host_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/host.proto\x12\bcairn.v1\x1a\x13proto/pb/meta.proto\x1a\x17proto/pb/snapshot.proto\x1a\x12proto/pb/nic.proto\x1a\x19proto/pb/repository.proto\">\n" +
+	"\x13proto/pb/host.proto\x12\bcairn.v1\x1a\x13proto/pb/meta.proto\x1a\x14proto/pb/trust.proto\x1a\x17proto/pb/snapshot.proto\x1a\x12proto/pb/nic.proto\x1a\x19proto/pb/repository.proto\">\n" +
 	"\x12FormatStoreRequest\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
 	"\x05erase\x18\x02 \x01(\bR\x05erase\"\x85\x01\n" +
@@ -5630,7 +5630,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x06signal\x18\x04 \x01(\x05R\x06signal\x12\x10\n" +
 	"\x03out\x18\x05 \x01(\fR\x03out\x12\x10\n" +
 	"\x03err\x18\x06 \x01(\fR\x03err\x12\x1a\n" +
-	"\bwithheld\x18\a \x01(\bR\bwithheld2\xd5\x18\n" +
+	"\bwithheld\x18\a \x01(\bR\bwithheld2\xd2\x19\n" +
 	"\vHostControl\x12J\n" +
 	"\fAttachVolume\x12\x1d.cairn.v1.AttachVolumeRequest\x1a\x1b.cairn.v1.AttachVolumeReply\x12B\n" +
 	"\fDetachVolume\x12\x1d.cairn.v1.DetachVolumeRequest\x1a\x13.cairn.v1.HostReply\x12J\n" +
@@ -5675,7 +5675,9 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\rRecoverVolume\x12\x1e.cairn.v1.RecoverVolumeRequest\x1a\x1c.cairn.v1.RecoverVolumeReply\x129\n" +
 	"\rFlattenVolume\x12\x13.cairn.v1.VolumeRef\x1a\x13.cairn.v1.HostReply\x12:\n" +
 	"\vRekeyVolume\x12\x16.cairn.v1.RekeyRequest\x1a\x13.cairn.v1.HostReply\x12>\n" +
-	"\x0fRotateVolumeKey\x12\x16.cairn.v1.RekeyRequest\x1a\x13.cairn.v1.HostReply\x12<\n" +
+	"\x0fRotateVolumeKey\x12\x16.cairn.v1.RekeyRequest\x1a\x13.cairn.v1.HostReply\x12A\n" +
+	"\tPermitKey\x12\x1a.cairn.v1.PermitKeyRequest\x1a\x18.cairn.v1.PermitKeyReply\x128\n" +
+	"\bFetchKey\x12\x13.cairn.v1.KeyPermit\x1a\x17.cairn.v1.FetchKeyReply\x12<\n" +
 	"\n" +
 	"FindHeader\x12\x13.cairn.v1.VolumeRef\x1a\x19.cairn.v1.FindHeaderReply\x12>\n" +
 	"\fSurveyVolume\x12\x17.cairn.v1.SurveyRequest\x1a\x15.cairn.v1.SurveyReply\x129\n" +
@@ -5782,8 +5784,12 @@ var file_proto_pb_host_proto_goTypes = []any{
 	(*Header)(nil),                // 73: cairn.v1.Header
 	(*ReplicaMark)(nil),           // 74: cairn.v1.ReplicaMark
 	(*NICRequest)(nil),            // 75: cairn.v1.NICRequest
-	(*RepositoryCall)(nil),        // 76: cairn.v1.RepositoryCall
-	(*RepositoryReply)(nil),       // 77: cairn.v1.RepositoryReply
+	(*PermitKeyRequest)(nil),      // 76: cairn.v1.PermitKeyRequest
+	(*KeyPermit)(nil),             // 77: cairn.v1.KeyPermit
+	(*RepositoryCall)(nil),        // 78: cairn.v1.RepositoryCall
+	(*PermitKeyReply)(nil),        // 79: cairn.v1.PermitKeyReply
+	(*FetchKeyReply)(nil),         // 80: cairn.v1.FetchKeyReply
+	(*RepositoryReply)(nil),       // 81: cairn.v1.RepositoryReply
 }
 var file_proto_pb_host_proto_depIdxs = []int32{
 	69, // 0: cairn.v1.StoreReply.usage:type_name -> cairn.v1.StoreUsage
@@ -5859,72 +5865,76 @@ var file_proto_pb_host_proto_depIdxs = []int32{
 	7,  // 70: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
 	65, // 71: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
 	65, // 72: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
-	7,  // 73: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
-	42, // 74: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
-	7,  // 75: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
-	53, // 76: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
-	7,  // 77: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
-	7,  // 78: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
-	2,  // 79: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
-	3,  // 80: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
-	0,  // 81: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
-	76, // 82: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
-	76, // 83: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
-	76, // 84: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
-	15, // 85: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
-	11, // 86: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
-	17, // 87: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
-	13, // 88: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
-	11, // 89: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
-	11, // 90: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
-	11, // 91: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
-	11, // 92: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
-	11, // 93: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
-	11, // 94: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
-	11, // 95: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
-	11, // 96: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
-	22, // 97: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
-	11, // 98: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
-	11, // 99: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
-	23, // 100: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
-	24, // 101: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
-	11, // 102: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
-	27, // 103: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
-	29, // 104: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
-	67, // 105: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
-	32, // 106: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
-	11, // 107: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
-	11, // 108: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
-	11, // 109: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
-	11, // 110: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
-	35, // 111: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
-	11, // 112: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
-	41, // 113: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
-	63, // 114: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
-	63, // 115: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
-	11, // 116: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
-	11, // 117: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
-	52, // 118: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
-	52, // 119: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
-	52, // 120: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
-	19, // 121: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
-	11, // 122: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
-	11, // 123: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
-	11, // 124: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
-	47, // 125: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
-	43, // 126: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
-	11, // 127: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
-	54, // 128: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
-	58, // 129: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
-	61, // 130: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
-	4,  // 131: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
-	11, // 132: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
-	4,  // 133: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
-	77, // 134: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
-	77, // 135: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
-	77, // 136: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
-	85, // [85:137] is the sub-list for method output_type
-	33, // [33:85] is the sub-list for method input_type
+	76, // 73: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
+	77, // 74: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
+	7,  // 75: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
+	42, // 76: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
+	7,  // 77: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
+	53, // 78: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
+	7,  // 79: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
+	7,  // 80: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
+	2,  // 81: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
+	3,  // 82: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
+	0,  // 83: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
+	78, // 84: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
+	78, // 85: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
+	78, // 86: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
+	15, // 87: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
+	11, // 88: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
+	17, // 89: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
+	13, // 90: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
+	11, // 91: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
+	11, // 92: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
+	11, // 93: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
+	11, // 94: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
+	11, // 95: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
+	11, // 96: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
+	11, // 97: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
+	11, // 98: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
+	22, // 99: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
+	11, // 100: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
+	11, // 101: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
+	23, // 102: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
+	24, // 103: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
+	11, // 104: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
+	27, // 105: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
+	29, // 106: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
+	67, // 107: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
+	32, // 108: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
+	11, // 109: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
+	11, // 110: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
+	11, // 111: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
+	11, // 112: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
+	35, // 113: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
+	11, // 114: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
+	41, // 115: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
+	63, // 116: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
+	63, // 117: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
+	11, // 118: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
+	11, // 119: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
+	52, // 120: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
+	52, // 121: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
+	52, // 122: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
+	19, // 123: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
+	11, // 124: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
+	11, // 125: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
+	11, // 126: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
+	79, // 127: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
+	80, // 128: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
+	47, // 129: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
+	43, // 130: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
+	11, // 131: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
+	54, // 132: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
+	58, // 133: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
+	61, // 134: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
+	4,  // 135: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
+	11, // 136: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
+	4,  // 137: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
+	81, // 138: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
+	81, // 139: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
+	81, // 140: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
+	87, // [87:141] is the sub-list for method output_type
+	33, // [33:87] is the sub-list for method input_type
 	33, // [33:33] is the sub-list for extension type_name
 	33, // [33:33] is the sub-list for extension extendee
 	0,  // [0:33] is the sub-list for field type_name
@@ -5936,6 +5946,7 @@ func file_proto_pb_host_proto_init() {
 		return
 	}
 	file_proto_pb_meta_proto_init()
+	file_proto_pb_trust_proto_init()
 	file_proto_pb_snapshot_proto_init()
 	file_proto_pb_nic_proto_init()
 	file_proto_pb_repository_proto_init()

@@ -61,6 +61,8 @@ const (
 	HostControl_FlattenVolume_FullMethodName   = "/cairn.v1.HostControl/FlattenVolume"
 	HostControl_RekeyVolume_FullMethodName     = "/cairn.v1.HostControl/RekeyVolume"
 	HostControl_RotateVolumeKey_FullMethodName = "/cairn.v1.HostControl/RotateVolumeKey"
+	HostControl_PermitKey_FullMethodName       = "/cairn.v1.HostControl/PermitKey"
+	HostControl_FetchKey_FullMethodName        = "/cairn.v1.HostControl/FetchKey"
 	HostControl_FindHeader_FullMethodName      = "/cairn.v1.HostControl/FindHeader"
 	HostControl_SurveyVolume_FullMethodName    = "/cairn.v1.HostControl/SurveyVolume"
 	HostControl_ReclaimVolume_FullMethodName   = "/cairn.v1.HostControl/ReclaimVolume"
@@ -152,6 +154,9 @@ type HostControlClient interface {
 	// host does that. If it returns Unsupported (an older host, or state version 6), use
 	// UpdateVolume and RekeyVolume.
 	RotateVolumeKey(ctx context.Context, in *RekeyRequest, opts ...grpc.CallOption) (*HostReply, error)
+	// PermitKey issues a permit for a join token, and FetchKey gives the key to a host that has one.
+	PermitKey(ctx context.Context, in *PermitKeyRequest, opts ...grpc.CallOption) (*PermitKeyReply, error)
+	FetchKey(ctx context.Context, in *KeyPermit, opts ...grpc.CallOption) (*FetchKeyReply, error)
 	// FindHeader searches this host's stores for the keys of a volume whose metadata was restored
 	// from a backup.
 	FindHeader(ctx context.Context, in *VolumeRef, opts ...grpc.CallOption) (*FindHeaderReply, error)
@@ -602,6 +607,26 @@ func (c *hostControlClient) RotateVolumeKey(ctx context.Context, in *RekeyReques
 	return out, nil
 }
 
+func (c *hostControlClient) PermitKey(ctx context.Context, in *PermitKeyRequest, opts ...grpc.CallOption) (*PermitKeyReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PermitKeyReply)
+	err := c.cc.Invoke(ctx, HostControl_PermitKey_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *hostControlClient) FetchKey(ctx context.Context, in *KeyPermit, opts ...grpc.CallOption) (*FetchKeyReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FetchKeyReply)
+	err := c.cc.Invoke(ctx, HostControl_FetchKey_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *hostControlClient) FindHeader(ctx context.Context, in *VolumeRef, opts ...grpc.CallOption) (*FindHeaderReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(FindHeaderReply)
@@ -835,6 +860,9 @@ type HostControlServer interface {
 	// host does that. If it returns Unsupported (an older host, or state version 6), use
 	// UpdateVolume and RekeyVolume.
 	RotateVolumeKey(context.Context, *RekeyRequest) (*HostReply, error)
+	// PermitKey issues a permit for a join token, and FetchKey gives the key to a host that has one.
+	PermitKey(context.Context, *PermitKeyRequest) (*PermitKeyReply, error)
+	FetchKey(context.Context, *KeyPermit) (*FetchKeyReply, error)
 	// FindHeader searches this host's stores for the keys of a volume whose metadata was restored
 	// from a backup.
 	FindHeader(context.Context, *VolumeRef) (*FindHeaderReply, error)
@@ -989,6 +1017,12 @@ func (UnimplementedHostControlServer) RekeyVolume(context.Context, *RekeyRequest
 }
 func (UnimplementedHostControlServer) RotateVolumeKey(context.Context, *RekeyRequest) (*HostReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method RotateVolumeKey not implemented")
+}
+func (UnimplementedHostControlServer) PermitKey(context.Context, *PermitKeyRequest) (*PermitKeyReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method PermitKey not implemented")
+}
+func (UnimplementedHostControlServer) FetchKey(context.Context, *KeyPermit) (*FetchKeyReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method FetchKey not implemented")
 }
 func (UnimplementedHostControlServer) FindHeader(context.Context, *VolumeRef) (*FindHeaderReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method FindHeader not implemented")
@@ -1738,6 +1772,42 @@ func _HostControl_RotateVolumeKey_Handler(srv interface{}, ctx context.Context, 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _HostControl_PermitKey_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PermitKeyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HostControlServer).PermitKey(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HostControl_PermitKey_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HostControlServer).PermitKey(ctx, req.(*PermitKeyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _HostControl_FetchKey_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KeyPermit)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HostControlServer).FetchKey(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HostControl_FetchKey_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HostControlServer).FetchKey(ctx, req.(*KeyPermit))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _HostControl_FindHeader_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(VolumeRef)
 	if err := dec(in); err != nil {
@@ -2080,6 +2150,14 @@ var HostControl_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RotateVolumeKey",
 			Handler:    _HostControl_RotateVolumeKey_Handler,
+		},
+		{
+			MethodName: "PermitKey",
+			Handler:    _HostControl_PermitKey_Handler,
+		},
+		{
+			MethodName: "FetchKey",
+			Handler:    _HostControl_FetchKey_Handler,
 		},
 		{
 			MethodName: "FindHeader",

@@ -253,7 +253,8 @@ type Ticket struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Doors         []*Door                `protobuf:"bytes,1,rep,name=doors,proto3" json:"doors,omitempty"`
 	Secret        []byte                 `protobuf:"bytes,2,opt,name=secret,proto3" json:"secret,omitempty"`
-	Name          string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"` // for whom it is valid: a name in the trust list, or host/ for any new host
+	Name          string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`          // for whom it is valid: a name in the trust list, or host/ for any new host
+	Permits       []*KeyPermit           `protobuf:"bytes,1100,rep,name=permits,proto3" json:"permits,omitempty"` // the encryption keys that the host may fetch once it is enrolled
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -309,6 +310,264 @@ func (x *Ticket) GetName() string {
 	return ""
 }
 
+func (x *Ticket) GetPermits() []*KeyPermit {
+	if x != nil {
+		return x.Permits
+	}
+	return nil
+}
+
+// KeyPermit is an administrator's permission for an enrolled host to fetch an encryption key. It is
+// authenticated with that key, so every host that has the key can verify it.
+type KeyPermit struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`   // the key's name
+	Host          string                 `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"` // "" for any host
+	UntilUnix     int64                  `protobuf:"varint,3,opt,name=until_unix,json=untilUnix,proto3" json:"until_unix,omitempty"`
+	Mac           []byte                 `protobuf:"bytes,4,opt,name=mac,proto3" json:"mac,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyPermit) Reset() {
+	*x = KeyPermit{}
+	mi := &file_proto_pb_trust_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyPermit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyPermit) ProtoMessage() {}
+
+func (x *KeyPermit) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_trust_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyPermit.ProtoReflect.Descriptor instead.
+func (*KeyPermit) Descriptor() ([]byte, []int) {
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *KeyPermit) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *KeyPermit) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *KeyPermit) GetUntilUnix() int64 {
+	if x != nil {
+		return x.UntilUnix
+	}
+	return 0
+}
+
+func (x *KeyPermit) GetMac() []byte {
+	if x != nil {
+		return x.Mac
+	}
+	return nil
+}
+
+type PermitKeyRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Host          string                 `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
+	ValidSeconds  int64                  `protobuf:"varint,3,opt,name=valid_seconds,json=validSeconds,proto3" json:"valid_seconds,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PermitKeyRequest) Reset() {
+	*x = PermitKeyRequest{}
+	mi := &file_proto_pb_trust_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PermitKeyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PermitKeyRequest) ProtoMessage() {}
+
+func (x *PermitKeyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_trust_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PermitKeyRequest.ProtoReflect.Descriptor instead.
+func (*PermitKeyRequest) Descriptor() ([]byte, []int) {
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *PermitKeyRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *PermitKeyRequest) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *PermitKeyRequest) GetValidSeconds() int64 {
+	if x != nil {
+		return x.ValidSeconds
+	}
+	return 0
+}
+
+type PermitKeyReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
+	Detail        string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
+	Permit        *KeyPermit             `protobuf:"bytes,3,opt,name=permit,proto3" json:"permit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PermitKeyReply) Reset() {
+	*x = PermitKeyReply{}
+	mi := &file_proto_pb_trust_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PermitKeyReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PermitKeyReply) ProtoMessage() {}
+
+func (x *PermitKeyReply) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_trust_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PermitKeyReply.ProtoReflect.Descriptor instead.
+func (*PermitKeyReply) Descriptor() ([]byte, []int) {
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *PermitKeyReply) GetStatus() uint32 {
+	if x != nil {
+		return x.Status
+	}
+	return 0
+}
+
+func (x *PermitKeyReply) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
+func (x *PermitKeyReply) GetPermit() *KeyPermit {
+	if x != nil {
+		return x.Permit
+	}
+	return nil
+}
+
+// FetchKeyReply holds the contents of key files: the current key, then the former ones.
+type FetchKeyReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
+	Detail        string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
+	Files         [][]byte               `protobuf:"bytes,3,rep,name=files,proto3" json:"files,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FetchKeyReply) Reset() {
+	*x = FetchKeyReply{}
+	mi := &file_proto_pb_trust_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FetchKeyReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FetchKeyReply) ProtoMessage() {}
+
+func (x *FetchKeyReply) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_trust_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FetchKeyReply.ProtoReflect.Descriptor instead.
+func (*FetchKeyReply) Descriptor() ([]byte, []int) {
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *FetchKeyReply) GetStatus() uint32 {
+	if x != nil {
+		return x.Status
+	}
+	return 0
+}
+
+func (x *FetchKeyReply) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
+func (x *FetchKeyReply) GetFiles() [][]byte {
+	if x != nil {
+		return x.Files
+	}
+	return nil
+}
+
 // Door is the address and key of a metadata node.
 type Door struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -320,7 +579,7 @@ type Door struct {
 
 func (x *Door) Reset() {
 	*x = Door{}
-	mi := &file_proto_pb_trust_proto_msgTypes[4]
+	mi := &file_proto_pb_trust_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -332,7 +591,7 @@ func (x *Door) String() string {
 func (*Door) ProtoMessage() {}
 
 func (x *Door) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[4]
+	mi := &file_proto_pb_trust_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -345,7 +604,7 @@ func (x *Door) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Door.ProtoReflect.Descriptor instead.
 func (*Door) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{4}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Door) GetAddr() string {
@@ -375,7 +634,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_proto_pb_trust_proto_msgTypes[5]
+	mi := &file_proto_pb_trust_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -387,7 +646,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[5]
+	mi := &file_proto_pb_trust_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -400,7 +659,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{5}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *JoinRequest) GetName() string {
@@ -444,7 +703,7 @@ type JoinReply struct {
 
 func (x *JoinReply) Reset() {
 	*x = JoinReply{}
-	mi := &file_proto_pb_trust_proto_msgTypes[6]
+	mi := &file_proto_pb_trust_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -456,7 +715,7 @@ func (x *JoinReply) String() string {
 func (*JoinReply) ProtoMessage() {}
 
 func (x *JoinReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[6]
+	mi := &file_proto_pb_trust_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -469,7 +728,7 @@ func (x *JoinReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinReply.ProtoReflect.Descriptor instead.
 func (*JoinReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{6}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *JoinReply) GetStatus() uint32 {
@@ -519,7 +778,7 @@ type Join struct {
 
 func (x *Join) Reset() {
 	*x = Join{}
-	mi := &file_proto_pb_trust_proto_msgTypes[7]
+	mi := &file_proto_pb_trust_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -531,7 +790,7 @@ func (x *Join) String() string {
 func (*Join) ProtoMessage() {}
 
 func (x *Join) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[7]
+	mi := &file_proto_pb_trust_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -544,7 +803,7 @@ func (x *Join) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Join.ProtoReflect.Descriptor instead.
 func (*Join) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{7}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Join) GetSecretSha256() []byte {
@@ -579,7 +838,7 @@ type ChangeKeyRequest struct {
 
 func (x *ChangeKeyRequest) Reset() {
 	*x = ChangeKeyRequest{}
-	mi := &file_proto_pb_trust_proto_msgTypes[8]
+	mi := &file_proto_pb_trust_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -591,7 +850,7 @@ func (x *ChangeKeyRequest) String() string {
 func (*ChangeKeyRequest) ProtoMessage() {}
 
 func (x *ChangeKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[8]
+	mi := &file_proto_pb_trust_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -604,7 +863,7 @@ func (x *ChangeKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeKeyRequest.ProtoReflect.Descriptor instead.
 func (*ChangeKeyRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{8}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ChangeKeyRequest) GetKey() []byte {
@@ -625,7 +884,7 @@ type ChangeKeyReply struct {
 
 func (x *ChangeKeyReply) Reset() {
 	*x = ChangeKeyReply{}
-	mi := &file_proto_pb_trust_proto_msgTypes[9]
+	mi := &file_proto_pb_trust_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -637,7 +896,7 @@ func (x *ChangeKeyReply) String() string {
 func (*ChangeKeyReply) ProtoMessage() {}
 
 func (x *ChangeKeyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[9]
+	mi := &file_proto_pb_trust_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -650,7 +909,7 @@ func (x *ChangeKeyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeKeyReply.ProtoReflect.Descriptor instead.
 func (*ChangeKeyReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{9}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ChangeKeyReply) GetStatus() uint32 {
@@ -687,7 +946,7 @@ type KeyChange struct {
 
 func (x *KeyChange) Reset() {
 	*x = KeyChange{}
-	mi := &file_proto_pb_trust_proto_msgTypes[10]
+	mi := &file_proto_pb_trust_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -699,7 +958,7 @@ func (x *KeyChange) String() string {
 func (*KeyChange) ProtoMessage() {}
 
 func (x *KeyChange) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[10]
+	mi := &file_proto_pb_trust_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -712,7 +971,7 @@ func (x *KeyChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyChange.ProtoReflect.Descriptor instead.
 func (*KeyChange) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{10}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *KeyChange) GetName() string {
@@ -754,7 +1013,7 @@ type FirstKeys struct {
 
 func (x *FirstKeys) Reset() {
 	*x = FirstKeys{}
-	mi := &file_proto_pb_trust_proto_msgTypes[11]
+	mi := &file_proto_pb_trust_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -766,7 +1025,7 @@ func (x *FirstKeys) String() string {
 func (*FirstKeys) ProtoMessage() {}
 
 func (x *FirstKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[11]
+	mi := &file_proto_pb_trust_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -779,7 +1038,7 @@ func (x *FirstKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FirstKeys.ProtoReflect.Descriptor instead.
 func (*FirstKeys) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{11}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *FirstKeys) GetPrivateKey() []byte {
@@ -813,7 +1072,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_proto_pb_trust_proto_msgTypes[12]
+	mi := &file_proto_pb_trust_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -825,7 +1084,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[12]
+	mi := &file_proto_pb_trust_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -838,7 +1097,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{12}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Grant) GetHost() string {
@@ -893,7 +1152,7 @@ type Grants struct {
 
 func (x *Grants) Reset() {
 	*x = Grants{}
-	mi := &file_proto_pb_trust_proto_msgTypes[13]
+	mi := &file_proto_pb_trust_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -905,7 +1164,7 @@ func (x *Grants) String() string {
 func (*Grants) ProtoMessage() {}
 
 func (x *Grants) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[13]
+	mi := &file_proto_pb_trust_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -918,7 +1177,7 @@ func (x *Grants) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grants.ProtoReflect.Descriptor instead.
 func (*Grants) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{13}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Grants) GetGrants() []*Grant {
@@ -949,11 +1208,30 @@ const file_proto_pb_trust_proto_rawDesc = "" +
 	"\x04mode\x18\x01 \x01(\tR\x04mode\x12$\n" +
 	"\x03add\x18\x02 \x03(\v2\x12.cairn.v1.IdentityR\x03add\x12\x16\n" +
 	"\x06remove\x18\x03 \x03(\tR\x06remove\x12\x1c\n" +
-	"\treconnect\x18\x04 \x01(\bR\treconnect\"Z\n" +
+	"\treconnect\x18\x04 \x01(\bR\treconnect\"\x8a\x01\n" +
 	"\x06Ticket\x12$\n" +
 	"\x05doors\x18\x01 \x03(\v2\x0e.cairn.v1.DoorR\x05doors\x12\x16\n" +
 	"\x06secret\x18\x02 \x01(\fR\x06secret\x12\x12\n" +
-	"\x04name\x18\x03 \x01(\tR\x04name\",\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\x12.\n" +
+	"\apermits\x18\xcc\b \x03(\v2\x13.cairn.v1.KeyPermitR\apermits\"b\n" +
+	"\tKeyPermit\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\x12\x1d\n" +
+	"\n" +
+	"until_unix\x18\x03 \x01(\x03R\tuntilUnix\x12\x10\n" +
+	"\x03mac\x18\x04 \x01(\fR\x03mac\"]\n" +
+	"\x10PermitKeyRequest\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\x12#\n" +
+	"\rvalid_seconds\x18\x03 \x01(\x03R\fvalidSeconds\"m\n" +
+	"\x0ePermitKeyReply\x12\x16\n" +
+	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
+	"\x06detail\x18\x02 \x01(\tR\x06detail\x12+\n" +
+	"\x06permit\x18\x03 \x01(\v2\x13.cairn.v1.KeyPermitR\x06permit\"U\n" +
+	"\rFetchKeyReply\x12\x16\n" +
+	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
+	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x14\n" +
+	"\x05files\x18\x03 \x03(\fR\x05files\",\n" +
 	"\x04Door\x12\x12\n" +
 	"\x04addr\x18\x01 \x01(\tR\x04addr\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\"_\n" +
@@ -1010,37 +1288,43 @@ func file_proto_pb_trust_proto_rawDescGZIP() []byte {
 	return file_proto_pb_trust_proto_rawDescData
 }
 
-var file_proto_pb_trust_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_proto_pb_trust_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_proto_pb_trust_proto_goTypes = []any{
 	(*Trust)(nil),            // 0: cairn.v1.Trust
 	(*Identity)(nil),         // 1: cairn.v1.Identity
 	(*ChangeTrust)(nil),      // 2: cairn.v1.ChangeTrust
 	(*Ticket)(nil),           // 3: cairn.v1.Ticket
-	(*Door)(nil),             // 4: cairn.v1.Door
-	(*JoinRequest)(nil),      // 5: cairn.v1.JoinRequest
-	(*JoinReply)(nil),        // 6: cairn.v1.JoinReply
-	(*Join)(nil),             // 7: cairn.v1.Join
-	(*ChangeKeyRequest)(nil), // 8: cairn.v1.ChangeKeyRequest
-	(*ChangeKeyReply)(nil),   // 9: cairn.v1.ChangeKeyReply
-	(*KeyChange)(nil),        // 10: cairn.v1.KeyChange
-	(*FirstKeys)(nil),        // 11: cairn.v1.FirstKeys
-	(*Grant)(nil),            // 12: cairn.v1.Grant
-	(*Grants)(nil),           // 13: cairn.v1.Grants
+	(*KeyPermit)(nil),        // 4: cairn.v1.KeyPermit
+	(*PermitKeyRequest)(nil), // 5: cairn.v1.PermitKeyRequest
+	(*PermitKeyReply)(nil),   // 6: cairn.v1.PermitKeyReply
+	(*FetchKeyReply)(nil),    // 7: cairn.v1.FetchKeyReply
+	(*Door)(nil),             // 8: cairn.v1.Door
+	(*JoinRequest)(nil),      // 9: cairn.v1.JoinRequest
+	(*JoinReply)(nil),        // 10: cairn.v1.JoinReply
+	(*Join)(nil),             // 11: cairn.v1.Join
+	(*ChangeKeyRequest)(nil), // 12: cairn.v1.ChangeKeyRequest
+	(*ChangeKeyReply)(nil),   // 13: cairn.v1.ChangeKeyReply
+	(*KeyChange)(nil),        // 14: cairn.v1.KeyChange
+	(*FirstKeys)(nil),        // 15: cairn.v1.FirstKeys
+	(*Grant)(nil),            // 16: cairn.v1.Grant
+	(*Grants)(nil),           // 17: cairn.v1.Grants
 }
 var file_proto_pb_trust_proto_depIdxs = []int32{
 	1,  // 0: cairn.v1.Trust.keys:type_name -> cairn.v1.Identity
 	1,  // 1: cairn.v1.ChangeTrust.add:type_name -> cairn.v1.Identity
-	4,  // 2: cairn.v1.Ticket.doors:type_name -> cairn.v1.Door
-	0,  // 3: cairn.v1.JoinReply.trust:type_name -> cairn.v1.Trust
-	1,  // 4: cairn.v1.Join.who:type_name -> cairn.v1.Identity
-	0,  // 5: cairn.v1.ChangeKeyReply.trust:type_name -> cairn.v1.Trust
-	0,  // 6: cairn.v1.FirstKeys.trust:type_name -> cairn.v1.Trust
-	12, // 7: cairn.v1.Grants.grants:type_name -> cairn.v1.Grant
-	8,  // [8:8] is the sub-list for method output_type
-	8,  // [8:8] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	8,  // 2: cairn.v1.Ticket.doors:type_name -> cairn.v1.Door
+	4,  // 3: cairn.v1.Ticket.permits:type_name -> cairn.v1.KeyPermit
+	4,  // 4: cairn.v1.PermitKeyReply.permit:type_name -> cairn.v1.KeyPermit
+	0,  // 5: cairn.v1.JoinReply.trust:type_name -> cairn.v1.Trust
+	1,  // 6: cairn.v1.Join.who:type_name -> cairn.v1.Identity
+	0,  // 7: cairn.v1.ChangeKeyReply.trust:type_name -> cairn.v1.Trust
+	0,  // 8: cairn.v1.FirstKeys.trust:type_name -> cairn.v1.Trust
+	16, // 9: cairn.v1.Grants.grants:type_name -> cairn.v1.Grant
+	10, // [10:10] is the sub-list for method output_type
+	10, // [10:10] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_trust_proto_init() }
@@ -1054,7 +1338,7 @@ func file_proto_pb_trust_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_trust_proto_rawDesc), len(file_proto_pb_trust_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
