@@ -80,6 +80,9 @@ var rights = map[string]Role{
 	"Meta/RemoveNode": Admin,
 	"Meta/Backup":     Admin,
 
+	"Meta/Elect":         Admin,
+	"Meta/FinishUpgrade": Admin,
+
 	"Meta/Do/open_session": Host | see | Tenant,
 	"Meta/Do/note":         Host | work,
 	"Meta/Do/init_cluster": Host | Admin,

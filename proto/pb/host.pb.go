@@ -3151,6 +3151,7 @@ type HostStatusReply struct {
 	DiskProblems  []*DiskProblem         `protobuf:"bytes,730,rep,name=disk_problems,json=diskProblems,proto3" json:"disk_problems,omitempty"`
 	UnixNs        int64                  `protobuf:"varint,110,opt,name=unix_ns,json=unixNs,proto3" json:"unix_ns,omitempty"`                      // its clock
 	Program       string                 `protobuf:"bytes,111,opt,name=program,proto3" json:"program,omitempty"`                                   // the commit it was built from
+	Version       string                 `protobuf:"bytes,1130,opt,name=version,proto3" json:"version,omitempty"`                                  // as in NodeReply
 	Trust         uint64                 `protobuf:"varint,201,opt,name=trust,proto3" json:"trust,omitempty"`                                      // the number of its trust list
 	Plain         []string               `protobuf:"bytes,200,rep,name=plain,proto3" json:"plain,omitempty"`                                       // addresses of peers that are connected without a key
 	Bad           []*BadCount            `protobuf:"bytes,112,rep,name=bad,proto3" json:"bad,omitempty"`                                           // unreadable blocks of each volume and store
@@ -3262,6 +3263,13 @@ func (x *HostStatusReply) GetUnixNs() int64 {
 func (x *HostStatusReply) GetProgram() string {
 	if x != nil {
 		return x.Program
+	}
+	return ""
+}
+
+func (x *HostStatusReply) GetVersion() string {
+	if x != nil {
+		return x.Version
 	}
 	return ""
 }
@@ -5456,7 +5464,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\vVolumeUsage\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x1d\n" +
 	"\n" +
-	"live_bytes\x18\x02 \x01(\x04R\tliveBytes\"\xd1\x05\n" +
+	"live_bytes\x18\x02 \x01(\x04R\tliveBytes\"\xec\x05\n" +
 	"\x0fHostStatusReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
@@ -5467,7 +5475,8 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\asession\x18\a \x01(\tR\asession\x12;\n" +
 	"\rdisk_problems\x18\xda\x05 \x03(\v2\x15.cairn.v1.DiskProblemR\fdiskProblems\x12\x17\n" +
 	"\aunix_ns\x18n \x01(\x03R\x06unixNs\x12\x18\n" +
-	"\aprogram\x18o \x01(\tR\aprogram\x12\x15\n" +
+	"\aprogram\x18o \x01(\tR\aprogram\x12\x19\n" +
+	"\aversion\x18\xea\b \x01(\tR\aversion\x12\x15\n" +
 	"\x05trust\x18\xc9\x01 \x01(\x04R\x05trust\x12\x15\n" +
 	"\x05plain\x18\xc8\x01 \x03(\tR\x05plain\x12$\n" +
 	"\x03bad\x18p \x03(\v2\x12.cairn.v1.BadCountR\x03bad\x12\x19\n" +

@@ -10471,6 +10471,7 @@ type NodeReply struct {
 	UnixNs        int64                  `protobuf:"varint,110,opt,name=unix_ns,json=unixNs,proto3" json:"unix_ns,omitempty"`                  // its clock
 	HeardUnixNs   int64                  `protobuf:"varint,111,opt,name=heard_unix_ns,json=heardUnixNs,proto3" json:"heard_unix_ns,omitempty"` // of an unreachable node: its last contact with this leader; 0 if there was none
 	Program       string                 `protobuf:"bytes,112,opt,name=program,proto3" json:"program,omitempty"`                               // the commit it was built from
+	Version       string                 `protobuf:"bytes,1130,opt,name=version,proto3" json:"version,omitempty"`                              // as `cairn version` prints it; empty up to the second release
 	VotingTerm    uint64                 `protobuf:"varint,49,opt,name=voting_term,json=votingTerm,proto3" json:"voting_term,omitempty"`       // with term_only: the term in which it votes; 0 if it does not vote yet
 	Members       []*NodeReply           `protobuf:"bytes,130,rep,name=members,proto3" json:"members,omitempty"`                               // the cluster's members as known to it: id, name, addresses and role only
 	Key           []byte                 `protobuf:"bytes,200,opt,name=key,proto3" json:"key,omitempty"`                                       // as Identity.key
@@ -10667,6 +10668,13 @@ func (x *NodeReply) GetHeardUnixNs() int64 {
 func (x *NodeReply) GetProgram() string {
 	if x != nil {
 		return x.Program
+	}
+	return ""
+}
+
+func (x *NodeReply) GetVersion() string {
+	if x != nil {
+		return x.Version
 	}
 	return ""
 }
@@ -11338,6 +11346,86 @@ func (x *RemoveNodeRequest) GetWho() string {
 	return ""
 }
 
+type FinishUpgradeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FinishUpgradeRequest) Reset() {
+	*x = FinishUpgradeRequest{}
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FinishUpgradeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FinishUpgradeRequest) ProtoMessage() {}
+
+func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
+func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113}
+}
+
+type ElectRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ElectRequest) Reset() {
+	*x = ElectRequest{}
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ElectRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ElectRequest) ProtoMessage() {}
+
+func (x *ElectRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ElectRequest.ProtoReflect.Descriptor instead.
+func (*ElectRequest) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
+}
+
+func (x *ElectRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
 type NodesReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
@@ -11350,7 +11438,7 @@ type NodesReply struct {
 
 func (x *NodesReply) Reset() {
 	*x = NodesReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11362,7 +11450,7 @@ func (x *NodesReply) String() string {
 func (*NodesReply) ProtoMessage() {}
 
 func (x *NodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11375,7 +11463,7 @@ func (x *NodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesReply.ProtoReflect.Descriptor instead.
 func (*NodesReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *NodesReply) GetStatus() uint32 {
@@ -11415,7 +11503,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	mi := &file_proto_pb_meta_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11427,7 +11515,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	mi := &file_proto_pb_meta_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11440,7 +11528,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *BackupRequest) GetTask() *TaskAttempt {
@@ -11462,7 +11550,7 @@ type BackupPiece struct {
 
 func (x *BackupPiece) Reset() {
 	*x = BackupPiece{}
-	mi := &file_proto_pb_meta_proto_msgTypes[115]
+	mi := &file_proto_pb_meta_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11474,7 +11562,7 @@ func (x *BackupPiece) String() string {
 func (*BackupPiece) ProtoMessage() {}
 
 func (x *BackupPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[115]
+	mi := &file_proto_pb_meta_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11487,7 +11575,7 @@ func (x *BackupPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPiece.ProtoReflect.Descriptor instead.
 func (*BackupPiece) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{115}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *BackupPiece) GetStatus() uint32 {
@@ -12485,7 +12573,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\vNodeRequest\x12\x1b\n" +
 	"\tterm_only\x18\x01 \x01(\bR\btermOnly\x12\x15\n" +
 	"\x05audit\x18\x98\x02 \x01(\bR\x05audit\x12(\n" +
-	"\x04from\x18\xee\x05 \x01(\v2\x13.cairn.v1.NodeReplyR\x04from\"\xc0\a\n" +
+	"\x04from\x18\xee\x05 \x01(\v2\x13.cairn.v1.NodeReplyR\x04from\"\xdb\a\n" +
 	"\tNodeReply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x16\n" +
@@ -12514,7 +12602,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"audit_hash\x180 \x01(\x04R\tauditHash\x12\x17\n" +
 	"\aunix_ns\x18n \x01(\x03R\x06unixNs\x12\"\n" +
 	"\rheard_unix_ns\x18o \x01(\x03R\vheardUnixNs\x12\x18\n" +
-	"\aprogram\x18p \x01(\tR\aprogram\x12\x1f\n" +
+	"\aprogram\x18p \x01(\tR\aprogram\x12\x19\n" +
+	"\aversion\x18\xea\b \x01(\tR\aversion\x12\x1f\n" +
 	"\vvoting_term\x181 \x01(\x04R\n" +
 	"votingTerm\x12.\n" +
 	"\amembers\x18\x82\x01 \x03(\v2\x13.cairn.v1.NodeReplyR\amembers\x12\x11\n" +
@@ -12569,7 +12658,10 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\areplace\x18\x82\x01 \x01(\tR\areplace\"9\n" +
 	"\x11RemoveNodeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
-	"\x03who\x18\x02 \x01(\tR\x03who\"\x7f\n" +
+	"\x03who\x18\x02 \x01(\tR\x03who\"\x16\n" +
+	"\x14FinishUpgradeRequest\"\"\n" +
+	"\fElectRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\x7f\n" +
 	"\n" +
 	"NodesReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
@@ -12587,7 +12679,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"ChunkState\x12\x1b\n" +
 	"\x17CHUNK_STATE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15CHUNK_STATE_ALLOCATED\x10\x01\x12\x14\n" +
-	"\x10CHUNK_STATE_LIVE\x10\x022\xf3\x04\n" +
+	"\x10CHUNK_STATE_LIVE\x10\x022\xf1\x05\n" +
 	"\x04Meta\x12)\n" +
 	"\x02Do\x12\x11.cairn.v1.Command\x1a\x10.cairn.v1.Result\x125\n" +
 	"\x05Query\x12\x16.cairn.v1.QueryRequest\x1a\x14.cairn.v1.QueryReply\x126\n" +
@@ -12597,7 +12689,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05Watch\x12\x16.cairn.v1.WatchRequest\x1a\x14.cairn.v1.WatchReply0\x01\x129\n" +
 	"\aAddNode\x12\x18.cairn.v1.AddNodeRequest\x1a\x14.cairn.v1.NodesReply\x12?\n" +
 	"\n" +
-	"RemoveNode\x12\x1b.cairn.v1.RemoveNodeRequest\x1a\x14.cairn.v1.NodesReply\x122\n" +
+	"RemoveNode\x12\x1b.cairn.v1.RemoveNodeRequest\x1a\x14.cairn.v1.NodesReply\x12E\n" +
+	"\rFinishUpgrade\x12\x1e.cairn.v1.FinishUpgradeRequest\x1a\x14.cairn.v1.NodesReply\x125\n" +
+	"\x05Elect\x12\x16.cairn.v1.ElectRequest\x1a\x14.cairn.v1.NodesReply\x122\n" +
 	"\x04Join\x12\x15.cairn.v1.JoinRequest\x1a\x13.cairn.v1.JoinReply\x12A\n" +
 	"\tChangeKey\x12\x1a.cairn.v1.ChangeKeyRequest\x1a\x18.cairn.v1.ChangeKeyReply\x12:\n" +
 	"\x06Backup\x12\x17.cairn.v1.BackupRequest\x1a\x15.cairn.v1.BackupPiece0\x01B&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
@@ -12615,217 +12709,219 @@ func file_proto_pb_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 123)
+var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 125)
 var file_proto_pb_meta_proto_goTypes = []any{
-	(ChunkState)(0),           // 0: cairn.v1.ChunkState
-	(VolumeHealth_Cause)(0),   // 1: cairn.v1.VolumeHealth.Cause
-	(ChunkMove_Step)(0),       // 2: cairn.v1.ChunkMove.Step
-	(*Store)(nil),             // 3: cairn.v1.Store
-	(*Host)(nil),              // 4: cairn.v1.Host
-	(*Member)(nil),            // 5: cairn.v1.Member
-	(*Chunk)(nil),             // 6: cairn.v1.Chunk
-	(*Filling)(nil),           // 7: cairn.v1.Filling
-	(*Volume)(nil),            // 8: cairn.v1.Volume
-	(*VolumeHealth)(nil),      // 9: cairn.v1.VolumeHealth
-	(*Recovered)(nil),         // 10: cairn.v1.Recovered
-	(*Qos)(nil),               // 11: cairn.v1.Qos
-	(*Tenant)(nil),            // 12: cairn.v1.Tenant
-	(*Pool)(nil),              // 13: cairn.v1.Pool
-	(*JoinToken)(nil),         // 14: cairn.v1.JoinToken
-	(*VM)(nil),                // 15: cairn.v1.VM
-	(*SeedChange)(nil),        // 16: cairn.v1.SeedChange
-	(*VMSnapshot)(nil),        // 17: cairn.v1.VMSnapshot
-	(*VMVolume)(nil),          // 18: cairn.v1.VMVolume
-	(*DeletedVM)(nil),         // 19: cairn.v1.DeletedVM
-	(*Event)(nil),             // 20: cairn.v1.Event
-	(*Noticed)(nil),           // 21: cairn.v1.Noticed
-	(*AuditEnds)(nil),         // 22: cairn.v1.AuditEnds
-	(*AuditEnd)(nil),          // 23: cairn.v1.AuditEnd
-	(*Command)(nil),           // 24: cairn.v1.Command
-	(*LoseWitnesses)(nil),     // 25: cairn.v1.LoseWitnesses
-	(*NameWitnesses)(nil),     // 26: cairn.v1.NameWitnesses
-	(*BeginEpoch)(nil),        // 27: cairn.v1.BeginEpoch
-	(*LoseHost)(nil),          // 28: cairn.v1.LoseHost
-	(*LendVolume)(nil),        // 29: cairn.v1.LendVolume
-	(*MaintainHost)(nil),      // 30: cairn.v1.MaintainHost
-	(*RetireStore)(nil),       // 31: cairn.v1.RetireStore
-	(*RemoveStore)(nil),       // 32: cairn.v1.RemoveStore
-	(*SetHost)(nil),           // 33: cairn.v1.SetHost
-	(*RemoveHost)(nil),        // 34: cairn.v1.RemoveHost
-	(*MakeToken)(nil),         // 35: cairn.v1.MakeToken
-	(*RevokeToken)(nil),       // 36: cairn.v1.RevokeToken
-	(*Note)(nil),              // 37: cairn.v1.Note
-	(*Housekeeping)(nil),      // 38: cairn.v1.Housekeeping
-	(*MoreCopies)(nil),        // 39: cairn.v1.MoreCopies
-	(*UndeleteVolume)(nil),    // 40: cairn.v1.UndeleteVolume
-	(*PurgeVolume)(nil),       // 41: cairn.v1.PurgeVolume
-	(*ShrinkVolume)(nil),      // 42: cairn.v1.ShrinkVolume
-	(*UndoShrink)(nil),        // 43: cairn.v1.UndoShrink
-	(*ChunkCopy)(nil),         // 44: cairn.v1.ChunkCopy
-	(*DroppedCopies)(nil),     // 45: cairn.v1.DroppedCopies
-	(*UpdateVolume)(nil),      // 46: cairn.v1.UpdateVolume
-	(*BeginRekey)(nil),        // 47: cairn.v1.BeginRekey
-	(*RecordKeys)(nil),        // 48: cairn.v1.RecordKeys
-	(*LayerKeys)(nil),         // 49: cairn.v1.LayerKeys
-	(*RemoveTenant)(nil),      // 50: cairn.v1.RemoveTenant
-	(*SetTenant)(nil),         // 51: cairn.v1.SetTenant
-	(*TrustVolume)(nil),       // 52: cairn.v1.TrustVolume
-	(*FoundVolume)(nil),       // 53: cairn.v1.FoundVolume
-	(*Header)(nil),            // 54: cairn.v1.Header
-	(*InitCluster)(nil),       // 55: cairn.v1.InitCluster
-	(*OpenSession)(nil),       // 56: cairn.v1.OpenSession
-	(*RegisterHost)(nil),      // 57: cairn.v1.RegisterHost
-	(*AdoptKey)(nil),          // 58: cairn.v1.AdoptKey
-	(*RegisterStore)(nil),     // 59: cairn.v1.RegisterStore
-	(*StoreRuns)(nil),         // 60: cairn.v1.StoreRuns
-	(*StoreMark)(nil),         // 61: cairn.v1.StoreMark
-	(*MarkStores)(nil),        // 62: cairn.v1.MarkStores
-	(*CreateVolume)(nil),      // 63: cairn.v1.CreateVolume
-	(*CreateVolumes)(nil),     // 64: cairn.v1.CreateVolumes
-	(*RenameVolume)(nil),      // 65: cairn.v1.RenameVolume
-	(*ResizeVolume)(nil),      // 66: cairn.v1.ResizeVolume
-	(*DeleteVolume)(nil),      // 67: cairn.v1.DeleteVolume
-	(*Attach)(nil),            // 68: cairn.v1.Attach
-	(*StoreCopy)(nil),         // 69: cairn.v1.StoreCopy
-	(*RecoverVolume)(nil),     // 70: cairn.v1.RecoverVolume
-	(*HandOver)(nil),          // 71: cairn.v1.HandOver
-	(*ChunkMove)(nil),         // 72: cairn.v1.ChunkMove
-	(*MoveChunks)(nil),        // 73: cairn.v1.MoveChunks
-	(*SetReplicas)(nil),       // 74: cairn.v1.SetReplicas
-	(*Detach)(nil),            // 75: cairn.v1.Detach
-	(*ForceDetach)(nil),       // 76: cairn.v1.ForceDetach
-	(*Allocate)(nil),          // 77: cairn.v1.Allocate
-	(*MemberChange)(nil),      // 78: cairn.v1.MemberChange
-	(*ChangeMembers)(nil),     // 79: cairn.v1.ChangeMembers
-	(*PutVM)(nil),             // 80: cairn.v1.PutVM
-	(*DeleteVM)(nil),          // 81: cairn.v1.DeleteVM
-	(*UndeleteVM)(nil),        // 82: cairn.v1.UndeleteVM
-	(*SnapshotVM)(nil),        // 83: cairn.v1.SnapshotVM
-	(*DeleteVMSnapshot)(nil),  // 84: cairn.v1.DeleteVMSnapshot
-	(*RollbackVM)(nil),        // 85: cairn.v1.RollbackVM
-	(*AssembleVM)(nil),        // 86: cairn.v1.AssembleVM
-	(*VMSnapshotQuery)(nil),   // 87: cairn.v1.VMSnapshotQuery
-	(*Result)(nil),            // 88: cairn.v1.Result
-	(*MemberResult)(nil),      // 89: cairn.v1.MemberResult
-	(*QueryRequest)(nil),      // 90: cairn.v1.QueryRequest
-	(*GiveVolume)(nil),        // 91: cairn.v1.GiveVolume
-	(*GoneVolumes)(nil),       // 92: cairn.v1.GoneVolumes
-	(*Events)(nil),            // 93: cairn.v1.Events
-	(*PlaceVM)(nil),           // 94: cairn.v1.PlaceVM
-	(*QueryReply)(nil),        // 95: cairn.v1.QueryReply
-	(*ChunkRun)(nil),          // 96: cairn.v1.ChunkRun
-	(*ReplyPart)(nil),         // 97: cairn.v1.ReplyPart
-	(*PoolMark)(nil),          // 98: cairn.v1.PoolMark
-	(*OriginState)(nil),       // 99: cairn.v1.OriginState
-	(*StoreUsage)(nil),        // 100: cairn.v1.StoreUsage
-	(*StoreState)(nil),        // 101: cairn.v1.StoreState
-	(*HostState)(nil),         // 102: cairn.v1.HostState
-	(*Lease)(nil),             // 103: cairn.v1.Lease
-	(*VolumeTrouble)(nil),     // 104: cairn.v1.VolumeTrouble
-	(*RenewRequest)(nil),      // 105: cairn.v1.RenewRequest
-	(*RenewReply)(nil),        // 106: cairn.v1.RenewReply
-	(*NodeRequest)(nil),       // 107: cairn.v1.NodeRequest
-	(*NodeReply)(nil),         // 108: cairn.v1.NodeReply
-	(*Work)(nil),              // 109: cairn.v1.Work
-	(*WatchRequest)(nil),      // 110: cairn.v1.WatchRequest
-	(*Change)(nil),            // 111: cairn.v1.Change
-	(*WatchReply)(nil),        // 112: cairn.v1.WatchReply
-	(*Lineage)(nil),           // 113: cairn.v1.Lineage
-	(*AddNodeRequest)(nil),    // 114: cairn.v1.AddNodeRequest
-	(*RemoveNodeRequest)(nil), // 115: cairn.v1.RemoveNodeRequest
-	(*NodesReply)(nil),        // 116: cairn.v1.NodesReply
-	(*BackupRequest)(nil),     // 117: cairn.v1.BackupRequest
-	(*BackupPiece)(nil),       // 118: cairn.v1.BackupPiece
-	nil,                       // 119: cairn.v1.Host.LabelsEntry
-	nil,                       // 120: cairn.v1.Host.WrapsEntry
-	nil,                       // 121: cairn.v1.Volume.TagsEntry
-	nil,                       // 122: cairn.v1.VM.RolesEntry
-	nil,                       // 123: cairn.v1.UpdateVolume.SetTagsEntry
-	nil,                       // 124: cairn.v1.CreateVolume.TagsEntry
-	nil,                       // 125: cairn.v1.QueryReply.KeyFingerprintsEntry
-	(*HostPromise)(nil),       // 126: cairn.v1.HostPromise
-	(*ReplicaMark)(nil),       // 127: cairn.v1.ReplicaMark
-	(*Layer)(nil),             // 128: cairn.v1.Layer
-	(*Origin)(nil),            // 129: cairn.v1.Origin
-	(*VMNeeds)(nil),           // 130: cairn.v1.VMNeeds
-	(*VMQueue)(nil),           // 131: cairn.v1.VMQueue
-	(*NIC)(nil),               // 132: cairn.v1.NIC
-	(*TaskAttempt)(nil),       // 133: cairn.v1.TaskAttempt
-	(*TaskProgress)(nil),      // 134: cairn.v1.TaskProgress
-	(*PrepareSnapshot)(nil),   // 135: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),     // 136: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),    // 137: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),       // 138: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),    // 139: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),     // 140: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),        // 141: cairn.v1.PruneLayer
-	(*KeepLayer)(nil),         // 142: cairn.v1.KeepLayer
-	(*BindVM)(nil),            // 143: cairn.v1.BindVM
-	(*SetPlacement)(nil),      // 144: cairn.v1.SetPlacement
-	(*ChangeTrust)(nil),       // 145: cairn.v1.ChangeTrust
-	(*PutNetwork)(nil),        // 146: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),     // 147: cairn.v1.DeleteNetwork
-	(*UpdateSnapshot)(nil),    // 148: cairn.v1.UpdateSnapshot
-	(*CreateTask)(nil),        // 149: cairn.v1.CreateTask
-	(*UpdateTask)(nil),        // 150: cairn.v1.UpdateTask
-	(*CancelTask)(nil),        // 151: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),       // 152: cairn.v1.ResumeTasks
-	(*AssignTasks)(nil),       // 153: cairn.v1.AssignTasks
-	(*PutRepository)(nil),     // 154: cairn.v1.PutRepository
-	(*DeleteRepository)(nil),  // 155: cairn.v1.DeleteRepository
-	(*SweepRepository)(nil),   // 156: cairn.v1.SweepRepository
-	(*PutPolicy)(nil),         // 157: cairn.v1.PutPolicy
-	(*DeletePolicy)(nil),      // 158: cairn.v1.DeletePolicy
-	(*RequestRun)(nil),        // 159: cairn.v1.RequestRun
-	(*ReportRun)(nil),         // 160: cairn.v1.ReportRun
-	(*SchedulePolicy)(nil),    // 161: cairn.v1.SchedulePolicy
-	(*Join)(nil),              // 162: cairn.v1.Join
-	(*KeyChange)(nil),         // 163: cairn.v1.KeyChange
-	(*Trust)(nil),             // 164: cairn.v1.Trust
-	(*Cut)(nil),               // 165: cairn.v1.Cut
-	(*Grant)(nil),             // 166: cairn.v1.Grant
-	(*Task)(nil),              // 167: cairn.v1.Task
-	(*Protection)(nil),        // 168: cairn.v1.Protection
-	(*ProtectionPolicy)(nil),  // 169: cairn.v1.ProtectionPolicy
-	(*LayersOf)(nil),          // 170: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),     // 171: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),         // 172: cairn.v1.TaskQuery
-	(*TaskCall)(nil),          // 173: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),   // 174: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),       // 175: cairn.v1.PolicyQuery
-	(*VolumeLayers)(nil),      // 176: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),       // 177: cairn.v1.PlaceAnswer
-	(*Network)(nil),           // 178: cairn.v1.Network
-	(*Repository)(nil),        // 179: cairn.v1.Repository
-	(*PolicyReport)(nil),      // 180: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),  // 181: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),         // 182: cairn.v1.Witnesses
-	(*VolumeHeat)(nil),        // 183: cairn.v1.VolumeHeat
-	(*VolumeWishes)(nil),      // 184: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),       // 185: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),  // 186: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),         // 187: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),    // 188: cairn.v1.ChangeKeyReply
+	(ChunkState)(0),              // 0: cairn.v1.ChunkState
+	(VolumeHealth_Cause)(0),      // 1: cairn.v1.VolumeHealth.Cause
+	(ChunkMove_Step)(0),          // 2: cairn.v1.ChunkMove.Step
+	(*Store)(nil),                // 3: cairn.v1.Store
+	(*Host)(nil),                 // 4: cairn.v1.Host
+	(*Member)(nil),               // 5: cairn.v1.Member
+	(*Chunk)(nil),                // 6: cairn.v1.Chunk
+	(*Filling)(nil),              // 7: cairn.v1.Filling
+	(*Volume)(nil),               // 8: cairn.v1.Volume
+	(*VolumeHealth)(nil),         // 9: cairn.v1.VolumeHealth
+	(*Recovered)(nil),            // 10: cairn.v1.Recovered
+	(*Qos)(nil),                  // 11: cairn.v1.Qos
+	(*Tenant)(nil),               // 12: cairn.v1.Tenant
+	(*Pool)(nil),                 // 13: cairn.v1.Pool
+	(*JoinToken)(nil),            // 14: cairn.v1.JoinToken
+	(*VM)(nil),                   // 15: cairn.v1.VM
+	(*SeedChange)(nil),           // 16: cairn.v1.SeedChange
+	(*VMSnapshot)(nil),           // 17: cairn.v1.VMSnapshot
+	(*VMVolume)(nil),             // 18: cairn.v1.VMVolume
+	(*DeletedVM)(nil),            // 19: cairn.v1.DeletedVM
+	(*Event)(nil),                // 20: cairn.v1.Event
+	(*Noticed)(nil),              // 21: cairn.v1.Noticed
+	(*AuditEnds)(nil),            // 22: cairn.v1.AuditEnds
+	(*AuditEnd)(nil),             // 23: cairn.v1.AuditEnd
+	(*Command)(nil),              // 24: cairn.v1.Command
+	(*LoseWitnesses)(nil),        // 25: cairn.v1.LoseWitnesses
+	(*NameWitnesses)(nil),        // 26: cairn.v1.NameWitnesses
+	(*BeginEpoch)(nil),           // 27: cairn.v1.BeginEpoch
+	(*LoseHost)(nil),             // 28: cairn.v1.LoseHost
+	(*LendVolume)(nil),           // 29: cairn.v1.LendVolume
+	(*MaintainHost)(nil),         // 30: cairn.v1.MaintainHost
+	(*RetireStore)(nil),          // 31: cairn.v1.RetireStore
+	(*RemoveStore)(nil),          // 32: cairn.v1.RemoveStore
+	(*SetHost)(nil),              // 33: cairn.v1.SetHost
+	(*RemoveHost)(nil),           // 34: cairn.v1.RemoveHost
+	(*MakeToken)(nil),            // 35: cairn.v1.MakeToken
+	(*RevokeToken)(nil),          // 36: cairn.v1.RevokeToken
+	(*Note)(nil),                 // 37: cairn.v1.Note
+	(*Housekeeping)(nil),         // 38: cairn.v1.Housekeeping
+	(*MoreCopies)(nil),           // 39: cairn.v1.MoreCopies
+	(*UndeleteVolume)(nil),       // 40: cairn.v1.UndeleteVolume
+	(*PurgeVolume)(nil),          // 41: cairn.v1.PurgeVolume
+	(*ShrinkVolume)(nil),         // 42: cairn.v1.ShrinkVolume
+	(*UndoShrink)(nil),           // 43: cairn.v1.UndoShrink
+	(*ChunkCopy)(nil),            // 44: cairn.v1.ChunkCopy
+	(*DroppedCopies)(nil),        // 45: cairn.v1.DroppedCopies
+	(*UpdateVolume)(nil),         // 46: cairn.v1.UpdateVolume
+	(*BeginRekey)(nil),           // 47: cairn.v1.BeginRekey
+	(*RecordKeys)(nil),           // 48: cairn.v1.RecordKeys
+	(*LayerKeys)(nil),            // 49: cairn.v1.LayerKeys
+	(*RemoveTenant)(nil),         // 50: cairn.v1.RemoveTenant
+	(*SetTenant)(nil),            // 51: cairn.v1.SetTenant
+	(*TrustVolume)(nil),          // 52: cairn.v1.TrustVolume
+	(*FoundVolume)(nil),          // 53: cairn.v1.FoundVolume
+	(*Header)(nil),               // 54: cairn.v1.Header
+	(*InitCluster)(nil),          // 55: cairn.v1.InitCluster
+	(*OpenSession)(nil),          // 56: cairn.v1.OpenSession
+	(*RegisterHost)(nil),         // 57: cairn.v1.RegisterHost
+	(*AdoptKey)(nil),             // 58: cairn.v1.AdoptKey
+	(*RegisterStore)(nil),        // 59: cairn.v1.RegisterStore
+	(*StoreRuns)(nil),            // 60: cairn.v1.StoreRuns
+	(*StoreMark)(nil),            // 61: cairn.v1.StoreMark
+	(*MarkStores)(nil),           // 62: cairn.v1.MarkStores
+	(*CreateVolume)(nil),         // 63: cairn.v1.CreateVolume
+	(*CreateVolumes)(nil),        // 64: cairn.v1.CreateVolumes
+	(*RenameVolume)(nil),         // 65: cairn.v1.RenameVolume
+	(*ResizeVolume)(nil),         // 66: cairn.v1.ResizeVolume
+	(*DeleteVolume)(nil),         // 67: cairn.v1.DeleteVolume
+	(*Attach)(nil),               // 68: cairn.v1.Attach
+	(*StoreCopy)(nil),            // 69: cairn.v1.StoreCopy
+	(*RecoverVolume)(nil),        // 70: cairn.v1.RecoverVolume
+	(*HandOver)(nil),             // 71: cairn.v1.HandOver
+	(*ChunkMove)(nil),            // 72: cairn.v1.ChunkMove
+	(*MoveChunks)(nil),           // 73: cairn.v1.MoveChunks
+	(*SetReplicas)(nil),          // 74: cairn.v1.SetReplicas
+	(*Detach)(nil),               // 75: cairn.v1.Detach
+	(*ForceDetach)(nil),          // 76: cairn.v1.ForceDetach
+	(*Allocate)(nil),             // 77: cairn.v1.Allocate
+	(*MemberChange)(nil),         // 78: cairn.v1.MemberChange
+	(*ChangeMembers)(nil),        // 79: cairn.v1.ChangeMembers
+	(*PutVM)(nil),                // 80: cairn.v1.PutVM
+	(*DeleteVM)(nil),             // 81: cairn.v1.DeleteVM
+	(*UndeleteVM)(nil),           // 82: cairn.v1.UndeleteVM
+	(*SnapshotVM)(nil),           // 83: cairn.v1.SnapshotVM
+	(*DeleteVMSnapshot)(nil),     // 84: cairn.v1.DeleteVMSnapshot
+	(*RollbackVM)(nil),           // 85: cairn.v1.RollbackVM
+	(*AssembleVM)(nil),           // 86: cairn.v1.AssembleVM
+	(*VMSnapshotQuery)(nil),      // 87: cairn.v1.VMSnapshotQuery
+	(*Result)(nil),               // 88: cairn.v1.Result
+	(*MemberResult)(nil),         // 89: cairn.v1.MemberResult
+	(*QueryRequest)(nil),         // 90: cairn.v1.QueryRequest
+	(*GiveVolume)(nil),           // 91: cairn.v1.GiveVolume
+	(*GoneVolumes)(nil),          // 92: cairn.v1.GoneVolumes
+	(*Events)(nil),               // 93: cairn.v1.Events
+	(*PlaceVM)(nil),              // 94: cairn.v1.PlaceVM
+	(*QueryReply)(nil),           // 95: cairn.v1.QueryReply
+	(*ChunkRun)(nil),             // 96: cairn.v1.ChunkRun
+	(*ReplyPart)(nil),            // 97: cairn.v1.ReplyPart
+	(*PoolMark)(nil),             // 98: cairn.v1.PoolMark
+	(*OriginState)(nil),          // 99: cairn.v1.OriginState
+	(*StoreUsage)(nil),           // 100: cairn.v1.StoreUsage
+	(*StoreState)(nil),           // 101: cairn.v1.StoreState
+	(*HostState)(nil),            // 102: cairn.v1.HostState
+	(*Lease)(nil),                // 103: cairn.v1.Lease
+	(*VolumeTrouble)(nil),        // 104: cairn.v1.VolumeTrouble
+	(*RenewRequest)(nil),         // 105: cairn.v1.RenewRequest
+	(*RenewReply)(nil),           // 106: cairn.v1.RenewReply
+	(*NodeRequest)(nil),          // 107: cairn.v1.NodeRequest
+	(*NodeReply)(nil),            // 108: cairn.v1.NodeReply
+	(*Work)(nil),                 // 109: cairn.v1.Work
+	(*WatchRequest)(nil),         // 110: cairn.v1.WatchRequest
+	(*Change)(nil),               // 111: cairn.v1.Change
+	(*WatchReply)(nil),           // 112: cairn.v1.WatchReply
+	(*Lineage)(nil),              // 113: cairn.v1.Lineage
+	(*AddNodeRequest)(nil),       // 114: cairn.v1.AddNodeRequest
+	(*RemoveNodeRequest)(nil),    // 115: cairn.v1.RemoveNodeRequest
+	(*FinishUpgradeRequest)(nil), // 116: cairn.v1.FinishUpgradeRequest
+	(*ElectRequest)(nil),         // 117: cairn.v1.ElectRequest
+	(*NodesReply)(nil),           // 118: cairn.v1.NodesReply
+	(*BackupRequest)(nil),        // 119: cairn.v1.BackupRequest
+	(*BackupPiece)(nil),          // 120: cairn.v1.BackupPiece
+	nil,                          // 121: cairn.v1.Host.LabelsEntry
+	nil,                          // 122: cairn.v1.Host.WrapsEntry
+	nil,                          // 123: cairn.v1.Volume.TagsEntry
+	nil,                          // 124: cairn.v1.VM.RolesEntry
+	nil,                          // 125: cairn.v1.UpdateVolume.SetTagsEntry
+	nil,                          // 126: cairn.v1.CreateVolume.TagsEntry
+	nil,                          // 127: cairn.v1.QueryReply.KeyFingerprintsEntry
+	(*HostPromise)(nil),          // 128: cairn.v1.HostPromise
+	(*ReplicaMark)(nil),          // 129: cairn.v1.ReplicaMark
+	(*Layer)(nil),                // 130: cairn.v1.Layer
+	(*Origin)(nil),               // 131: cairn.v1.Origin
+	(*VMNeeds)(nil),              // 132: cairn.v1.VMNeeds
+	(*VMQueue)(nil),              // 133: cairn.v1.VMQueue
+	(*NIC)(nil),                  // 134: cairn.v1.NIC
+	(*TaskAttempt)(nil),          // 135: cairn.v1.TaskAttempt
+	(*TaskProgress)(nil),         // 136: cairn.v1.TaskProgress
+	(*PrepareSnapshot)(nil),      // 137: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),        // 138: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),       // 139: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),          // 140: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),       // 141: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),        // 142: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),           // 143: cairn.v1.PruneLayer
+	(*KeepLayer)(nil),            // 144: cairn.v1.KeepLayer
+	(*BindVM)(nil),               // 145: cairn.v1.BindVM
+	(*SetPlacement)(nil),         // 146: cairn.v1.SetPlacement
+	(*ChangeTrust)(nil),          // 147: cairn.v1.ChangeTrust
+	(*PutNetwork)(nil),           // 148: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),        // 149: cairn.v1.DeleteNetwork
+	(*UpdateSnapshot)(nil),       // 150: cairn.v1.UpdateSnapshot
+	(*CreateTask)(nil),           // 151: cairn.v1.CreateTask
+	(*UpdateTask)(nil),           // 152: cairn.v1.UpdateTask
+	(*CancelTask)(nil),           // 153: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),          // 154: cairn.v1.ResumeTasks
+	(*AssignTasks)(nil),          // 155: cairn.v1.AssignTasks
+	(*PutRepository)(nil),        // 156: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),     // 157: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),      // 158: cairn.v1.SweepRepository
+	(*PutPolicy)(nil),            // 159: cairn.v1.PutPolicy
+	(*DeletePolicy)(nil),         // 160: cairn.v1.DeletePolicy
+	(*RequestRun)(nil),           // 161: cairn.v1.RequestRun
+	(*ReportRun)(nil),            // 162: cairn.v1.ReportRun
+	(*SchedulePolicy)(nil),       // 163: cairn.v1.SchedulePolicy
+	(*Join)(nil),                 // 164: cairn.v1.Join
+	(*KeyChange)(nil),            // 165: cairn.v1.KeyChange
+	(*Trust)(nil),                // 166: cairn.v1.Trust
+	(*Cut)(nil),                  // 167: cairn.v1.Cut
+	(*Grant)(nil),                // 168: cairn.v1.Grant
+	(*Task)(nil),                 // 169: cairn.v1.Task
+	(*Protection)(nil),           // 170: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),     // 171: cairn.v1.ProtectionPolicy
+	(*LayersOf)(nil),             // 172: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),        // 173: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),            // 174: cairn.v1.TaskQuery
+	(*TaskCall)(nil),             // 175: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),      // 176: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),          // 177: cairn.v1.PolicyQuery
+	(*VolumeLayers)(nil),         // 178: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),          // 179: cairn.v1.PlaceAnswer
+	(*Network)(nil),              // 180: cairn.v1.Network
+	(*Repository)(nil),           // 181: cairn.v1.Repository
+	(*PolicyReport)(nil),         // 182: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),     // 183: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),            // 184: cairn.v1.Witnesses
+	(*VolumeHeat)(nil),           // 185: cairn.v1.VolumeHeat
+	(*VolumeWishes)(nil),         // 186: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),          // 187: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 188: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 189: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 190: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
-	119, // 0: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
-	126, // 1: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
-	120, // 2: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
-	127, // 3: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
+	121, // 0: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
+	128, // 1: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
+	122, // 2: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
+	129, // 3: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
 	0,   // 4: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
 	7,   // 5: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
 	5,   // 6: cairn.v1.Volume.members:type_name -> cairn.v1.Member
-	121, // 7: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
+	123, // 7: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
 	11,  // 8: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	128, // 9: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	129, // 10: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	130, // 9: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	131, // 10: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
 	10,  // 11: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
 	9,   // 12: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
 	1,   // 13: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
-	130, // 14: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	131, // 15: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	132, // 16: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	122, // 17: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	132, // 14: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	133, // 15: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	134, // 16: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	124, // 17: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
 	16,  // 18: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
 	15,  // 19: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
 	18,  // 20: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
@@ -12835,8 +12931,8 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	22,  // 24: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
 	23,  // 25: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
 	23,  // 26: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	133, // 27: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
-	134, // 28: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
+	135, // 27: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
+	136, // 28: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
 	56,  // 29: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
 	57,  // 30: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
 	59,  // 31: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
@@ -12868,16 +12964,16 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	73,  // 57: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
 	74,  // 58: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
 	71,  // 59: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	135, // 60: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	136, // 61: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	137, // 62: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	138, // 63: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	139, // 64: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	140, // 65: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	141, // 66: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	142, // 67: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
-	143, // 68: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	144, // 69: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	137, // 60: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	138, // 61: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	139, // 62: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	140, // 63: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	141, // 64: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	142, // 65: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	143, // 66: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	144, // 67: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
+	145, // 68: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	146, // 69: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
 	31,  // 70: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
 	32,  // 71: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
 	62,  // 72: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
@@ -12887,9 +12983,9 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	76,  // 76: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
 	30,  // 77: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
 	50,  // 78: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	145, // 79: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	146, // 80: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	147, // 81: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	147, // 79: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	148, // 80: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	149, // 81: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
 	27,  // 82: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
 	28,  // 83: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
 	26,  // 84: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
@@ -12897,63 +12993,63 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	47,  // 86: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
 	48,  // 87: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
 	58,  // 88: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	148, // 89: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
-	149, // 90: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	150, // 91: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	151, // 92: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	152, // 93: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	153, // 94: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
+	150, // 89: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
+	151, // 90: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	152, // 91: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	153, // 92: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	154, // 93: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	155, // 94: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
 	83,  // 95: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
 	84,  // 96: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
 	85,  // 97: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
 	86,  // 98: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
 	82,  // 99: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
-	154, // 100: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	155, // 101: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	156, // 102: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	157, // 103: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
-	158, // 104: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
-	159, // 105: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
-	160, // 106: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
-	161, // 107: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
+	156, // 100: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	157, // 101: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	158, // 102: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	159, // 103: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
+	160, // 104: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
+	161, // 105: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
+	162, // 106: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
+	163, // 107: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
 	21,  // 108: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
 	61,  // 109: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
 	39,  // 110: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	162, // 111: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	163, // 112: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	164, // 113: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	164, // 111: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	165, // 112: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	166, // 113: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
 	44,  // 114: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	123, // 115: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	125, // 115: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
 	11,  // 116: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
 	49,  // 117: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
 	54,  // 118: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
 	53,  // 119: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	128, // 120: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	130, // 120: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
 	6,   // 121: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
 	4,   // 122: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
 	3,   // 123: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
 	60,  // 124: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
 	61,  // 125: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	124, // 126: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	126, // 126: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
 	11,  // 127: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
 	63,  // 128: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	133, // 129: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	135, // 129: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
 	69,  // 130: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
 	6,   // 131: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	127, // 132: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	129, // 132: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
 	71,  // 133: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	143, // 134: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	145, // 134: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
 	2,   // 135: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
 	72,  // 136: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	127, // 137: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	127, // 138: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	129, // 137: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	129, // 138: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
 	6,   // 139: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	127, // 140: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	129, // 140: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
 	78,  // 141: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
 	15,  // 142: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	136, // 143: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	165, // 144: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	138, // 145: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	138, // 143: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	167, // 144: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	140, // 145: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
 	63,  // 146: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
 	46,  // 147: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
 	80,  // 148: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
@@ -12962,25 +13058,25 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	89,  // 151: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
 	15,  // 152: cairn.v1.Result.vm:type_name -> cairn.v1.VM
 	8,   // 153: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	166, // 154: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	167, // 155: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	168, // 154: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	169, // 155: cairn.v1.Result.task:type_name -> cairn.v1.Task
 	17,  // 156: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
 	19,  // 157: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	168, // 158: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	169, // 159: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	170, // 158: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	171, // 159: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
 	92,  // 160: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
 	93,  // 161: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
 	94,  // 162: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	170, // 163: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	171, // 164: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	172, // 163: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	173, // 164: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
 	91,  // 165: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
 	87,  // 166: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	172, // 167: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	173, // 168: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	174, // 169: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	175, // 170: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	133, // 171: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	166, // 172: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	174, // 167: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	175, // 168: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	176, // 169: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	177, // 170: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	135, // 171: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	168, // 172: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
 	8,   // 173: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
 	6,   // 174: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
 	102, // 175: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
@@ -12991,22 +13087,22 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	13,  // 180: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
 	14,  // 181: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
 	44,  // 182: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	176, // 183: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	178, // 183: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
 	99,  // 184: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	177, // 185: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	179, // 185: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
 	98,  // 186: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
 	96,  // 187: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	164, // 188: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	166, // 189: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	178, // 190: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	166, // 188: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	168, // 189: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	180, // 190: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
 	17,  // 191: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
 	19,  // 192: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	167, // 193: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	179, // 194: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	180, // 195: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	181, // 196: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	182, // 197: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	125, // 198: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	169, // 193: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	181, // 194: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	182, // 195: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	183, // 196: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	184, // 197: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	127, // 198: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
 	6,   // 199: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
 	8,   // 200: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
 	6,   // 201: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
@@ -13017,17 +13113,17 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	103, // 206: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
 	103, // 207: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
 	100, // 208: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	183, // 209: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	185, // 209: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
 	104, // 210: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	133, // 211: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	135, // 211: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
 	103, // 212: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
 	8,   // 213: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
 	15,  // 214: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	184, // 215: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	164, // 216: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	166, // 217: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	186, // 215: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	166, // 216: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	168, // 217: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
 	103, // 218: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	133, // 219: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	135, // 219: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
 	5,   // 220: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
 	108, // 221: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
 	108, // 222: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
@@ -13035,7 +13131,7 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	113, // 224: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
 	111, // 225: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
 	108, // 226: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	133, // 227: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	135, // 227: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
 	24,  // 228: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
 	90,  // 229: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
 	90,  // 230: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
@@ -13044,22 +13140,26 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	110, // 233: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
 	114, // 234: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
 	115, // 235: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	185, // 236: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	186, // 237: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	117, // 238: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	88,  // 239: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	95,  // 240: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	97,  // 241: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	106, // 242: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	108, // 243: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	112, // 244: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	116, // 245: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	116, // 246: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	187, // 247: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	188, // 248: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	118, // 249: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	239, // [239:250] is the sub-list for method output_type
-	228, // [228:239] is the sub-list for method input_type
+	116, // 236: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	117, // 237: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	187, // 238: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	188, // 239: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	119, // 240: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	88,  // 241: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	95,  // 242: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	97,  // 243: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	106, // 244: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	108, // 245: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	112, // 246: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	118, // 247: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	118, // 248: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	118, // 249: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	118, // 250: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	189, // 251: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	190, // 252: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	120, // 253: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	241, // [241:254] is the sub-list for method output_type
+	228, // [228:241] is the sub-list for method input_type
 	228, // [228:228] is the sub-list for extension type_name
 	228, // [228:228] is the sub-list for extension extendee
 	0,   // [0:228] is the sub-list for field type_name
@@ -13210,7 +13310,7 @@ func file_proto_pb_meta_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_meta_proto_rawDesc), len(file_proto_pb_meta_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   123,
+			NumMessages:   125,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

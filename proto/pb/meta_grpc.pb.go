@@ -25,17 +25,19 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Meta_Do_FullMethodName         = "/cairn.v1.Meta/Do"
-	Meta_Query_FullMethodName      = "/cairn.v1.Meta/Query"
-	Meta_Parts_FullMethodName      = "/cairn.v1.Meta/Parts"
-	Meta_Renew_FullMethodName      = "/cairn.v1.Meta/Renew"
-	Meta_Node_FullMethodName       = "/cairn.v1.Meta/Node"
-	Meta_Watch_FullMethodName      = "/cairn.v1.Meta/Watch"
-	Meta_AddNode_FullMethodName    = "/cairn.v1.Meta/AddNode"
-	Meta_RemoveNode_FullMethodName = "/cairn.v1.Meta/RemoveNode"
-	Meta_Join_FullMethodName       = "/cairn.v1.Meta/Join"
-	Meta_ChangeKey_FullMethodName  = "/cairn.v1.Meta/ChangeKey"
-	Meta_Backup_FullMethodName     = "/cairn.v1.Meta/Backup"
+	Meta_Do_FullMethodName            = "/cairn.v1.Meta/Do"
+	Meta_Query_FullMethodName         = "/cairn.v1.Meta/Query"
+	Meta_Parts_FullMethodName         = "/cairn.v1.Meta/Parts"
+	Meta_Renew_FullMethodName         = "/cairn.v1.Meta/Renew"
+	Meta_Node_FullMethodName          = "/cairn.v1.Meta/Node"
+	Meta_Watch_FullMethodName         = "/cairn.v1.Meta/Watch"
+	Meta_AddNode_FullMethodName       = "/cairn.v1.Meta/AddNode"
+	Meta_RemoveNode_FullMethodName    = "/cairn.v1.Meta/RemoveNode"
+	Meta_FinishUpgrade_FullMethodName = "/cairn.v1.Meta/FinishUpgrade"
+	Meta_Elect_FullMethodName         = "/cairn.v1.Meta/Elect"
+	Meta_Join_FullMethodName          = "/cairn.v1.Meta/Join"
+	Meta_ChangeKey_FullMethodName     = "/cairn.v1.Meta/ChangeKey"
+	Meta_Backup_FullMethodName        = "/cairn.v1.Meta/Backup"
 )
 
 // MetaClient is the client API for Meta service.
@@ -59,6 +61,10 @@ type MetaClient interface {
 	AddNode(ctx context.Context, in *AddNodeRequest, opts ...grpc.CallOption) (*NodesReply, error)
 	// RemoveNode permanently removes a node from the cluster.
 	RemoveNode(ctx context.Context, in *RemoveNodeRequest, opts ...grpc.CallOption) (*NodesReply, error)
+	// FinishUpgrade raises the state version to the leader's, which rules out a downgrade. It is idempotent.
+	FinishUpgrade(ctx context.Context, in *FinishUpgradeRequest, opts ...grpc.CallOption) (*NodesReply, error)
+	// Elect makes a voter the leader without waiting for an election timeout. Any node serves it.
+	Elect(ctx context.Context, in *ElectRequest, opts ...grpc.CallOption) (*NodesReply, error)
 	// Join adds the caller's key to the trust list, in exchange for a ticket.
 	Join(ctx context.Context, in *JoinRequest, opts ...grpc.CallOption) (*JoinReply, error)
 	// ChangeKey rotates the caller's key in the trust list.
@@ -173,6 +179,26 @@ func (c *metaClient) RemoveNode(ctx context.Context, in *RemoveNodeRequest, opts
 	return out, nil
 }
 
+func (c *metaClient) FinishUpgrade(ctx context.Context, in *FinishUpgradeRequest, opts ...grpc.CallOption) (*NodesReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(NodesReply)
+	err := c.cc.Invoke(ctx, Meta_FinishUpgrade_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *metaClient) Elect(ctx context.Context, in *ElectRequest, opts ...grpc.CallOption) (*NodesReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(NodesReply)
+	err := c.cc.Invoke(ctx, Meta_Elect_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *metaClient) Join(ctx context.Context, in *JoinRequest, opts ...grpc.CallOption) (*JoinReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(JoinReply)
@@ -233,6 +259,10 @@ type MetaServer interface {
 	AddNode(context.Context, *AddNodeRequest) (*NodesReply, error)
 	// RemoveNode permanently removes a node from the cluster.
 	RemoveNode(context.Context, *RemoveNodeRequest) (*NodesReply, error)
+	// FinishUpgrade raises the state version to the leader's, which rules out a downgrade. It is idempotent.
+	FinishUpgrade(context.Context, *FinishUpgradeRequest) (*NodesReply, error)
+	// Elect makes a voter the leader without waiting for an election timeout. Any node serves it.
+	Elect(context.Context, *ElectRequest) (*NodesReply, error)
 	// Join adds the caller's key to the trust list, in exchange for a ticket.
 	Join(context.Context, *JoinRequest) (*JoinReply, error)
 	// ChangeKey rotates the caller's key in the trust list.
@@ -272,6 +302,12 @@ func (UnimplementedMetaServer) AddNode(context.Context, *AddNodeRequest) (*Nodes
 }
 func (UnimplementedMetaServer) RemoveNode(context.Context, *RemoveNodeRequest) (*NodesReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method RemoveNode not implemented")
+}
+func (UnimplementedMetaServer) FinishUpgrade(context.Context, *FinishUpgradeRequest) (*NodesReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method FinishUpgrade not implemented")
+}
+func (UnimplementedMetaServer) Elect(context.Context, *ElectRequest) (*NodesReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Elect not implemented")
 }
 func (UnimplementedMetaServer) Join(context.Context, *JoinRequest) (*JoinReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Join not implemented")
@@ -433,6 +469,42 @@ func _Meta_RemoveNode_Handler(srv interface{}, ctx context.Context, dec func(int
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Meta_FinishUpgrade_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FinishUpgradeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MetaServer).FinishUpgrade(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Meta_FinishUpgrade_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MetaServer).FinishUpgrade(ctx, req.(*FinishUpgradeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Meta_Elect_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ElectRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MetaServer).Elect(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Meta_Elect_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MetaServer).Elect(ctx, req.(*ElectRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Meta_Join_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(JoinRequest)
 	if err := dec(in); err != nil {
@@ -510,6 +582,14 @@ var Meta_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RemoveNode",
 			Handler:    _Meta_RemoveNode_Handler,
+		},
+		{
+			MethodName: "FinishUpgrade",
+			Handler:    _Meta_FinishUpgrade_Handler,
+		},
+		{
+			MethodName: "Elect",
+			Handler:    _Meta_Elect_Handler,
 		},
 		{
 			MethodName: "Join",
