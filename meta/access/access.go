@@ -90,6 +90,7 @@ var rights = map[string]Role{
 	"Meta/Do/register_host":    Host,
 	"Meta/Do/register_store":   Host,
 	"Meta/Do/mark_stores":      Host,
+	"Meta/Do/describe_store":   Host,
 	"Meta/Do/dropped_copies":   Host,
 	"Meta/Do/attach":           Host,
 	"Meta/Do/detach":           Host,
@@ -225,6 +226,9 @@ var rights = map[string]Role{
 	"HostControl/LookNow":         Host | work,
 	"HostControl/ScrubStore":      work,
 	"HostControl/FormatStore":     Admin,
+	"HostControl/AddStore":        Admin,
+	"HostControl/GrowStore":       Admin,
+	"HostControl/ReleaseStore":    Admin,
 	"HostControl/AddRoute":        Admin,
 	"HostControl/RemoveRoute":     Admin,
 

@@ -45,7 +45,7 @@ func (t *Term) placeCopies(kv state.KV, op *pb.MoveChunks, now time.Duration) er
 		if !v.Maintenance { // a guest on that host reads it
 			prefer = v.HolderHost
 		}
-		req := ChunkRequest{Volume: ids.VolumeID(v.Id), Count: 1, Replicas: 1, ChunkBytes: v.ChunkBytes, PreferHost: prefer, Slow: onSlow(kv, c, mv.From), Stores: placesFor(kv, v, c, mv.From, stores)}
+		req := ChunkRequest{Volume: ids.VolumeID(v.Id), Count: 1, Replicas: 1, ChunkBytes: v.ChunkBytes, PreferHost: prefer, Slow: onSlow(kv, c, mv.From), Stores: preferSuccessor(kv, mv.From, placesFor(kv, v, c, mv.From, stores))}
 		places, err := t.cfg.Placer.PlaceChunks(req)
 		if err != nil || len(places) != 1 || len(places[0]) != 1 {
 			last = err
@@ -64,6 +64,16 @@ func (t *Term) placeCopies(kv state.KV, op *pb.MoveChunks, now time.Duration) er
 		return status.Errorf(status.NoSpace, "no store can take another replica of the chunks of volume %s: every host with free space already has one (%w)", v.Name, last)
 	}
 	return nil
+}
+
+// preferSuccessor narrows the places for a replica to the store that replaces from, if it is one of
+// them.
+func preferSuccessor(kv state.KV, from []byte, places []StoreView) []StoreView {
+	next := state.StoreByID(kv, from).GetSuccessor()
+	if i := slices.IndexFunc(places, func(s StoreView) bool { return bytes.Equal(s.ID[:], next) }); i >= 0 {
+		return places[i : i+1]
+	}
+	return places
 }
 
 // onSlow reports whether the replica being replaced, or else the chunk's first replica, is on a

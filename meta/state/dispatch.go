@@ -54,6 +54,8 @@ func (a *apply) do(cmd *pb.Command) (*pb.Result, error) {
 		return a.removeStore(op.RemoveStore)
 	case *pb.Command_MarkStores:
 		return a.markStores(op.MarkStores.GetMarks())
+	case *pb.Command_DescribeStore:
+		return a.describeStore(op.DescribeStore)
 	case *pb.Command_BindVm:
 		return a.bind(op.BindVm, false)
 	case *pb.Command_SetPlacement:

@@ -50,6 +50,8 @@ func HostMay(kv KV, host string, cmd *pb.Command, may func(host string, v *pb.Vo
 		}
 	case *pb.Command_DroppedCopies:
 		return h.store(op.DroppedCopies.Store)
+	case *pb.Command_DescribeStore:
+		return h.store(op.DescribeStore.GetStore())
 	default:
 		if o, is := ofEpoch(cmd); is {
 			return h.holds(o)

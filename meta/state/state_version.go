@@ -47,6 +47,9 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 	if isPolicyCommand(cmd) {
 		return policyFormat
 	}
+	if cmd.GetDescribeStore() != nil || len(cmd.GetRetireStore().GetSuccessor()) > 0 {
+		return disksFormat
+	}
 	if isRepositoryCommand(cmd) {
 		return repositoryFormat
 	}

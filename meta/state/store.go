@@ -34,10 +34,13 @@ func (a *apply) retireStore(op *pb.RetireStore) (*pb.Result, error) {
 	if s == nil {
 		return nil, status.Errorf(status.NotFound, "there is no store %x: `cairn store ls` lists them", op.Store)
 	}
+	if op.Retired && len(op.Successor) > 0 && FormatOf(a.kv) >= disksFormat {
+		return a.replaceStore(s, op.Successor)
+	}
 	if s.Retired == op.Retired {
 		return &pb.Result{}, nil
 	}
-	s.Retired = op.Retired
+	s.Retired, s.Successor = op.Retired, nil
 	a.setStore(s.Id, s)
 	if s.Retired {
 		a.event("store %x on host %s retired: its replicas will move to other stores", s.Id[:4], s.Host)
@@ -116,6 +119,9 @@ func (a *apply) registerStore(op *pb.RegisterStore) (*pb.Result, error) {
 	a.newRun(op)
 	s = proto.Clone(s).(*pb.Store)
 	s.Retired = old.GetRetired() // set by an administrator, not by the host
+	if FormatOf(a.kv) >= disksFormat {
+		s.Disk, s.Successor = old.GetDisk(), old.GetSuccessor()
+	}
 	a.setStore(s.Id, s)
 	switch {
 	case old == nil:

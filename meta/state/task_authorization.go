@@ -207,6 +207,8 @@ func TaskMay(kv KV, t *pb.Task, cmd *pb.Command) error {
 		return r.vm(op.BindVm.Vm, mayAll)
 	case *pb.Command_DeleteVm:
 		return r.vm(op.DeleteVm.Name, mayAll)
+	case *pb.Command_RemoveStore:
+		return r.store(op.RemoveStore.GetStore(), mayAll)
 	}
 	return r.refuse("send this command")
 }
@@ -251,6 +253,8 @@ func TaskMayCall(kv KV, call *pb.TaskCall) error {
 	}
 	r, need := taskRights{kv, t}, taskCalls[call.Method]
 	switch {
+	case taskStoreCalls[call.Method] != 0:
+		return r.store(call.Store, taskStoreCalls[call.Method])
 	case need == 0:
 		return r.refuse("call %s", call.Method)
 	case call.Volume != "":
@@ -290,6 +294,8 @@ func (s scope) taskScope(ts *pb.TaskScope) error {
 	switch {
 	case ts.GetMetadata():
 		return s.adminOnly("backing up the metadata")
+	case len(ts.GetStores()) > 0:
+		return s.adminOnly("replacing a store")
 	case ts.GetVm() != "":
 		return s.vm(ts.Vm)
 	}

@@ -81,7 +81,8 @@ type DiskProblem struct {
 	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
 	Why           string                 `protobuf:"bytes,2,opt,name=why,proto3" json:"why,omitempty"`
 	Remedy        string                 `protobuf:"bytes,3,opt,name=remedy,proto3" json:"remedy,omitempty"`
-	Store         []byte                 `protobuf:"bytes,4,opt,name=store,proto3" json:"store,omitempty"` // the store that the host last had at this path; empty: none
+	Store         []byte                 `protobuf:"bytes,4,opt,name=store,proto3" json:"store,omitempty"`  // the store that the host last had at this path; empty: none
+	Disk          *Disk                  `protobuf:"bytes,1110,opt,name=disk,proto3" json:"disk,omitempty"` // what is at the path now
 	SinceUnixNs   int64                  `protobuf:"varint,5,opt,name=since_unix_ns,json=sinceUnixNs,proto3" json:"since_unix_ns,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -141,6 +142,13 @@ func (x *DiskProblem) GetRemedy() string {
 func (x *DiskProblem) GetStore() []byte {
 	if x != nil {
 		return x.Store
+	}
+	return nil
+}
+
+func (x *DiskProblem) GetDisk() *Disk {
+	if x != nil {
+		return x.Disk
 	}
 	return nil
 }
@@ -5189,15 +5197,16 @@ var File_proto_pb_host_proto protoreflect.FileDescriptor
 
 const file_proto_pb_host_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/host.proto\x12\bcairn.v1\x1a\x13proto/pb/meta.proto\x1a\x14proto/pb/trust.proto\x1a\x17proto/pb/snapshot.proto\x1a\x12proto/pb/nic.proto\x1a\x19proto/pb/repository.proto\">\n" +
+	"\x13proto/pb/host.proto\x12\bcairn.v1\x1a\x13proto/pb/meta.proto\x1a\x14proto/pb/trust.proto\x1a\x17proto/pb/snapshot.proto\x1a\x12proto/pb/nic.proto\x1a\x13proto/pb/disk.proto\x1a\x19proto/pb/repository.proto\">\n" +
 	"\x12FormatStoreRequest\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
-	"\x05erase\x18\x02 \x01(\bR\x05erase\"\x85\x01\n" +
+	"\x05erase\x18\x02 \x01(\bR\x05erase\"\xaa\x01\n" +
 	"\vDiskProblem\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x10\n" +
 	"\x03why\x18\x02 \x01(\tR\x03why\x12\x16\n" +
 	"\x06remedy\x18\x03 \x01(\tR\x06remedy\x12\x14\n" +
-	"\x05store\x18\x04 \x01(\fR\x05store\x12\"\n" +
+	"\x05store\x18\x04 \x01(\fR\x05store\x12#\n" +
+	"\x04disk\x18\xd6\b \x01(\v2\x0e.cairn.v1.DiskR\x04disk\x12\"\n" +
 	"\rsince_unix_ns\x18\x05 \x01(\x03R\vsinceUnixNs\" \n" +
 	"\bStoreRef\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\"S\n" +
@@ -5639,7 +5648,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x06signal\x18\x04 \x01(\x05R\x06signal\x12\x10\n" +
 	"\x03out\x18\x05 \x01(\fR\x03out\x12\x10\n" +
 	"\x03err\x18\x06 \x01(\fR\x03err\x12\x1a\n" +
-	"\bwithheld\x18\a \x01(\bR\bwithheld2\xd2\x19\n" +
+	"\bwithheld\x18\a \x01(\bR\bwithheld2\x8e\x1b\n" +
 	"\vHostControl\x12J\n" +
 	"\fAttachVolume\x12\x1d.cairn.v1.AttachVolumeRequest\x1a\x1b.cairn.v1.AttachVolumeReply\x12B\n" +
 	"\fDetachVolume\x12\x1d.cairn.v1.DetachVolumeRequest\x1a\x13.cairn.v1.HostReply\x12J\n" +
@@ -5698,7 +5707,10 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\tShowStore\x12\x12.cairn.v1.StoreRef\x1a\x14.cairn.v1.StoreReply\x12>\n" +
 	"\n" +
 	"ScrubStore\x12\x1b.cairn.v1.ScrubStoreRequest\x1a\x13.cairn.v1.HostReply\x12A\n" +
-	"\vFormatStore\x12\x1c.cairn.v1.FormatStoreRequest\x1a\x14.cairn.v1.StoreReply\x12G\n" +
+	"\vFormatStore\x12\x1c.cairn.v1.FormatStoreRequest\x1a\x14.cairn.v1.StoreReply\x12>\n" +
+	"\bAddStore\x12\x19.cairn.v1.AddStoreRequest\x1a\x17.cairn.v1.AddStoreReply\x12A\n" +
+	"\tGrowStore\x12\x1a.cairn.v1.GrowStoreRequest\x1a\x18.cairn.v1.GrowStoreReply\x127\n" +
+	"\fReleaseStore\x12\x12.cairn.v1.StoreRef\x1a\x13.cairn.v1.HostReply\x12G\n" +
 	"\x0eListRepository\x12\x18.cairn.v1.RepositoryCall\x1a\x19.cairn.v1.RepositoryReply0\x01\x12F\n" +
 	"\rUseRepository\x12\x18.cairn.v1.RepositoryCall\x1a\x19.cairn.v1.RepositoryReply0\x01\x12H\n" +
 	"\x0fSetUpRepository\x12\x18.cairn.v1.RepositoryCall\x1a\x19.cairn.v1.RepositoryReply0\x01B&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
@@ -5786,167 +5798,179 @@ var file_proto_pb_host_proto_goTypes = []any{
 	(*ExecVMRequest)(nil),         // 66: cairn.v1.ExecVMRequest
 	(*ExecVMReply)(nil),           // 67: cairn.v1.ExecVMReply
 	nil,                           // 68: cairn.v1.InspectVMReply.SaysEntry
-	(*StoreUsage)(nil),            // 69: cairn.v1.StoreUsage
-	(*NICState)(nil),              // 70: cairn.v1.NICState
-	(*VM)(nil),                    // 71: cairn.v1.VM
-	(*VolumeLayers)(nil),          // 72: cairn.v1.VolumeLayers
-	(*Header)(nil),                // 73: cairn.v1.Header
-	(*ReplicaMark)(nil),           // 74: cairn.v1.ReplicaMark
-	(*NICRequest)(nil),            // 75: cairn.v1.NICRequest
-	(*PermitKeyRequest)(nil),      // 76: cairn.v1.PermitKeyRequest
-	(*KeyPermit)(nil),             // 77: cairn.v1.KeyPermit
-	(*RepositoryCall)(nil),        // 78: cairn.v1.RepositoryCall
-	(*PermitKeyReply)(nil),        // 79: cairn.v1.PermitKeyReply
-	(*FetchKeyReply)(nil),         // 80: cairn.v1.FetchKeyReply
-	(*RepositoryReply)(nil),       // 81: cairn.v1.RepositoryReply
+	(*Disk)(nil),                  // 69: cairn.v1.Disk
+	(*StoreUsage)(nil),            // 70: cairn.v1.StoreUsage
+	(*NICState)(nil),              // 71: cairn.v1.NICState
+	(*VM)(nil),                    // 72: cairn.v1.VM
+	(*VolumeLayers)(nil),          // 73: cairn.v1.VolumeLayers
+	(*Header)(nil),                // 74: cairn.v1.Header
+	(*ReplicaMark)(nil),           // 75: cairn.v1.ReplicaMark
+	(*NICRequest)(nil),            // 76: cairn.v1.NICRequest
+	(*PermitKeyRequest)(nil),      // 77: cairn.v1.PermitKeyRequest
+	(*KeyPermit)(nil),             // 78: cairn.v1.KeyPermit
+	(*AddStoreRequest)(nil),       // 79: cairn.v1.AddStoreRequest
+	(*GrowStoreRequest)(nil),      // 80: cairn.v1.GrowStoreRequest
+	(*RepositoryCall)(nil),        // 81: cairn.v1.RepositoryCall
+	(*PermitKeyReply)(nil),        // 82: cairn.v1.PermitKeyReply
+	(*FetchKeyReply)(nil),         // 83: cairn.v1.FetchKeyReply
+	(*AddStoreReply)(nil),         // 84: cairn.v1.AddStoreReply
+	(*GrowStoreReply)(nil),        // 85: cairn.v1.GrowStoreReply
+	(*RepositoryReply)(nil),       // 86: cairn.v1.RepositoryReply
 }
 var file_proto_pb_host_proto_depIdxs = []int32{
-	69, // 0: cairn.v1.StoreReply.usage:type_name -> cairn.v1.StoreUsage
-	5,  // 1: cairn.v1.StoreReply.scrub:type_name -> cairn.v1.ScrubState
-	6,  // 2: cairn.v1.StoreReply.bad:type_name -> cairn.v1.BadBlock
-	40, // 3: cairn.v1.StoreReply.volumes:type_name -> cairn.v1.VolumeUsage
-	20, // 4: cairn.v1.RecoverVolumeReply.report:type_name -> cairn.v1.RecoveryReport
-	21, // 5: cairn.v1.RecoveryReport.copies:type_name -> cairn.v1.RecoveryCopy
-	55, // 6: cairn.v1.RecoveryReport.lost:type_name -> cairn.v1.Range
-	55, // 7: cairn.v1.RecoveryReport.unlike:type_name -> cairn.v1.Range
-	30, // 8: cairn.v1.VMReply.migration:type_name -> cairn.v1.VMMigration
-	70, // 9: cairn.v1.VMReply.nics:type_name -> cairn.v1.NICState
-	68, // 10: cairn.v1.InspectVMReply.says:type_name -> cairn.v1.InspectVMReply.SaysEntry
-	71, // 11: cairn.v1.ReceiveVMRequest.vm:type_name -> cairn.v1.VM
-	71, // 12: cairn.v1.LandVMRequest.vm:type_name -> cairn.v1.VM
-	30, // 13: cairn.v1.LandVMRequest.so_far:type_name -> cairn.v1.VMMigration
-	38, // 14: cairn.v1.AttachmentStatus.replicas:type_name -> cairn.v1.ReplicaStatus
-	39, // 15: cairn.v1.HostStatusReply.attachments:type_name -> cairn.v1.AttachmentStatus
-	69, // 16: cairn.v1.HostStatusReply.stores:type_name -> cairn.v1.StoreUsage
-	40, // 17: cairn.v1.HostStatusReply.volumes:type_name -> cairn.v1.VolumeUsage
-	1,  // 18: cairn.v1.HostStatusReply.disk_problems:type_name -> cairn.v1.DiskProblem
-	50, // 19: cairn.v1.HostStatusReply.bad:type_name -> cairn.v1.BadCount
-	49, // 20: cairn.v1.HostStatusReply.keys:type_name -> cairn.v1.KeyTrouble
-	48, // 21: cairn.v1.HostStatusReply.retries:type_name -> cairn.v1.Retry
-	44, // 22: cairn.v1.SurveyReply.survey:type_name -> cairn.v1.StoreSurvey
-	72, // 23: cairn.v1.StoreSurvey.layers:type_name -> cairn.v1.VolumeLayers
-	45, // 24: cairn.v1.StoreSurvey.chunks:type_name -> cairn.v1.ChunkSurvey
-	46, // 25: cairn.v1.ChunkSurvey.layers:type_name -> cairn.v1.LayerSurvey
-	73, // 26: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
-	74, // 27: cairn.v1.CutReply.marks:type_name -> cairn.v1.ReplicaMark
-	55, // 28: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
-	56, // 29: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
-	57, // 30: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
-	59, // 31: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
-	60, // 32: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
-	14, // 33: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
-	8,  // 34: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
-	16, // 35: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
-	12, // 36: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
-	7,  // 37: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
-	7,  // 38: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
-	10, // 39: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
-	9,  // 40: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
-	9,  // 41: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
-	9,  // 42: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
-	9,  // 43: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
-	9,  // 44: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
-	9,  // 45: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
-	75, // 46: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
-	75, // 47: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
-	9,  // 48: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
-	9,  // 49: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
-	25, // 50: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
-	26, // 51: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
-	28, // 52: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
-	66, // 53: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
-	31, // 54: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
-	9,  // 55: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
-	33, // 56: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
-	9,  // 57: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
-	9,  // 58: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
-	34, // 59: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
-	36, // 60: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
-	37, // 61: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
-	62, // 62: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
-	62, // 63: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
-	64, // 64: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
-	64, // 65: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
-	51, // 66: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
-	51, // 67: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
-	51, // 68: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
-	18, // 69: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
-	7,  // 70: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
-	65, // 71: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
-	65, // 72: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
-	76, // 73: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
-	77, // 74: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
-	7,  // 75: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
-	42, // 76: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
-	7,  // 77: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
-	53, // 78: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
-	7,  // 79: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
-	7,  // 80: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
-	2,  // 81: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
-	3,  // 82: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
-	0,  // 83: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
-	78, // 84: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
-	78, // 85: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
-	78, // 86: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
-	15, // 87: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
-	11, // 88: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
-	17, // 89: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
-	13, // 90: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
-	11, // 91: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
-	11, // 92: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
-	11, // 93: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
-	11, // 94: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
-	11, // 95: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
-	11, // 96: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
-	11, // 97: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
-	11, // 98: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
-	22, // 99: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
-	11, // 100: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
-	11, // 101: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
-	23, // 102: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
-	24, // 103: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
-	11, // 104: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
-	27, // 105: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
-	29, // 106: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
-	67, // 107: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
-	32, // 108: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
-	11, // 109: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
-	11, // 110: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
-	11, // 111: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
-	11, // 112: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
-	35, // 113: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
-	11, // 114: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
-	41, // 115: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
-	63, // 116: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
-	63, // 117: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
-	11, // 118: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
-	11, // 119: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
-	52, // 120: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
-	52, // 121: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
-	52, // 122: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
-	19, // 123: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
-	11, // 124: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
-	11, // 125: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
-	11, // 126: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
-	79, // 127: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
-	80, // 128: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
-	47, // 129: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
-	43, // 130: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
-	11, // 131: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
-	54, // 132: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
-	58, // 133: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
-	61, // 134: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
-	4,  // 135: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
-	11, // 136: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
-	4,  // 137: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
-	81, // 138: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
-	81, // 139: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
-	81, // 140: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
-	87, // [87:141] is the sub-list for method output_type
-	33, // [33:87] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	69, // 0: cairn.v1.DiskProblem.disk:type_name -> cairn.v1.Disk
+	70, // 1: cairn.v1.StoreReply.usage:type_name -> cairn.v1.StoreUsage
+	5,  // 2: cairn.v1.StoreReply.scrub:type_name -> cairn.v1.ScrubState
+	6,  // 3: cairn.v1.StoreReply.bad:type_name -> cairn.v1.BadBlock
+	40, // 4: cairn.v1.StoreReply.volumes:type_name -> cairn.v1.VolumeUsage
+	20, // 5: cairn.v1.RecoverVolumeReply.report:type_name -> cairn.v1.RecoveryReport
+	21, // 6: cairn.v1.RecoveryReport.copies:type_name -> cairn.v1.RecoveryCopy
+	55, // 7: cairn.v1.RecoveryReport.lost:type_name -> cairn.v1.Range
+	55, // 8: cairn.v1.RecoveryReport.unlike:type_name -> cairn.v1.Range
+	30, // 9: cairn.v1.VMReply.migration:type_name -> cairn.v1.VMMigration
+	71, // 10: cairn.v1.VMReply.nics:type_name -> cairn.v1.NICState
+	68, // 11: cairn.v1.InspectVMReply.says:type_name -> cairn.v1.InspectVMReply.SaysEntry
+	72, // 12: cairn.v1.ReceiveVMRequest.vm:type_name -> cairn.v1.VM
+	72, // 13: cairn.v1.LandVMRequest.vm:type_name -> cairn.v1.VM
+	30, // 14: cairn.v1.LandVMRequest.so_far:type_name -> cairn.v1.VMMigration
+	38, // 15: cairn.v1.AttachmentStatus.replicas:type_name -> cairn.v1.ReplicaStatus
+	39, // 16: cairn.v1.HostStatusReply.attachments:type_name -> cairn.v1.AttachmentStatus
+	70, // 17: cairn.v1.HostStatusReply.stores:type_name -> cairn.v1.StoreUsage
+	40, // 18: cairn.v1.HostStatusReply.volumes:type_name -> cairn.v1.VolumeUsage
+	1,  // 19: cairn.v1.HostStatusReply.disk_problems:type_name -> cairn.v1.DiskProblem
+	50, // 20: cairn.v1.HostStatusReply.bad:type_name -> cairn.v1.BadCount
+	49, // 21: cairn.v1.HostStatusReply.keys:type_name -> cairn.v1.KeyTrouble
+	48, // 22: cairn.v1.HostStatusReply.retries:type_name -> cairn.v1.Retry
+	44, // 23: cairn.v1.SurveyReply.survey:type_name -> cairn.v1.StoreSurvey
+	73, // 24: cairn.v1.StoreSurvey.layers:type_name -> cairn.v1.VolumeLayers
+	45, // 25: cairn.v1.StoreSurvey.chunks:type_name -> cairn.v1.ChunkSurvey
+	46, // 26: cairn.v1.ChunkSurvey.layers:type_name -> cairn.v1.LayerSurvey
+	74, // 27: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
+	75, // 28: cairn.v1.CutReply.marks:type_name -> cairn.v1.ReplicaMark
+	55, // 29: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
+	56, // 30: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
+	57, // 31: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
+	59, // 32: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
+	60, // 33: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
+	14, // 34: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
+	8,  // 35: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
+	16, // 36: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
+	12, // 37: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
+	7,  // 38: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
+	7,  // 39: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
+	10, // 40: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
+	9,  // 41: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
+	9,  // 42: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
+	9,  // 43: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
+	9,  // 44: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
+	9,  // 45: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
+	9,  // 46: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
+	76, // 47: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
+	76, // 48: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
+	9,  // 49: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
+	9,  // 50: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
+	25, // 51: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
+	26, // 52: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
+	28, // 53: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
+	66, // 54: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
+	31, // 55: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
+	9,  // 56: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
+	33, // 57: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
+	9,  // 58: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
+	9,  // 59: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
+	34, // 60: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
+	36, // 61: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
+	37, // 62: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
+	62, // 63: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
+	62, // 64: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
+	64, // 65: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
+	64, // 66: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
+	51, // 67: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
+	51, // 68: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
+	51, // 69: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
+	18, // 70: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
+	7,  // 71: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
+	65, // 72: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
+	65, // 73: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
+	77, // 74: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
+	78, // 75: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
+	7,  // 76: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
+	42, // 77: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
+	7,  // 78: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
+	53, // 79: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
+	7,  // 80: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
+	7,  // 81: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
+	2,  // 82: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
+	3,  // 83: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
+	0,  // 84: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
+	79, // 85: cairn.v1.HostControl.AddStore:input_type -> cairn.v1.AddStoreRequest
+	80, // 86: cairn.v1.HostControl.GrowStore:input_type -> cairn.v1.GrowStoreRequest
+	2,  // 87: cairn.v1.HostControl.ReleaseStore:input_type -> cairn.v1.StoreRef
+	81, // 88: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
+	81, // 89: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
+	81, // 90: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
+	15, // 91: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
+	11, // 92: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
+	17, // 93: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
+	13, // 94: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
+	11, // 95: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
+	11, // 96: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
+	11, // 97: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
+	11, // 98: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
+	11, // 99: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
+	11, // 100: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
+	11, // 101: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
+	11, // 102: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
+	22, // 103: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
+	11, // 104: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
+	11, // 105: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
+	23, // 106: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
+	24, // 107: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
+	11, // 108: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
+	27, // 109: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
+	29, // 110: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
+	67, // 111: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
+	32, // 112: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
+	11, // 113: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
+	11, // 114: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
+	11, // 115: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
+	11, // 116: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
+	35, // 117: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
+	11, // 118: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
+	41, // 119: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
+	63, // 120: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
+	63, // 121: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
+	11, // 122: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
+	11, // 123: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
+	52, // 124: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
+	52, // 125: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
+	52, // 126: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
+	19, // 127: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
+	11, // 128: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
+	11, // 129: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
+	11, // 130: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
+	82, // 131: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
+	83, // 132: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
+	47, // 133: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
+	43, // 134: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
+	11, // 135: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
+	54, // 136: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
+	58, // 137: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
+	61, // 138: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
+	4,  // 139: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
+	11, // 140: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
+	4,  // 141: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
+	84, // 142: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
+	85, // 143: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
+	11, // 144: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
+	86, // 145: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
+	86, // 146: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
+	86, // 147: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
+	91, // [91:148] is the sub-list for method output_type
+	34, // [34:91] is the sub-list for method input_type
+	34, // [34:34] is the sub-list for extension type_name
+	34, // [34:34] is the sub-list for extension extendee
+	0,  // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_host_proto_init() }
@@ -5958,6 +5982,7 @@ func file_proto_pb_host_proto_init() {
 	file_proto_pb_trust_proto_init()
 	file_proto_pb_snapshot_proto_init()
 	file_proto_pb_nic_proto_init()
+	file_proto_pb_disk_proto_init()
 	file_proto_pb_repository_proto_init()
 	file_proto_pb_host_proto_msgTypes[45].OneofWrappers = []any{}
 	file_proto_pb_host_proto_msgTypes[51].OneofWrappers = []any{}

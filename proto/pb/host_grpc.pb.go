@@ -72,6 +72,9 @@ const (
 	HostControl_ShowStore_FullMethodName       = "/cairn.v1.HostControl/ShowStore"
 	HostControl_ScrubStore_FullMethodName      = "/cairn.v1.HostControl/ScrubStore"
 	HostControl_FormatStore_FullMethodName     = "/cairn.v1.HostControl/FormatStore"
+	HostControl_AddStore_FullMethodName        = "/cairn.v1.HostControl/AddStore"
+	HostControl_GrowStore_FullMethodName       = "/cairn.v1.HostControl/GrowStore"
+	HostControl_ReleaseStore_FullMethodName    = "/cairn.v1.HostControl/ReleaseStore"
 	HostControl_ListRepository_FullMethodName  = "/cairn.v1.HostControl/ListRepository"
 	HostControl_UseRepository_FullMethodName   = "/cairn.v1.HostControl/UseRepository"
 	HostControl_SetUpRepository_FullMethodName = "/cairn.v1.HostControl/SetUpRepository"
@@ -176,6 +179,12 @@ type HostControlClient interface {
 	ScrubStore(ctx context.Context, in *ScrubStoreRequest, opts ...grpc.CallOption) (*HostReply, error)
 	// FormatStore creates an empty store on a configured disk that is not in use.
 	FormatStore(ctx context.Context, in *FormatStoreRequest, opts ...grpc.CallOption) (*StoreReply, error)
+	// AddStore adds a disk to the host's configuration, and creates a store on it.
+	AddStore(ctx context.Context, in *AddStoreRequest, opts ...grpc.CallOption) (*AddStoreReply, error)
+	// GrowStore enlarges a store while it serves.
+	GrowStore(ctx context.Context, in *GrowStoreRequest, opts ...grpc.CallOption) (*GrowStoreReply, error)
+	// ReleaseStore closes a retired store without replicas, and removes it from the configuration.
+	ReleaseStore(ctx context.Context, in *StoreRef, opts ...grpc.CallOption) (*HostReply, error)
 	// These reach a backup repository from this host, for a caller who need not have access to it.
 	// ListRepository describes backups, UseRepository also exports and removes them, and
 	// SetUpRepository creates or checks a repository and encrypts its credentials.
@@ -726,6 +735,36 @@ func (c *hostControlClient) FormatStore(ctx context.Context, in *FormatStoreRequ
 	return out, nil
 }
 
+func (c *hostControlClient) AddStore(ctx context.Context, in *AddStoreRequest, opts ...grpc.CallOption) (*AddStoreReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AddStoreReply)
+	err := c.cc.Invoke(ctx, HostControl_AddStore_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *hostControlClient) GrowStore(ctx context.Context, in *GrowStoreRequest, opts ...grpc.CallOption) (*GrowStoreReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GrowStoreReply)
+	err := c.cc.Invoke(ctx, HostControl_GrowStore_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *hostControlClient) ReleaseStore(ctx context.Context, in *StoreRef, opts ...grpc.CallOption) (*HostReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(HostReply)
+	err := c.cc.Invoke(ctx, HostControl_ReleaseStore_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *hostControlClient) ListRepository(ctx context.Context, in *RepositoryCall, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RepositoryReply], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &HostControl_ServiceDesc.Streams[4], HostControl_ListRepository_FullMethodName, cOpts...)
@@ -882,6 +921,12 @@ type HostControlServer interface {
 	ScrubStore(context.Context, *ScrubStoreRequest) (*HostReply, error)
 	// FormatStore creates an empty store on a configured disk that is not in use.
 	FormatStore(context.Context, *FormatStoreRequest) (*StoreReply, error)
+	// AddStore adds a disk to the host's configuration, and creates a store on it.
+	AddStore(context.Context, *AddStoreRequest) (*AddStoreReply, error)
+	// GrowStore enlarges a store while it serves.
+	GrowStore(context.Context, *GrowStoreRequest) (*GrowStoreReply, error)
+	// ReleaseStore closes a retired store without replicas, and removes it from the configuration.
+	ReleaseStore(context.Context, *StoreRef) (*HostReply, error)
 	// These reach a backup repository from this host, for a caller who need not have access to it.
 	// ListRepository describes backups, UseRepository also exports and removes them, and
 	// SetUpRepository creates or checks a repository and encrypts its credentials.
@@ -1050,6 +1095,15 @@ func (UnimplementedHostControlServer) ScrubStore(context.Context, *ScrubStoreReq
 }
 func (UnimplementedHostControlServer) FormatStore(context.Context, *FormatStoreRequest) (*StoreReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method FormatStore not implemented")
+}
+func (UnimplementedHostControlServer) AddStore(context.Context, *AddStoreRequest) (*AddStoreReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method AddStore not implemented")
+}
+func (UnimplementedHostControlServer) GrowStore(context.Context, *GrowStoreRequest) (*GrowStoreReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method GrowStore not implemented")
+}
+func (UnimplementedHostControlServer) ReleaseStore(context.Context, *StoreRef) (*HostReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReleaseStore not implemented")
 }
 func (UnimplementedHostControlServer) ListRepository(*RepositoryCall, grpc.ServerStreamingServer[RepositoryReply]) error {
 	return status.Error(codes.Unimplemented, "method ListRepository not implemented")
@@ -1963,6 +2017,60 @@ func _HostControl_FormatStore_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _HostControl_AddStore_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AddStoreRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HostControlServer).AddStore(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HostControl_AddStore_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HostControlServer).AddStore(ctx, req.(*AddStoreRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _HostControl_GrowStore_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GrowStoreRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HostControlServer).GrowStore(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HostControl_GrowStore_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HostControlServer).GrowStore(ctx, req.(*GrowStoreRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _HostControl_ReleaseStore_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(StoreRef)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HostControlServer).ReleaseStore(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HostControl_ReleaseStore_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HostControlServer).ReleaseStore(ctx, req.(*StoreRef))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _HostControl_ListRepository_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(RepositoryCall)
 	if err := stream.RecvMsg(m); err != nil {
@@ -2190,6 +2298,18 @@ var HostControl_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "FormatStore",
 			Handler:    _HostControl_FormatStore_Handler,
+		},
+		{
+			MethodName: "AddStore",
+			Handler:    _HostControl_AddStore_Handler,
+		},
+		{
+			MethodName: "GrowStore",
+			Handler:    _HostControl_GrowStore_Handler,
+		},
+		{
+			MethodName: "ReleaseStore",
+			Handler:    _HostControl_ReleaseStore_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -207,7 +207,9 @@ type Store struct {
 	// that registers without a higher number is an older image; one that registers from another host
 	// may be. 0 means not reported.
 	Life          uint64 `protobuf:"varint,90,opt,name=life,proto3" json:"life,omitempty"`
-	Class         string `protobuf:"bytes,80,opt,name=class,proto3" json:"class,omitempty"` // fast or slow; "": fast
+	Class         string `protobuf:"bytes,80,opt,name=class,proto3" json:"class,omitempty"`           // fast or slow; "": fast
+	Disk          *Disk  `protobuf:"bytes,1110,opt,name=disk,proto3" json:"disk,omitempty"`           // set by DescribeStore
+	Successor     []byte `protobuf:"bytes,1111,opt,name=successor,proto3" json:"successor,omitempty"` // of a retired store: the preferred target for its replicas
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -289,6 +291,20 @@ func (x *Store) GetClass() string {
 		return x.Class
 	}
 	return ""
+}
+
+func (x *Store) GetDisk() *Disk {
+	if x != nil {
+		return x.Disk
+	}
+	return nil
+}
+
+func (x *Store) GetSuccessor() []byte {
+	if x != nil {
+		return x.Successor
+	}
+	return nil
 }
 
 type Host struct {
@@ -2606,6 +2622,7 @@ type Command struct {
 	//	*Command_RetireStore
 	//	*Command_RemoveStore
 	//	*Command_MarkStores
+	//	*Command_DescribeStore
 	//	*Command_CreateVolumes
 	//	*Command_RecoverVolume
 	//	*Command_LendVolume
@@ -3135,6 +3152,15 @@ func (x *Command) GetMarkStores() *MarkStores {
 	return nil
 }
 
+func (x *Command) GetDescribeStore() *DescribeStore {
+	if x != nil {
+		if x, ok := x.Op.(*Command_DescribeStore); ok {
+			return x.DescribeStore
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetCreateVolumes() *CreateVolumes {
 	if x != nil {
 		if x, ok := x.Op.(*Command_CreateVolumes); ok {
@@ -3630,6 +3656,10 @@ type Command_MarkStores struct {
 	MarkStores *MarkStores `protobuf:"bytes,120,opt,name=mark_stores,json=markStores,proto3,oneof"`
 }
 
+type Command_DescribeStore struct {
+	DescribeStore *DescribeStore `protobuf:"bytes,1110,opt,name=describe_store,json=describeStore,proto3,oneof"`
+}
+
 type Command_CreateVolumes struct {
 	CreateVolumes *CreateVolumes `protobuf:"bytes,92,opt,name=create_volumes,json=createVolumes,proto3,oneof"`
 }
@@ -3857,6 +3887,8 @@ func (*Command_RetireStore) isCommand_Op() {}
 func (*Command_RemoveStore) isCommand_Op() {}
 
 func (*Command_MarkStores) isCommand_Op() {}
+
+func (*Command_DescribeStore) isCommand_Op() {}
 
 func (*Command_CreateVolumes) isCommand_Op() {}
 
@@ -4291,6 +4323,7 @@ type RetireStore struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Store         []byte                 `protobuf:"bytes,1,opt,name=store,proto3" json:"store,omitempty"`
 	Retired       bool                   `protobuf:"varint,2,opt,name=retired,proto3" json:"retired,omitempty"`
+	Successor     []byte                 `protobuf:"bytes,1110,opt,name=successor,proto3" json:"successor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4337,6 +4370,13 @@ func (x *RetireStore) GetRetired() bool {
 		return x.Retired
 	}
 	return false
+}
+
+func (x *RetireStore) GetSuccessor() []byte {
+	if x != nil {
+		return x.Successor
+	}
+	return nil
 }
 
 // RemoveStore removes a retired store that has no replicas left.
@@ -9634,6 +9674,8 @@ type StoreUsage struct {
 	RoomBytes      *uint64                `protobuf:"varint,140,opt,name=room_bytes,json=roomBytes,proto3,oneof" json:"room_bytes,omitempty"`                 // space for new blocks; overwriting existing blocks needs none
 	RoomBelow      bool                   `protobuf:"varint,141,opt,name=room_below,json=roomBelow,proto3" json:"room_below,omitempty"`                       // the underlying file system is the limit
 	DamagedVolumes []uint64               `protobuf:"varint,760,rep,packed,name=damaged_volumes,json=damagedVolumes,proto3" json:"damaged_volumes,omitempty"` // in heartbeats: volumes with blocks that this store cannot read
+	Disk           *Disk                  `protobuf:"bytes,1110,opt,name=disk,proto3" json:"disk,omitempty"`
+	Health         []*DiskHealth          `protobuf:"bytes,1111,rep,name=health,proto3" json:"health,omitempty"` // of the drives below it; empty without smartctl
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -9734,6 +9776,20 @@ func (x *StoreUsage) GetRoomBelow() bool {
 func (x *StoreUsage) GetDamagedVolumes() []uint64 {
 	if x != nil {
 		return x.DamagedVolumes
+	}
+	return nil
+}
+
+func (x *StoreUsage) GetDisk() *Disk {
+	if x != nil {
+		return x.Disk
+	}
+	return nil
+}
+
+func (x *StoreUsage) GetHealth() []*DiskHealth {
+	if x != nil {
+		return x.Health
 	}
 	return nil
 }
@@ -11610,7 +11666,7 @@ var File_proto_pb_meta_proto protoreflect.FileDescriptor
 
 const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\x1a\x19proto/pb/repository.proto\x1a\x15proto/pb/policy.proto\"\xb8\x01\n" +
+	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x13proto/pb/disk.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\x1a\x19proto/pb/repository.proto\x1a\x15proto/pb/policy.proto\"\xfc\x01\n" +
 	"\x05Store\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -11618,7 +11674,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x0ecapacity_bytes\x18\x04 \x01(\x04R\rcapacityBytes\x12\x18\n" +
 	"\aretired\x18\x05 \x01(\bR\aretired\x12\x12\n" +
 	"\x04life\x18Z \x01(\x04R\x04life\x12\x14\n" +
-	"\x05class\x18P \x01(\tR\x05class\"\xb6\x05\n" +
+	"\x05class\x18P \x01(\tR\x05class\x12#\n" +
+	"\x04disk\x18\xd6\b \x01(\v2\x0e.cairn.v1.DiskR\x04disk\x12\x1d\n" +
+	"\tsuccessor\x18\xd7\b \x01(\fR\tsuccessor\"\xb6\x05\n" +
 	"\x04Host\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\tdata_addr\x18\x02 \x01(\tR\bdataAddr\x12!\n" +
@@ -11880,7 +11938,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\x97'\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xda'\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -11943,7 +12001,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fretire_store\x18Z \x01(\v2\x15.cairn.v1.RetireStoreH\x00R\vretireStore\x12:\n" +
 	"\fremove_store\x18[ \x01(\v2\x15.cairn.v1.RemoveStoreH\x00R\vremoveStore\x127\n" +
 	"\vmark_stores\x18x \x01(\v2\x14.cairn.v1.MarkStoresH\x00R\n" +
-	"markStores\x12@\n" +
+	"markStores\x12A\n" +
+	"\x0edescribe_store\x18\xd6\b \x01(\v2\x17.cairn.v1.DescribeStoreH\x00R\rdescribeStore\x12@\n" +
 	"\x0ecreate_volumes\x18\\ \x01(\v2\x17.cairn.v1.CreateVolumesH\x00R\rcreateVolumes\x12A\n" +
 	"\x0erecover_volume\x18\x96\x01 \x01(\v2\x17.cairn.v1.RecoverVolumeH\x00R\rrecoverVolume\x128\n" +
 	"\vlend_volume\x18\xbe\x01 \x01(\v2\x14.cairn.v1.LendVolumeH\x00R\n" +
@@ -12018,10 +12077,11 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fMaintainHost\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x18\n" +
 	"\aseconds\x18\x02 \x01(\x03R\aseconds\x12\x19\n" +
-	"\bkeep_vms\x18\x03 \x01(\bR\akeepVms\"=\n" +
+	"\bkeep_vms\x18\x03 \x01(\bR\akeepVms\"\\\n" +
 	"\vRetireStore\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\x18\n" +
-	"\aretired\x18\x02 \x01(\bR\aretired\"#\n" +
+	"\aretired\x18\x02 \x01(\bR\aretired\x12\x1d\n" +
+	"\tsuccessor\x18\xd6\b \x01(\fR\tsuccessor\"#\n" +
 	"\vRemoveStore\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\"7\n" +
 	"\aSetHost\x12\x12\n" +
@@ -12484,7 +12544,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05layer\x18\x02 \x01(\rR\x05layer\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x12'\n" +
-	"\x06chunks\x18\x04 \x03(\v2\x0f.cairn.v1.ChunkR\x06chunks\"\xbf\x02\n" +
+	"\x06chunks\x18\x04 \x03(\v2\x0f.cairn.v1.ChunkR\x06chunks\"\x93\x03\n" +
 	"\n" +
 	"StoreUsage\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12%\n" +
@@ -12500,7 +12560,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"room_bytes\x18\x8c\x01 \x01(\x04H\x00R\troomBytes\x88\x01\x01\x12\x1e\n" +
 	"\n" +
 	"room_below\x18\x8d\x01 \x01(\bR\troomBelow\x12(\n" +
-	"\x0fdamaged_volumes\x18\xf8\x05 \x03(\x04R\x0edamagedVolumesB\r\n" +
+	"\x0fdamaged_volumes\x18\xf8\x05 \x03(\x04R\x0edamagedVolumes\x12#\n" +
+	"\x04disk\x18\xd6\b \x01(\v2\x0e.cairn.v1.DiskR\x04disk\x12-\n" +
+	"\x06health\x18\xd7\b \x03(\v2\x14.cairn.v1.DiskHealthR\x06healthB\r\n" +
 	"\v_room_bytes\"\x82\x02\n" +
 	"\n" +
 	"StoreState\x12%\n" +
@@ -12839,330 +12901,337 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	nil,                          // 125: cairn.v1.UpdateVolume.SetTagsEntry
 	nil,                          // 126: cairn.v1.CreateVolume.TagsEntry
 	nil,                          // 127: cairn.v1.QueryReply.KeyFingerprintsEntry
-	(*HostPromise)(nil),          // 128: cairn.v1.HostPromise
-	(*ReplicaMark)(nil),          // 129: cairn.v1.ReplicaMark
-	(*Layer)(nil),                // 130: cairn.v1.Layer
-	(*Origin)(nil),               // 131: cairn.v1.Origin
-	(*VMNeeds)(nil),              // 132: cairn.v1.VMNeeds
-	(*VMQueue)(nil),              // 133: cairn.v1.VMQueue
-	(*NIC)(nil),                  // 134: cairn.v1.NIC
-	(*TaskAttempt)(nil),          // 135: cairn.v1.TaskAttempt
-	(*TaskProgress)(nil),         // 136: cairn.v1.TaskProgress
-	(*PrepareSnapshot)(nil),      // 137: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),        // 138: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),       // 139: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),          // 140: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),       // 141: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),        // 142: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),           // 143: cairn.v1.PruneLayer
-	(*KeepLayer)(nil),            // 144: cairn.v1.KeepLayer
-	(*BindVM)(nil),               // 145: cairn.v1.BindVM
-	(*SetPlacement)(nil),         // 146: cairn.v1.SetPlacement
-	(*ChangeTrust)(nil),          // 147: cairn.v1.ChangeTrust
-	(*PutNetwork)(nil),           // 148: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),        // 149: cairn.v1.DeleteNetwork
-	(*UpdateSnapshot)(nil),       // 150: cairn.v1.UpdateSnapshot
-	(*CreateTask)(nil),           // 151: cairn.v1.CreateTask
-	(*UpdateTask)(nil),           // 152: cairn.v1.UpdateTask
-	(*CancelTask)(nil),           // 153: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),          // 154: cairn.v1.ResumeTasks
-	(*AssignTasks)(nil),          // 155: cairn.v1.AssignTasks
-	(*PutRepository)(nil),        // 156: cairn.v1.PutRepository
-	(*DeleteRepository)(nil),     // 157: cairn.v1.DeleteRepository
-	(*SweepRepository)(nil),      // 158: cairn.v1.SweepRepository
-	(*PutPolicy)(nil),            // 159: cairn.v1.PutPolicy
-	(*DeletePolicy)(nil),         // 160: cairn.v1.DeletePolicy
-	(*RequestRun)(nil),           // 161: cairn.v1.RequestRun
-	(*ReportRun)(nil),            // 162: cairn.v1.ReportRun
-	(*SchedulePolicy)(nil),       // 163: cairn.v1.SchedulePolicy
-	(*Join)(nil),                 // 164: cairn.v1.Join
-	(*KeyChange)(nil),            // 165: cairn.v1.KeyChange
-	(*Trust)(nil),                // 166: cairn.v1.Trust
-	(*Cut)(nil),                  // 167: cairn.v1.Cut
-	(*Grant)(nil),                // 168: cairn.v1.Grant
-	(*Task)(nil),                 // 169: cairn.v1.Task
-	(*Protection)(nil),           // 170: cairn.v1.Protection
-	(*ProtectionPolicy)(nil),     // 171: cairn.v1.ProtectionPolicy
-	(*LayersOf)(nil),             // 172: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),        // 173: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),            // 174: cairn.v1.TaskQuery
-	(*TaskCall)(nil),             // 175: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),      // 176: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),          // 177: cairn.v1.PolicyQuery
-	(*VolumeLayers)(nil),         // 178: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),          // 179: cairn.v1.PlaceAnswer
-	(*Network)(nil),              // 180: cairn.v1.Network
-	(*Repository)(nil),           // 181: cairn.v1.Repository
-	(*PolicyReport)(nil),         // 182: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),     // 183: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),            // 184: cairn.v1.Witnesses
-	(*VolumeHeat)(nil),           // 185: cairn.v1.VolumeHeat
-	(*VolumeWishes)(nil),         // 186: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),          // 187: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),     // 188: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),            // 189: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),       // 190: cairn.v1.ChangeKeyReply
+	(*Disk)(nil),                 // 128: cairn.v1.Disk
+	(*HostPromise)(nil),          // 129: cairn.v1.HostPromise
+	(*ReplicaMark)(nil),          // 130: cairn.v1.ReplicaMark
+	(*Layer)(nil),                // 131: cairn.v1.Layer
+	(*Origin)(nil),               // 132: cairn.v1.Origin
+	(*VMNeeds)(nil),              // 133: cairn.v1.VMNeeds
+	(*VMQueue)(nil),              // 134: cairn.v1.VMQueue
+	(*NIC)(nil),                  // 135: cairn.v1.NIC
+	(*TaskAttempt)(nil),          // 136: cairn.v1.TaskAttempt
+	(*TaskProgress)(nil),         // 137: cairn.v1.TaskProgress
+	(*PrepareSnapshot)(nil),      // 138: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),        // 139: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),       // 140: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),          // 141: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),       // 142: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),        // 143: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),           // 144: cairn.v1.PruneLayer
+	(*KeepLayer)(nil),            // 145: cairn.v1.KeepLayer
+	(*BindVM)(nil),               // 146: cairn.v1.BindVM
+	(*SetPlacement)(nil),         // 147: cairn.v1.SetPlacement
+	(*DescribeStore)(nil),        // 148: cairn.v1.DescribeStore
+	(*ChangeTrust)(nil),          // 149: cairn.v1.ChangeTrust
+	(*PutNetwork)(nil),           // 150: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),        // 151: cairn.v1.DeleteNetwork
+	(*UpdateSnapshot)(nil),       // 152: cairn.v1.UpdateSnapshot
+	(*CreateTask)(nil),           // 153: cairn.v1.CreateTask
+	(*UpdateTask)(nil),           // 154: cairn.v1.UpdateTask
+	(*CancelTask)(nil),           // 155: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),          // 156: cairn.v1.ResumeTasks
+	(*AssignTasks)(nil),          // 157: cairn.v1.AssignTasks
+	(*PutRepository)(nil),        // 158: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),     // 159: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),      // 160: cairn.v1.SweepRepository
+	(*PutPolicy)(nil),            // 161: cairn.v1.PutPolicy
+	(*DeletePolicy)(nil),         // 162: cairn.v1.DeletePolicy
+	(*RequestRun)(nil),           // 163: cairn.v1.RequestRun
+	(*ReportRun)(nil),            // 164: cairn.v1.ReportRun
+	(*SchedulePolicy)(nil),       // 165: cairn.v1.SchedulePolicy
+	(*Join)(nil),                 // 166: cairn.v1.Join
+	(*KeyChange)(nil),            // 167: cairn.v1.KeyChange
+	(*Trust)(nil),                // 168: cairn.v1.Trust
+	(*Cut)(nil),                  // 169: cairn.v1.Cut
+	(*Grant)(nil),                // 170: cairn.v1.Grant
+	(*Task)(nil),                 // 171: cairn.v1.Task
+	(*Protection)(nil),           // 172: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),     // 173: cairn.v1.ProtectionPolicy
+	(*LayersOf)(nil),             // 174: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),        // 175: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),            // 176: cairn.v1.TaskQuery
+	(*TaskCall)(nil),             // 177: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),      // 178: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),          // 179: cairn.v1.PolicyQuery
+	(*VolumeLayers)(nil),         // 180: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),          // 181: cairn.v1.PlaceAnswer
+	(*Network)(nil),              // 182: cairn.v1.Network
+	(*Repository)(nil),           // 183: cairn.v1.Repository
+	(*PolicyReport)(nil),         // 184: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),     // 185: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),            // 186: cairn.v1.Witnesses
+	(*DiskHealth)(nil),           // 187: cairn.v1.DiskHealth
+	(*VolumeHeat)(nil),           // 188: cairn.v1.VolumeHeat
+	(*VolumeWishes)(nil),         // 189: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),          // 190: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 191: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 192: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 193: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
-	121, // 0: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
-	128, // 1: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
-	122, // 2: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
-	129, // 3: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
-	0,   // 4: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
-	7,   // 5: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
-	5,   // 6: cairn.v1.Volume.members:type_name -> cairn.v1.Member
-	123, // 7: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
-	11,  // 8: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	130, // 9: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	131, // 10: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
-	10,  // 11: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
-	9,   // 12: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
-	1,   // 13: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
-	132, // 14: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	133, // 15: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	134, // 16: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	124, // 17: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
-	16,  // 18: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
-	15,  // 19: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
-	18,  // 20: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
-	15,  // 21: cairn.v1.DeletedVM.vm:type_name -> cairn.v1.VM
-	18,  // 22: cairn.v1.DeletedVM.volumes:type_name -> cairn.v1.VMVolume
-	21,  // 23: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
-	22,  // 24: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
-	23,  // 25: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
-	23,  // 26: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	135, // 27: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
-	136, // 28: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
-	56,  // 29: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
-	57,  // 30: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
-	59,  // 31: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
-	63,  // 32: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
-	65,  // 33: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
-	66,  // 34: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
-	67,  // 35: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
-	68,  // 36: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
-	75,  // 37: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
-	77,  // 38: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
-	79,  // 39: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
-	80,  // 40: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
-	81,  // 41: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
-	55,  // 42: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
-	33,  // 43: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
-	34,  // 44: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
-	35,  // 45: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
-	36,  // 46: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
-	37,  // 47: cairn.v1.Command.note:type_name -> cairn.v1.Note
-	38,  // 48: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
-	40,  // 49: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
-	41,  // 50: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
-	42,  // 51: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
-	43,  // 52: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
-	46,  // 53: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
-	51,  // 54: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
-	52,  // 55: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
-	45,  // 56: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
-	73,  // 57: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
-	74,  // 58: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
-	71,  // 59: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	137, // 60: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	138, // 61: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	139, // 62: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	140, // 63: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	141, // 64: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	142, // 65: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	143, // 66: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	144, // 67: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
-	145, // 68: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	146, // 69: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
-	31,  // 70: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
-	32,  // 71: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
-	62,  // 72: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	64,  // 73: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
-	70,  // 74: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
-	29,  // 75: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
-	76,  // 76: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
-	30,  // 77: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
-	50,  // 78: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	147, // 79: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	148, // 80: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	149, // 81: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
-	27,  // 82: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
-	28,  // 83: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
-	26,  // 84: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
-	25,  // 85: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
-	47,  // 86: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
-	48,  // 87: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
-	58,  // 88: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	150, // 89: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
-	151, // 90: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	152, // 91: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	153, // 92: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	154, // 93: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	155, // 94: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
-	83,  // 95: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
-	84,  // 96: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
-	85,  // 97: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
-	86,  // 98: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
-	82,  // 99: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
-	156, // 100: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	157, // 101: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	158, // 102: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	159, // 103: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
-	160, // 104: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
-	161, // 105: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
-	162, // 106: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
-	163, // 107: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
-	21,  // 108: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	61,  // 109: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	39,  // 110: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	164, // 111: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	165, // 112: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	166, // 113: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	44,  // 114: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	125, // 115: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	11,  // 116: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	49,  // 117: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	54,  // 118: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	53,  // 119: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	130, // 120: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	6,   // 121: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	4,   // 122: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	3,   // 123: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	60,  // 124: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	61,  // 125: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	126, // 126: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	11,  // 127: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	63,  // 128: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	135, // 129: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
-	69,  // 130: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	6,   // 131: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	129, // 132: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	71,  // 133: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	145, // 134: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	2,   // 135: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	72,  // 136: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	129, // 137: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	129, // 138: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	6,   // 139: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	129, // 140: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	78,  // 141: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	15,  // 142: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	138, // 143: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	167, // 144: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	140, // 145: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	63,  // 146: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	46,  // 147: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	80,  // 148: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
-	8,   // 149: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	6,   // 150: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	89,  // 151: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	15,  // 152: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	8,   // 153: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	168, // 154: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	169, // 155: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	17,  // 156: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
-	19,  // 157: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	170, // 158: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	171, // 159: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
-	92,  // 160: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	93,  // 161: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	94,  // 162: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	172, // 163: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	173, // 164: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	91,  // 165: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	87,  // 166: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	174, // 167: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	175, // 168: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	176, // 169: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	177, // 170: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	135, // 171: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	168, // 172: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	8,   // 173: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	6,   // 174: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	102, // 175: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	15,  // 176: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	20,  // 177: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	108, // 178: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	12,  // 179: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	13,  // 180: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	14,  // 181: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	44,  // 182: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	178, // 183: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	99,  // 184: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	179, // 185: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	98,  // 186: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	96,  // 187: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	166, // 188: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	168, // 189: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	180, // 190: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	17,  // 191: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
-	19,  // 192: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	169, // 193: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	181, // 194: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	182, // 195: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	183, // 196: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	184, // 197: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	127, // 198: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	6,   // 199: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	8,   // 200: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	6,   // 201: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	3,   // 202: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	100, // 203: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	4,   // 204: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	101, // 205: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	103, // 206: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	103, // 207: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	100, // 208: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	185, // 209: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	104, // 210: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	135, // 211: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	103, // 212: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	8,   // 213: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	15,  // 214: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	186, // 215: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	166, // 216: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	168, // 217: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	103, // 218: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	135, // 219: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	5,   // 220: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	108, // 221: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	108, // 222: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	109, // 223: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	113, // 224: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	111, // 225: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	108, // 226: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	135, // 227: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	24,  // 228: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	90,  // 229: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	90,  // 230: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	105, // 231: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	107, // 232: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	110, // 233: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	114, // 234: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	115, // 235: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	116, // 236: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	117, // 237: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	187, // 238: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	188, // 239: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	119, // 240: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	88,  // 241: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	95,  // 242: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	97,  // 243: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	106, // 244: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	108, // 245: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	112, // 246: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	118, // 247: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	118, // 248: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	118, // 249: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	118, // 250: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	189, // 251: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	190, // 252: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	120, // 253: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	241, // [241:254] is the sub-list for method output_type
-	228, // [228:241] is the sub-list for method input_type
-	228, // [228:228] is the sub-list for extension type_name
-	228, // [228:228] is the sub-list for extension extendee
-	0,   // [0:228] is the sub-list for field type_name
+	128, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
+	121, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
+	129, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
+	122, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
+	130, // 4: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
+	0,   // 5: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
+	7,   // 6: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
+	5,   // 7: cairn.v1.Volume.members:type_name -> cairn.v1.Member
+	123, // 8: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
+	11,  // 9: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
+	131, // 10: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	132, // 11: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	10,  // 12: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
+	9,   // 13: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
+	1,   // 14: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
+	133, // 15: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	134, // 16: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	135, // 17: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	124, // 18: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	16,  // 19: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
+	15,  // 20: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
+	18,  // 21: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
+	15,  // 22: cairn.v1.DeletedVM.vm:type_name -> cairn.v1.VM
+	18,  // 23: cairn.v1.DeletedVM.volumes:type_name -> cairn.v1.VMVolume
+	21,  // 24: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
+	22,  // 25: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
+	23,  // 26: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
+	23,  // 27: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
+	136, // 28: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
+	137, // 29: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
+	56,  // 30: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
+	57,  // 31: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
+	59,  // 32: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
+	63,  // 33: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
+	65,  // 34: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
+	66,  // 35: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
+	67,  // 36: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
+	68,  // 37: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
+	75,  // 38: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
+	77,  // 39: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
+	79,  // 40: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
+	80,  // 41: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
+	81,  // 42: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
+	55,  // 43: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
+	33,  // 44: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
+	34,  // 45: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
+	35,  // 46: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
+	36,  // 47: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
+	37,  // 48: cairn.v1.Command.note:type_name -> cairn.v1.Note
+	38,  // 49: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
+	40,  // 50: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
+	41,  // 51: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
+	42,  // 52: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
+	43,  // 53: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
+	46,  // 54: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
+	51,  // 55: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
+	52,  // 56: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
+	45,  // 57: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
+	73,  // 58: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
+	74,  // 59: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
+	71,  // 60: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
+	138, // 61: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	139, // 62: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	140, // 63: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	141, // 64: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	142, // 65: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	143, // 66: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	144, // 67: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	145, // 68: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
+	146, // 69: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	147, // 70: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	31,  // 71: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
+	32,  // 72: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
+	62,  // 73: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
+	148, // 74: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
+	64,  // 75: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
+	70,  // 76: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
+	29,  // 77: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
+	76,  // 78: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
+	30,  // 79: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
+	50,  // 80: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
+	149, // 81: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	150, // 82: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	151, // 83: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	27,  // 84: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
+	28,  // 85: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
+	26,  // 86: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
+	25,  // 87: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
+	47,  // 88: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
+	48,  // 89: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
+	58,  // 90: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
+	152, // 91: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
+	153, // 92: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	154, // 93: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	155, // 94: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	156, // 95: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	157, // 96: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
+	83,  // 97: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
+	84,  // 98: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
+	85,  // 99: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
+	86,  // 100: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
+	82,  // 101: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
+	158, // 102: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	159, // 103: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	160, // 104: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	161, // 105: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
+	162, // 106: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
+	163, // 107: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
+	164, // 108: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
+	165, // 109: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
+	21,  // 110: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	61,  // 111: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	39,  // 112: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	166, // 113: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	167, // 114: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	168, // 115: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	44,  // 116: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	125, // 117: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	11,  // 118: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	49,  // 119: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	54,  // 120: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	53,  // 121: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	131, // 122: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	6,   // 123: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	4,   // 124: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	3,   // 125: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	60,  // 126: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	61,  // 127: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	126, // 128: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	11,  // 129: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	63,  // 130: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	136, // 131: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	69,  // 132: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	6,   // 133: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	130, // 134: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	71,  // 135: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	146, // 136: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	2,   // 137: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	72,  // 138: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	130, // 139: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	130, // 140: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	6,   // 141: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	130, // 142: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	78,  // 143: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	15,  // 144: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	139, // 145: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	169, // 146: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	141, // 147: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	63,  // 148: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	46,  // 149: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	80,  // 150: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	8,   // 151: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	6,   // 152: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	89,  // 153: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	15,  // 154: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	8,   // 155: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	170, // 156: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	171, // 157: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	17,  // 158: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
+	19,  // 159: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
+	172, // 160: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	173, // 161: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	92,  // 162: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	93,  // 163: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	94,  // 164: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	174, // 165: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	175, // 166: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	91,  // 167: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	87,  // 168: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	176, // 169: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	177, // 170: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	178, // 171: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	179, // 172: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	136, // 173: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	170, // 174: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	8,   // 175: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	6,   // 176: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	102, // 177: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	15,  // 178: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	20,  // 179: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	108, // 180: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	12,  // 181: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	13,  // 182: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	14,  // 183: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	44,  // 184: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	180, // 185: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	99,  // 186: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	181, // 187: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	98,  // 188: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	96,  // 189: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	168, // 190: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	170, // 191: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	182, // 192: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	17,  // 193: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	19,  // 194: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	171, // 195: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	183, // 196: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	184, // 197: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	185, // 198: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	186, // 199: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	127, // 200: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	6,   // 201: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	8,   // 202: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	6,   // 203: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	128, // 204: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
+	187, // 205: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
+	3,   // 206: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	100, // 207: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	4,   // 208: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	101, // 209: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	103, // 210: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	103, // 211: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	100, // 212: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	188, // 213: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	104, // 214: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	136, // 215: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	103, // 216: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	8,   // 217: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	15,  // 218: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	189, // 219: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	168, // 220: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	170, // 221: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	103, // 222: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	136, // 223: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	5,   // 224: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	108, // 225: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	108, // 226: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	109, // 227: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	113, // 228: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	111, // 229: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	108, // 230: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	136, // 231: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	24,  // 232: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	90,  // 233: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	90,  // 234: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	105, // 235: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	107, // 236: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	110, // 237: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	114, // 238: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	115, // 239: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	116, // 240: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	117, // 241: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	190, // 242: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	191, // 243: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	119, // 244: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	88,  // 245: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	95,  // 246: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	97,  // 247: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	106, // 248: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	108, // 249: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	112, // 250: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	118, // 251: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	118, // 252: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	118, // 253: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	118, // 254: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	192, // 255: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	193, // 256: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	120, // 257: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	245, // [245:258] is the sub-list for method output_type
+	232, // [232:245] is the sub-list for method input_type
+	232, // [232:232] is the sub-list for extension type_name
+	232, // [232:232] is the sub-list for extension extendee
+	0,   // [0:232] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -13174,6 +13243,7 @@ func file_proto_pb_meta_proto_init() {
 	file_proto_pb_place_proto_init()
 	file_proto_pb_trust_proto_init()
 	file_proto_pb_nic_proto_init()
+	file_proto_pb_disk_proto_init()
 	file_proto_pb_guard_proto_init()
 	file_proto_pb_task_proto_init()
 	file_proto_pb_repository_proto_init()
@@ -13229,6 +13299,7 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_RetireStore)(nil),
 		(*Command_RemoveStore)(nil),
 		(*Command_MarkStores)(nil),
+		(*Command_DescribeStore)(nil),
 		(*Command_CreateVolumes)(nil),
 		(*Command_RecoverVolume)(nil),
 		(*Command_LendVolume)(nil),

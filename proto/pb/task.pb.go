@@ -368,6 +368,7 @@ type TaskScope struct {
 	Metadata      bool                   `protobuf:"varint,6,opt,name=metadata,proto3" json:"metadata,omitempty"`                                    // it may back up the metadata
 	Keys          []string               `protobuf:"bytes,7,rep,name=keys,proto3" json:"keys,omitempty"`                                             // encryption keys that its host needs, besides those of its volumes
 	Locks         []string               `protobuf:"bytes,8,rep,name=locks,proto3" json:"locks,omitempty"`                                           // of a tenant's tasks with the same lock, only one at a time is under way
+	Stores        [][]byte               `protobuf:"bytes,1110,rep,name=stores,proto3" json:"stores,omitempty"`                                      // it may inspect and scrub them, and remove those that have a successor
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -454,6 +455,13 @@ func (x *TaskScope) GetKeys() []string {
 func (x *TaskScope) GetLocks() []string {
 	if x != nil {
 		return x.Locks
+	}
+	return nil
+}
+
+func (x *TaskScope) GetStores() [][]byte {
+	if x != nil {
+		return x.Stores
 	}
 	return nil
 }
@@ -994,6 +1002,7 @@ type TaskCall struct {
 	Method        string                 `protobuf:"bytes,3,opt,name=method,proto3" json:"method,omitempty"`
 	Volume        string                 `protobuf:"bytes,4,opt,name=volume,proto3" json:"volume,omitempty"` // or VOLUME@SNAPSHOT
 	Vm            string                 `protobuf:"bytes,5,opt,name=vm,proto3" json:"vm,omitempty"`
+	Store         []byte                 `protobuf:"bytes,1110,opt,name=store,proto3" json:"store,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1063,6 +1072,13 @@ func (x *TaskCall) GetVm() string {
 	return ""
 }
 
+func (x *TaskCall) GetStore() []byte {
+	if x != nil {
+		return x.Store
+	}
+	return nil
+}
+
 var File_proto_pb_task_proto protoreflect.FileDescriptor
 
 const file_proto_pb_task_proto_rawDesc = "" +
@@ -1098,7 +1114,7 @@ const file_proto_pb_task_proto_rawDesc = "" +
 	"\acrashes\x18\x1a \x01(\rR\acrashes\x12\x14\n" +
 	"\x05waits\x18\x1b \x01(\rR\x05waits\x12*\n" +
 	"\x11progress_clock_ns\x18\x1c \x01(\x03R\x0fprogressClockNs\x12$\n" +
-	"\x0eretry_clock_ns\x18\x1d \x01(\x03R\fretryClockNs\"\xe3\x01\n" +
+	"\x0eretry_clock_ns\x18\x1d \x01(\x03R\fretryClockNs\"\xfc\x01\n" +
 	"\tTaskScope\x12!\n" +
 	"\fread_volumes\x18\x01 \x03(\x04R\vreadVolumes\x12#\n" +
 	"\rwrite_volumes\x18\x02 \x03(\x04R\fwriteVolumes\x12\x18\n" +
@@ -1109,7 +1125,8 @@ const file_proto_pb_task_proto_rawDesc = "" +
 	"repository\x12\x1a\n" +
 	"\bmetadata\x18\x06 \x01(\bR\bmetadata\x12\x12\n" +
 	"\x04keys\x18\a \x03(\tR\x04keys\x12\x14\n" +
-	"\x05locks\x18\b \x03(\tR\x05locks\"\x8e\x01\n" +
+	"\x05locks\x18\b \x03(\tR\x05locks\x12\x17\n" +
+	"\x06stores\x18\xd6\b \x03(\fR\x06stores\"\x8e\x01\n" +
 	"\fTaskProgress\x12\x12\n" +
 	"\x04step\x18\x01 \x01(\tR\x04step\x12\x16\n" +
 	"\x06cursor\x18\x02 \x01(\fR\x06cursor\x12\x1d\n" +
@@ -1147,13 +1164,14 @@ const file_proto_pb_task_proto_rawDesc = "" +
 	"\vResumeTasks\"3\n" +
 	"\tTaskQuery\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x16\n" +
-	"\x06active\x18\x02 \x01(\bR\x06active\"\x89\x01\n" +
+	"\x06active\x18\x02 \x01(\bR\x06active\"\xa0\x01\n" +
 	"\bTaskCall\x12)\n" +
 	"\x04task\x18\x01 \x01(\v2\x15.cairn.v1.TaskAttemptR\x04task\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x16\n" +
 	"\x06method\x18\x03 \x01(\tR\x06method\x12\x16\n" +
 	"\x06volume\x18\x04 \x01(\tR\x06volume\x12\x0e\n" +
-	"\x02vm\x18\x05 \x01(\tR\x02vm*\xcb\x01\n" +
+	"\x02vm\x18\x05 \x01(\tR\x02vm\x12\x15\n" +
+	"\x05store\x18\xd6\b \x01(\fR\x05store*\xcb\x01\n" +
 	"\tTaskState\x12\x1a\n" +
 	"\x16TASK_STATE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11TASK_STATE_QUEUED\x10\x01\x12\x16\n" +

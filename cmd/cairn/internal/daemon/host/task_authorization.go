@@ -35,6 +35,8 @@ func taskQuestion(ctx context.Context, at *pb.TaskAttempt, method string, req an
 		call.Volume = r.GetVolume()
 	case interface{ GetVm() string }:
 		call.Vm = r.GetVm()
+	case interface{ GetStore() []byte }:
+		call.Store = r.GetStore()
 	}
 	return &pb.QueryRequest{Q: &pb.QueryRequest_TaskCall{TaskCall: call}}
 }
