@@ -11354,6 +11354,7 @@ type RemoveNodeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Who           string                 `protobuf:"bytes,2,opt,name=who,proto3" json:"who,omitempty"`
+	KeepKey       bool                   `protobuf:"varint,1100,opt,name=keep_key,json=keepKey,proto3" json:"keep_key,omitempty"` // the key of that name already belongs to the node's successor
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -11400,6 +11401,13 @@ func (x *RemoveNodeRequest) GetWho() string {
 		return x.Who
 	}
 	return ""
+}
+
+func (x *RemoveNodeRequest) GetKeepKey() bool {
+	if x != nil {
+		return x.KeepKey
+	}
+	return false
 }
 
 type FinishUpgradeRequest struct {
@@ -12717,10 +12725,11 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x0eAddNodeRequest\x12\x19\n" +
 	"\bapi_addr\x18\x01 \x01(\tR\aapiAddr\x12\x10\n" +
 	"\x03who\x18\x02 \x01(\tR\x03who\x12\x19\n" +
-	"\areplace\x18\x82\x01 \x01(\tR\areplace\"9\n" +
+	"\areplace\x18\x82\x01 \x01(\tR\areplace\"U\n" +
 	"\x11RemoveNodeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
-	"\x03who\x18\x02 \x01(\tR\x03who\"\x16\n" +
+	"\x03who\x18\x02 \x01(\tR\x03who\x12\x1a\n" +
+	"\bkeep_key\x18\xcc\b \x01(\bR\akeepKey\"\x16\n" +
 	"\x14FinishUpgradeRequest\"\"\n" +
 	"\fElectRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x7f\n" +
