@@ -9675,7 +9675,10 @@ type StoreUsage struct {
 	RoomBelow      bool                   `protobuf:"varint,141,opt,name=room_below,json=roomBelow,proto3" json:"room_below,omitempty"`                       // the underlying file system is the limit
 	DamagedVolumes []uint64               `protobuf:"varint,760,rep,packed,name=damaged_volumes,json=damagedVolumes,proto3" json:"damaged_volumes,omitempty"` // in heartbeats: volumes with blocks that this store cannot read
 	Disk           *Disk                  `protobuf:"bytes,1110,opt,name=disk,proto3" json:"disk,omitempty"`
-	Health         []*DiskHealth          `protobuf:"bytes,1111,rep,name=health,proto3" json:"health,omitempty"` // of the drives below it; empty without smartctl
+	Health         []*DiskHealth          `protobuf:"bytes,1111,rep,name=health,proto3" json:"health,omitempty"`                               // of the drives below it; empty without smartctl
+	RawBytes       uint64                 `protobuf:"varint,1140,opt,name=raw_bytes,json=rawBytes,proto3" json:"raw_bytes,omitempty"`          // size of the store on its disk; 0 if not reported
+	UsableBytes    uint64                 `protobuf:"varint,1141,opt,name=usable_bytes,json=usableBytes,proto3" json:"usable_bytes,omitempty"` // room_bytes if it were empty
+	RoomMemory     bool                   `protobuf:"varint,1142,opt,name=room_memory,json=roomMemory,proto3" json:"room_memory,omitempty"`    // the host's memory_limit is the limit
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -9792,6 +9795,27 @@ func (x *StoreUsage) GetHealth() []*DiskHealth {
 		return x.Health
 	}
 	return nil
+}
+
+func (x *StoreUsage) GetRawBytes() uint64 {
+	if x != nil {
+		return x.RawBytes
+	}
+	return 0
+}
+
+func (x *StoreUsage) GetUsableBytes() uint64 {
+	if x != nil {
+		return x.UsableBytes
+	}
+	return 0
+}
+
+func (x *StoreUsage) GetRoomMemory() bool {
+	if x != nil {
+		return x.RoomMemory
+	}
+	return false
 }
 
 type StoreState struct {
@@ -12552,7 +12576,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05layer\x18\x02 \x01(\rR\x05layer\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x12'\n" +
-	"\x06chunks\x18\x04 \x03(\v2\x0f.cairn.v1.ChunkR\x06chunks\"\x93\x03\n" +
+	"\x06chunks\x18\x04 \x03(\v2\x0f.cairn.v1.ChunkR\x06chunks\"\xf7\x03\n" +
 	"\n" +
 	"StoreUsage\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12%\n" +
@@ -12570,7 +12594,11 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"room_below\x18\x8d\x01 \x01(\bR\troomBelow\x12(\n" +
 	"\x0fdamaged_volumes\x18\xf8\x05 \x03(\x04R\x0edamagedVolumes\x12#\n" +
 	"\x04disk\x18\xd6\b \x01(\v2\x0e.cairn.v1.DiskR\x04disk\x12-\n" +
-	"\x06health\x18\xd7\b \x03(\v2\x14.cairn.v1.DiskHealthR\x06healthB\r\n" +
+	"\x06health\x18\xd7\b \x03(\v2\x14.cairn.v1.DiskHealthR\x06health\x12\x1c\n" +
+	"\traw_bytes\x18\xf4\b \x01(\x04R\brawBytes\x12\"\n" +
+	"\fusable_bytes\x18\xf5\b \x01(\x04R\vusableBytes\x12 \n" +
+	"\vroom_memory\x18\xf6\b \x01(\bR\n" +
+	"roomMemoryB\r\n" +
 	"\v_room_bytes\"\x82\x02\n" +
 	"\n" +
 	"StoreState\x12%\n" +
