@@ -87,7 +87,7 @@ func (m *maintenance) find(kv state.KV, host string, now time.Duration, held fun
 }
 
 // mergeBacklog is the number of deleted snapshots for which a detached volume is attached to merge
-// them. Fewer wait for its next attach.
+// them. Fewer wait for its next attach, unless one is urgent.
 const mergeBacklog = 8
 
 func behindInMerges(v *pb.Volume) bool {
@@ -100,10 +100,12 @@ func behindInMerges(v *pb.Volume) bool {
 			children[l.Parent]++
 		}
 		if state.AwaitsMerge(l) && children[l.Id] == 1 {
-			n++
+			if n++; l.Urgent || n >= mergeBacklog {
+				return true
+			}
 		}
 	}
-	return n >= mergeBacklog
+	return false
 }
 
 // hasGood reports whether a host has an in-sync member of a volume.

@@ -34,7 +34,10 @@ type storedUsage struct {
 	over atomic.Pointer[map[string]error] // tenants over their quotas; nil: none
 }
 
-// measureLive finds the tenants that are over their physical quotas.
+// releasesAtOnce bounds the deferred merges that one measurement ends.
+const releasesAtOnce = 16
+
+// measureLive finds the tenants that are over their physical quotas, and ends their deferred merges.
 func (s *Server) measureLive(_ *leader.Term, now time.Duration) error {
 	t, err := s.lead()
 	if err != nil {
@@ -56,14 +59,17 @@ func (s *Server) measureLive(_ *leader.Term, now time.Duration) error {
 		return err
 	}
 	silent := s.askLive(&t.live, hosts)
-	used := map[string]uint64{}
+	used, deferring := map[string]uint64{}, map[string][]uint64{}
 	err = s.fsm.read(func(kv state.KV) {
 		tenants := map[uint64]string{}
 		for _, said := range t.live.said {
 			for _, u := range said {
 				tenant, known := tenants[u.VolumeId]
 				if !known {
-					tenant = state.VolumeByID(kv, u.VolumeId).GetTenant()
+					v := state.VolumeByID(kv, u.VolumeId)
+					if tenant = v.GetTenant(); v != nil && state.DefersMerge(v) {
+						deferring[tenant] = append(deferring[tenant], v.Id)
+					}
 					tenants[u.VolumeId] = tenant
 				}
 				used[tenant] += u.LiveBytes
@@ -74,14 +80,19 @@ func (s *Server) measureLive(_ *leader.Term, now time.Duration) error {
 		return err
 	}
 	over := map[string]error{}
+	var release []uint64
 	for tenant, quota := range quotas {
 		if n := used[tenant]; n > quota {
+			release = append(release, deferring[tenant]...)
 			over[tenant] = status.Errorf(status.NoSpace, "tenant %s uses %s including replicas and snapshots, over its quota of %s: remove snapshots or "+
 				"volumes, or raise the quota with `cairn tenant set`", tenant, ids.FormatSize(n), ids.FormatSize(quota))
 		}
 	}
 	t.live.over.Store(&over)
-	return silent
+	if len(release) > 0 {
+		err = s.propose(&pb.Housekeeping{ReleaseLayers: release[:min(len(release), releasesAtOnce)]})
+	}
+	return errors.Join(err, silent)
 }
 
 // askLive polls all hosts that are up. For a host that does not respond, it keeps the previous

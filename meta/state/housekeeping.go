@@ -37,6 +37,8 @@ func (a *apply) housekeeping(op *pb.Housekeeping) (*pb.Result, error) {
 		return a.markStores(op.Marks)
 	}
 	switch {
+	case len(op.ReleaseLayers) > 0:
+		return a.releaseLayers(op.ReleaseLayers)
 	case op.Join != nil:
 		return a.admit(op.Join)
 	case op.ChangeKey != nil:

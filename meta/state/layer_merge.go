@@ -32,11 +32,17 @@ func DeferredLayer(v *pb.Volume) *pb.Layer {
 	return nil
 }
 
-// mayDefer reports whether a volume may hold on to blocks that nothing reads. They would take space
-// that a thick volume has not reserved. They could also put a tenant over its physical quota, which
-// refuses the snapshot that would free them.
-func (a *apply) mayDefer(v *pb.Volume) bool {
-	return !v.Thick && one[pb.Tenant](a.kv, key(tTenant, v.Tenant)).GetPhysicalQuotaBytes() == 0
+// releaseLayers ends the deferred merges of volumes whose tenant is over its physical quota. The
+// quota counts the hidden blocks, and refuses the snapshot that would free them.
+func (a *apply) releaseLayers(volumes []uint64) (*pb.Result, error) {
+	for _, id := range volumes {
+		if v := VolumeByID(a.kv, id); v != nil && DefersMerge(v) {
+			l := DeferredLayer(v)
+			l.Kept, l.MayStay, l.Urgent = false, false, true
+			put(a.kv, key(tVolume, v.Id), v)
+		}
+	}
+	return &pb.Result{}, nil
 }
 
 // closeLayer makes an open layer a snapshot or deletes it. A merge that was deferred while the layer
@@ -173,7 +179,7 @@ func (a *apply) keepLayer(op *pb.KeepLayer) (*pb.Result, error) {
 		l.Kept, child.Kept = l.MayStay, false // a deleted child is empty now, so pruning it costs nothing
 	case pb.KeepLayer_DEFER:
 		open := child.State == pb.LayerState_LAYER_STATE_OPEN
-		l.MayStay = l.MayStay && (!open || a.mayDefer(v))
+		l.MayStay = l.MayStay && !(open && v.Thick) // a thick volume has reserved no space for hidden blocks
 		l.Kept = l.MayStay && open
 	case pb.KeepLayer_RELEASE:
 		l.Kept, l.MayStay = false, false

@@ -160,11 +160,11 @@ func TestDeferredMergeLastsWhileTheChildIsWritten(t *testing.T) {
 	c.awaitingMerge("[0 1]")
 }
 
-func TestMergeIsNotDeferredWhereSpaceIsAccounted(t *testing.T) {
+func TestMergeIsNotDeferredOnAThickVolume(t *testing.T) {
 	for _, x := range []struct {
 		tenant        string
 		thick, defers bool
-	}{{"limited", false, false}, {"free", true, false}, {"free", false, true}} {
+	}{{"limited", false, true}, {"free", true, false}, {"free", false, true}} {
 		c := mergingCluster(t, Format, 3)
 		c.ok(&pb.Command{Op: &pb.Command_SetTenant{SetTenant: &pb.SetTenant{Tenant: "limited", PhysicalQuotaBytes: 1 << 30}}})
 		c.ok(&pb.Command{Op: &pb.Command_SetTenant{SetTenant: &pb.SetTenant{Tenant: "free"}}})

@@ -4721,17 +4721,18 @@ func (x *Note) GetNoticed() *Noticed {
 type Housekeeping struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Audit         bool                   `protobuf:"varint,1,opt,name=audit,proto3" json:"audit,omitempty"`
-	Format        uint32                 `protobuf:"varint,2,opt,name=format,proto3" json:"format,omitempty"`                               // the state version in use from this entry on; every member supports it
-	ClusterUuid   string                 `protobuf:"bytes,730,opt,name=cluster_uuid,json=clusterUuid,proto3" json:"cluster_uuid,omitempty"` // with format: a random id, which the cluster takes if it has none; from state version 7 on
-	Marks         []*StoreMark           `protobuf:"bytes,120,rep,name=marks,proto3" json:"marks,omitempty"`                                // if set, nothing else is done
-	OffsetNs      *int64                 `protobuf:"zigzag64,130,opt,name=offset_ns,json=offsetNs,proto3,oneof" json:"offset_ns,omitempty"` // wall-clock time minus cluster time, according to a majority of the metadata nodes
-	Restored      uint64                 `protobuf:"varint,132,opt,name=restored,proto3" json:"restored,omitempty"`                         // random; in the first entry after a restore, it determines the gap before new ids
-	MoreCopies    []*MoreCopies          `protobuf:"bytes,160,rep,name=more_copies,json=moreCopies,proto3" json:"more_copies,omitempty"`    // instead: volumes get replicas that they lack
-	Join          *Join                  `protobuf:"bytes,201,opt,name=join,proto3" json:"join,omitempty"`                                  // instead: a key is enrolled with a ticket
-	CloseKeys     bool                   `protobuf:"varint,202,opt,name=close_keys,json=closeKeys,proto3" json:"close_keys,omitempty"`      // instead: expired keys are revoked
-	ChangeKey     *KeyChange             `protobuf:"bytes,204,opt,name=change_key,json=changeKey,proto3" json:"change_key,omitempty"`       // instead: a machine rotates its key
-	Expel         string                 `protobuf:"bytes,203,opt,name=expel,proto3" json:"expel,omitempty"`                                // instead: the keys of a removed metadata node are revoked
-	Adopt         *Trust                 `protobuf:"bytes,200,opt,name=adopt,proto3" json:"adopt,omitempty"`                                // instead: adopt this trust list if it is newer (a new cluster's first, or the one kept across a restore)
+	Format        uint32                 `protobuf:"varint,2,opt,name=format,proto3" json:"format,omitempty"`                                             // the state version in use from this entry on; every member supports it
+	ClusterUuid   string                 `protobuf:"bytes,730,opt,name=cluster_uuid,json=clusterUuid,proto3" json:"cluster_uuid,omitempty"`               // with format: a random id, which the cluster takes if it has none; from state version 7 on
+	Marks         []*StoreMark           `protobuf:"bytes,120,rep,name=marks,proto3" json:"marks,omitempty"`                                              // if set, nothing else is done
+	OffsetNs      *int64                 `protobuf:"zigzag64,130,opt,name=offset_ns,json=offsetNs,proto3,oneof" json:"offset_ns,omitempty"`               // wall-clock time minus cluster time, according to a majority of the metadata nodes
+	Restored      uint64                 `protobuf:"varint,132,opt,name=restored,proto3" json:"restored,omitempty"`                                       // random; in the first entry after a restore, it determines the gap before new ids
+	MoreCopies    []*MoreCopies          `protobuf:"bytes,160,rep,name=more_copies,json=moreCopies,proto3" json:"more_copies,omitempty"`                  // instead: volumes get replicas that they lack
+	ReleaseLayers []uint64               `protobuf:"varint,820,rep,packed,name=release_layers,json=releaseLayers,proto3" json:"release_layers,omitempty"` // instead: the deferred merges of these volumes become urgent
+	Join          *Join                  `protobuf:"bytes,201,opt,name=join,proto3" json:"join,omitempty"`                                                // instead: a key is enrolled with a ticket
+	CloseKeys     bool                   `protobuf:"varint,202,opt,name=close_keys,json=closeKeys,proto3" json:"close_keys,omitempty"`                    // instead: expired keys are revoked
+	ChangeKey     *KeyChange             `protobuf:"bytes,204,opt,name=change_key,json=changeKey,proto3" json:"change_key,omitempty"`                     // instead: a machine rotates its key
+	Expel         string                 `protobuf:"bytes,203,opt,name=expel,proto3" json:"expel,omitempty"`                                              // instead: the keys of a removed metadata node are revoked
+	Adopt         *Trust                 `protobuf:"bytes,200,opt,name=adopt,proto3" json:"adopt,omitempty"`                                              // instead: adopt this trust list if it is newer (a new cluster's first, or the one kept across a restore)
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4811,6 +4812,13 @@ func (x *Housekeeping) GetRestored() uint64 {
 func (x *Housekeeping) GetMoreCopies() []*MoreCopies {
 	if x != nil {
 		return x.MoreCopies
+	}
+	return nil
+}
+
+func (x *Housekeeping) GetReleaseLayers() []uint64 {
+	if x != nil {
+		return x.ReleaseLayers
 	}
 	return nil
 }
@@ -12135,7 +12143,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04Note\x12\x12\n" +
 	"\x04what\x18\x01 \x01(\tR\x04what\x12\x18\n" +
 	"\aoutcome\x18\x02 \x01(\tR\aoutcome\x12+\n" +
-	"\anoticed\x18\x03 \x01(\v2\x11.cairn.v1.NoticedR\anoticed\"\xca\x03\n" +
+	"\anoticed\x18\x03 \x01(\v2\x11.cairn.v1.NoticedR\anoticed\"\xf2\x03\n" +
 	"\fHousekeeping\x12\x14\n" +
 	"\x05audit\x18\x01 \x01(\bR\x05audit\x12\x16\n" +
 	"\x06format\x18\x02 \x01(\rR\x06format\x12\"\n" +
@@ -12144,7 +12152,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\toffset_ns\x18\x82\x01 \x01(\x12H\x00R\boffsetNs\x88\x01\x01\x12\x1b\n" +
 	"\brestored\x18\x84\x01 \x01(\x04R\brestored\x126\n" +
 	"\vmore_copies\x18\xa0\x01 \x03(\v2\x14.cairn.v1.MoreCopiesR\n" +
-	"moreCopies\x12#\n" +
+	"moreCopies\x12&\n" +
+	"\x0erelease_layers\x18\xb4\x06 \x03(\x04R\rreleaseLayers\x12#\n" +
 	"\x04join\x18\xc9\x01 \x01(\v2\x0e.cairn.v1.JoinR\x04join\x12\x1e\n" +
 	"\n" +
 	"close_keys\x18\xca\x01 \x01(\bR\tcloseKeys\x123\n" +

@@ -144,6 +144,7 @@ type Layer struct {
 	OverCut       bool                   `protobuf:"varint,150,opt,name=over_cut,json=overCut,proto3" json:"over_cut,omitempty"`     // a snapshot taken while a shrink could be undone; it holds the cut-off data beyond size_bytes
 	MayStay       bool                   `protobuf:"varint,820,opt,name=may_stay,json=mayStay,proto3" json:"may_stay,omitempty"`     // deleted, and its child may move down into it; from state version 7 on
 	Kept          bool                   `protobuf:"varint,821,opt,name=kept,proto3" json:"kept,omitempty"`                          // deleted, with no merge to do: its child has moved down into it, or is a small top
+	Urgent        bool                   `protobuf:"varint,822,opt,name=urgent,proto3" json:"urgent,omitempty"`                      // deleted, and merged even if the volume has to be attached for that
 	Owner         string                 `protobuf:"bytes,800,opt,name=owner,proto3" json:"owner,omitempty"`                         // of a snapshot: "backup", "clone", "task:ID" or "policy:NAME"; "" for a user's
 	Holds         []string               `protobuf:"bytes,801,rep,name=holds,proto3" json:"holds,omitempty"`                         // owners that need the snapshot, which cannot be deleted meanwhile
 	unknownFields protoimpl.UnknownFields
@@ -253,6 +254,13 @@ func (x *Layer) GetMayStay() bool {
 func (x *Layer) GetKept() bool {
 	if x != nil {
 		return x.Kept
+	}
+	return false
+}
+
+func (x *Layer) GetUrgent() bool {
+	if x != nil {
+		return x.Urgent
 	}
 	return false
 }
@@ -1275,7 +1283,7 @@ var File_proto_pb_snapshot_proto protoreflect.FileDescriptor
 
 const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\n" +
-	"\x17proto/pb/snapshot.proto\x12\bcairn.v1\"\xe5\x02\n" +
+	"\x17proto/pb/snapshot.proto\x12\bcairn.v1\"\xfe\x02\n" +
 	"\x05Layer\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x1d\n" +
 	"\n" +
@@ -1289,7 +1297,8 @@ const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\x04keys\x18\xc6\x05 \x03(\tR\x04keys\x12\x1a\n" +
 	"\bover_cut\x18\x96\x01 \x01(\bR\aoverCut\x12\x1a\n" +
 	"\bmay_stay\x18\xb4\x06 \x01(\bR\amayStay\x12\x13\n" +
-	"\x04kept\x18\xb5\x06 \x01(\bR\x04kept\x12\x15\n" +
+	"\x04kept\x18\xb5\x06 \x01(\bR\x04kept\x12\x17\n" +
+	"\x06urgent\x18\xb6\x06 \x01(\bR\x06urgent\x12\x15\n" +
 	"\x05owner\x18\xa0\x06 \x01(\tR\x05owner\x12\x15\n" +
 	"\x05holds\x18\xa1\x06 \x03(\tR\x05holds\"Z\n" +
 	"\x06Origin\x12\x1b\n" +

@@ -23,3 +23,26 @@ func TestLongRekeyOfADetachedVolumeFreesItsDeferredLayer(t *testing.T) {
 		return !slices.ContainsFunc(v.Members, func(m health.Member) bool { return m.LiveBytes <= 1<<20 || m.LiveBytes >= 2<<20 })
 	})
 }
+
+func TestLongTenantOverItsQuotaGetsADeferredLayerMerged(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	n := startUp(t, dir(t))
+	stores := func(bytes uint64) func() bool {
+		return func() bool {
+			v := decodeJSON[health.Volume](t, n.ok("volume", "show", "v", "-o", "json"))
+			return v.Merging == 0 && v.Members[0].LiveBytes == bytes
+		}
+	}
+	n.ok("tenant", "create", "acme", "--physical", "1G")
+	n.ok("volume", "create", "v", "--size", "64M", "--tenant", "acme", "--replicas", "1")
+	uri := n.ok("volume", "attach", "v")
+	tool(t, "qemu-io", "-f", "raw", uri, "-c", "write -P 1 0 64M")
+	n.ok("snapshot", "create", "v@a")
+	tool(t, "qemu-io", "-f", "raw", uri, "-c", "write -P 2 0 4M")
+	n.ok("snapshot", "rm", "v@a")
+	until(t, "the merge is deferred", stores(68<<20))
+	n.ok("volume", "detach", "v")
+	n.ok("tenant", "set", "acme", "--physical", "64M")
+	until(t, "the hidden blocks are freed", stores(64<<20))
+}
