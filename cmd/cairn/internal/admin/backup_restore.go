@@ -128,6 +128,17 @@ func (s BackupService) findToRestore(ctx context.Context, repo *backup.Repo, nam
 	return x, err
 }
 
+// bytesToRestore estimates how much Restore writes. After an error, which Restore will meet too, it
+// returns 0.
+func (s BackupService) bytesToRestore(ctx context.Context, repo *backup.Repo, name string) int64 {
+	x, err := s.findToRestore(ctx, repo, name)
+	if err != nil {
+		return 0
+	}
+	total, _ := repo.DataBytes(ctx, x, 0)
+	return total
+}
+
 // checkSameAsInterrupted refuses to resume a restore of x that was started with other settings.
 func (s BackupService) checkSameAsInterrupted(ctx context.Context, x *backup.Index, want CreateVolume) error {
 	for try := 1; try <= partTries; try++ {

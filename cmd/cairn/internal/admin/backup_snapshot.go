@@ -147,9 +147,30 @@ func (o backupSource) newIndex(id string, l *pb.Layer, full bool) *backup.Index 
 	return x
 }
 
-// copyChanges completes the backup x of o, which has been begun.
-func (s BackupService) copyChanges(ctx context.Context, repo *backup.Repo, o backupSource, x *backup.Index) error {
-	base := withID(o.Complete, x.Base)
+// bytesToCopy estimates how much CopySnapshot reads. After an error, which CopySnapshot will meet
+// too, it returns 0.
+func (s BackupService) bytesToCopy(ctx context.Context, repo *backup.Repo, r SnapshotBackup) int64 {
+	v, err := s.Meta.Volume(ctx, byID(r.Volume))
+	if err != nil {
+		return 0
+	}
+	o, err := s.backupSourceOf(ctx, repo, v)
+	if err != nil {
+		return 0
+	}
+	x, complete, err := s.indexFor(o, r)
+	if err != nil || complete {
+		return 0
+	}
+	dirty, err := s.changes(ctx, o, x, withID(o.Complete, x.Base))
+	if err != nil {
+		return 0
+	}
+	return dirty.Bytes()
+}
+
+// changes returns the pieces that the backup x of o must read. base may be nil.
+func (s BackupService) changes(ctx context.Context, o backupSource, x, base *backup.Index) (backup.Dirty, error) {
 	req := &pb.DiffRequest{Volume: o.v.Name, To: x.Snapshot}
 	if base != nil {
 		req.From = base.Snapshot
@@ -161,6 +182,13 @@ func (s BackupService) copyChanges(ctx context.Context, repo *backup.Repo, o bac
 		}
 		return nil
 	})
+	return dirty, err
+}
+
+// copyChanges completes the backup x of o, which has been begun.
+func (s BackupService) copyChanges(ctx context.Context, repo *backup.Repo, o backupSource, x *backup.Index) error {
+	base := withID(o.Complete, x.Base)
+	dirty, err := s.changes(ctx, o, x, base)
 	if err != nil {
 		return err
 	}

@@ -81,8 +81,14 @@ func runBackup(ctx context.Context, run *TaskRun) (any, error) {
 			return nil, err
 		}
 	}
-	for at.Copied < len(args.Volumes) {
-		x, err := s.CopySnapshot(ctx, repo, SnapshotBackup{Volume: args.Volumes[at.Copied], Snapshot: backupSnapshot + at.ID, ID: at.ID, Full: args.Full})
+	part := func(i int) SnapshotBackup {
+		return SnapshotBackup{Volume: args.Volumes[i], Snapshot: backupSnapshot + at.ID, ID: at.ID, Full: args.Full}
+	}
+	for i := range s.inParts(len(args.Volumes), func(i int) int64 { return s.bytesToCopy(ctx, repo, part(i)) }) {
+		if i < at.Copied {
+			continue
+		}
+		x, err := s.CopySnapshot(ctx, repo, part(i))
 		if err != nil {
 			return nil, err
 		}

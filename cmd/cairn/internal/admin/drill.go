@@ -167,8 +167,11 @@ func (d *drill) restore(ctx context.Context) (err error) {
 
 // compare compares each restored volume with its snapshot.
 func (d *drill) compare(ctx context.Context) error {
-	for d.at.Part < len(d.parts) {
-		p := d.parts[d.at.Part]
+	for i := range d.inParts(len(d.parts), func(i int) int64 { return int64(d.parts[i].SizeBytes) }) {
+		if i < d.at.Part {
+			continue
+		}
+		p := d.parts[i]
 		var differs error
 		err := d.withRestored(ctx, p, func(restored Reader) error {
 			return d.Volumes().withDevice(ctx, ids.SnapshotName(p.source.Name, d.args.Point), func(source Reader) (err error) {

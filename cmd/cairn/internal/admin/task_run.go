@@ -55,6 +55,8 @@ type TaskRun struct {
 	unsent   []string
 	beats    uint64    // heartbeats that progress.DoneBytes includes
 	lastBeat time.Time // of the last one
+
+	before, after uint64 // bytes of the parts around the current one; see inParts
 }
 
 func newTaskRun(s *Session, t *pb.Task) *TaskRun {
@@ -197,10 +199,12 @@ type taskProgress struct {
 func (r *TaskRun) startProgress(what string, total int64) Progress {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.progress.What, r.progress.DoneBytes, r.progress.TotalBytes = strings.ToValidUTF8(what[:min(len(what), taskLabelSize)], "?"), 0, uint64(max(0, total))
+	own := uint64(max(0, total))
+	r.progress.What = strings.ToValidUTF8(what[:min(len(what), taskLabelSize)], "?")
+	r.progress.DoneBytes, r.progress.TotalBytes = r.before, r.before+own+r.after
 	r.beats, r.lastBeat = 0, time.Time{}
 	r.reportSoon()
-	return taskProgress{run: r, what: what, total: r.progress.TotalBytes, began: time.Now()}
+	return taskProgress{run: r, what: what, total: own, began: time.Now()}
 }
 
 // Add implements Progress.
@@ -228,8 +232,8 @@ func (p taskProgress) Finish(err error) {
 		return
 	}
 	p.run.mu.Lock()
-	done := max(p.run.progress.DoneBytes-p.run.beats, p.total) // holes are not counted on the way
-	p.run.progress.DoneBytes, p.run.progress.TotalBytes, p.run.beats = done, done, 0
+	done := max(p.run.progress.DoneBytes-p.run.beats-p.run.before, p.total) // holes are not counted on the way
+	p.run.progress.DoneBytes, p.run.progress.TotalBytes, p.run.beats = p.run.before+done, p.run.before+done+p.run.after, 0
 	p.run.mu.Unlock()
 	p.run.say("%s: %s in %.1f s", p.what, ids.FormatSize(done), time.Since(p.began).Seconds())
 }

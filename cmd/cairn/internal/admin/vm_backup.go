@@ -189,9 +189,13 @@ func (s VMService) BackUpSnapshot(ctx context.Context, repo *backup.Repo, snap *
 	x := &backup.Index{Volume: manifestName(snap.Vm.Name), ID: like.ID, Snapshot: snap.Name, CutUnixNs: snap.CreatedUnixNs,
 		VM: snap.Vm.Name, Policy: like.Policy, Sequence: like.Sequence, Tiers: like.Tiers, Rewrite: like.Rewrite}
 	like.Snapshot, like.VM = snap.Name, snap.Vm.Name
-	for _, member := range snap.Volumes {
-		like.Volume = member.VolumeId
-		part, err := s.Backups().CopySnapshot(ctx, repo, like)
+	disk := func(i int) SnapshotBackup {
+		like.Volume = snap.Volumes[i].VolumeId
+		return like
+	}
+	for i := range s.inParts(len(snap.Volumes), func(i int) int64 { return s.Backups().bytesToCopy(ctx, repo, disk(i)) }) {
+		member := snap.Volumes[i]
+		part, err := s.Backups().CopySnapshot(ctx, repo, disk(i))
 		if err != nil {
 			return nil, fmt.Errorf("cannot back up volume %s of VM %s: %w", member.Name, snap.Vm.Name, err)
 		}

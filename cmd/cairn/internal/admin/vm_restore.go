@@ -167,8 +167,8 @@ func (s VMService) Restore(ctx context.Context, repo *backup.Repo, r RestoreVM) 
 	if err != nil {
 		return nil, err
 	}
-	for _, d := range todo {
-		one := r.RestoreBackup
+	for i := range s.inParts(len(todo), func(i int) int64 { return s.Backups().bytesToRestore(ctx, repo, todo[i].Backup) }) {
+		d, one := todo[i], r.RestoreBackup
 		one.Backup, one.Name, one.Tags = d.Backup, p.names[d.Name], map[string]string{restoringTag: p.mark}
 		if err = s.Backups().Restore(ctx, repo, one); err != nil {
 			break
