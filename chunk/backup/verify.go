@@ -32,8 +32,18 @@ func (r *Repo) Verify(ctx context.Context, xs []*Index, step func(int64)) (bad [
 	for _, s := range strays {
 		bad = append(bad, Bad{Why: s.Error()})
 	}
-	seen := map[string]error{} // result for each object read; nil if intact
-	var mu sync.Mutex          // guards bad, seen
+	seen := map[string]error{}
+	damaged, err := r.verifyObjects(ctx, xs, seen, step)
+	bad = append(bad, damaged...)
+	slices.SortFunc(bad, func(a, b Bad) int {
+		return cmp.Or(cmp.Compare(a.Backup, b.Backup), cmp.Compare(a.Offset, b.Offset))
+	})
+	return bad, len(seen), err
+}
+
+// verifyObjects records in seen the result for each object that it reads, which is nil if it is intact.
+func (r *Repo) verifyObjects(ctx context.Context, xs []*Index, seen map[string]error, step func(int64)) (bad []Bad, err error) {
+	var mu sync.Mutex // guards bad, seen
 	look := func(x *Index, off uint64, name string, read func() error) error {
 		mu.Lock()
 		was, ok := seen[name]
@@ -56,11 +66,11 @@ func (r *Repo) Verify(ctx context.Context, xs []*Index, step func(int64)) (bad [
 			var names []string
 			begin := uint64(c) * ChunkBytes
 			if err := look(x, begin, "list "+x.Chunks[c], func() error { _, err := r.list(ctx, x, c); return err }); err != nil {
-				return bad, len(seen), err
+				return bad, err
 			}
 			if seen["list "+x.Chunks[c]] == nil {
 				if names, err = r.list(ctx, x, c); err != nil {
-					return bad, len(seen), err
+					return bad, err
 				}
 			}
 			err := r.forEachPiece(ctx, nonZeroPieces(names), func(ctx context.Context, p int) error {
@@ -70,13 +80,10 @@ func (r *Repo) Verify(ctx context.Context, xs []*Index, step func(int64)) (bad [
 				})
 			})
 			if err != nil {
-				return bad, len(seen), err
+				return bad, err
 			}
 			step(x.chunkBytes(c))
 		}
 	}
-	slices.SortFunc(bad, func(a, b Bad) int {
-		return cmp.Or(cmp.Compare(a.Backup, b.Backup), cmp.Compare(a.Offset, b.Offset))
-	})
-	return bad, len(seen), nil
+	return bad, nil
 }

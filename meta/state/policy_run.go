@@ -147,6 +147,9 @@ func (a *apply) abandonRun(t *pb.Task) {
 // expired.
 func (a *apply) reportRun(task uint64, op *pb.ReportRun) (*pb.Result, error) {
 	r := a.protectionOfTask(task)
+	if r != nil && r.Drill.Task == task {
+		return a.reportDrill(r, op.DamagedBackups), nil
+	}
 	if r == nil || r.Run.Task != task {
 		return nil, status.Errorf(status.Fenced, "task %d is not an unfinished run of a policy", task)
 	}
@@ -174,6 +177,18 @@ func (a *apply) reportRun(task uint64, op *pb.ReportRun) (*pb.Result, error) {
 		p.Former = nil
 	}
 	return &pb.Result{Protection: r, Policy: p}, nil
+}
+
+// reportDrill marks backups as bad. The retention keeps them for as long as it would have, because
+// the next backup may write their damaged objects again.
+func (a *apply) reportDrill(r *pb.Protection, damaged []uint64) *pb.Result {
+	for _, sequence := range damaged {
+		if point := policy.Find(r.Backups, sequence); point != nil {
+			policy.MarkBad(r.Backups, point)
+		}
+	}
+	a.putProtection(r)
+	return &pb.Result{Protection: r}
 }
 
 // takeSnapshotReport believes only in a snapshot that exists.

@@ -1706,13 +1706,14 @@ func (x *RequestRun) GetDrill() bool {
 	return false
 }
 
-// ReportRun is a report of the run that Command.task names. Each part may be repeated.
+// ReportRun is a report of the run or drill that Command.task names. Each part may be repeated.
 type ReportRun struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
 	SnapshotOf      []uint64               `protobuf:"varint,1,rep,packed,name=snapshot_of,json=snapshotOf,proto3" json:"snapshot_of,omitempty"`                // the snapshot exists on these volumes
 	BackedUp        bool                   `protobuf:"varint,2,opt,name=backed_up,json=backedUp,proto3" json:"backed_up,omitempty"`                             // the backup is complete
 	GoneBackups     []uint64               `protobuf:"varint,3,rep,packed,name=gone_backups,json=goneBackups,proto3" json:"gone_backups,omitempty"`             // by sequence: expired, or missing from the repository
 	ExpireSnapshots []uint64               `protobuf:"varint,4,rep,packed,name=expire_snapshots,json=expireSnapshots,proto3" json:"expire_snapshots,omitempty"` // by sequence: delete them unless the retention keeps them
+	DamagedBackups  []uint64               `protobuf:"varint,5,rep,packed,name=damaged_backups,json=damagedBackups,proto3" json:"damaged_backups,omitempty"`    // by sequence: they need a damaged object; all that a drill may report
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1771,6 +1772,13 @@ func (x *ReportRun) GetGoneBackups() []uint64 {
 func (x *ReportRun) GetExpireSnapshots() []uint64 {
 	if x != nil {
 		return x.ExpireSnapshots
+	}
+	return nil
+}
+
+func (x *ReportRun) GetDamagedBackups() []uint64 {
+	if x != nil {
+		return x.DamagedBackups
 	}
 	return nil
 }
@@ -2060,13 +2068,14 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"RequestRun\x12\x16\n" +
 	"\x06policy\x18\x01 \x01(\tR\x06policy\x123\n" +
 	"\bsubjects\x18\x02 \x03(\v2\x17.cairn.v1.PolicySubjectR\bsubjects\x12\x14\n" +
-	"\x05drill\x18\x03 \x01(\bR\x05drill\"\x97\x01\n" +
+	"\x05drill\x18\x03 \x01(\bR\x05drill\"\xc0\x01\n" +
 	"\tReportRun\x12\x1f\n" +
 	"\vsnapshot_of\x18\x01 \x03(\x04R\n" +
 	"snapshotOf\x12\x1b\n" +
 	"\tbacked_up\x18\x02 \x01(\bR\bbackedUp\x12!\n" +
 	"\fgone_backups\x18\x03 \x03(\x04R\vgoneBackups\x12)\n" +
-	"\x10expire_snapshots\x18\x04 \x03(\x04R\x0fexpireSnapshots\"\xb0\x03\n" +
+	"\x10expire_snapshots\x18\x04 \x03(\x04R\x0fexpireSnapshots\x12'\n" +
+	"\x0fdamaged_backups\x18\x05 \x03(\x04R\x0edamagedBackups\"\xb0\x03\n" +
 	"\x0eSchedulePolicy\x127\n" +
 	"\x06action\x18\x01 \x01(\x0e2\x1f.cairn.v1.SchedulePolicy.ActionR\x06action\x12\x16\n" +
 	"\x06policy\x18\x02 \x01(\tR\x06policy\x12'\n" +

@@ -69,7 +69,7 @@ func runDrill(ctx context.Context, run *TaskRun) (_ any, err error) {
 	}
 	for _, step := range []func(context.Context) error{d.findParts, d.restore, d.compare, d.boot} {
 		if err := step(ctx); err != nil {
-			return nil, err
+			return nil, d.traceDamage(ctx, err)
 		}
 	}
 	if id, err := run.Backups().taskID(ctx); err == nil {
