@@ -36,12 +36,12 @@ func (s *Store) overwriteReserve() uint64 {
 // room returns which kinds of writes the store can accept; see wire.Room. The caller must hold
 // s.mu.
 func (s *Store) room() wire.Room {
-	switch {
+	switch limit := s.dataLimit(); {
 	case s.starved && !s.roomFor(1, reserveWrites) && !s.spaceMayFree():
 		return wire.RoomNoWrites
-	case s.live >= s.capacity, s.idx.short(), s.starved && len(s.free) < s.stock():
+	case s.live >= limit, s.idx.short(), s.starved && len(s.free) < s.stock():
 		return wire.RoomInPlace
-	case s.live >= s.capacity-s.overwriteReserve():
+	case s.live >= limit-s.overwriteReserve():
 		return wire.RoomShadow
 	}
 	return wire.RoomNew

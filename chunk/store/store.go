@@ -317,7 +317,7 @@ func (s *Store) Usage() Usage {
 	defer s.mu.Unlock()
 	u := Usage{CapacityBytes: s.capacity * blockBytes, LiveBytes: s.live * blockBytes, State: "ok", Note: s.note}
 	if s.room() == wire.RoomNew {
-		u.RoomBytes = (s.capacity - s.overwriteReserve() - s.live) * blockBytes
+		u.RoomBytes = (s.dataLimit() - s.overwriteReserve() - s.live) * blockBytes
 	}
 	u.Segments, u.FreeSegments = len(s.segs), len(s.free)+len(s.unallocated)
 	for _, g := range s.segs {

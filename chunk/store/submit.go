@@ -434,9 +434,9 @@ func (s *Store) admits(q *wire.Request) error {
 	if q.Kind == wire.Install {
 		blocks += uint32(len(q.Entries)/64) + 1
 	}
-	most := s.capacity
+	most := s.dataLimit()
 	if q.Flags&wire.FlagPlaced != 0 {
-		most += s.capacity / overReserve
+		most += most / overReserve
 	}
 	if blocks > 0 && s.live+uint64(blocks) > most {
 		if n := s.fresh(q); n > 0 && s.live+n > most {

@@ -26,9 +26,9 @@ var errTableFull = status.Errorf(status.NoSpace, "the store's table of volumes a
 func (s *Store) tableAdmits(v *vol, q *wire.Request) bool {
 	switch k := (dropKey{q.Volume, q.Chunk}); q.Kind {
 	case wire.Write, wire.Zero, wire.Install, wire.Flush, wire.Seal, wire.Settle:
-		return v != nil || s.headWithin(headForVolumes)
+		return v != nil || s.tableMayGrow(headForVolumes)
 	case wire.Layers:
-		return v == nil || s.headWithin(headForLayers) || s.admitsLayers(v, q)
+		return v == nil || s.tableMayGrow(headForLayers) || s.admitsLayers(v, q)
 	case wire.Drop: // that of a volume takes the place of the volume's entry
 		return v != nil && q.Chunk == 0 || s.drops[k] > 0 || s.headWithin(headForCleanup)
 	case wire.Digest, wire.List: // see readmit
@@ -46,6 +46,22 @@ func (s *Store) admitsLayers(v *vol, q *wire.Request) bool {
 	merges := slices.ContainsFunc(after.marks, func(m layerMark) bool { return m.into != 0 })
 	drops := slices.ContainsFunc(v.marks, func(m layerMark) bool { return after.layerDropped(m.id) })
 	return (merges || drops) && s.headWithin(headForCleanup)
+}
+
+// tableMayGrow reports whether a head is within a limit, and leaves room for the store's data.
+func (s *Store) tableMayGrow(sixteenths uint32) bool {
+	limit := s.dataLimit()
+	return s.headWithin(sixteenths) && (limit == s.capacity || s.live < limit)
+}
+
+// dataLimit returns how many live blocks the store takes. That is its capacity, unless volumes and
+// layers fill so much of each segment that compaction would be left with less than an eighth of the
+// rest. Writes would then wait for ever.
+func (s *Store) dataLimit() uint64 {
+	usable := s.super.segBlocks - s.super.segBlocks/32
+	usable -= min(usable, headBlocksFor(len(s.vols)+s.layerEntries()))
+	fits := uint64(s.super.segments-reserveWrites-2) * uint64(usable) * 7 / 8
+	return min(s.capacity, max(fits, s.overwriteReserve()))
 }
 
 // headWithin reports whether a head is within a limit. Drops are forgotten in time, so they count only

@@ -98,3 +98,23 @@ func TestBurstOfDropsDoesNotOverflowTheTable(t *testing.T) {
 	mustOK(t, ask(s, *drops[len(drops)-1]))
 	verify(t, s, model{{1, 0}: {wire.EntryData, 1, 7}}, 0, "after the drops")
 }
+
+func TestLargeTableLeavesRoomForOverwrites(t *testing.T) {
+	table := func(n uint64) wire.Request {
+		if n%2 == 1 {
+			return wire.Request{Kind: wire.Seal, Volume: ids.VolumeID(n)}
+		}
+		return listOfLayers(ids.VolumeID(n-1), wire.FewLayers)
+	}
+	for _, tableFirst := range []bool{true, false} {
+		s := open(t, formatMem(t), testBoot)
+		if tableFirst {
+			untilRefused(t, s, table)
+		}
+		blocks := 8 * (untilRefused(t, s, func(n uint64) wire.Request { return put(1, ids.Block(8*(n-1)), 8, 1, n) }) - 1)
+		untilRefused(t, s, table)
+		for i := range blocks {
+			mustOK(t, ask(s, put(1, ids.Block(i*37%blocks), 1, 2, i)))
+		}
+	}
+}
