@@ -33,6 +33,8 @@ const (
 	DrillPoolPercent = 70
 	// Near these limits a policy takes only the snapshots that its backups need.
 	scarceStorePercent, scarceLayersPercent = 90, 90
+	// lastLayers is the number of a volume's free layers from which its backups become rarer.
+	lastLayers = 8
 )
 
 // policyPasses is the state of Protect, which is its only user.
@@ -259,6 +261,24 @@ func (w *policyView) scarcity(s protected) string {
 	return ""
 }
 
+// sparesLayers returns an error if a scheduled backup should wait. Nothing is merged while a replica
+// resyncs, so the interval doubles with each of a volume's last free layers. That must not happen
+// where users' snapshots alone can reach them.
+func (w *policyView) sparesLayers(s protected) error {
+	last := policy.NewestGood(s.record.Backups)
+	if last == nil || s.record.Run.Requested || s.record.NeedsFull || state.ReservedLayers(w.layerLimit) <= lastLayers {
+		return nil
+	}
+	for _, v := range s.Volumes {
+		free := max(1, w.layerLimit-len(v.Layers))
+		if free <= lastLayers && (w.now.Clock-last.ClockNs)/int64(time.Second) < s.policy.BackupEverySeconds<<(lastLayers+1-free) {
+			return fmt.Errorf("volume %s has %d of at most %d layers, so it is backed up less often until its deleted snapshots are merged: see `cairn volume show %[1]s`",
+				v.Name, len(v.Layers), w.layerLimit)
+		}
+	}
+	return nil
+}
+
 func (w *policyView) planRun(s protected) *pb.SchedulePolicy {
 	op := s.decision(pb.SchedulePolicy_RUN)
 	op.Replaces = s.record.Run.Task
@@ -268,7 +288,7 @@ func (w *policyView) planRun(s protected) *pb.SchedulePolicy {
 	what := "snapshot"
 	if policy.BackupDue(s.policy, s.record, w.now) {
 		scope.Repository = s.policy.Repository
-		err := state.CheckBackupOf(w.kv, s.policy, s.Subject)
+		err := cmp.Or(state.CheckBackupOf(w.kv, s.policy, s.Subject), w.sparesLayers(s))
 		// A first run waits for the repository's hosts. Later ones take at least their snapshots.
 		if again := op.Replaces != 0 || s.record.Run.GetLast().GetFailed(); err == nil && again && len(s.policy.Keep) > 0 && !s.ID.Metadata {
 			err = w.runnable(scope)
