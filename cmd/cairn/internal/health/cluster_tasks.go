@@ -76,8 +76,14 @@ func taskHealth(w *Cluster, now time.Time) (out []Finding) {
 			succeeded[t.Summary] = true
 		case reported[t.Id]:
 		case t.State == pb.TaskState_TASK_STATE_FAILED && !succeeded[t.Summary] && now.Sub(time.Unix(0, t.EndedUnixNs)) < failureShown:
-			failed = append(failed, Finding{Severity: Info, What: name + " has failed: " + t.Reason, Since: units.Time(t.EndedUnixNs),
-				Next: fmt.Sprintf("see `cairn task show %d`, remove the cause and start it again", t.Id)})
+			f := Finding{Severity: Info, What: name + " has failed: " + t.Reason, Since: units.Time(t.EndedUnixNs),
+				Next: fmt.Sprintf("see `cairn task show %d`, remove the cause and start it again", t.Id)}
+			if t.Kind == state.SweepKind { // it runs unattended
+				f.Severity, f.Means = Notice, "expired backups keep their space, and the locks of immutable backups may not be renewed"
+				out = append(out, f)
+			} else {
+				failed = append(failed, f)
+			}
 		case state.TaskEnded(t):
 		case t.State == pb.TaskState_TASK_STATE_PAUSED:
 			paused++

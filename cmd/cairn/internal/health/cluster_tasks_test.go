@@ -81,3 +81,11 @@ func TestTroubleOfAPolicyIsReportedOnce(t *testing.T) {
 		t.Errorf("%q", got)
 	}
 }
+
+func TestFailedSweepIsANotice(t *testing.T) {
+	now := time.Now()
+	w := &Cluster{Tasks: []*pb.Task{{Kind: "sweep", State: pb.TaskState_TASK_STATE_FAILED, EndedUnixNs: now.UnixNano()}}}
+	if found := taskHealth(w, now); len(found) != 1 || found[0].Severity != Notice {
+		t.Errorf("%+v", found)
+	}
+}
