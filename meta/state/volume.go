@@ -97,6 +97,14 @@ func (a *apply) createVolumes(op *pb.CreateVolumes) (*pb.Result, error) {
 	return &pb.Result{Volumes: made}, nil
 }
 
+// CheckReplicas checks the replica count of a new volume, for which 0 means the default.
+func CheckReplicas(n uint32) error {
+	if n > 5 {
+		return status.Errorf(status.Invalid, "invalid replica count %d: use 1 to 5", n)
+	}
+	return nil
+}
+
 // oversizeFormat is the first state version that can create a volume larger than the pool.
 const oversizeFormat = 7
 
@@ -141,8 +149,8 @@ func (a *apply) create(op *pb.CreateVolume, names []string) ([]*pb.Volume, error
 	default:
 		return nil, status.Errorf(status.Invalid, "%q is not a failure domain: use host, rack or zone", v.Domain)
 	}
-	if v.Replicas > 5 {
-		return nil, status.Errorf(status.Invalid, "invalid replica count %d: use 1 to 5", v.Replicas)
+	if err := CheckReplicas(v.Replicas); err != nil {
+		return nil, err
 	}
 	p := a.pool(v.Domain, v.SizeBytes, cmp.Or(v.Replicas, defaultReplicas))
 	if v.Replicas == 0 {

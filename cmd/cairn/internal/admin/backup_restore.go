@@ -51,9 +51,6 @@ func (r RestoreBackup) check() error {
 	if isMetadata(r.Backup) {
 		return status.Errorf(status.Invalid, "%s is a backup of the metadata, not of a volume: use `cairn meta restore`", r.Backup)
 	}
-	if r.Replicas > 5 {
-		return status.Errorf(status.Invalid, "invalid replica count %d: use 1 to 5", r.Replicas)
-	}
 	if tenant := valueOr(r.Tenant, ""); tenant != "" {
 		if err := state.CheckName("tenant", tenant); err != nil {
 			return err

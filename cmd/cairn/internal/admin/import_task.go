@@ -101,7 +101,8 @@ func (s VolumeService) whyImportHere(ctx context.Context, name string, src image
 
 // importAsTask runs an import task. If the command has to do the work instead, it returns why.
 func (s VolumeService) importAsTask(ctx context.Context, args importArgs) (why string, err error) {
-	spec := TaskSpec{Kind: "import", Arguments: args, Summary: fmt.Sprintf("import %s from %s", args.Name, fileName(args.URL)), Scope: &pb.TaskScope{Creates: true}, Join: true}
+	spec := TaskSpec{Kind: "import", Arguments: args, Summary: fmt.Sprintf("import %s from %s", args.Name, fileName(args.URL)), Scope: &pb.TaskScope{Creates: true}, Join: true,
+		Check: func() error { return s.checkCanFill(ctx, args.Name, args.Replicas) }}
 	if args.Key != "" {
 		spec.Scope.Keys = []string{args.Key}
 	}

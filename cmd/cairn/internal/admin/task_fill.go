@@ -9,6 +9,7 @@ import (
 	"maps"
 	"strings"
 
+	"github.com/cairnstore/cairn/meta/state"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -96,7 +97,7 @@ func (s VolumeService) checkNotFilling(ctx context.Context, part, name string) e
 // checkCanFill refuses a volume that a new task could not create. Only the task finds out about space
 // and quotas.
 func (s VolumeService) checkCanFill(ctx context.Context, name string, replicas uint32) error {
-	if err := cmp.Or(s.Unnamed(ctx, name), s.checkNotFilling(ctx, partName(name, 1), name)); err != nil || replicas <= 1 {
+	if err := cmp.Or(state.CheckReplicas(replicas), s.Unnamed(ctx, name), s.checkNotFilling(ctx, partName(name, 1), name)); err != nil || replicas <= 1 {
 		return err
 	}
 	hosts, err := s.Meta.Hosts(ctx)

@@ -1,6 +1,8 @@
 package cli
 
 import (
+	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
@@ -8,7 +10,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 )
 
-func TestBadRestoreIsRefusedWithoutATask(t *testing.T) {
+func TestBadRestoreOrImportIsRefusedWithoutATask(t *testing.T) {
 	t.Parallel()
 	n := startUp(t, dir(t), "--hosts", "1", "--meta-nodes", "1")
 	n.ok("volume", "create", "os", "--size", "16M")
@@ -31,6 +33,9 @@ func TestBadRestoreIsRefusedWithoutATask(t *testing.T) {
 			t.Errorf("cairn %s: %+v, want %q", line, r, says)
 		}
 	}
+	web := httptest.NewServer(http.NotFoundHandler())
+	defer web.Close()
+	n.refuses("volume os already exists", "volume", "import", "os", web.URL+"/disk.img", "--detach")
 	tasks := decodeJSON[[]admin.TaskView](t, n.ok("task", "ls", "-o", "json"))
 	if slices.ContainsFunc(tasks, func(x admin.TaskView) bool { return strings.Contains(x.Kind, "restore") }) {
 		t.Errorf("a refused restore has a task:\n%s", n.ok("task", "ls"))
