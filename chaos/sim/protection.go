@@ -10,8 +10,9 @@ import (
 )
 
 const (
-	protectEvery  = 20 // seeds
-	stepsPerRound = 10 // client operations for each round of the policies
+	protectEvery  = 20  // seeds
+	stepsPerRound = 10  // client operations for each round of the policies
+	maxRounds     = 500 // forgotten backups pile up, and each check reads them
 )
 
 // protects reports whether the run includes package protection.
@@ -28,7 +29,7 @@ func (w *world) protect() {
 		w.now = began + at
 		w.note(who, what, func() string { return text }, uint64(crc32.ChecksumIEEE([]byte(text))))
 	}
-	cfg := protection.Config{Seed: w.cfg.Seed/protectEvery + 1, Rounds: w.cfg.Steps / stepsPerRound, Note: note}
+	cfg := protection.Config{Seed: w.cfg.Seed/protectEvery + 1, Rounds: min(max(w.cfg.Steps/stepsPerRound, 1), maxRounds), Note: note}
 	if v := protection.Run(cfg, w.reached); v != nil {
 		w.violate(v.Invariant, "%s", v.Text)
 	}
