@@ -103,6 +103,7 @@ var rights = map[string]Role{
 	"Meta/Do/shrink_volume":    Host,
 	"Meta/Do/prepare_snapshot": Host,
 	"Meta/Do/keep_layer":       Host,
+	"Meta/Do/charge_chunks":    Host,
 	"Meta/Do/prune_layer":      Host,
 	"Meta/Do/begin_rekey":      Host,
 	"Meta/Do/record_keys":      Host,

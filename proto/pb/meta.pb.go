@@ -781,9 +781,12 @@ type Volume struct {
 	AttachedClockNs int64                  `protobuf:"varint,131,opt,name=attached_clock_ns,json=attachedClockNs,proto3" json:"attached_clock_ns,omitempty"` // the same in cluster time
 	Members         []*Member              `protobuf:"bytes,13,rep,name=members,proto3" json:"members,omitempty"`
 	ChunkCount      uint64                 `protobuf:"varint,14,opt,name=chunk_count,json=chunkCount,proto3" json:"chunk_count,omitempty"`
-	Maintenance     bool                   `protobuf:"varint,16,opt,name=maintenance,proto3" json:"maintenance,omitempty"` // attached only for repair; any attach may take it
-	Borrowed        bool                   `protobuf:"varint,190,opt,name=borrowed,proto3" json:"borrowed,omitempty"`      // attached temporarily for a command; any attach may take it
-	Moved           bool                   `protobuf:"varint,15,opt,name=moved,proto3" json:"moved,omitempty"`             // an epoch since the last regular detach may still have a lease: it was taken over, or detached by force
+	EmptyRuns       []uint32               `protobuf:"varint,1150,rep,packed,name=empty_runs,json=emptyRuns,proto3" json:"empty_runs,omitempty"`         // chunks that hold no data and are not charged: pairs of indexes to skip and to include
+	ChargeSequence  uint64                 `protobuf:"varint,1151,opt,name=charge_sequence,json=chargeSequence,proto3" json:"charge_sequence,omitempty"` // of the last ChargeChunks
+	Metered         bool                   `protobuf:"varint,1152,opt,name=metered,proto3" json:"metered,omitempty"`                                     // its writer should report empty chunks; only in replies, never stored
+	Maintenance     bool                   `protobuf:"varint,16,opt,name=maintenance,proto3" json:"maintenance,omitempty"`                               // attached only for repair; any attach may take it
+	Borrowed        bool                   `protobuf:"varint,190,opt,name=borrowed,proto3" json:"borrowed,omitempty"`                                    // attached temporarily for a command; any attach may take it
+	Moved           bool                   `protobuf:"varint,15,opt,name=moved,proto3" json:"moved,omitempty"`                                           // an epoch since the last regular detach may still have a lease: it was taken over, or detached by force
 	Tenant          string                 `protobuf:"bytes,40,opt,name=tenant,proto3" json:"tenant,omitempty"`
 	Tags            map[string]string      `protobuf:"bytes,41,rep,name=tags,proto3" json:"tags,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Thick           bool                   `protobuf:"varint,42,opt,name=thick,proto3" json:"thick,omitempty"`
@@ -953,6 +956,27 @@ func (x *Volume) GetChunkCount() uint64 {
 		return x.ChunkCount
 	}
 	return 0
+}
+
+func (x *Volume) GetEmptyRuns() []uint32 {
+	if x != nil {
+		return x.EmptyRuns
+	}
+	return nil
+}
+
+func (x *Volume) GetChargeSequence() uint64 {
+	if x != nil {
+		return x.ChargeSequence
+	}
+	return 0
+}
+
+func (x *Volume) GetMetered() bool {
+	if x != nil {
+		return x.Metered
+	}
+	return false
 }
 
 func (x *Volume) GetMaintenance() bool {
@@ -2617,6 +2641,7 @@ type Command struct {
 	//	*Command_FlattenVolume
 	//	*Command_PruneLayer
 	//	*Command_KeepLayer
+	//	*Command_ChargeChunks
 	//	*Command_BindVm
 	//	*Command_SetPlacement
 	//	*Command_RetireStore
@@ -3102,6 +3127,15 @@ func (x *Command) GetKeepLayer() *KeepLayer {
 	if x != nil {
 		if x, ok := x.Op.(*Command_KeepLayer); ok {
 			return x.KeepLayer
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetChargeChunks() *ChargeChunks {
+	if x != nil {
+		if x, ok := x.Op.(*Command_ChargeChunks); ok {
+			return x.ChargeChunks
 		}
 	}
 	return nil
@@ -3636,6 +3670,10 @@ type Command_KeepLayer struct {
 	KeepLayer *KeepLayer `protobuf:"bytes,820,opt,name=keep_layer,json=keepLayer,proto3,oneof"`
 }
 
+type Command_ChargeChunks struct {
+	ChargeChunks *ChargeChunks `protobuf:"bytes,1150,opt,name=charge_chunks,json=chargeChunks,proto3,oneof"`
+}
+
 type Command_BindVm struct {
 	BindVm *BindVM `protobuf:"bytes,80,opt,name=bind_vm,json=bindVm,proto3,oneof"`
 }
@@ -3877,6 +3915,8 @@ func (*Command_FlattenVolume) isCommand_Op() {}
 func (*Command_PruneLayer) isCommand_Op() {}
 
 func (*Command_KeepLayer) isCommand_Op() {}
+
+func (*Command_ChargeChunks) isCommand_Op() {}
 
 func (*Command_BindVm) isCommand_Op() {}
 
@@ -7465,6 +7505,92 @@ func (x *Allocate) GetChunks() []*Chunk {
 	return nil
 }
 
+// ChargeChunks changes which allocated chunks count against the tenant's physical quota. Chunks are
+// given by index and id.
+type ChargeChunks struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	VolumeId      uint64                 `protobuf:"varint,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
+	Epoch         uint32                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Sequence      uint64                 `protobuf:"varint,3,opt,name=sequence,proto3" json:"sequence,omitempty"` // rises with each command, also across epochs
+	Empty         []*Chunk               `protobuf:"bytes,4,rep,name=empty,proto3" json:"empty,omitempty"`        // hold no data, and take none until they are charged again
+	Wanted        []*Chunk               `protobuf:"bytes,5,rep,name=wanted,proto3" json:"wanted,omitempty"`      // are about to take data; refused over the quota
+	Filled        []*Chunk               `protobuf:"bytes,6,rep,name=filled,proto3" json:"filled,omitempty"`      // were found to hold data; charged even over the quota
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChargeChunks) Reset() {
+	*x = ChargeChunks{}
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChargeChunks) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChargeChunks) ProtoMessage() {}
+
+func (x *ChargeChunks) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChargeChunks.ProtoReflect.Descriptor instead.
+func (*ChargeChunks) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
+}
+
+func (x *ChargeChunks) GetVolumeId() uint64 {
+	if x != nil {
+		return x.VolumeId
+	}
+	return 0
+}
+
+func (x *ChargeChunks) GetEpoch() uint32 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *ChargeChunks) GetSequence() uint64 {
+	if x != nil {
+		return x.Sequence
+	}
+	return 0
+}
+
+func (x *ChargeChunks) GetEmpty() []*Chunk {
+	if x != nil {
+		return x.Empty
+	}
+	return nil
+}
+
+func (x *ChargeChunks) GetWanted() []*Chunk {
+	if x != nil {
+		return x.Wanted
+	}
+	return nil
+}
+
+func (x *ChargeChunks) GetFilled() []*Chunk {
+	if x != nil {
+		return x.Filled
+	}
+	return nil
+}
+
 type MemberChange struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	VolumeId       uint64                 `protobuf:"varint,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
@@ -7481,7 +7607,7 @@ type MemberChange struct {
 
 func (x *MemberChange) Reset() {
 	*x = MemberChange{}
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7493,7 +7619,7 @@ func (x *MemberChange) String() string {
 func (*MemberChange) ProtoMessage() {}
 
 func (x *MemberChange) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7506,7 +7632,7 @@ func (x *MemberChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberChange.ProtoReflect.Descriptor instead.
 func (*MemberChange) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *MemberChange) GetVolumeId() uint64 {
@@ -7576,7 +7702,7 @@ type ChangeMembers struct {
 
 func (x *ChangeMembers) Reset() {
 	*x = ChangeMembers{}
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7588,7 +7714,7 @@ func (x *ChangeMembers) String() string {
 func (*ChangeMembers) ProtoMessage() {}
 
 func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7601,7 +7727,7 @@ func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMembers.ProtoReflect.Descriptor instead.
 func (*ChangeMembers) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ChangeMembers) GetChanges() []*MemberChange {
@@ -7622,7 +7748,7 @@ type PutVM struct {
 
 func (x *PutVM) Reset() {
 	*x = PutVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7634,7 +7760,7 @@ func (x *PutVM) String() string {
 func (*PutVM) ProtoMessage() {}
 
 func (x *PutVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7647,7 +7773,7 @@ func (x *PutVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutVM.ProtoReflect.Descriptor instead.
 func (*PutVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *PutVM) GetVm() *VM {
@@ -7683,7 +7809,7 @@ type DeleteVM struct {
 
 func (x *DeleteVM) Reset() {
 	*x = DeleteVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7695,7 +7821,7 @@ func (x *DeleteVM) String() string {
 func (*DeleteVM) ProtoMessage() {}
 
 func (x *DeleteVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7708,7 +7834,7 @@ func (x *DeleteVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVM.ProtoReflect.Descriptor instead.
 func (*DeleteVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *DeleteVM) GetName() string {
@@ -7738,7 +7864,7 @@ type UndeleteVM struct {
 
 func (x *UndeleteVM) Reset() {
 	*x = UndeleteVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7750,7 +7876,7 @@ func (x *UndeleteVM) String() string {
 func (*UndeleteVM) ProtoMessage() {}
 
 func (x *UndeleteVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7763,7 +7889,7 @@ func (x *UndeleteVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndeleteVM.ProtoReflect.Descriptor instead.
 func (*UndeleteVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *UndeleteVM) GetVm() string {
@@ -7808,7 +7934,7 @@ type SnapshotVM struct {
 
 func (x *SnapshotVM) Reset() {
 	*x = SnapshotVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7820,7 +7946,7 @@ func (x *SnapshotVM) String() string {
 func (*SnapshotVM) ProtoMessage() {}
 
 func (x *SnapshotVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7833,7 +7959,7 @@ func (x *SnapshotVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotVM.ProtoReflect.Descriptor instead.
 func (*SnapshotVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *SnapshotVM) GetVm() string {
@@ -7875,7 +8001,7 @@ type DeleteVMSnapshot struct {
 
 func (x *DeleteVMSnapshot) Reset() {
 	*x = DeleteVMSnapshot{}
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7887,7 +8013,7 @@ func (x *DeleteVMSnapshot) String() string {
 func (*DeleteVMSnapshot) ProtoMessage() {}
 
 func (x *DeleteVMSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7900,7 +8026,7 @@ func (x *DeleteVMSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVMSnapshot.ProtoReflect.Descriptor instead.
 func (*DeleteVMSnapshot) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *DeleteVMSnapshot) GetVm() string {
@@ -7930,7 +8056,7 @@ type RollbackVM struct {
 
 func (x *RollbackVM) Reset() {
 	*x = RollbackVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7942,7 +8068,7 @@ func (x *RollbackVM) String() string {
 func (*RollbackVM) ProtoMessage() {}
 
 func (x *RollbackVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7955,7 +8081,7 @@ func (x *RollbackVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackVM.ProtoReflect.Descriptor instead.
 func (*RollbackVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *RollbackVM) GetVm() string {
@@ -8002,7 +8128,7 @@ type AssembleVM struct {
 
 func (x *AssembleVM) Reset() {
 	*x = AssembleVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8014,7 +8140,7 @@ func (x *AssembleVM) String() string {
 func (*AssembleVM) ProtoMessage() {}
 
 func (x *AssembleVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8027,7 +8153,7 @@ func (x *AssembleVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssembleVM.ProtoReflect.Descriptor instead.
 func (*AssembleVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *AssembleVM) GetRetire() []string {
@@ -8083,7 +8209,7 @@ type VMSnapshotQuery struct {
 
 func (x *VMSnapshotQuery) Reset() {
 	*x = VMSnapshotQuery{}
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8095,7 +8221,7 @@ func (x *VMSnapshotQuery) String() string {
 func (*VMSnapshotQuery) ProtoMessage() {}
 
 func (x *VMSnapshotQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8108,7 +8234,7 @@ func (x *VMSnapshotQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMSnapshotQuery.ProtoReflect.Descriptor instead.
 func (*VMSnapshotQuery) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *VMSnapshotQuery) GetVm() string {
@@ -8151,7 +8277,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8163,7 +8289,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8176,7 +8302,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *Result) GetStatus() uint32 {
@@ -8316,7 +8442,7 @@ type MemberResult struct {
 
 func (x *MemberResult) Reset() {
 	*x = MemberResult{}
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8328,7 +8454,7 @@ func (x *MemberResult) String() string {
 func (*MemberResult) ProtoMessage() {}
 
 func (x *MemberResult) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8341,7 +8467,7 @@ func (x *MemberResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberResult.ProtoReflect.Descriptor instead.
 func (*MemberResult) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *MemberResult) GetStatus() uint32 {
@@ -8411,7 +8537,7 @@ type QueryRequest struct {
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8423,7 +8549,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8436,7 +8562,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *QueryRequest) GetQ() isQueryRequest_Q {
@@ -8892,7 +9018,7 @@ type GiveVolume struct {
 
 func (x *GiveVolume) Reset() {
 	*x = GiveVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8904,7 +9030,7 @@ func (x *GiveVolume) String() string {
 func (*GiveVolume) ProtoMessage() {}
 
 func (x *GiveVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8917,7 +9043,7 @@ func (x *GiveVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GiveVolume.ProtoReflect.Descriptor instead.
 func (*GiveVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *GiveVolume) GetVolume() string {
@@ -8944,7 +9070,7 @@ type GoneVolumes struct {
 
 func (x *GoneVolumes) Reset() {
 	*x = GoneVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8956,7 +9082,7 @@ func (x *GoneVolumes) String() string {
 func (*GoneVolumes) ProtoMessage() {}
 
 func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8969,7 +9095,7 @@ func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GoneVolumes.ProtoReflect.Descriptor instead.
 func (*GoneVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *GoneVolumes) GetVolumeIds() []uint64 {
@@ -8989,7 +9115,7 @@ type Events struct {
 
 func (x *Events) Reset() {
 	*x = Events{}
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9001,7 +9127,7 @@ func (x *Events) String() string {
 func (*Events) ProtoMessage() {}
 
 func (x *Events) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9014,7 +9140,7 @@ func (x *Events) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Events.ProtoReflect.Descriptor instead.
 func (*Events) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *Events) GetAfter() uint64 {
@@ -9042,7 +9168,7 @@ type PlaceVM struct {
 
 func (x *PlaceVM) Reset() {
 	*x = PlaceVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9054,7 +9180,7 @@ func (x *PlaceVM) String() string {
 func (*PlaceVM) ProtoMessage() {}
 
 func (x *PlaceVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9067,7 +9193,7 @@ func (x *PlaceVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceVM.ProtoReflect.Descriptor instead.
 func (*PlaceVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *PlaceVM) GetVm() string {
@@ -9130,7 +9256,7 @@ type QueryReply struct {
 
 func (x *QueryReply) Reset() {
 	*x = QueryReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9142,7 +9268,7 @@ func (x *QueryReply) String() string {
 func (*QueryReply) ProtoMessage() {}
 
 func (x *QueryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9155,7 +9281,7 @@ func (x *QueryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryReply.ProtoReflect.Descriptor instead.
 func (*QueryReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *QueryReply) GetStatus() uint32 {
@@ -9435,7 +9561,7 @@ type ChunkRun struct {
 
 func (x *ChunkRun) Reset() {
 	*x = ChunkRun{}
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9447,7 +9573,7 @@ func (x *ChunkRun) String() string {
 func (*ChunkRun) ProtoMessage() {}
 
 func (x *ChunkRun) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9460,7 +9586,7 @@ func (x *ChunkRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkRun.ProtoReflect.Descriptor instead.
 func (*ChunkRun) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ChunkRun) GetFirst() *Chunk {
@@ -9492,7 +9618,7 @@ type ReplyPart struct {
 
 func (x *ReplyPart) Reset() {
 	*x = ReplyPart{}
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9504,7 +9630,7 @@ func (x *ReplyPart) String() string {
 func (*ReplyPart) ProtoMessage() {}
 
 func (x *ReplyPart) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9517,7 +9643,7 @@ func (x *ReplyPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyPart.ProtoReflect.Descriptor instead.
 func (*ReplyPart) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ReplyPart) GetStatus() uint32 {
@@ -9559,7 +9685,7 @@ type PoolMark struct {
 
 func (x *PoolMark) Reset() {
 	*x = PoolMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9571,7 +9697,7 @@ func (x *PoolMark) String() string {
 func (*PoolMark) ProtoMessage() {}
 
 func (x *PoolMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9584,7 +9710,7 @@ func (x *PoolMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolMark.ProtoReflect.Descriptor instead.
 func (*PoolMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *PoolMark) GetPercent() uint32 {
@@ -9614,7 +9740,7 @@ type OriginState struct {
 
 func (x *OriginState) Reset() {
 	*x = OriginState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9626,7 +9752,7 @@ func (x *OriginState) String() string {
 func (*OriginState) ProtoMessage() {}
 
 func (x *OriginState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9639,7 +9765,7 @@ func (x *OriginState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OriginState.ProtoReflect.Descriptor instead.
 func (*OriginState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *OriginState) GetVolume() *Volume {
@@ -9693,7 +9819,7 @@ type StoreUsage struct {
 
 func (x *StoreUsage) Reset() {
 	*x = StoreUsage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9705,7 +9831,7 @@ func (x *StoreUsage) String() string {
 func (*StoreUsage) ProtoMessage() {}
 
 func (x *StoreUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9718,7 +9844,7 @@ func (x *StoreUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreUsage.ProtoReflect.Descriptor instead.
 func (*StoreUsage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *StoreUsage) GetStore() []byte {
@@ -9841,7 +9967,7 @@ type StoreState struct {
 
 func (x *StoreState) Reset() {
 	*x = StoreState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9853,7 +9979,7 @@ func (x *StoreState) String() string {
 func (*StoreState) ProtoMessage() {}
 
 func (x *StoreState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9866,7 +9992,7 @@ func (x *StoreState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreState.ProtoReflect.Descriptor instead.
 func (*StoreState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *StoreState) GetStore() *Store {
@@ -9933,7 +10059,7 @@ type HostState struct {
 
 func (x *HostState) Reset() {
 	*x = HostState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9945,7 +10071,7 @@ func (x *HostState) String() string {
 func (*HostState) ProtoMessage() {}
 
 func (x *HostState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9958,7 +10084,7 @@ func (x *HostState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostState.ProtoReflect.Descriptor instead.
 func (*HostState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *HostState) GetHost() *Host {
@@ -10021,7 +10147,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10033,7 +10159,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10046,7 +10172,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *Lease) GetVolumeId() uint64 {
@@ -10082,7 +10208,7 @@ type VolumeTrouble struct {
 
 func (x *VolumeTrouble) Reset() {
 	*x = VolumeTrouble{}
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10094,7 +10220,7 @@ func (x *VolumeTrouble) String() string {
 func (*VolumeTrouble) ProtoMessage() {}
 
 func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10107,7 +10233,7 @@ func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeTrouble.ProtoReflect.Descriptor instead.
 func (*VolumeTrouble) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *VolumeTrouble) GetVolumeId() uint64 {
@@ -10152,7 +10278,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10164,7 +10290,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10177,7 +10303,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *RenewRequest) GetHost() string {
@@ -10300,7 +10426,7 @@ type RenewReply struct {
 
 func (x *RenewReply) Reset() {
 	*x = RenewReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10312,7 +10438,7 @@ func (x *RenewReply) String() string {
 func (*RenewReply) ProtoMessage() {}
 
 func (x *RenewReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10325,7 +10451,7 @@ func (x *RenewReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
 func (*RenewReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *RenewReply) GetStatus() uint32 {
@@ -10486,7 +10612,7 @@ type NodeRequest struct {
 
 func (x *NodeRequest) Reset() {
 	*x = NodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10498,7 +10624,7 @@ func (x *NodeRequest) String() string {
 func (*NodeRequest) ProtoMessage() {}
 
 func (x *NodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10511,7 +10637,7 @@ func (x *NodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeRequest.ProtoReflect.Descriptor instead.
 func (*NodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *NodeRequest) GetTermOnly() bool {
@@ -10578,7 +10704,7 @@ type NodeReply struct {
 
 func (x *NodeReply) Reset() {
 	*x = NodeReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	mi := &file_proto_pb_meta_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10590,7 +10716,7 @@ func (x *NodeReply) String() string {
 func (*NodeReply) ProtoMessage() {}
 
 func (x *NodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	mi := &file_proto_pb_meta_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10603,7 +10729,7 @@ func (x *NodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReply.ProtoReflect.Descriptor instead.
 func (*NodeReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{105}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *NodeReply) GetId() string {
@@ -10868,7 +10994,7 @@ type Work struct {
 
 func (x *Work) Reset() {
 	*x = Work{}
-	mi := &file_proto_pb_meta_proto_msgTypes[106]
+	mi := &file_proto_pb_meta_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10880,7 +11006,7 @@ func (x *Work) String() string {
 func (*Work) ProtoMessage() {}
 
 func (x *Work) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[106]
+	mi := &file_proto_pb_meta_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10893,7 +11019,7 @@ func (x *Work) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Work.ProtoReflect.Descriptor instead.
 func (*Work) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{106}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *Work) GetWhat() string {
@@ -10962,7 +11088,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[107]
+	mi := &file_proto_pb_meta_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10974,7 +11100,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[107]
+	mi := &file_proto_pb_meta_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10987,7 +11113,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{107}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -11018,7 +11144,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_proto_pb_meta_proto_msgTypes[108]
+	mi := &file_proto_pb_meta_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11030,7 +11156,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[108]
+	mi := &file_proto_pb_meta_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11043,7 +11169,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{108}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *Change) GetWhat() isChange_What {
@@ -11197,7 +11323,7 @@ type WatchReply struct {
 
 func (x *WatchReply) Reset() {
 	*x = WatchReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[109]
+	mi := &file_proto_pb_meta_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11209,7 +11335,7 @@ func (x *WatchReply) String() string {
 func (*WatchReply) ProtoMessage() {}
 
 func (x *WatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[109]
+	mi := &file_proto_pb_meta_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11222,7 +11348,7 @@ func (x *WatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchReply.ProtoReflect.Descriptor instead.
 func (*WatchReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{109}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *WatchReply) GetRevision() uint64 {
@@ -11266,7 +11392,7 @@ type Lineage struct {
 
 func (x *Lineage) Reset() {
 	*x = Lineage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[110]
+	mi := &file_proto_pb_meta_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11278,7 +11404,7 @@ func (x *Lineage) String() string {
 func (*Lineage) ProtoMessage() {}
 
 func (x *Lineage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[110]
+	mi := &file_proto_pb_meta_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11291,7 +11417,7 @@ func (x *Lineage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lineage.ProtoReflect.Descriptor instead.
 func (*Lineage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{110}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *Lineage) GetRestore() string {
@@ -11333,7 +11459,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[111]
+	mi := &file_proto_pb_meta_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11345,7 +11471,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[111]
+	mi := &file_proto_pb_meta_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11358,7 +11484,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{111}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *AddNodeRequest) GetApiAddr() string {
@@ -11393,7 +11519,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[112]
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11405,7 +11531,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[112]
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11418,7 +11544,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{112}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -11450,7 +11576,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11462,7 +11588,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11475,7 +11601,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
 }
 
 type ElectRequest struct {
@@ -11487,7 +11613,7 @@ type ElectRequest struct {
 
 func (x *ElectRequest) Reset() {
 	*x = ElectRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11499,7 +11625,7 @@ func (x *ElectRequest) String() string {
 func (*ElectRequest) ProtoMessage() {}
 
 func (x *ElectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11512,7 +11638,7 @@ func (x *ElectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ElectRequest.ProtoReflect.Descriptor instead.
 func (*ElectRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *ElectRequest) GetName() string {
@@ -11534,7 +11660,7 @@ type NodesReply struct {
 
 func (x *NodesReply) Reset() {
 	*x = NodesReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[115]
+	mi := &file_proto_pb_meta_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11546,7 +11672,7 @@ func (x *NodesReply) String() string {
 func (*NodesReply) ProtoMessage() {}
 
 func (x *NodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[115]
+	mi := &file_proto_pb_meta_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11559,7 +11685,7 @@ func (x *NodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesReply.ProtoReflect.Descriptor instead.
 func (*NodesReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{115}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *NodesReply) GetStatus() uint32 {
@@ -11599,7 +11725,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[116]
+	mi := &file_proto_pb_meta_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11611,7 +11737,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[116]
+	mi := &file_proto_pb_meta_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11624,7 +11750,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{116}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *BackupRequest) GetTask() *TaskAttempt {
@@ -11646,7 +11772,7 @@ type BackupPiece struct {
 
 func (x *BackupPiece) Reset() {
 	*x = BackupPiece{}
-	mi := &file_proto_pb_meta_proto_msgTypes[117]
+	mi := &file_proto_pb_meta_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11658,7 +11784,7 @@ func (x *BackupPiece) String() string {
 func (*BackupPiece) ProtoMessage() {}
 
 func (x *BackupPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[117]
+	mi := &file_proto_pb_meta_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11671,7 +11797,7 @@ func (x *BackupPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPiece.ProtoReflect.Descriptor instead.
 func (*BackupPiece) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{117}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *BackupPiece) GetStatus() uint32 {
@@ -11770,7 +11896,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aFilling\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\x1a\n" +
 	"\breplaces\x18\x02 \x01(\fR\breplaces\x12\x12\n" +
-	"\x04wish\x18P \x01(\bR\x04wish\"\xb2\r\n" +
+	"\x04wish\x18P \x01(\bR\x04wish\"\x97\x0e\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +
@@ -11791,7 +11917,11 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x11attached_clock_ns\x18\x83\x01 \x01(\x03R\x0fattachedClockNs\x12*\n" +
 	"\amembers\x18\r \x03(\v2\x10.cairn.v1.MemberR\amembers\x12\x1f\n" +
 	"\vchunk_count\x18\x0e \x01(\x04R\n" +
-	"chunkCount\x12 \n" +
+	"chunkCount\x12\x1e\n" +
+	"\n" +
+	"empty_runs\x18\xfe\b \x03(\rR\temptyRuns\x12(\n" +
+	"\x0fcharge_sequence\x18\xff\b \x01(\x04R\x0echargeSequence\x12\x19\n" +
+	"\ametered\x18\x80\t \x01(\bR\ametered\x12 \n" +
 	"\vmaintenance\x18\x10 \x01(\bR\vmaintenance\x12\x1b\n" +
 	"\bborrowed\x18\xbe\x01 \x01(\bR\bborrowed\x12\x14\n" +
 	"\x05moved\x18\x0f \x01(\bR\x05moved\x12\x16\n" +
@@ -11978,7 +12108,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xda'\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\x9a(\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -12035,7 +12165,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\vprune_layer\x18B \x01(\v2\x14.cairn.v1.PruneLayerH\x00R\n" +
 	"pruneLayer\x125\n" +
 	"\n" +
-	"keep_layer\x18\xb4\x06 \x01(\v2\x13.cairn.v1.KeepLayerH\x00R\tkeepLayer\x12+\n" +
+	"keep_layer\x18\xb4\x06 \x01(\v2\x13.cairn.v1.KeepLayerH\x00R\tkeepLayer\x12>\n" +
+	"\rcharge_chunks\x18\xfe\b \x01(\v2\x16.cairn.v1.ChargeChunksH\x00R\fchargeChunks\x12+\n" +
 	"\abind_vm\x18P \x01(\v2\x10.cairn.v1.BindVMH\x00R\x06bindVm\x12=\n" +
 	"\rset_placement\x18Q \x01(\v2\x16.cairn.v1.SetPlacementH\x00R\fsetPlacement\x12:\n" +
 	"\fretire_store\x18Z \x01(\v2\x15.cairn.v1.RetireStoreH\x00R\vretireStore\x12:\n" +
@@ -12386,7 +12517,14 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aindices\x18\x04 \x03(\rR\aindices\x12\x1f\n" +
 	"\vprefer_host\x18\x05 \x01(\tR\n" +
 	"preferHost\x12'\n" +
-	"\x06chunks\x18\x06 \x03(\v2\x0f.cairn.v1.ChunkR\x06chunks\"\xf6\x01\n" +
+	"\x06chunks\x18\x06 \x03(\v2\x0f.cairn.v1.ChunkR\x06chunks\"\xd6\x01\n" +
+	"\fChargeChunks\x12\x1b\n" +
+	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x1a\n" +
+	"\bsequence\x18\x03 \x01(\x04R\bsequence\x12%\n" +
+	"\x05empty\x18\x04 \x03(\v2\x0f.cairn.v1.ChunkR\x05empty\x12'\n" +
+	"\x06wanted\x18\x05 \x03(\v2\x0f.cairn.v1.ChunkR\x06wanted\x12'\n" +
+	"\x06filled\x18\x06 \x03(\v2\x0f.cairn.v1.ChunkR\x06filled\"\xf6\x01\n" +
 	"\fMemberChange\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x1a\n" +
@@ -12817,7 +12955,7 @@ func file_proto_pb_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 125)
+var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 126)
 var file_proto_pb_meta_proto_goTypes = []any{
 	(ChunkState)(0),              // 0: cairn.v1.ChunkState
 	(VolumeHealth_Cause)(0),      // 1: cairn.v1.VolumeHealth.Cause
@@ -12897,143 +13035,144 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*Detach)(nil),               // 75: cairn.v1.Detach
 	(*ForceDetach)(nil),          // 76: cairn.v1.ForceDetach
 	(*Allocate)(nil),             // 77: cairn.v1.Allocate
-	(*MemberChange)(nil),         // 78: cairn.v1.MemberChange
-	(*ChangeMembers)(nil),        // 79: cairn.v1.ChangeMembers
-	(*PutVM)(nil),                // 80: cairn.v1.PutVM
-	(*DeleteVM)(nil),             // 81: cairn.v1.DeleteVM
-	(*UndeleteVM)(nil),           // 82: cairn.v1.UndeleteVM
-	(*SnapshotVM)(nil),           // 83: cairn.v1.SnapshotVM
-	(*DeleteVMSnapshot)(nil),     // 84: cairn.v1.DeleteVMSnapshot
-	(*RollbackVM)(nil),           // 85: cairn.v1.RollbackVM
-	(*AssembleVM)(nil),           // 86: cairn.v1.AssembleVM
-	(*VMSnapshotQuery)(nil),      // 87: cairn.v1.VMSnapshotQuery
-	(*Result)(nil),               // 88: cairn.v1.Result
-	(*MemberResult)(nil),         // 89: cairn.v1.MemberResult
-	(*QueryRequest)(nil),         // 90: cairn.v1.QueryRequest
-	(*GiveVolume)(nil),           // 91: cairn.v1.GiveVolume
-	(*GoneVolumes)(nil),          // 92: cairn.v1.GoneVolumes
-	(*Events)(nil),               // 93: cairn.v1.Events
-	(*PlaceVM)(nil),              // 94: cairn.v1.PlaceVM
-	(*QueryReply)(nil),           // 95: cairn.v1.QueryReply
-	(*ChunkRun)(nil),             // 96: cairn.v1.ChunkRun
-	(*ReplyPart)(nil),            // 97: cairn.v1.ReplyPart
-	(*PoolMark)(nil),             // 98: cairn.v1.PoolMark
-	(*OriginState)(nil),          // 99: cairn.v1.OriginState
-	(*StoreUsage)(nil),           // 100: cairn.v1.StoreUsage
-	(*StoreState)(nil),           // 101: cairn.v1.StoreState
-	(*HostState)(nil),            // 102: cairn.v1.HostState
-	(*Lease)(nil),                // 103: cairn.v1.Lease
-	(*VolumeTrouble)(nil),        // 104: cairn.v1.VolumeTrouble
-	(*RenewRequest)(nil),         // 105: cairn.v1.RenewRequest
-	(*RenewReply)(nil),           // 106: cairn.v1.RenewReply
-	(*NodeRequest)(nil),          // 107: cairn.v1.NodeRequest
-	(*NodeReply)(nil),            // 108: cairn.v1.NodeReply
-	(*Work)(nil),                 // 109: cairn.v1.Work
-	(*WatchRequest)(nil),         // 110: cairn.v1.WatchRequest
-	(*Change)(nil),               // 111: cairn.v1.Change
-	(*WatchReply)(nil),           // 112: cairn.v1.WatchReply
-	(*Lineage)(nil),              // 113: cairn.v1.Lineage
-	(*AddNodeRequest)(nil),       // 114: cairn.v1.AddNodeRequest
-	(*RemoveNodeRequest)(nil),    // 115: cairn.v1.RemoveNodeRequest
-	(*FinishUpgradeRequest)(nil), // 116: cairn.v1.FinishUpgradeRequest
-	(*ElectRequest)(nil),         // 117: cairn.v1.ElectRequest
-	(*NodesReply)(nil),           // 118: cairn.v1.NodesReply
-	(*BackupRequest)(nil),        // 119: cairn.v1.BackupRequest
-	(*BackupPiece)(nil),          // 120: cairn.v1.BackupPiece
-	nil,                          // 121: cairn.v1.Host.LabelsEntry
-	nil,                          // 122: cairn.v1.Host.WrapsEntry
-	nil,                          // 123: cairn.v1.Volume.TagsEntry
-	nil,                          // 124: cairn.v1.VM.RolesEntry
-	nil,                          // 125: cairn.v1.UpdateVolume.SetTagsEntry
-	nil,                          // 126: cairn.v1.CreateVolume.TagsEntry
-	nil,                          // 127: cairn.v1.QueryReply.KeyFingerprintsEntry
-	(*Disk)(nil),                 // 128: cairn.v1.Disk
-	(*HostPromise)(nil),          // 129: cairn.v1.HostPromise
-	(*ReplicaMark)(nil),          // 130: cairn.v1.ReplicaMark
-	(*Layer)(nil),                // 131: cairn.v1.Layer
-	(*Origin)(nil),               // 132: cairn.v1.Origin
-	(*VMNeeds)(nil),              // 133: cairn.v1.VMNeeds
-	(*VMQueue)(nil),              // 134: cairn.v1.VMQueue
-	(*NIC)(nil),                  // 135: cairn.v1.NIC
-	(*TaskAttempt)(nil),          // 136: cairn.v1.TaskAttempt
-	(*TaskProgress)(nil),         // 137: cairn.v1.TaskProgress
-	(*PrepareSnapshot)(nil),      // 138: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),        // 139: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),       // 140: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),          // 141: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),       // 142: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),        // 143: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),           // 144: cairn.v1.PruneLayer
-	(*KeepLayer)(nil),            // 145: cairn.v1.KeepLayer
-	(*BindVM)(nil),               // 146: cairn.v1.BindVM
-	(*SetPlacement)(nil),         // 147: cairn.v1.SetPlacement
-	(*DescribeStore)(nil),        // 148: cairn.v1.DescribeStore
-	(*ChangeTrust)(nil),          // 149: cairn.v1.ChangeTrust
-	(*PutNetwork)(nil),           // 150: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),        // 151: cairn.v1.DeleteNetwork
-	(*UpdateSnapshot)(nil),       // 152: cairn.v1.UpdateSnapshot
-	(*CreateTask)(nil),           // 153: cairn.v1.CreateTask
-	(*UpdateTask)(nil),           // 154: cairn.v1.UpdateTask
-	(*CancelTask)(nil),           // 155: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),          // 156: cairn.v1.ResumeTasks
-	(*AssignTasks)(nil),          // 157: cairn.v1.AssignTasks
-	(*PutRepository)(nil),        // 158: cairn.v1.PutRepository
-	(*DeleteRepository)(nil),     // 159: cairn.v1.DeleteRepository
-	(*SweepRepository)(nil),      // 160: cairn.v1.SweepRepository
-	(*PutPolicy)(nil),            // 161: cairn.v1.PutPolicy
-	(*DeletePolicy)(nil),         // 162: cairn.v1.DeletePolicy
-	(*RequestRun)(nil),           // 163: cairn.v1.RequestRun
-	(*ReportRun)(nil),            // 164: cairn.v1.ReportRun
-	(*SchedulePolicy)(nil),       // 165: cairn.v1.SchedulePolicy
-	(*Join)(nil),                 // 166: cairn.v1.Join
-	(*KeyChange)(nil),            // 167: cairn.v1.KeyChange
-	(*Trust)(nil),                // 168: cairn.v1.Trust
-	(*Cut)(nil),                  // 169: cairn.v1.Cut
-	(*Grant)(nil),                // 170: cairn.v1.Grant
-	(*Task)(nil),                 // 171: cairn.v1.Task
-	(*Protection)(nil),           // 172: cairn.v1.Protection
-	(*ProtectionPolicy)(nil),     // 173: cairn.v1.ProtectionPolicy
-	(*LayersOf)(nil),             // 174: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),        // 175: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),            // 176: cairn.v1.TaskQuery
-	(*TaskCall)(nil),             // 177: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),      // 178: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),          // 179: cairn.v1.PolicyQuery
-	(*VolumeLayers)(nil),         // 180: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),          // 181: cairn.v1.PlaceAnswer
-	(*Network)(nil),              // 182: cairn.v1.Network
-	(*Repository)(nil),           // 183: cairn.v1.Repository
-	(*PolicyReport)(nil),         // 184: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),     // 185: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),            // 186: cairn.v1.Witnesses
-	(*DiskHealth)(nil),           // 187: cairn.v1.DiskHealth
-	(*VolumeHeat)(nil),           // 188: cairn.v1.VolumeHeat
-	(*VolumeWishes)(nil),         // 189: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),          // 190: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),     // 191: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),            // 192: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),       // 193: cairn.v1.ChangeKeyReply
+	(*ChargeChunks)(nil),         // 78: cairn.v1.ChargeChunks
+	(*MemberChange)(nil),         // 79: cairn.v1.MemberChange
+	(*ChangeMembers)(nil),        // 80: cairn.v1.ChangeMembers
+	(*PutVM)(nil),                // 81: cairn.v1.PutVM
+	(*DeleteVM)(nil),             // 82: cairn.v1.DeleteVM
+	(*UndeleteVM)(nil),           // 83: cairn.v1.UndeleteVM
+	(*SnapshotVM)(nil),           // 84: cairn.v1.SnapshotVM
+	(*DeleteVMSnapshot)(nil),     // 85: cairn.v1.DeleteVMSnapshot
+	(*RollbackVM)(nil),           // 86: cairn.v1.RollbackVM
+	(*AssembleVM)(nil),           // 87: cairn.v1.AssembleVM
+	(*VMSnapshotQuery)(nil),      // 88: cairn.v1.VMSnapshotQuery
+	(*Result)(nil),               // 89: cairn.v1.Result
+	(*MemberResult)(nil),         // 90: cairn.v1.MemberResult
+	(*QueryRequest)(nil),         // 91: cairn.v1.QueryRequest
+	(*GiveVolume)(nil),           // 92: cairn.v1.GiveVolume
+	(*GoneVolumes)(nil),          // 93: cairn.v1.GoneVolumes
+	(*Events)(nil),               // 94: cairn.v1.Events
+	(*PlaceVM)(nil),              // 95: cairn.v1.PlaceVM
+	(*QueryReply)(nil),           // 96: cairn.v1.QueryReply
+	(*ChunkRun)(nil),             // 97: cairn.v1.ChunkRun
+	(*ReplyPart)(nil),            // 98: cairn.v1.ReplyPart
+	(*PoolMark)(nil),             // 99: cairn.v1.PoolMark
+	(*OriginState)(nil),          // 100: cairn.v1.OriginState
+	(*StoreUsage)(nil),           // 101: cairn.v1.StoreUsage
+	(*StoreState)(nil),           // 102: cairn.v1.StoreState
+	(*HostState)(nil),            // 103: cairn.v1.HostState
+	(*Lease)(nil),                // 104: cairn.v1.Lease
+	(*VolumeTrouble)(nil),        // 105: cairn.v1.VolumeTrouble
+	(*RenewRequest)(nil),         // 106: cairn.v1.RenewRequest
+	(*RenewReply)(nil),           // 107: cairn.v1.RenewReply
+	(*NodeRequest)(nil),          // 108: cairn.v1.NodeRequest
+	(*NodeReply)(nil),            // 109: cairn.v1.NodeReply
+	(*Work)(nil),                 // 110: cairn.v1.Work
+	(*WatchRequest)(nil),         // 111: cairn.v1.WatchRequest
+	(*Change)(nil),               // 112: cairn.v1.Change
+	(*WatchReply)(nil),           // 113: cairn.v1.WatchReply
+	(*Lineage)(nil),              // 114: cairn.v1.Lineage
+	(*AddNodeRequest)(nil),       // 115: cairn.v1.AddNodeRequest
+	(*RemoveNodeRequest)(nil),    // 116: cairn.v1.RemoveNodeRequest
+	(*FinishUpgradeRequest)(nil), // 117: cairn.v1.FinishUpgradeRequest
+	(*ElectRequest)(nil),         // 118: cairn.v1.ElectRequest
+	(*NodesReply)(nil),           // 119: cairn.v1.NodesReply
+	(*BackupRequest)(nil),        // 120: cairn.v1.BackupRequest
+	(*BackupPiece)(nil),          // 121: cairn.v1.BackupPiece
+	nil,                          // 122: cairn.v1.Host.LabelsEntry
+	nil,                          // 123: cairn.v1.Host.WrapsEntry
+	nil,                          // 124: cairn.v1.Volume.TagsEntry
+	nil,                          // 125: cairn.v1.VM.RolesEntry
+	nil,                          // 126: cairn.v1.UpdateVolume.SetTagsEntry
+	nil,                          // 127: cairn.v1.CreateVolume.TagsEntry
+	nil,                          // 128: cairn.v1.QueryReply.KeyFingerprintsEntry
+	(*Disk)(nil),                 // 129: cairn.v1.Disk
+	(*HostPromise)(nil),          // 130: cairn.v1.HostPromise
+	(*ReplicaMark)(nil),          // 131: cairn.v1.ReplicaMark
+	(*Layer)(nil),                // 132: cairn.v1.Layer
+	(*Origin)(nil),               // 133: cairn.v1.Origin
+	(*VMNeeds)(nil),              // 134: cairn.v1.VMNeeds
+	(*VMQueue)(nil),              // 135: cairn.v1.VMQueue
+	(*NIC)(nil),                  // 136: cairn.v1.NIC
+	(*TaskAttempt)(nil),          // 137: cairn.v1.TaskAttempt
+	(*TaskProgress)(nil),         // 138: cairn.v1.TaskProgress
+	(*PrepareSnapshot)(nil),      // 139: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),        // 140: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),       // 141: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),          // 142: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),       // 143: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),        // 144: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),           // 145: cairn.v1.PruneLayer
+	(*KeepLayer)(nil),            // 146: cairn.v1.KeepLayer
+	(*BindVM)(nil),               // 147: cairn.v1.BindVM
+	(*SetPlacement)(nil),         // 148: cairn.v1.SetPlacement
+	(*DescribeStore)(nil),        // 149: cairn.v1.DescribeStore
+	(*ChangeTrust)(nil),          // 150: cairn.v1.ChangeTrust
+	(*PutNetwork)(nil),           // 151: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),        // 152: cairn.v1.DeleteNetwork
+	(*UpdateSnapshot)(nil),       // 153: cairn.v1.UpdateSnapshot
+	(*CreateTask)(nil),           // 154: cairn.v1.CreateTask
+	(*UpdateTask)(nil),           // 155: cairn.v1.UpdateTask
+	(*CancelTask)(nil),           // 156: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),          // 157: cairn.v1.ResumeTasks
+	(*AssignTasks)(nil),          // 158: cairn.v1.AssignTasks
+	(*PutRepository)(nil),        // 159: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),     // 160: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),      // 161: cairn.v1.SweepRepository
+	(*PutPolicy)(nil),            // 162: cairn.v1.PutPolicy
+	(*DeletePolicy)(nil),         // 163: cairn.v1.DeletePolicy
+	(*RequestRun)(nil),           // 164: cairn.v1.RequestRun
+	(*ReportRun)(nil),            // 165: cairn.v1.ReportRun
+	(*SchedulePolicy)(nil),       // 166: cairn.v1.SchedulePolicy
+	(*Join)(nil),                 // 167: cairn.v1.Join
+	(*KeyChange)(nil),            // 168: cairn.v1.KeyChange
+	(*Trust)(nil),                // 169: cairn.v1.Trust
+	(*Cut)(nil),                  // 170: cairn.v1.Cut
+	(*Grant)(nil),                // 171: cairn.v1.Grant
+	(*Task)(nil),                 // 172: cairn.v1.Task
+	(*Protection)(nil),           // 173: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),     // 174: cairn.v1.ProtectionPolicy
+	(*LayersOf)(nil),             // 175: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),        // 176: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),            // 177: cairn.v1.TaskQuery
+	(*TaskCall)(nil),             // 178: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),      // 179: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),          // 180: cairn.v1.PolicyQuery
+	(*VolumeLayers)(nil),         // 181: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),          // 182: cairn.v1.PlaceAnswer
+	(*Network)(nil),              // 183: cairn.v1.Network
+	(*Repository)(nil),           // 184: cairn.v1.Repository
+	(*PolicyReport)(nil),         // 185: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),     // 186: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),            // 187: cairn.v1.Witnesses
+	(*DiskHealth)(nil),           // 188: cairn.v1.DiskHealth
+	(*VolumeHeat)(nil),           // 189: cairn.v1.VolumeHeat
+	(*VolumeWishes)(nil),         // 190: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),          // 191: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 192: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 193: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 194: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
-	128, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
-	121, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
-	129, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
-	122, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
-	130, // 4: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
+	129, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
+	122, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
+	130, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
+	123, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
+	131, // 4: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
 	0,   // 5: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
 	7,   // 6: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
 	5,   // 7: cairn.v1.Volume.members:type_name -> cairn.v1.Member
-	123, // 8: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
+	124, // 8: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
 	11,  // 9: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	131, // 10: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	132, // 11: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	132, // 10: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	133, // 11: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
 	10,  // 12: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
 	9,   // 13: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
 	1,   // 14: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
-	133, // 15: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	134, // 16: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	135, // 17: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	124, // 18: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	134, // 15: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	135, // 16: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	136, // 17: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	125, // 18: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
 	16,  // 19: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
 	15,  // 20: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
 	18,  // 21: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
@@ -13043,8 +13182,8 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	22,  // 25: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
 	23,  // 26: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
 	23,  // 27: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	136, // 28: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
-	137, // 29: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
+	137, // 28: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
+	138, // 29: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
 	56,  // 30: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
 	57,  // 31: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
 	59,  // 32: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
@@ -13055,9 +13194,9 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	68,  // 37: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
 	75,  // 38: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
 	77,  // 39: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
-	79,  // 40: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
-	80,  // 41: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
-	81,  // 42: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
+	80,  // 40: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
+	81,  // 41: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
+	82,  // 42: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
 	55,  // 43: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
 	33,  // 44: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
 	34,  // 45: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
@@ -13076,208 +13215,212 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	73,  // 58: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
 	74,  // 59: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
 	71,  // 60: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	138, // 61: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	139, // 62: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	140, // 63: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	141, // 64: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	142, // 65: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	143, // 66: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	144, // 67: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	145, // 68: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
-	146, // 69: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	147, // 70: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
-	31,  // 71: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
-	32,  // 72: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
-	62,  // 73: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	148, // 74: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
-	64,  // 75: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
-	70,  // 76: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
-	29,  // 77: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
-	76,  // 78: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
-	30,  // 79: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
-	50,  // 80: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	149, // 81: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	150, // 82: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	151, // 83: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
-	27,  // 84: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
-	28,  // 85: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
-	26,  // 86: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
-	25,  // 87: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
-	47,  // 88: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
-	48,  // 89: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
-	58,  // 90: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	152, // 91: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
-	153, // 92: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	154, // 93: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	155, // 94: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	156, // 95: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	157, // 96: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
-	83,  // 97: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
-	84,  // 98: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
-	85,  // 99: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
-	86,  // 100: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
-	82,  // 101: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
-	158, // 102: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	159, // 103: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	160, // 104: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	161, // 105: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
-	162, // 106: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
-	163, // 107: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
-	164, // 108: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
-	165, // 109: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
-	21,  // 110: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	61,  // 111: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	39,  // 112: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	166, // 113: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	167, // 114: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	168, // 115: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	44,  // 116: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	125, // 117: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	11,  // 118: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	49,  // 119: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	54,  // 120: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	53,  // 121: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	131, // 122: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	6,   // 123: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	4,   // 124: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	3,   // 125: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	60,  // 126: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	61,  // 127: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	126, // 128: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	11,  // 129: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	63,  // 130: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	136, // 131: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
-	69,  // 132: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	6,   // 133: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	130, // 134: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	71,  // 135: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	146, // 136: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	2,   // 137: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	72,  // 138: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	130, // 139: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	130, // 140: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	6,   // 141: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	130, // 142: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	78,  // 143: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	15,  // 144: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	139, // 145: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	169, // 146: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	141, // 147: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	63,  // 148: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	46,  // 149: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	80,  // 150: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
-	8,   // 151: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	6,   // 152: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	89,  // 153: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	15,  // 154: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	8,   // 155: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	170, // 156: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	171, // 157: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	17,  // 158: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
-	19,  // 159: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	172, // 160: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	173, // 161: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
-	92,  // 162: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	93,  // 163: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	94,  // 164: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	174, // 165: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	175, // 166: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	91,  // 167: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	87,  // 168: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	176, // 169: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	177, // 170: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	178, // 171: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	179, // 172: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	136, // 173: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	170, // 174: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	8,   // 175: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	6,   // 176: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	102, // 177: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	15,  // 178: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	20,  // 179: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	108, // 180: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	12,  // 181: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	13,  // 182: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	14,  // 183: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	44,  // 184: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	180, // 185: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	99,  // 186: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	181, // 187: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	98,  // 188: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	96,  // 189: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	168, // 190: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	170, // 191: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	182, // 192: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	17,  // 193: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
-	19,  // 194: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	171, // 195: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	183, // 196: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	184, // 197: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	185, // 198: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	186, // 199: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	127, // 200: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	6,   // 201: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	8,   // 202: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	6,   // 203: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	128, // 204: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
-	187, // 205: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
-	3,   // 206: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	100, // 207: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	4,   // 208: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	101, // 209: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	103, // 210: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	103, // 211: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	100, // 212: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	188, // 213: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	104, // 214: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	136, // 215: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	103, // 216: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	8,   // 217: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	15,  // 218: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	189, // 219: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	168, // 220: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	170, // 221: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	103, // 222: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	136, // 223: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	5,   // 224: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	108, // 225: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	108, // 226: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	109, // 227: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	113, // 228: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	111, // 229: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	108, // 230: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	136, // 231: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	24,  // 232: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	90,  // 233: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	90,  // 234: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	105, // 235: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	107, // 236: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	110, // 237: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	114, // 238: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	115, // 239: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	116, // 240: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	117, // 241: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	190, // 242: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	191, // 243: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	119, // 244: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	88,  // 245: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	95,  // 246: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	97,  // 247: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	106, // 248: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	108, // 249: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	112, // 250: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	118, // 251: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	118, // 252: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	118, // 253: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	118, // 254: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	192, // 255: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	193, // 256: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	120, // 257: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	245, // [245:258] is the sub-list for method output_type
-	232, // [232:245] is the sub-list for method input_type
-	232, // [232:232] is the sub-list for extension type_name
-	232, // [232:232] is the sub-list for extension extendee
-	0,   // [0:232] is the sub-list for field type_name
+	139, // 61: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	140, // 62: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	141, // 63: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	142, // 64: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	143, // 65: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	144, // 66: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	145, // 67: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	146, // 68: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
+	78,  // 69: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
+	147, // 70: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	148, // 71: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	31,  // 72: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
+	32,  // 73: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
+	62,  // 74: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
+	149, // 75: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
+	64,  // 76: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
+	70,  // 77: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
+	29,  // 78: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
+	76,  // 79: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
+	30,  // 80: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
+	50,  // 81: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
+	150, // 82: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	151, // 83: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	152, // 84: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	27,  // 85: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
+	28,  // 86: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
+	26,  // 87: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
+	25,  // 88: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
+	47,  // 89: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
+	48,  // 90: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
+	58,  // 91: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
+	153, // 92: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
+	154, // 93: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	155, // 94: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	156, // 95: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	157, // 96: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	158, // 97: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
+	84,  // 98: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
+	85,  // 99: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
+	86,  // 100: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
+	87,  // 101: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
+	83,  // 102: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
+	159, // 103: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	160, // 104: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	161, // 105: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	162, // 106: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
+	163, // 107: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
+	164, // 108: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
+	165, // 109: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
+	166, // 110: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
+	21,  // 111: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	61,  // 112: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	39,  // 113: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	167, // 114: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	168, // 115: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	169, // 116: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	44,  // 117: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	126, // 118: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	11,  // 119: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	49,  // 120: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	54,  // 121: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	53,  // 122: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	132, // 123: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	6,   // 124: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	4,   // 125: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	3,   // 126: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	60,  // 127: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	61,  // 128: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	127, // 129: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	11,  // 130: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	63,  // 131: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	137, // 132: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	69,  // 133: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	6,   // 134: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	131, // 135: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	71,  // 136: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	147, // 137: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	2,   // 138: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	72,  // 139: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	131, // 140: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	131, // 141: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	6,   // 142: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	6,   // 143: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
+	6,   // 144: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
+	6,   // 145: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
+	131, // 146: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	79,  // 147: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	15,  // 148: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	140, // 149: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	170, // 150: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	142, // 151: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	63,  // 152: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	46,  // 153: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	81,  // 154: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	8,   // 155: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	6,   // 156: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	90,  // 157: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	15,  // 158: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	8,   // 159: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	171, // 160: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	172, // 161: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	17,  // 162: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
+	19,  // 163: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
+	173, // 164: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	174, // 165: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	93,  // 166: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	94,  // 167: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	95,  // 168: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	175, // 169: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	176, // 170: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	92,  // 171: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	88,  // 172: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	177, // 173: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	178, // 174: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	179, // 175: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	180, // 176: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	137, // 177: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	171, // 178: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	8,   // 179: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	6,   // 180: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	103, // 181: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	15,  // 182: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	20,  // 183: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	109, // 184: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	12,  // 185: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	13,  // 186: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	14,  // 187: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	44,  // 188: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	181, // 189: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	100, // 190: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	182, // 191: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	99,  // 192: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	97,  // 193: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	169, // 194: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	171, // 195: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	183, // 196: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	17,  // 197: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	19,  // 198: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	172, // 199: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	184, // 200: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	185, // 201: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	186, // 202: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	187, // 203: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	128, // 204: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	6,   // 205: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	8,   // 206: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	6,   // 207: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	129, // 208: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
+	188, // 209: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
+	3,   // 210: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	101, // 211: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	4,   // 212: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	102, // 213: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	104, // 214: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	104, // 215: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	101, // 216: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	189, // 217: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	105, // 218: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	137, // 219: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	104, // 220: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	8,   // 221: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	15,  // 222: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	190, // 223: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	169, // 224: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	171, // 225: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	104, // 226: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	137, // 227: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	5,   // 228: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	109, // 229: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	109, // 230: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	110, // 231: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	114, // 232: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	112, // 233: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	109, // 234: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	137, // 235: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	24,  // 236: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	91,  // 237: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	91,  // 238: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	106, // 239: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	108, // 240: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	111, // 241: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	115, // 242: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	116, // 243: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	117, // 244: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	118, // 245: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	191, // 246: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	192, // 247: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	120, // 248: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	89,  // 249: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	96,  // 250: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	98,  // 251: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	107, // 252: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	109, // 253: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	113, // 254: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	119, // 255: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	119, // 256: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	119, // 257: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	119, // 258: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	193, // 259: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	194, // 260: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	121, // 261: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	249, // [249:262] is the sub-list for method output_type
+	236, // [236:249] is the sub-list for method input_type
+	236, // [236:236] is the sub-list for extension type_name
+	236, // [236:236] is the sub-list for extension extendee
+	0,   // [0:236] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -13340,6 +13483,7 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_FlattenVolume)(nil),
 		(*Command_PruneLayer)(nil),
 		(*Command_KeepLayer)(nil),
+		(*Command_ChargeChunks)(nil),
 		(*Command_BindVm)(nil),
 		(*Command_SetPlacement)(nil),
 		(*Command_RetireStore)(nil),
@@ -13385,7 +13529,7 @@ func file_proto_pb_meta_proto_init() {
 	file_proto_pb_meta_proto_msgTypes[35].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[43].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[48].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[87].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[88].OneofWrappers = []any{
 		(*QueryRequest_Volume)(nil),
 		(*QueryRequest_Volumes)(nil),
 		(*QueryRequest_Hosts)(nil),
@@ -13410,8 +13554,8 @@ func file_proto_pb_meta_proto_init() {
 		(*QueryRequest_Repositories)(nil),
 		(*QueryRequest_Policies)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[97].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[108].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[98].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[109].OneofWrappers = []any{
 		(*Change_Volume)(nil),
 		(*Change_Host)(nil),
 		(*Change_Store)(nil),
@@ -13427,7 +13571,7 @@ func file_proto_pb_meta_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_meta_proto_rawDesc), len(file_proto_pb_meta_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   125,
+			NumMessages:   126,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
