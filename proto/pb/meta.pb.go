@@ -10606,6 +10606,7 @@ type NodeRequest struct {
 	TermOnly      bool                   `protobuf:"varint,1,opt,name=term_only,json=termOnly,proto3" json:"term_only,omitempty"` // only id and voting_term are requested
 	Audit         bool                   `protobuf:"varint,280,opt,name=audit,proto3" json:"audit,omitempty"`                     // only audit_end and audit_lost are requested, by another metadata node
 	From          *NodeReply             `protobuf:"bytes,750,opt,name=from,proto3" json:"from,omitempty"`                        // a metadata node announces itself: id and addresses only
+	Reach         bool                   `protobuf:"varint,1160,opt,name=reach,proto3" json:"reach,omitempty"`                    // reaches_voters is requested too, by another metadata node
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10661,6 +10662,13 @@ func (x *NodeRequest) GetFrom() *NodeReply {
 	return nil
 }
 
+func (x *NodeRequest) GetReach() bool {
+	if x != nil {
+		return x.Reach
+	}
+	return false
+}
+
 type NodeReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -10677,27 +10685,29 @@ type NodeReply struct {
 	Cluster       string                 `protobuf:"bytes,42,opt,name=cluster,proto3" json:"cluster,omitempty"`
 	Role          string                 `protobuf:"bytes,43,opt,name=role,proto3" json:"role,omitempty"` // voter, learner, none
 	FreeBytes     uint64                 `protobuf:"varint,44,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
-	Format        uint32                 `protobuf:"varint,45,opt,name=format,proto3" json:"format,omitempty"`                                 // highest state version it can apply
-	FormatInUse   uint32                 `protobuf:"varint,50,opt,name=format_in_use,json=formatInUse,proto3" json:"format_in_use,omitempty"`  // the cluster's, as far as it has applied
-	Detail        string                 `protobuf:"bytes,46,opt,name=detail,proto3" json:"detail,omitempty"`                                  // its current problem, or what it is waiting for
-	AuditIndex    uint64                 `protobuf:"varint,47,opt,name=audit_index,json=auditIndex,proto3" json:"audit_index,omitempty"`       // of the last audit it has applied
-	AuditHash     uint64                 `protobuf:"varint,48,opt,name=audit_hash,json=auditHash,proto3" json:"audit_hash,omitempty"`          // hash of its state at that audit; from state version 3 on, it excludes message texts
-	UnixNs        int64                  `protobuf:"varint,110,opt,name=unix_ns,json=unixNs,proto3" json:"unix_ns,omitempty"`                  // its clock
-	HeardUnixNs   int64                  `protobuf:"varint,111,opt,name=heard_unix_ns,json=heardUnixNs,proto3" json:"heard_unix_ns,omitempty"` // of an unreachable node: its last contact with this leader; 0 if there was none
-	Program       string                 `protobuf:"bytes,112,opt,name=program,proto3" json:"program,omitempty"`                               // the commit it was built from
-	Version       string                 `protobuf:"bytes,1130,opt,name=version,proto3" json:"version,omitempty"`                              // as `cairn version` prints it; empty up to the second release
-	VotingTerm    uint64                 `protobuf:"varint,49,opt,name=voting_term,json=votingTerm,proto3" json:"voting_term,omitempty"`       // with term_only: the term in which it votes; 0 if it does not vote yet
-	Members       []*NodeReply           `protobuf:"bytes,130,rep,name=members,proto3" json:"members,omitempty"`                               // the cluster's members as known to it: id, name, addresses and role only
-	Key           []byte                 `protobuf:"bytes,200,opt,name=key,proto3" json:"key,omitempty"`                                       // as Identity.key
-	Trust         uint64                 `protobuf:"varint,201,opt,name=trust,proto3" json:"trust,omitempty"`                                  // the number of its trust list
-	Plain         []string               `protobuf:"bytes,202,rep,name=plain,proto3" json:"plain,omitempty"`                                   // addresses of peers that are connected without a key
-	Refused       []string               `protobuf:"bytes,203,rep,name=refused,proto3" json:"refused,omitempty"`                               // recently refused peers: the key's name, or else the IP address
-	AuditEnd      string                 `protobuf:"bytes,280,opt,name=audit_end,json=auditEnd,proto3" json:"audit_end,omitempty"`             // as AuditEnd.sha256; "" if it keeps no audit log
-	AuditLost     string                 `protobuf:"bytes,281,opt,name=audit_lost,json=auditLost,proto3" json:"audit_lost,omitempty"`          // the end that AuditEnds recorded for it, if that line is now missing
-	Work          []*Work                `protobuf:"bytes,310,rep,name=work,proto3" json:"work,omitempty"`                                     // of a node that serves the console
-	Lineage       *Lineage               `protobuf:"bytes,750,opt,name=lineage,proto3" json:"lineage,omitempty"`                               // not set if its cluster was never restored from a backup
-	WriteMs       uint32                 `protobuf:"varint,751,opt,name=write_ms,json=writeMs,proto3" json:"write_ms,omitempty"`               // latency of its recent log writes
-	Dir           string                 `protobuf:"bytes,752,opt,name=dir,proto3" json:"dir,omitempty"`                                       // its directory
+	Format        uint32                 `protobuf:"varint,45,opt,name=format,proto3" json:"format,omitempty"`                                      // highest state version it can apply
+	FormatInUse   uint32                 `protobuf:"varint,50,opt,name=format_in_use,json=formatInUse,proto3" json:"format_in_use,omitempty"`       // the cluster's, as far as it has applied
+	Detail        string                 `protobuf:"bytes,46,opt,name=detail,proto3" json:"detail,omitempty"`                                       // its current problem, or what it is waiting for
+	AuditIndex    uint64                 `protobuf:"varint,47,opt,name=audit_index,json=auditIndex,proto3" json:"audit_index,omitempty"`            // of the last audit it has applied
+	AuditHash     uint64                 `protobuf:"varint,48,opt,name=audit_hash,json=auditHash,proto3" json:"audit_hash,omitempty"`               // hash of its state at that audit; from state version 3 on, it excludes message texts
+	UnixNs        int64                  `protobuf:"varint,110,opt,name=unix_ns,json=unixNs,proto3" json:"unix_ns,omitempty"`                       // its clock
+	HeardUnixNs   int64                  `protobuf:"varint,111,opt,name=heard_unix_ns,json=heardUnixNs,proto3" json:"heard_unix_ns,omitempty"`      // of an unreachable node: its last contact with this leader; 0 if there was none
+	Program       string                 `protobuf:"bytes,112,opt,name=program,proto3" json:"program,omitempty"`                                    // the commit it was built from
+	Version       string                 `protobuf:"bytes,1130,opt,name=version,proto3" json:"version,omitempty"`                                   // as `cairn version` prints it; empty up to the second release
+	VotingTerm    uint64                 `protobuf:"varint,49,opt,name=voting_term,json=votingTerm,proto3" json:"voting_term,omitempty"`            // with term_only: the term in which it votes; 0 if it does not vote yet
+	Members       []*NodeReply           `protobuf:"bytes,130,rep,name=members,proto3" json:"members,omitempty"`                                    // the cluster's members as known to it: id, name, addresses and role only
+	Key           []byte                 `protobuf:"bytes,200,opt,name=key,proto3" json:"key,omitempty"`                                            // as Identity.key
+	Trust         uint64                 `protobuf:"varint,201,opt,name=trust,proto3" json:"trust,omitempty"`                                       // the number of its trust list
+	Plain         []string               `protobuf:"bytes,202,rep,name=plain,proto3" json:"plain,omitempty"`                                        // addresses of peers that are connected without a key
+	Refused       []string               `protobuf:"bytes,203,rep,name=refused,proto3" json:"refused,omitempty"`                                    // recently refused peers: the key's name, or else the IP address
+	AuditEnd      string                 `protobuf:"bytes,280,opt,name=audit_end,json=auditEnd,proto3" json:"audit_end,omitempty"`                  // as AuditEnd.sha256; "" if it keeps no audit log
+	AuditLost     string                 `protobuf:"bytes,281,opt,name=audit_lost,json=auditLost,proto3" json:"audit_lost,omitempty"`               // the end that AuditEnds recorded for it, if that line is now missing
+	Work          []*Work                `protobuf:"bytes,310,rep,name=work,proto3" json:"work,omitempty"`                                          // of a node that serves the console
+	Lineage       *Lineage               `protobuf:"bytes,750,opt,name=lineage,proto3" json:"lineage,omitempty"`                                    // not set if its cluster was never restored from a backup
+	WriteMs       uint32                 `protobuf:"varint,751,opt,name=write_ms,json=writeMs,proto3" json:"write_ms,omitempty"`                    // latency of its recent log writes
+	Dir           string                 `protobuf:"bytes,752,opt,name=dir,proto3" json:"dir,omitempty"`                                            // its directory
+	Tiebreaker    bool                   `protobuf:"varint,1160,opt,name=tiebreaker,proto3" json:"tiebreaker,omitempty"`                            // it leads only while no other node can
+	ReachesVoters bool                   `protobuf:"varint,1161,opt,name=reaches_voters,json=reachesVoters,proto3" json:"reaches_voters,omitempty"` // with reach: all voters have just replied to it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10975,6 +10985,20 @@ func (x *NodeReply) GetDir() string {
 		return x.Dir
 	}
 	return ""
+}
+
+func (x *NodeReply) GetTiebreaker() bool {
+	if x != nil {
+		return x.Tiebreaker
+	}
+	return false
+}
+
+func (x *NodeReply) GetReachesVoters() bool {
+	if x != nil {
+		return x.ReachesVoters
+	}
+	return false
 }
 
 // Work is a rebuild, move or backup that is running or has ended recently.
@@ -12814,11 +12838,12 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04part\x18\xa2\x02 \x03(\tR\x04part\x12.\n" +
 	"\tunclaimed\x18\x8c\x06 \x03(\v2\x0f.cairn.v1.LeaseR\tunclaimed\x12,\n" +
 	"\x05tasks\x18\xa0\x06 \x03(\v2\x15.cairn.v1.TaskAttemptR\x05tasks\x12+\n" +
-	"\alocated\x18\xee\x05 \x03(\v2\x10.cairn.v1.MemberR\alocated\"k\n" +
+	"\alocated\x18\xee\x05 \x03(\v2\x10.cairn.v1.MemberR\alocated\"\x82\x01\n" +
 	"\vNodeRequest\x12\x1b\n" +
 	"\tterm_only\x18\x01 \x01(\bR\btermOnly\x12\x15\n" +
 	"\x05audit\x18\x98\x02 \x01(\bR\x05audit\x12(\n" +
-	"\x04from\x18\xee\x05 \x01(\v2\x13.cairn.v1.NodeReplyR\x04from\"\xdb\a\n" +
+	"\x04from\x18\xee\x05 \x01(\v2\x13.cairn.v1.NodeReplyR\x04from\x12\x15\n" +
+	"\x05reach\x18\x88\t \x01(\bR\x05reach\"\xa4\b\n" +
 	"\tNodeReply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x16\n" +
@@ -12862,7 +12887,11 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04work\x18\xb6\x02 \x03(\v2\x0e.cairn.v1.WorkR\x04work\x12,\n" +
 	"\alineage\x18\xee\x05 \x01(\v2\x11.cairn.v1.LineageR\alineage\x12\x1a\n" +
 	"\bwrite_ms\x18\xef\x05 \x01(\rR\awriteMs\x12\x11\n" +
-	"\x03dir\x18\xf0\x05 \x01(\tR\x03dir\"\xe8\x01\n" +
+	"\x03dir\x18\xf0\x05 \x01(\tR\x03dir\x12\x1f\n" +
+	"\n" +
+	"tiebreaker\x18\x88\t \x01(\bR\n" +
+	"tiebreaker\x12&\n" +
+	"\x0ereaches_voters\x18\x89\t \x01(\bR\rreachesVoters\"\xe8\x01\n" +
 	"\x04Work\x12\x12\n" +
 	"\x04what\x18\x01 \x01(\tR\x04what\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x18\n" +
