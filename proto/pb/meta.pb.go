@@ -4763,6 +4763,7 @@ type Housekeeping struct {
 	Audit         bool                   `protobuf:"varint,1,opt,name=audit,proto3" json:"audit,omitempty"`
 	Format        uint32                 `protobuf:"varint,2,opt,name=format,proto3" json:"format,omitempty"`                                             // the state version in use from this entry on; every member supports it
 	ClusterUuid   string                 `protobuf:"bytes,730,opt,name=cluster_uuid,json=clusterUuid,proto3" json:"cluster_uuid,omitempty"`               // with format: a random id, which the cluster takes if it has none; from state version 7 on
+	Tiebreaker    bool                   `protobuf:"varint,1160,opt,name=tiebreaker,proto3" json:"tiebreaker,omitempty"`                                  // with audit: a metadata node is a tiebreaker; from state version 7 on
 	Marks         []*StoreMark           `protobuf:"bytes,120,rep,name=marks,proto3" json:"marks,omitempty"`                                              // if set, nothing else is done
 	OffsetNs      *int64                 `protobuf:"zigzag64,130,opt,name=offset_ns,json=offsetNs,proto3,oneof" json:"offset_ns,omitempty"`               // wall-clock time minus cluster time, according to a majority of the metadata nodes
 	Restored      uint64                 `protobuf:"varint,132,opt,name=restored,proto3" json:"restored,omitempty"`                                       // random; in the first entry after a restore, it determines the gap before new ids
@@ -4826,6 +4827,13 @@ func (x *Housekeeping) GetClusterUuid() string {
 		return x.ClusterUuid
 	}
 	return ""
+}
+
+func (x *Housekeeping) GetTiebreaker() bool {
+	if x != nil {
+		return x.Tiebreaker
+	}
+	return false
 }
 
 func (x *Housekeeping) GetMarks() []*StoreMark {
@@ -12298,11 +12306,14 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04Note\x12\x12\n" +
 	"\x04what\x18\x01 \x01(\tR\x04what\x12\x18\n" +
 	"\aoutcome\x18\x02 \x01(\tR\aoutcome\x12+\n" +
-	"\anoticed\x18\x03 \x01(\v2\x11.cairn.v1.NoticedR\anoticed\"\xf2\x03\n" +
+	"\anoticed\x18\x03 \x01(\v2\x11.cairn.v1.NoticedR\anoticed\"\x93\x04\n" +
 	"\fHousekeeping\x12\x14\n" +
 	"\x05audit\x18\x01 \x01(\bR\x05audit\x12\x16\n" +
 	"\x06format\x18\x02 \x01(\rR\x06format\x12\"\n" +
-	"\fcluster_uuid\x18\xda\x05 \x01(\tR\vclusterUuid\x12)\n" +
+	"\fcluster_uuid\x18\xda\x05 \x01(\tR\vclusterUuid\x12\x1f\n" +
+	"\n" +
+	"tiebreaker\x18\x88\t \x01(\bR\n" +
+	"tiebreaker\x12)\n" +
 	"\x05marks\x18x \x03(\v2\x13.cairn.v1.StoreMarkR\x05marks\x12!\n" +
 	"\toffset_ns\x18\x82\x01 \x01(\x12H\x00R\boffsetNs\x88\x01\x01\x12\x1b\n" +
 	"\brestored\x18\x84\x01 \x01(\x04R\brestored\x126\n" +
