@@ -147,7 +147,7 @@ func (a *argon) key(text string) []byte {
 
 // newRecord returns a format record that protects k with a passphrase.
 func newRecord(k key, text string) (*record, error) {
-	if text == "" {
+	if text = decodePassphrase(text); text == "" {
 		return nil, status.Errorf(status.Invalid, "the passphrase is empty: choose one")
 	}
 	if isRecovery(text) {
@@ -172,15 +172,17 @@ func (rec *record) open(where, text string) (k key, err error) {
 		}
 		return k, err
 	}
-	gcm := newGCM(rec.Argon2.key(text))
-	plain, err := gcm.Open(nil, make([]byte, gcm.NonceSize()), rec.Key, nil)
-	if err != nil || len(plain) != len(k) || !hmac.Equal(key(plain).derive("check"), rec.Check) {
-		if rec.first != nil {
-			return rec.first.open(where, text)
+	for _, form := range passphraseForms(text) {
+		gcm := newGCM(rec.Argon2.key(form))
+		plain, err := gcm.Open(nil, make([]byte, gcm.NonceSize()), rec.Key, nil)
+		if err == nil && len(plain) == len(k) && hmac.Equal(key(plain).derive("check"), rec.Check) {
+			return key(plain), nil
 		}
-		return k, status.Errorf(status.Permission, "wrong passphrase for %s; you can also use the recovery phrase", where)
 	}
-	return key(plain), nil
+	if rec.first != nil {
+		return rec.first.open(where, text)
+	}
+	return k, status.Errorf(status.Permission, "wrong passphrase for %s; you can also use the recovery phrase", where)
 }
 
 // sumField is the last field of a record from version 2 on. It holds the SHA-256 of the preceding

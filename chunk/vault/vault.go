@@ -20,14 +20,17 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"time"
+	"unicode"
 
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/proto/text"
 )
 
 // Default is the name of the wrapping key that is used unless another is specified.
@@ -269,6 +272,9 @@ func (v *Vault) callService(ctx context.Context, k *Key, command []string, in []
 // fileHead is the prefix of a key file. The key follows in hexadecimal.
 const fileHead = "cairn-key-1 "
 
+// maxKeyFile is how many bytes of a key file are read.
+const maxKeyFile = 4 << 10
+
 // NewKey returns the content of a new key file.
 func NewKey() []byte {
 	var key [KeyBytes]byte
@@ -327,9 +333,14 @@ func (k *Key) read() ([]byte, error) {
 	if k.File != "" && st.Mode().Perm()&0o077 != 0 {
 		return nil, status.Errorf(status.Permission, "key %s: %s is accessible to users other than its owner: run `chmod 600` on it", k.Name, path)
 	}
-	var b [len(fileHead) + 2*KeyBytes + 2]byte
-	n, _ := f.Read(b[:]) // a short read fails the check below
-	digits, is := strings.CutPrefix(strings.TrimSpace(string(b[:n])), fileHead)
+	b, err := text.ReadAll(io.LimitReader(f, maxKeyFile), 4*maxKeyFile)
+	if err != nil {
+		return nil, status.Errorf(status.Corrupt, "key %s cannot be read from %s: %w", k.Name, path, err)
+	}
+	digits, is := strings.CutPrefix(strings.TrimSpace(string(b)), fileHead)
+	if end := strings.IndexFunc(digits, unicode.IsSpace); end >= 0 {
+		digits = digits[:end] // a note may follow the key
+	}
 	key, err := hex.DecodeString(digits)
 	if !is || err != nil || len(key) != KeyBytes {
 		return nil, status.Errorf(status.Corrupt, "key %s: %s is not a cairn key file, or is damaged: restore it from your backup", k.Name, path)

@@ -129,7 +129,10 @@ func (w *reported) poolNews(hosts []*pb.HostState) []*pb.Note {
 
 // whenFull describes SecondsToFull for an event.
 func (c *Census) whenFull() string {
-	if s := c.SecondsToFull(); s >= 0 {
+	switch s := c.SecondsToFull(); {
+	case s >= 0 && s < 60:
+		return "at the rate of the last half hour it will be full within a minute"
+	case s >= 0:
 		return fmt.Sprintf("at the rate of the last half hour it will be full in %v", (time.Duration(min(s, 1e9)) * time.Second).Round(time.Minute))
 	}
 	return "usage is not growing"

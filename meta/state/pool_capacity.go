@@ -49,7 +49,16 @@ func (p pool) most(replicas uint32) uint64 {
 // together, but no single volume may exceed it.
 func (p pool) checkFits(size uint64, replicas uint32) error {
 	if most := p.most(replicas); size > most {
-		return status.Errorf(status.NoSpace, "a volume of %s can never be filled: the stores of %d hosts, of at most %s each, hold %s at %d replicas; add stores or make it smaller", ids.FormatSize(size), p.hosts, ids.FormatSize(p.largest), ids.FormatSize(most), replicas)
+		return status.Errorf(status.NoSpace, "a volume of %s can never be filled: the stores of %s, of at most %s each, hold %s at %s; add stores or make it smaller",
+			ids.FormatSize(size), counted(p.hosts, "host"), ids.FormatSize(p.largest), ids.FormatSize(most), counted(replicas, "replica"))
 	}
 	return nil
+}
+
+// tooFewDomains returns the error for more replicas than the pool has failure domains.
+func (p pool) tooFewDomains(replicas uint32, domain string) error {
+	if replicas == 1 {
+		return status.Errorf(status.NoSpace, "a replica needs a failure domain (%s) with stores, but there is none: add hosts", domain)
+	}
+	return status.Errorf(status.NoSpace, "%d replicas need %[1]d failure domains (%s) with stores, but there are only %d: add hosts or use fewer replicas", replicas, domain, p.domains)
 }

@@ -79,7 +79,7 @@ func (a *apply) setReplicas(op *pb.SetReplicas) (*pb.Result, error) {
 func (a *apply) checkReplicas(v *pb.Volume, n uint32) error {
 	p := a.pool(v.Domain, v.SizeBytes, n)
 	if p.domains < int(n) {
-		return status.Errorf(status.NoSpace, "%d replicas need %d failure domains (%s) with stores, but there are only %d: add hosts or use fewer replicas", n, n, v.Domain, p.domains)
+		return p.tooFewDomains(n, v.Domain)
 	}
 	oversize := FormatOf(a.kv) >= oversizeFormat && p.checkFits(v.SizeBytes, v.Replicas) != nil // as restored; it needs its replicas all the same
 	if err := p.checkFits(v.SizeBytes, n); err != nil && !oversize {

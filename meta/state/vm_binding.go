@@ -172,10 +172,18 @@ func stepName(step string) string {
 	return step
 }
 
+// desiredText describes a VM's desired state, and its host if it has one.
+func desiredText(vm *pb.VM) string {
+	if vm.Host == "" {
+		return vm.Desired
+	}
+	return fmt.Sprintf("%s on host %q", vm.Desired, vm.Host)
+}
+
 // describe returns the event text for a VM's state.
 func describe(vm *pb.VM) string {
 	q := vm.GetQueue()
-	text := fmt.Sprintf("%s on host %q", vm.Desired, vm.Host)
+	text := desiredText(vm)
 	switch q.GetStep() {
 	case StepQueued:
 		text = "waiting for a host"

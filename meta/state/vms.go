@@ -59,7 +59,7 @@ func (a *apply) putVM(op *pb.PutVM) (*pb.Result, error) {
 	}
 	a.storeVM(old, vm)
 	if old == nil || old.Desired != vm.Desired || old.Host != vm.Host {
-		a.event("VM %s: %s on host %q", vm.Name, vm.Desired, vm.Host)
+		a.event("VM %s: %s", vm.Name, desiredText(vm))
 	}
 	return &pb.Result{Vm: vm}, nil
 }

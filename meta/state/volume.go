@@ -160,7 +160,7 @@ func (a *apply) create(op *pb.CreateVolume, names []string) ([]*pb.Volume, error
 		}
 	}
 	if p.domains < int(v.Replicas) {
-		return nil, status.Errorf(status.NoSpace, "%d replicas need %d failure domains (%s) with stores, but there are only %d: add hosts or use fewer replicas", v.Replicas, v.Replicas, v.Domain, p.domains)
+		return nil, p.tooFewDomains(v.Replicas, v.Domain)
 	}
 	if err := p.checkFits(v.SizeBytes, v.Replicas); err != nil && !(op.Oversize && !op.Thick && FormatOf(a.kv) >= oversizeFormat) {
 		return nil, err

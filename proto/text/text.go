@@ -71,6 +71,23 @@ func decode(r io.Reader, head []byte) io.Reader {
 	return unicode.UTF16(order, unicode.UseBOM).NewDecoder().Reader(r)
 }
 
+// MaxFile is the most text that ReadFile returns, in bytes.
+const MaxFile = 32 << 20
+
+// ReadAll reads text through Reader. It refuses more than limit bytes, so that a disk image that was
+// named by mistake cannot exhaust the memory.
+func ReadAll(r io.Reader, limit int64) ([]byte, error) {
+	r, err := Reader(r)
+	if err != nil {
+		return nil, err
+	}
+	b, err := io.ReadAll(io.LimitReader(r, limit+1))
+	if int64(len(b)) > limit {
+		return nil, fmt.Errorf("it is too large, with more than %d bytes: check that it is the right file", limit)
+	}
+	return b, err
+}
+
 // ReadFile reads a whole text file through Reader. The path "-" means standard input.
 func ReadFile(path string) (_ []byte, err error) {
 	if path == "-" {
@@ -81,9 +98,5 @@ func ReadFile(path string) (_ []byte, err error) {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
-	r, err := Reader(f)
-	if err != nil {
-		return nil, err
-	}
-	return io.ReadAll(r)
+	return ReadAll(f, MaxFile)
 }

@@ -86,6 +86,9 @@ func ParseKeys(b []byte) (keys []string, err error) {
 	if bytes.Contains(b, []byte("PRIVATE KEY-----")) {
 		return nil, status.Errorf(status.Invalid, "this is a private key, which must not be shared: use the public key from the .pub file")
 	}
+	if bytes.Contains(b, []byte("BEGIN SSH2 PUBLIC KEY")) {
+		return nil, status.Errorf(status.Invalid, "this public key is in the SSH2 format: convert it with `ssh-keygen -i -f FILE`")
+	}
 	for line := range strings.Lines(string(b)) {
 		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
 			continue

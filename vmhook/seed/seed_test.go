@@ -67,7 +67,8 @@ func TestParseKeys(t *testing.T) {
 	if keys, err := ParseKeys([]byte("# mine\r\n" + key + "\r\n\n" + key)); err != nil || len(keys) != 2 || keys[0] != key {
 		t.Errorf("%q, %v", keys, err)
 	}
-	for text, says := range map[string]string{"": "no public SSH key", "hello": "not a valid public SSH key", "-----BEGIN OPENSSH PRIVATE KEY-----\nb3Bl": "private"} {
+	for text, says := range map[string]string{"": "no public SSH key", "hello": "not a valid public SSH key", "-----BEGIN OPENSSH PRIVATE KEY-----\nb3Bl": "private",
+		"---- BEGIN SSH2 PUBLIC KEY ----\nAAAA": "ssh-keygen -i"} {
 		if _, err := ParseKeys([]byte(text)); err == nil || !strings.Contains(err.Error(), says) {
 			t.Errorf("%q: %v", text, err)
 		}

@@ -18,6 +18,9 @@ import (
 // then renames it to file. name is the file's name in messages. If keyOf is not nil, the backup is
 // encrypted with that repository's key.
 func (s MetaNodeService) Backup(ctx context.Context, file, name string, keyOf *backup.Repo) (err error) {
+	if strings.HasPrefix(file, "s3://") {
+		return status.Errorf(status.Invalid, "%s is not a local file: name one, or - for standard output; `cairn protect` backs up the metadata to a repository", file)
+	}
 	if st, serr := os.Stat(file); serr == nil && st.IsDir() || strings.HasSuffix(file, "/") {
 		return status.Errorf(status.Exists, "%s is a directory: specify a file in it, for example %s", file, filepath.Join(file, "cairn.meta"))
 	}

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/placement"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -95,7 +96,7 @@ func (v Policy) Rows() [][]string {
 		{"wait for a local host", ms(max(v.DelayMs, 0))}, {"weights", formatWeights(v.Weights)},
 		{"restart VMs of a down host after", restart}, {"automatic rebalancing", v.Rebalance},
 		{"move to slow stores", tieringRule(v)},
-		{"concurrent moves", fmt.Sprintf("%d VMs, %s of chunks", v.Moves, ids.FormatSize(v.Bytes))}}
+		{"concurrent moves", fmt.Sprintf("%s, %s of chunks", units.Count(v.Moves, "VM"), ids.FormatSize(v.Bytes))}}
 }
 
 // formatWeights formats the tenants' weights as --weight takes them.

@@ -491,13 +491,15 @@ func level(percent uint64) string {
 // whenFull estimates when the free space runs out at the recent fill rate.
 func whenFull(room uint64, perSecond int64, watched time.Duration) string {
 	switch {
+	case room == 0:
+		return "no space is left"
 	case watched < time.Minute:
 		return "the fill rate is not known yet"
 	case perSecond <= 0:
 		return "usage is not growing"
 	}
 	left := time.Duration(min(room/uint64(perSecond), 1<<31)) * time.Second
-	return fmt.Sprintf("at the rate of the last %v (%s/s) it will be full in %v", watched.Round(time.Minute), ids.FormatSize(uint64(perSecond)), left.Round(time.Minute))
+	return fmt.Sprintf("at the rate of the last %v (%s/s) it will be full in %v", watched.Round(time.Minute), ids.FormatSize(uint64(perSecond)), max(time.Minute, left.Round(time.Minute)))
 }
 
 // offlineStore describes a store that is unreachable or full.

@@ -268,3 +268,11 @@ var volumeCases = []findingCase{
 	}, Warning, []string{"volume v was recovered", "by ann", "since then", "little", "volume trust v"}},
 	{"a closed volume", func(w *Cluster) { w.Volumes[0].Closed = true }, Warning, []string{"volume trust v"}},
 }
+
+func TestWhenFullNeverSaysZeroSeconds(t *testing.T) {
+	for room, want := range map[uint64]string{0: "no space is left", 1: "full in 1m0s"} {
+		if got := whenFull(room, 1<<20, time.Hour); !strings.HasSuffix(got, want) {
+			t.Errorf("%d bytes free: %s", room, got)
+		}
+	}
+}

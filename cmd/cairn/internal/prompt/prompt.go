@@ -13,6 +13,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/proto/text"
 )
 
 // Trim removes the byte-order mark and line ending that editors add.
@@ -20,11 +21,20 @@ func Trim(text string) string {
 	return strings.TrimRight(strings.TrimPrefix(text, "\ufeff"), "\r\n")
 }
 
-// ReadFile returns the secret from a file with a single line.
+// ReadFile returns the secret from a file with a single line. It does not convert the encoding,
+// because any bytes can be a passphrase.
 func ReadFile(file string) (string, error) {
-	b, err := os.ReadFile(file)
+	var b []byte
+	f, err := os.Open(file)
+	if err == nil {
+		b, err = io.ReadAll(io.LimitReader(f, text.MaxFile+1))
+		err = errors.Join(err, f.Close())
+	}
 	if err != nil {
 		return "", fmt.Errorf("cannot read the passphrase: %w", err)
+	}
+	if len(b) > text.MaxFile {
+		return "", status.Errorf(status.Invalid, "%s is too large for a passphrase: check that it is the right file", file)
 	}
 	text := Trim(string(b))
 	if text == "" {
@@ -82,6 +92,9 @@ func Arg(arg string, in io.Reader) (string, error) {
 	if arg != "-" {
 		return arg, nil
 	}
-	b, err := io.ReadAll(io.LimitReader(in, 64<<10))
-	return strings.TrimSpace(string(b)), err
+	b, err := text.ReadAll(in, 64<<10)
+	if err != nil {
+		return "", status.Errorf(status.Invalid, "standard input: %w", err)
+	}
+	return strings.TrimSpace(string(b)), nil
 }

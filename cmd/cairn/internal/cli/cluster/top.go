@@ -38,8 +38,9 @@ func Top(c *command.Cluster) *cobra.Command {
 	var chunks bool
 	cmd := out.On(&cobra.Command{
 		Use: "top [--chunks [VOLUME]]", Short: "Show live IOPS, throughput and latency of attached volumes", Args: cobra.MaximumNArgs(1),
-		Long: `Show the IOPS, throughput and latency of attached volumes, busiest first, until Ctrl-C. With -o json,
-or if standard output is not a terminal, the command prints one sample and exits.
+		Long: `Show the IOPS, throughput and latency of attached volumes, busiest first, until you press q or
+Ctrl-C. With -o json, or if standard output is not a terminal, the command prints one sample
+and exits.
 
 With --chunks, it lists the hottest chunks of the busiest volumes, or of one volume. The figures are
 bytes read and written, with a half-life of ten minutes.`,
@@ -54,7 +55,12 @@ bytes read and written, with a half-life of ten minutes.`,
 				return command.Usagef("a volume name requires --chunks; for one volume's statistics, run `cairn volume stats %s`", ids.ShellWord(args[0]))
 			}
 			live := !out.JSON() && term.IsTerminal(int(os.Stdout.Fd()))
-			return c.Forever(cmd.Context(), func(ctx context.Context, s *admin.Session) error { return top(ctx, s, &out, every, live) })
+			return c.Forever(cmd.Context(), func(ctx context.Context, s *admin.Session) error {
+				if !live {
+					return top(ctx, s, &out, every, false)
+				}
+				return untilQuitKey(ctx, func(ctx context.Context) error { return top(ctx, s, &out, every, true) })
+			})
 		},
 	})
 	units.SpanVar(cmd.Flags(), &every, "every", 2*time.Second, "sampling interval")

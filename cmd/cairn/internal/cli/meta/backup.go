@@ -89,6 +89,9 @@ With --from, the backup is one that a policy has made, and FILE is its id or "la
 				}
 				return admin.WithMetaBackup(cmd.Context(), ref.Repo, args[0], use)
 			}
+			if strings.HasPrefix(args[0], "s3://") {
+				return command.Usagef("%s is not a local file: to restore from a repository, use `cairn meta restore latest --from REPO`", args[0])
+			}
 			if cmd.Flags().Changed("as-of") {
 				return command.Usagef("--as-of needs --from")
 			}

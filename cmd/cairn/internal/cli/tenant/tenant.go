@@ -64,8 +64,8 @@ func tenantSet(c *command.Cluster, mustBeNew bool) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Set a tenant's quotas and default encryption", Args: cobra.ExactArgs(1),
 		Long: "Set a tenant's quotas and default encryption. The tenant is created if it does not exist.\n" +
-			"\nOnce any tenant has a quota, volumes can be created only for existing tenants, so that a " +
-			"misspelled\nname cannot bypass a quota.",
+			"\nOnce any tenant has a quota, volumes can be moved or cloned only to existing tenants. Creating a\n" +
+			"volume for an unknown tenant creates that tenant without a quota, and prints a warning.",
 		Example: "  cairn tenant set acme --logical 10T --physical 12T\n" +
 			"  cairn tenant set acme --physical 0   # remove the quota\n" +
 			"  cairn tenant set acme --cpus 64 --memory 256G\n" +

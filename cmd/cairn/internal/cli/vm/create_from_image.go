@@ -78,7 +78,7 @@ func (i *imageFlags) seed(vm string) (first seed.Seed, err error) {
 		first.Hostname = seed.HostnameOf(vm)
 	}
 	for _, file := range i.keys {
-		b, err := text.ReadFile(file)
+		b, err := text.ReadFile(admin.AtHome(file))
 		if err != nil {
 			return first, fmt.Errorf("cannot read the SSH keys: %w", err)
 		}
@@ -89,7 +89,7 @@ func (i *imageFlags) seed(vm string) (first seed.Seed, err error) {
 		first.Keys = append(first.Keys, keys...)
 	}
 	if i.userData != "" {
-		if first.UserData, err = text.ReadFile(i.userData); err != nil {
+		if first.UserData, err = text.ReadFile(admin.AtHome(i.userData)); err != nil {
 			return first, fmt.Errorf("cannot read the user data: %w", err)
 		}
 		if head, _, _ := strings.Cut(string(first.UserData), "\n"); !strings.HasPrefix(head, "#") && !strings.Contains(head, ": ") {

@@ -111,7 +111,7 @@ func Start(ctx context.Context, cfg *config.Host, log *slog.Logger) (h *Host, er
 			err = errors.Join(err, h.Close())
 		}
 	}()
-	if err := os.MkdirAll(cfg.Dir, 0o755); err != nil {
+	if err := cfg.MakeDir(); err != nil {
 		return h, fmt.Errorf("cannot create the host's directory: %w", err)
 	}
 	if h.lock, err = linux.LockFile(filepath.Join(cfg.Dir, "lock")); err != nil {
