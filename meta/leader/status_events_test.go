@@ -40,7 +40,7 @@ func TestStatusEventsAreLoggedOnce(t *testing.T) {
 		{false, 96, 0, nil},
 		{true, 90, 0, []string{"host h answers again", "the pool is below 95 % again"}},
 		{true, 72, 0, []string{"the pool is below 75 % again: 72 % is used"}},
-		{true, 85, 0, []string{"the pool is past 85 %"}},
+		{true, 85, 1, []string{"the pool is past 85 %: 85 % is used, and at the rate of the last half hour it will be full within a minute"}},
 		{true, 80, 0, []string{"the pool is below 85 % again"}},
 		{true, 80, 0, nil},
 	} {

@@ -46,6 +46,8 @@ type Config struct {
 	Program      string            // the build's commit, for status replies
 	Work         func() []*pb.Work // work in progress, for status replies; may be nil
 
+	Tiebreaker bool // lead only while the other nodes cannot reach each other (tiebreaker.go)
+
 	MembersFile      string // file outside Dir that records the members in case Dir is lost; "": none
 	MembersFromPeers bool   // for Restore: take the members from Peers, not from the backup
 

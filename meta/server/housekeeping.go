@@ -33,7 +33,7 @@ func (s *Server) housekeeping(*leader.Term, time.Duration) error {
 			return errors.Join(err, s.raiseFormat())
 		}
 	}
-	return s.raiseFormat()
+	return errors.Join(s.raiseFormat(), s.recordTiebreaker())
 }
 
 // audit commits an entry at which every node records its state hash, if anything has changed since

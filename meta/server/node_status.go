@@ -20,6 +20,9 @@ func (s *Server) Node(ctx context.Context, req *pb.NodeRequest) (*pb.NodeReply, 
 	if req.TermOnly {
 		return &pb.NodeReply{Id: s.id, VotingTerm: s.votingTerm(), Lineage: s.lineage.Load().proto()}, nil
 	}
+	if who := keyring.Caller(ctx); req.Reach && (who.Anybody || who.Is("meta")) {
+		return s.nodeWithReach(ctx), nil
+	}
 	if who := keyring.Caller(ctx); req.From != nil && (who.Anybody || who.Is("meta")) {
 		s.recordAnnouncement(req.From)
 	}
@@ -44,7 +47,7 @@ func (s *Server) node() *pb.NodeReply {
 	rep.Applied, rep.StateHash = s.fsm.at()
 	rep.AuditIndex, rep.AuditHash = s.fsm.audit()
 	servers := s.servers()
-	rep.Role = role(servers, s.id)
+	rep.Role, rep.Tiebreaker = role(servers, s.id), s.cfg.Tiebreaker
 	for _, sv := range servers {
 		p := s.peerOf(sv)
 		rep.Members = append(rep.Members, &pb.NodeReply{Id: p.ID, Name: nameOf(p.ID), Addr: p.APIAddr, RaftAddr: p.RaftAddr, Role: role(servers, p.ID)})

@@ -131,6 +131,9 @@ func (s *Server) nodes(ctx context.Context) []*pb.NodeReply {
 			}
 		}
 		out[i].Role = role(servers, p.ID)
+		if out[i].Tiebreaker {
+			s.sawTiebreaker.Store(true)
+		}
 	}
 	return out
 }

@@ -89,6 +89,9 @@ func (s *Server) start() error {
 		s.wg.Go(s.watchLeadership)
 		s.wg.Go(s.watchdog)
 		s.wg.Go(s.watchDisk)
+		if s.cfg.Tiebreaker {
+			s.wg.Go(s.breakTies)
+		}
 		s.runSteps()
 		s.wg.Go(s.compare)
 		s.wg.Go(s.scrubLog)

@@ -38,6 +38,9 @@ type Server struct {
 	bolt   *logFile
 	logs   *checksummedLog // in bolt
 	grants *grantor.Grantor
+
+	sawTiebreaker atomic.Bool // a member has reported that it is a tiebreaker
+
 	badLog chan struct{}   // signals that raft read a corrupt entry that is already applied; capacity 1
 	vote   checksummedVote // in bolt
 	snaps  *checksummedSnaps

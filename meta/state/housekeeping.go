@@ -33,6 +33,9 @@ func Late(kv KV, today int64) (late time.Duration) {
 func (a *apply) housekeeping(op *pb.Housekeeping) (*pb.Result, error) {
 	a.raiseFormat(op.Format)
 	a.takeUUID(op.ClusterUuid)
+	if op.Tiebreaker {
+		a.noteTiebreaker()
+	}
 	if len(op.Marks) > 0 {
 		return a.markStores(op.Marks)
 	}

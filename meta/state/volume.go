@@ -155,8 +155,8 @@ func (a *apply) create(op *pb.CreateVolume, names []string) ([]*pb.Volume, error
 	p := a.pool(v.Domain, v.SizeBytes, cmp.Or(v.Replicas, defaultReplicas))
 	if v.Replicas == 0 {
 		v.Replicas = uint32(max(1, min(defaultReplicas, p.domains)))
-		if v.Replicas < defaultReplicas && FormatOf(a.kv) >= 6 {
-			v.ReplicasWanted = defaultReplicas
+		if want := a.defaultReplicasIn(p); v.Replicas < want && FormatOf(a.kv) >= 6 {
+			v.ReplicasWanted = want
 		}
 	}
 	if p.domains < int(v.Replicas) {

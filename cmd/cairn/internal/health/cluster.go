@@ -251,6 +251,8 @@ type MetaNode struct {
 	Dir       string `json:"dir,omitempty"`
 	WriteMs   uint32 `json:"writeLatencyMs"` // of its Raft log; 0 if unknown or below a millisecond
 
+	Tiebreaker bool `json:"tiebreaker,omitempty"` // unknown while the node is unreachable
+
 	Refused []string   `json:"-"` // names or IP addresses that recently failed to authenticate
 	Work    []*pb.Work `json:"-"`
 }

@@ -16,6 +16,12 @@ func metaNodeHealth(w *Cluster) (out []Finding) {
 				Means: "if a majority of the nodes has slow disks, commands and first writes to new chunks are slow",
 				Next:  "check that disk and its other users; give the metadata a disk of its own, preferably an SSD"})
 		}
+		if m.Tiebreaker && m.State == "leader" {
+			out = append(out, Finding{Severity: Notice,
+				What:  fmt.Sprintf("the tiebreaker %s leads the metadata nodes", m.Name),
+				Means: "if this lasts, the two hosts cannot reach each other, or their metadata disks are slow",
+				Next:  "check the network between the hosts; the leadership returns automatically"})
+		}
 		if m.State == "restored" {
 			out = append(out, Finding{Severity: Warning,
 				What:  fmt.Sprintf("metadata node %s was restored from a backup and has not joined the cluster", m.Name),

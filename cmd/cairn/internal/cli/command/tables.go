@@ -13,6 +13,9 @@ import (
 func MetaTable(ms []health.MetaNode) ([]string, [][]string) {
 	var rows [][]string
 	for _, m := range ms {
+		if m.Tiebreaker && m.Role == "voter" {
+			m.Role = "tiebreaker"
+		}
 		rows = append(rows, []string{units.Dash(m.Name), m.Addr, units.Dash(m.Role), m.State, fmt.Sprint(m.Term), fmt.Sprint(m.Applied), m.StateHash, fmt.Sprint(m.Knows), fmt.Sprint(m.Uses)})
 	}
 	return []string{"META", "ADDRESS", "ROLE", "STATE", "TERM", "APPLIED", "STATE HASH", "MAX VERSION", "VERSION"}, rows

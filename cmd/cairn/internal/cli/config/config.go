@@ -2,7 +2,6 @@
 package config
 
 import (
-	"context"
 	"fmt"
 	"io/fs"
 	"strings"
@@ -111,38 +110,8 @@ func sampleCommand() *cobra.Command {
 			return out.Result(map[string]string{"name": args[0], "file": to}, "")
 		},
 	}
-	cmd.Flags().StringSliceVar(&machines, "machines", nil, "addresses of the three machines, which replace "+strings.Join(config.SampleMachines, ", "))
+	cmd.Flags().StringSliceVar(&machines, "machines", nil, "addresses of the machines, which replace "+strings.Join(config.SampleMachines, ", "))
 	cmd.Flags().StringVar(&this, "this", "", "address of the machine that the file is for")
 	cmd.Flags().StringVar(&to, "to", "", "new file to write, readable only by its owner because it may later hold a join token")
 	return out.On(cmd)
-}
-
-func newConfigCommand() *cobra.Command {
-	var machines []string
-	var to, name string
-	cmd := &cobra.Command{
-		Use:   "new --machines A,B,C --to DIRECTORY",
-		Short: "Generate the configuration and keys of a new cluster",
-		Long: `Generate the configuration and keys of a new cluster of three machines. For each machine A, DIRECTORY/A
-contains meta.toml, host.toml and volume.key. Copy them to /etc/cairn on that machine. Encrypted
-volumes need volume.key, so keep a copy of it in a safe place.
-
-With a single address, the cluster consists of this machine only, and its store may fill most of the
-disk.
-
-Each configuration file contains its machine's initial key and is readable only by its owner. The
-machines replace these keys as soon as the cluster runs, so a configuration file that is stolen
-later grants no access.`,
-		Example: "  cairn config new --machines 10.0.0.1,10.0.0.2,10.0.0.3 --to cluster\n  scp -p cluster/10.0.0.1/* 10.0.0.1:/etc/cairn/",
-		Args:    cobra.NoArgs,
-		RunE:    func(*cobra.Command, []string) error { return config.NewCluster(machines, to, name) },
-	}
-	cmd.Flags().StringSliceVar(&machines, "machines", nil, "addresses of the three machines, or of this machine only")
-	cmd.Flags().StringVar(&to, "to", "", "new directory to write to")
-	cmd.Flags().StringVar(&name, "name", "garage", "name of the cluster")
-	command.Must(cmd.MarkFlagRequired("machines"))
-	command.Must(cmd.MarkFlagRequired("to"))
-	return command.WithResult(cmd, func(context.Context, []string) (any, error) {
-		return map[string]any{"directory": to, "cluster": name, "machines": machines}, nil
-	})
 }

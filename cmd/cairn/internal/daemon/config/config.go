@@ -37,6 +37,7 @@ type MetaNode struct {
 	Peers         []Peer   `toml:"peer"`    // all nodes, including this one
 	TimeoutMs     int      `toml:"timeout_ms"`
 	Join          bool     `toml:"join,omitempty"`            // start empty and wait to be added; excludes peers
+	Tiebreaker    bool     `toml:"tiebreaker,omitempty"`      // lead only while the other nodes cannot reach each other
 	LogFormat     string   `toml:"log_format,omitempty"`      // text (default) or json
 	Metrics       string   `toml:"metrics,omitempty"`         // host:port of /metrics; empty disables it
 	HTTP          string   `toml:"http,omitempty"`            // host:port of the console and the API; empty disables them

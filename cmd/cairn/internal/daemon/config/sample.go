@@ -5,15 +5,12 @@ package config
 import (
 	"errors"
 	"fmt"
+	"net"
 	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 
-	"github.com/cairnstore/cairn/chunk/vault"
-	"github.com/cairnstore/cairn/docs/samples"
-	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -26,81 +23,47 @@ var ownLines = regexp.MustCompile(`(?m)^(id|name|api|raft|metrics|http|data|cont
 // of23 matches the parts of a sample that concern only the second and third machine.
 var of23 = regexp.MustCompile(`(?s), "10\.0\.0\.[23]:\d+"|\[\[peer\]\]\nid *= "meta-[23]"\n[^[]*|# The same file on all three machines.*?\.\n`)
 
-// ForMachine adapts a sample to the machine this, in a cluster of one or three machines given by
-// their addresses. The second machine gets meta-2 and host-2, and so on.
+// metaNodesOf returns those machines of a new cluster that run a metadata node. Two nodes would be
+// less available than one.
+func metaNodesOf(machines []string) []string {
+	if len(machines) < len(SampleMachines) {
+		return machines[:1]
+	}
+	return machines[:len(SampleMachines)]
+}
+
+// withColon returns a machine's address in the form that precedes a port.
+func withColon(machine string) string { return net.JoinHostPort(strings.Trim(machine, "[]"), "") }
+
+// ForMachine adapts a sample to the machine this, in a cluster of machines given by their
+// addresses. The second machine gets meta-2 and host-2, and so on.
 func ForMachine(sample string, machines []string, this string) (string, error) {
 	n := max(0, slices.Index(machines, this))
-	if len(machines) != 1 && len(machines) != len(SampleMachines) || this != "" && machines[n] != this {
-		return "", status.Errorf(status.Invalid, "--machines takes the comma-separated addresses of %d machines, or the address of one, and --this must be one of them", len(SampleMachines))
+	if len(machines) == 0 || this != "" && machines[n] != this {
+		return "", status.Errorf(status.Invalid, "--machines takes the comma-separated addresses of the machines, and --this must be one of them")
 	}
-	if !strings.Contains(sample, SampleMachines[0]+":") {
+	nodes := metaNodesOf(machines)
+	switch {
+	case !strings.Contains(sample, SampleMachines[0]+":"):
 		return "", status.Errorf(status.Invalid, "this sample does not depend on the %d machines: omit --machines and --this", len(SampleMachines))
-	}
-	if len(machines) == 1 {
+	case len(nodes) < len(machines) && !clusterLine.MatchString(sample):
+		return "", status.Errorf(status.Invalid, "this sample is for one machine or for %d machines: add the others to it yourself", len(SampleMachines))
+	case n >= len(nodes) && strings.Contains(sample, "[[peer]]"):
+		return "", status.Errorf(status.Invalid, "%s needs only a host.toml: the metadata is on %s", this, strings.Join(nodes, ", "))
+	case len(nodes) == 1:
 		sample = of23.ReplaceAllString(sample, "")
 	}
-	own, others, _ := strings.Cut(sample, "\n[")
-	own = ownLines.ReplaceAllStringFunc(own, func(l string) string {
-		return strings.NewReplacer(SampleMachines[0]+":", SampleMachines[n]+":", "-1\"", fmt.Sprintf("-%d\"", n+1)).Replace(l)
-	})
+	var to []string
+	for i, m := range nodes {
+		to = append(to, SampleMachines[i]+":", withColon(m))
+	}
+	own, others, _ := strings.Cut(strings.NewReplacer(to...).Replace(sample), "\n[")
+	own = ownLines.ReplaceAllStringFunc(own,
+		strings.NewReplacer(`"`+withColon(machines[0]), `"`+withColon(machines[n]), `-1"`, fmt.Sprintf(`-%d"`, n+1)).Replace)
 	if others != "" {
 		own += "\n[" + others
 	}
-	var to []string
-	for i, m := range machines {
-		if strings.Contains(m, ":") {
-			m = "[" + strings.Trim(m, "[]") + "]"
-		}
-		to = append(to, SampleMachines[i]+":", m+":")
-	}
-	return strings.NewReplacer(to...).Replace(own), nil
-}
-
-// NewCluster creates a directory with the configuration files of a new cluster of one or three
-// machines. Each machine gets its first key and the shared key for encrypted volumes.
-func NewCluster(machines []string, to, name string) error {
-	var names []string
-	for i := range machines {
-		names = append(names, fmt.Sprintf("meta/meta-%d", i+1), fmt.Sprintf("host/host-%d", i+1))
-	}
-	keys, err := keyring.FirstKeys(names)
-	if err != nil {
-		return err
-	}
-	if err := os.Mkdir(to, 0o700); err != nil {
-		return fmt.Errorf("--to must name a new directory: %w", err)
-	}
-	wraps := vault.NewKey()
-	for i, m := range machines {
-		dir := filepath.Join(to, m)
-		if err := os.Mkdir(dir, 0o700); err != nil {
-			return err
-		}
-		if err := os.WriteFile(filepath.Join(dir, "volume.key"), wraps, 0o600); err != nil {
-			return err
-		}
-		for _, kind := range []string{"meta", "host"} {
-			b, err := samples.Files.ReadFile(kind + ".toml")
-			if err != nil {
-				return err
-			}
-			text, err := ForMachine(string(b), machines, m)
-			if err != nil {
-				return err
-			}
-			if len(machines) == 1 {
-				text = storeLine.ReplaceAllString(text, thinStore("/var/lib/cairn/host/store-1"))
-			}
-			text = clusterLine.ReplaceAllString(text, fmt.Sprintf("${1}%q\nfirst_keys = %q", name, keys[fmt.Sprintf("%s/%s-%d", kind, kind, i+1)]))
-			if kind == "host" {
-				text += keySection(filepath.Join(SystemDir, "volume.key"))
-			}
-			if err := os.WriteFile(filepath.Join(dir, kind+".toml"), []byte(text), 0o600); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
+	return own, nil
 }
 
 // keySection returns the [[key]] section for the default encryption key.
