@@ -23,7 +23,7 @@ const (
 
 // maxQueued limits the operations waiting in each lane. Further ones fail with Unavailable. A store
 // has a few writes and one sync in flight. It has at most one discard or allocation per segment,
-// and 16 TiB have 262,144 segments.
+// and at most 263,172 segments.
 var maxQueued = [lanes]int{laneWrite: 4096, laneSync: 4096, laneSpace: 1 << 19, laneRead: 4096}
 
 // File is a Disk in a regular file or on a block device. Operations of one kind never wait for

@@ -66,7 +66,7 @@ type answer struct {
 type staged struct {
 	payload []byte
 	data    []byte // the blocks of a data record
-	loc     uint32 // see entry
+	loc     uint64 // see entry
 }
 
 // append stages r and reserves payload bytes after it.
@@ -80,9 +80,9 @@ func (s *Store) append(r *record, payload int) (staged, error) {
 	}
 	g, b := s.group, &s.batch
 	head := g.heads[len(g.heads)-1]
-	out := staged{loc: s.base(g.seg) + g.start + uint32(head/blockBytes)}
+	out := staged{loc: s.locate(g.seg, g.start+uint32(head/blockBytes))}
 	if blocks > 0 {
-		out.loc = s.base(g.seg) + g.seg.tail
+		out.loc = s.locate(g.seg, g.seg.tail)
 		n := len(g.buf)
 		g.buf = grow(g.buf, int(blocks)*blockBytes)
 		out.data = g.buf[n:]
@@ -151,7 +151,7 @@ func (s *Store) beginBatch() {
 	g.buf = grow(g.buf, blockBytes)
 	g.heads = append(g.heads, head)
 	g.last = s.lsn
-	s.batch = batchHead{opening: s.opening, mark: s.super.mark(), gen: s.open.gen, lsn: s.lsn, at: s.base(s.open) + s.open.tail}
+	s.batch = batchHead{opening: s.opening, mark: s.super.mark(), gen: s.open.gen, lsn: s.lsn, at: s.locate(s.open, s.open.tail)}
 	s.batch.begin(g.buf[head:])
 	g.seg.tail++
 	if s.inHead {
@@ -263,7 +263,7 @@ func (s *Store) pump(out *outbox) {
 		s.chooseIOMode()
 		s.habit.wrote()
 		g.bufs[0] = g.buf
-		g.op = disk.Op{Kind: disk.Write, Direct: s.direct, Off: offset(s.base(g.seg) + g.start), Bufs: g.bufs[:],
+		g.op = disk.Op{Kind: disk.Write, Direct: s.direct, Off: offset(s.locate(g.seg, g.start)), Bufs: g.bufs[:],
 			Done: func(err error) { s.wrote(g, err) }}
 		out.ops = append(out.ops, &g.op)
 	}
@@ -356,13 +356,13 @@ func (s *Store) afterAppends(c *caller, rep *wire.Reply, out *outbox) {
 }
 
 // unwritten returns the group that holds block loc, or nil if the block is already written.
-func (s *Store) unwritten(loc uint32) *group {
+func (s *Store) unwritten(loc uint64) *group {
 	g := s.segOf(loc)
-	if loc-s.base(g) < g.written {
+	if uint32(loc-s.base(g)) < g.written {
 		return nil
 	}
 	in := func(o *group) bool {
-		at := loc - s.base(g)
+		at := uint32(loc - s.base(g))
 		return o != nil && o.seg == g && at >= o.start && at < o.start+uint32(len(o.buf)/blockBytes)
 	}
 	if in(s.writing) {

@@ -239,7 +239,7 @@ func (s *Store) restore(c *recovery) error {
 func (s *Store) load(r root) error {
 	x := &s.idx
 	var count, sum uint64
-	var lastMark uint32
+	var lastMark uint64
 	top, err := x.pages.Load(r.at, func(sp SavedPage, newer bool) error {
 		if sp.Page == nil {
 			x.deletions = append(x.deletions, deletion{key: sp.Key})
@@ -256,6 +256,7 @@ func (s *Store) load(r root) error {
 		}
 		p.c.place(k.n)
 		p.c.pages[k.n] = p
+		x.existing++
 		v.high = max(v.high, p.top)
 		count++
 		sum += p.hash
@@ -285,7 +286,7 @@ func (s *Store) load(r root) error {
 
 // countPage adds a loaded page to the usage counters. The original number of records behind its
 // marks is unknown, so neighbouring marks in the same batch count as one record.
-func (s *Store) countPage(p *page, lastMark *uint32) {
+func (s *Store) countPage(p *page, lastMark *uint64) {
 	n := uint32(1)
 	if p.slots != nil {
 		n = pageBlocks

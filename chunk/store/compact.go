@@ -84,7 +84,7 @@ func (c *compaction) step(out *outbox, tick bool) error {
 	}
 	c.reading = true
 	buf := c.buf[:n*blockBytes]
-	out.ops = append(out.ops, &disk.Op{Kind: disk.Read, Off: offset(s.base(c.victim) + c.at), Bufs: [][]byte{buf},
+	out.ops = append(out.ops, &disk.Op{Kind: disk.Read, Off: offset(s.locate(c.victim, c.at)), Bufs: [][]byte{buf},
 		Done: func(err error) { c.windowRead(buf, err) }})
 	return nil
 }
@@ -221,7 +221,7 @@ func (c *compaction) copy(buf []byte) error {
 	for pos < blocks {
 		b := buf[pos*blockBytes:]
 		h, ok := parseBatch(b)
-		if !ok || h.gen != g.gen || h.at != s.base(g)+c.at+pos {
+		if !ok || h.gen != g.gen || h.at != s.locate(g, c.at+pos) {
 			pos++ // damaged batch: its blocks stay where they are
 			continue
 		}
@@ -247,7 +247,7 @@ func (c *compaction) copy(buf []byte) error {
 
 // copyRecord appends the parts of a record that the index still points to. at is the location of
 // its batch, and data the index of its first block in blocks.
-func (c *compaction) copyRecord(r *record, at, data uint32, blocks []byte) error {
+func (c *compaction) copyRecord(r *record, at uint64, data uint32, blocks []byte) error {
 	s := c.s
 	if r.kind > kindPoison {
 		return nil
@@ -260,7 +260,7 @@ func (c *compaction) copyRecord(r *record, at, data uint32, blocks []byte) error
 		e, err := s.idx.get(ch, ids.Block(r.block+i))
 		want := at
 		if r.kind == kindData {
-			want = at + 1 + data + i
+			want = at + uint64(1+data+i)
 		}
 		return e.loc == want && e.kind == r.kind && uint64(e.version) == r.version, err
 	}

@@ -140,7 +140,7 @@ func (c *chunk) isHeld(s *Store) bool {
 
 // worth reports whether the window's data is stored in short runs and is all on disk.
 func (t *defragmenter) worth(s *Store) bool {
-	blocks, runs, last := 0, 0, uint32(0)
+	blocks, runs, last := 0, 0, uint64(0)
 	for _, e := range t.ents {
 		if e.kind != kindData {
 			continue

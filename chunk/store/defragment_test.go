@@ -37,7 +37,7 @@ func raggedStore(t *testing.T, d disk.Disk) (s *Store, values []uint64) {
 // runs counts the contiguous runs in which the blocks are stored.
 func (s *Store) runs(t *testing.T) (n int) {
 	t.Helper()
-	last := uint32(0)
+	last := uint64(0)
 	for b := range ids.Block(raggedBlocks) {
 		at := s.find(1, b)
 		if at != last+1 {

@@ -39,7 +39,7 @@ func (s *Store) room() wire.Room {
 	switch limit := s.dataLimit(); {
 	case s.starved && !s.roomFor(1, reserveWrites) && !s.spaceMayFree():
 		return wire.RoomNoWrites
-	case s.live >= limit, s.idx.short(), s.starved && len(s.free) < s.stock():
+	case s.live >= limit, s.idx.short(), s.idx.directoryRoom() == 0, s.starved && len(s.free) < s.stock():
 		return wire.RoomInPlace
 	case s.live >= limit-s.overwriteReserve():
 		return wire.RoomShadow

@@ -37,8 +37,8 @@ func growth(d disk.Disk, size int64) (p *super, q super, bad int64, err error) {
 	}
 	q = *p
 	blocks := size/blockBytes - logStart
-	if blocks > 1<<32-1-logStart {
-		return nil, q, bad, status.Errorf(status.TooBig, "a store of %d bytes is over the limit of 16 TiB", size)
+	if size > p.maxBytes() {
+		return nil, q, bad, status.Errorf(status.TooBig, "this store can grow to at most %s: add another store for more space", ids.FormatSize(uint64(p.maxBytes())))
 	}
 	if q.segments = uint32(max(blocks, 0) / int64(p.segBlocks)); q.segments <= p.segments {
 		return nil, q, bad, status.Errorf(status.Invalid, "%d bytes are too few for another segment of %d: the store already has %d segments", size, offset(p.segBlocks), p.segments)
@@ -64,7 +64,7 @@ func Grow(d disk.Disk) (before, after int64, err error) {
 		}
 	}
 	for n := p.segments; n < q.segments; n++ {
-		if err := disk.WriteAt(d, zeros[:2*blockBytes], offset(logStart+n*p.segBlocks)); err != nil {
+		if err := disk.WriteAt(d, zeros[:2*blockBytes], offset(p.segmentStart(n))); err != nil {
 			return before, before, status.Errorf(status.IO, "zero the new segments: %w", err)
 		}
 	}
@@ -89,7 +89,7 @@ func (p *super) maxSegments() uint32 {
 // fits returns an error if the superblock does not match the size of d.
 func (p *super) fits(d disk.Disk) error {
 	need := (logStart + int64(p.segments)*int64(p.segBlocks)) * blockBytes
-	if p.segBlocks < minSegBlocks || p.segBlocks > maxSegBlocks || p.segments < minSegments || need > d.Size() {
+	if p.segBlocks < minSegBlocks || p.segBlocks > p.maxSegBlocks() || need > p.maxBytes() || p.segments < minSegments || need > d.Size() {
 		return status.Errorf(status.Corrupt, "store %s needs a disk of %d bytes, but has %d: the disk was truncated", p.ID, need, d.Size())
 	}
 	return nil

@@ -20,7 +20,7 @@ const (
 // entry locates the newest record of a block.
 type entry struct {
 	version ids.Version
-	loc     uint32 // disk block of the data, or of the batch with the record; 0 if never written
+	loc     uint64 // disk block of the data, or of the batch with the record; 0 if never written
 	sum     uint32
 	kind    kind
 }
@@ -30,8 +30,18 @@ type slots struct {
 	version [pageBlocks]ids.Version
 	loc     [pageBlocks]uint32
 	sum     [pageBlocks]uint32
-	kind    [pageBlocks]kind
+	kind    [pageBlocks]packedKind
 }
+
+// packedKind holds an entry's kind in its two low bits, and bits 32 to 37 of its location above them.
+type packedKind uint8
+
+func (e entry) packedKind() packedKind { return packedKind(e.kind) | packedKind(e.loc>>32)<<2 }
+
+func (k packedKind) kind() kind { return kind(k & 3) }
+
+// loc completes the low 32 bits of a location.
+func (k packedKind) loc(low uint32) uint64 { return uint64(k>>2)<<32 | uint64(low) }
 
 // page indexes pageBlocks consecutive blocks. It is in one of three states: uniform (slots is nil
 // and all entries equal one), resident (slots is set) or evicted (the entries are only in Pages).
@@ -150,11 +160,14 @@ type index struct {
 	limit    int64
 	pages    Pages
 	mark     uint64  // the store's mark
-	blocks   uint32  // size of the disk
+	blocks   uint64  // size of the disk
 	ring     []*page // the resident pages, in clock order
 	withTags int     // resident pages that have tags
 	hand     int
 	misses   uint64 // pages fetched
+
+	existing    int64 // pages in any state
+	maxExisting int64 // see Store.LimitMemory; 0 for no limit
 
 	queue     []*page    // dirty pages, oldest change first
 	deletions []deletion // dropped pages; deleted before any page in queue is saved
@@ -186,6 +199,7 @@ func (x *index) page(c *chunk, n uint32, create bool) (*page, error) {
 		}
 		c.place(n)
 		c.pages[n] = &page{c: c, n: n}
+		x.existing++
 	}
 	p := c.pages[n]
 	p.used = true
@@ -230,7 +244,7 @@ func (x *index) free(p *page) {
 // that only a uniform page needs, so that reads of other blocks do not fetch it.
 func (x *index) evict(p *page) {
 	filled := p.filled()
-	p.one.version, p.one.loc, p.one.sum = ids.Version(filled[0]), uint32(filled[1]>>32), uint32(filled[1])
+	p.one.version, p.one.loc = ids.Version(filled[0]), filled[1]
 	x.free(p)
 	p.evicted = true
 }
@@ -240,11 +254,11 @@ func (p *page) filled() (set blockSet) {
 	switch {
 	case p.slots != nil:
 		for i, k := range &p.slots.kind {
-			set[i/64] |= uint64(min(k, 1)) << (i % 64) // kindHole is 0
+			set[i/64] |= uint64(min(k.kind(), 1)) << (i % 64) // kindHole is 0
 		}
 		return set
 	case p.evicted:
-		return blockSet{uint64(p.one.version), uint64(p.one.loc)<<32 | uint64(p.one.sum)}
+		return blockSet{uint64(p.one.version), p.one.loc}
 	case p.one.kind == kindHole:
 		return blockSet{}
 	}
@@ -316,12 +330,12 @@ func (p *page) at(i uint32) entry {
 		return p.one
 	}
 	s := p.slots
-	return entry{s.version[i], s.loc[i], s.sum[i], s.kind[i]}
+	return entry{s.version[i], s.kind[i].loc(s.loc[i]), s.sum[i], s.kind[i].kind()}
 }
 
 // put sets one entry of a resident page.
 func (s *slots) put(i uint32, e entry) {
-	s.version[i], s.loc[i], s.sum[i], s.kind[i] = e.version, e.loc, e.sum, e.kind
+	s.version[i], s.loc[i], s.sum[i], s.kind[i] = e.version, uint32(e.loc), e.sum, e.packedKind()
 }
 
 // set changes entry i of p.
@@ -374,6 +388,7 @@ func (x *index) changed(p *page) {
 func (x *index) drop(p *page) {
 	x.free(p)
 	p.dead = true
+	x.existing--
 	if p.known {
 		x.deletions = append(x.deletions, deletion{p.key(), p.hash, true})
 	}

@@ -50,7 +50,7 @@ type SavedPage struct{ Key, Page []byte }
 //	form 2   128 versions u64, 128 places u32, 128 sums u32, 128 kinds u8
 //	form 3   as form 2, then 128 tags of 16 bytes; from format 3 of the store on
 //
-// The checksum covers the key too: a page from the wrong place fails.
+// A kind is a packedKind. The checksum covers the key too: a page from the wrong place fails.
 const (
 	formUniform = 1
 	formFull    = 2
@@ -102,9 +102,9 @@ func (p *page) encode(key []byte) []byte {
 	if s == nil {
 		b := le.AppendUint64(append(make([]byte, 0, uniformSize), formUniform), uint64(p.top))
 		b = le.AppendUint64(b, uint64(p.one.version))
-		b = le.AppendUint32(b, p.one.loc)
+		b = le.AppendUint32(b, uint32(p.one.loc))
 		b = le.AppendUint32(b, p.one.sum)
-		b = append(b, byte(p.one.kind))
+		b = append(b, byte(p.one.packedKind()))
 		return le.AppendUint32(b, pageSum(key, b))
 	}
 	form, size := byte(formFull), fullSize
@@ -147,17 +147,18 @@ func pageHash(mark uint64, key, page []byte) uint64 {
 var errPage = status.Errorf(status.Corrupt, "an index page is damaged or missing: restart the store to rebuild its index from the log")
 
 // decode fills p from an encoded page. It rejects locations beyond blocks, the size of the disk.
-func (p *page) decode(key, b []byte, blocks uint32) error {
+func (p *page) decode(key, b []byte, blocks uint64) error {
 	if len(b) < uniformSize || le.Uint32(b[len(b)-4:]) != pageSum(key, b[:len(b)-4]) {
 		return errPage
 	}
 	form, top := b[0], ids.Version(le.Uint64(b[1:]))
-	good := func(loc uint32, k kind) bool {
-		return k <= kindPoison && (loc == 0 && k != kindData || loc >= logStart && loc < blocks)
+	good := func(loc uint64, k kind) bool {
+		return loc == 0 && k != kindData || loc >= logStart && loc < blocks
 	}
 	b = b[pageFixed:]
 	if form == formUniform && len(b) == entryBytes+4 {
-		e := entry{version: ids.Version(le.Uint64(b)), loc: le.Uint32(b[8:]), sum: le.Uint32(b[12:]), kind: kind(b[16])}
+		k := packedKind(b[16])
+		e := entry{version: ids.Version(le.Uint64(b)), loc: k.loc(le.Uint32(b[8:])), sum: le.Uint32(b[12:]), kind: k.kind()}
 		if !good(e.loc, e.kind) || e.kind == kindData {
 			return errPage
 		}
@@ -181,8 +182,8 @@ func (p *page) decode(key, b []byte, blocks uint32) error {
 	}
 	b = b[4*pageBlocks:]
 	for i := range s.kind {
-		s.kind[i] = kind(b[i])
-		if !good(s.loc[i], s.kind[i]) {
+		s.kind[i] = packedKind(b[i])
+		if !good(s.kind[i].loc(s.loc[i]), s.kind[i].kind()) {
 			return errPage
 		}
 	}

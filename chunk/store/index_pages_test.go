@@ -212,7 +212,7 @@ func TestPageEncoding(t *testing.T) {
 	c := &chunk{v: &vol{id: 3}, id: 4, layer: 5}
 	full := &page{c: c, n: 6, slots: &slots{}, top: 99}
 	for i := range uint32(pageBlocks) {
-		full.slots.put(i, entry{version: 7, loc: logStart + i, sum: i, kind: kind(i % 4)})
+		full.slots.put(i, entry{version: 7, loc: logStart + uint64(i), sum: i, kind: kind(i % 4)})
 	}
 	tagged := &page{c: c, n: 6, slots: full.slots, tags: new([pageBlocks]wire.Tag), top: 99}
 	for i := range tagged.tags {

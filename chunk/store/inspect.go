@@ -245,7 +245,7 @@ func (r *Report) batch(s *Store, c *recovery, sr *SegmentReport, g *segment, at 
 			return nil
 		}
 		for i := range rec.count {
-			loc := s.base(g) + at + 1 + data + i
+			loc := s.locate(g, at+1+data+i)
 			k := badKey{ids.VolumeID(rec.volume), ids.ChunkID(rec.chunk), ids.LayerID(rec.layer), ids.Block(rec.block + i)}
 			ch := s.chunkOf(k.v, k.c, k.l)
 			if ch == nil {
@@ -257,7 +257,7 @@ func (r *Report) batch(s *Store, c *recovery, sr *SegmentReport, g *segment, at 
 				}
 				continue // no longer live
 			}
-			b := c.w.block(loc, s.base(g)+s.super.segBlocks)
+			b := c.w.block(loc, s.locate(g, s.super.segBlocks))
 			switch {
 			case b == nil:
 				r.damage("volume %d, chunk %d, layer %d, block %d: the disk cannot read it (segment %d)", k.v, k.c, k.l, k.b, g.n)

@@ -24,7 +24,7 @@ func TestLayerSizesSampleALargeLayer(t *testing.T) {
 	const chunks, pages = 1024, 128
 	data, trimmed := &page{slots: &slots{}}, &page{one: entry{kind: kindZero}}
 	for i := range data.slots.kind {
-		data.slots.kind[i] = kindData
+		data.slots.kind[i] = packedKind(kindData)
 	}
 	v := &vol{chunks: map[chunkKey]*chunk{}}
 	for id := range ids.ChunkID(chunks) {

@@ -87,14 +87,16 @@ import (
 //
 // Versions: 2 is this layout without tags. 3 may have tags; a store is upgraded to it before it
 // accepts its first encrypted block (format_upgrade.go). 4 may also have long lists of layers, and
-// is reached likewise. 1 had no roots and no count of used blocks in its segment table; no release
-// wrote it.
+// is reached likewise. 5 may also have larger segments and locations of more than 32 bits
+// (geometry.go), whose upper bits are in the high byte of a batch's flags; only a new store gets it.
+// 1 had no roots and no count of used blocks in its segment table; no release wrote it.
 //
 // Crash consistency: see docs/dev/formats.md.
 const (
 	formatPlain  = 2 // the format of a new store
 	formatTags   = 3 // may hold encrypted blocks
 	formatLayers = 4 // may also hold long lists of layers
+	formatLarge  = 5 // may also have large segments, and more than 16 TiB
 
 	blockBytes = ids.BlockSize
 	logStart   = 16 // first block of segment 0
@@ -148,7 +150,7 @@ var le = binary.LittleEndian
 
 // super is the superblock: the store's identity and geometry.
 type super struct {
-	format      uint32 // formatPlain to formatLayers
+	format      uint32 // formatPlain to formatLarge
 	ID          ids.StoreID
 	Incarnation ids.Incarnation
 	Cluster     string
@@ -184,8 +186,8 @@ func decodeSuper(b []byte) (*super, error) {
 		return nil, status.Errorf(status.Corrupt, "the superblock is damaged")
 	}
 	format := le.Uint32(b[8:])
-	if format < formatPlain || format > formatLayers {
-		return nil, status.Errorf(status.Unsupported, "the store has format version %d, but this cairn supports %d to %d: use the version that wrote it", format, formatPlain, formatLayers)
+	if format < formatPlain || format > formatLarge {
+		return nil, status.Errorf(status.Unsupported, "the store has format version %d, but this cairn supports %d to %d: use the version that wrote it", format, formatPlain, formatLarge)
 	}
 	p := &super{format: format, segBlocks: le.Uint32(b[12:]), segments: le.Uint32(b[16:]), Incarnation: ids.Incarnation(le.Uint64(b[36:]))}
 	copy(p.ID[:], b[20:36])
@@ -208,11 +210,11 @@ type batchHead struct {
 	lsn     uint64
 	durable uint64
 	written uint64
-	at      uint32 // the batch's own disk block
+	at      uint64 // the batch's own disk block
 	blocks  uint16 // data blocks that follow
 	records uint16
 	used    uint16 // bytes of records
-	flags   uint16
+	flags   uint8
 }
 
 // begin encodes the fields that are known when a batch is started.
@@ -222,7 +224,8 @@ func (h *batchHead) begin(b []byte) {
 	le.PutUint64(b[8:], h.mark)
 	le.PutUint64(b[16:], h.gen)
 	le.PutUint64(b[24:], h.lsn)
-	le.PutUint32(b[48:], h.at)
+	le.PutUint32(b[48:], uint32(h.at))
+	b[59] = byte(h.at >> 32)
 }
 
 // end encodes the fields that are known once its last record is added.
@@ -230,7 +233,7 @@ func (h *batchHead) end(b []byte) {
 	le.PutUint16(b[52:], h.blocks)
 	le.PutUint16(b[54:], h.records)
 	le.PutUint16(b[56:], h.used)
-	le.PutUint16(b[58:], h.flags)
+	b[58] = h.flags
 	clear(b[batchFixed+int(h.used) : blockBytes])
 }
 
@@ -252,8 +255,8 @@ func parseBatch(b []byte) (batchHead, bool) {
 		return batchHead{}, false
 	}
 	h := batchHead{opening: le.Uint32(b[4:]), mark: le.Uint64(b[8:]), gen: le.Uint64(b[16:]), lsn: le.Uint64(b[24:]),
-		durable: le.Uint64(b[32:]), written: le.Uint64(b[40:]), at: le.Uint32(b[48:]), blocks: le.Uint16(b[52:]),
-		records: le.Uint16(b[54:]), used: le.Uint16(b[56:]), flags: le.Uint16(b[58:])}
+		durable: le.Uint64(b[32:]), written: le.Uint64(b[40:]), at: uint64(le.Uint32(b[48:])) | uint64(b[59])<<32, blocks: le.Uint16(b[52:]),
+		records: le.Uint16(b[54:]), used: le.Uint16(b[56:]), flags: b[58]}
 	if int(h.used) > batchRoom || h.lsn < h.gen || h.lsn == 0 || h.durable > h.lsn || h.written > h.lsn {
 		return batchHead{}, false
 	}

@@ -31,14 +31,6 @@ const (
 	mergeWindow = 128  // data blocks of one window
 	mergeScan   = 8192 // blocks scanned in one step
 	maxMerges   = 64   // queued merges
-
-	// overReserve sets the reserve beyond the capacity to 1/overReserve of it. The reserve takes
-	// writes sent before their writer learned that the store is full, writes that an offline
-	// replica missed, and merges. A merge finally frees what it took, plus the shadowed blocks. A
-	// chunk fits into the reserve on stores of 1 GiB or more.
-	overReserve = 8
-	// mergeReserve sets a further fraction aside for merges only, because they free space.
-	mergeReserve = 32
 )
 
 type merge struct {
@@ -112,7 +104,7 @@ func (s *Store) stepMerges(out *outbox) error {
 		}
 		switch {
 		case len(m.blocks) > 0:
-			if s.live+uint64(len(m.blocks)) > s.capacity+s.capacity/overReserve+s.capacity/mergeReserve {
+			if s.live+uint64(len(m.blocks)) > s.mergeLimit() {
 				s.endMerge(m, status.NoSpace, errFull.Error(), out)
 				continue
 			}

@@ -330,7 +330,7 @@ func (s *Store) replayBatch(c *recovery, u use, h *batchHead, at uint32, b []byt
 			}
 			loc := h.at
 			if r.kind == kindData {
-				loc += 1 + data
+				loc += uint64(1 + data)
 			} else {
 				u.seg.markRecords++
 			}

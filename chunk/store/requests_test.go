@@ -297,7 +297,7 @@ func TestRepairReplacesSameVersionOnly(t *testing.T) {
 }
 
 // find returns the disk location of a block of volume 1.
-func (s *Store) find(c ids.ChunkID, b ids.Block) uint32 {
+func (s *Store) find(c ids.ChunkID, b ids.Block) uint64 {
 	e, err := s.idx.get(s.vols[1].chunk(c, 0, false), b)
 	if err != nil {
 		panic(err)

@@ -26,8 +26,8 @@ const (
 type window struct {
 	d     disk.Disk
 	buf   []byte
-	first uint32 // disk block at buf[0]
-	count uint32
+	first uint64 // disk block at buf[0]
+	count uint64
 	hops  bool // the next read is far from the last
 
 	holes []disk.Hole
@@ -50,12 +50,12 @@ func newWindow(d disk.Disk) window {
 }
 
 // data returns the number of blocks from at to the next hole, or 0 if at is in a hole.
-func (w *window) data(at uint32) uint32 {
+func (w *window) data(at uint64) uint64 {
 	i := sort.Search(len(w.holes), func(i int) bool { return w.holes[i].To >= offset(at+1) })
 	if i == len(w.holes) {
-		return math.MaxUint32
+		return math.MaxUint64
 	}
-	return uint32(max(w.holes[i].From-offset(at)+blockBytes-1, 0) / blockBytes)
+	return uint64(max(w.holes[i].From-offset(at)+blockBytes-1, 0) / blockBytes)
 }
 
 // windowBuffers are pooled, because a host opens several stores.
@@ -72,7 +72,7 @@ func (w *window) release() {
 
 // block returns one block, or nil if it is unreadable. It reads ahead up to, but not including,
 // end.
-func (w *window) block(at, end uint32) []byte {
+func (w *window) block(at, end uint64) []byte {
 	if at < w.first || at >= w.first+w.count {
 		data := w.data(at)
 		if data == 0 {
@@ -135,12 +135,12 @@ type volumeLayers struct {
 // valid parses the block at offset at of a segment, and reports whether it is a batch of this
 // store.
 func (s *Store) valid(w *window, g *segment, at uint32) (batchHead, []byte, bool) {
-	b := w.block(s.base(g)+at, s.base(g)+s.super.segBlocks)
+	b := w.block(s.locate(g, at), s.locate(g, s.super.segBlocks))
 	if b == nil {
 		return batchHead{}, nil, false
 	}
 	h, ok := parseBatch(b)
-	if !ok || h.mark != s.super.mark() || h.at != s.base(g)+at || at+1+uint32(h.blocks) > s.super.segBlocks {
+	if !ok || h.mark != s.super.mark() || h.at != s.locate(g, at) || at+1+uint32(h.blocks) > s.super.segBlocks {
 		return batchHead{}, nil, false
 	}
 	return h, b, true
@@ -152,8 +152,8 @@ func (s *Store) findUses(w *window) []use {
 	var uses []use
 	for _, g := range s.segs {
 		w.count = 0
-		b := w.block(s.base(g), s.base(g)+2)
-		second := w.block(s.base(g)+1, s.base(g)+2)
+		b := w.block(s.base(g), s.locate(g, 2))
+		second := w.block(s.locate(g, 1), s.locate(g, 2))
 		g.stale = b == nil || second == nil || !empty(b) || !empty(second)
 		h, _, ok := s.valid(w, g, 0)
 		if ok && h.flags&flagHead != 0 && h.gen == h.lsn {
@@ -343,7 +343,7 @@ func (s *Store) intactData(w *window, g *segment, at uint32, b []byte, h *batchH
 			return nil
 		}
 		for i := range r.count {
-			b := w.block(s.base(g)+at+1+data+i, s.base(g)+s.super.segBlocks)
+			b := w.block(s.locate(g, at+1+data+i), s.locate(g, s.super.segBlocks))
 			ok = ok && b != nil && r.holds(i, b)
 		}
 		return nil

@@ -64,7 +64,7 @@ func eachRun(ents []entry, buf []byte, f func(off int64, b []byte) bool) bool {
 			continue
 		}
 		n := 1
-		for i+n < len(ents) && ents[i+n].kind == kindData && ents[i+n].loc == ents[i].loc+uint32(n) {
+		for i+n < len(ents) && ents[i+n].kind == kindData && ents[i+n].loc == ents[i].loc+uint64(n) {
 			n++
 		}
 		if !f(offset(ents[i].loc), buf[i*blockBytes:(i+n)*blockBytes]) {

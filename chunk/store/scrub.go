@@ -236,7 +236,7 @@ func (c *scrubber) readWindow(s *Store, out *outbox) {
 	c.credit -= int64(n) * blockBytes
 	c.ReadBytes += uint64(n) * blockBytes
 	c.seg.pins.Add(1)
-	buf, off := c.buf[:n*blockBytes], offset(s.base(c.seg)+c.at)
+	buf, off := c.buf[:n*blockBytes], offset(s.locate(c.seg, c.at))
 	out.ops = append(out.ops, &disk.Op{Kind: disk.Read, Direct: true, Off: off, Bufs: [][]byte{buf}, Done: func(err error) {
 		if err != nil {
 			s.readEach(buf, off)
@@ -324,12 +324,12 @@ func (c *scrubber) verifyWindow(s *Store, buf []byte) error {
 // batch parses the batch at pos in the window, and reports whether it belongs to this segment.
 func (c *scrubber) batch(s *Store, b []byte, pos uint32) (batchHead, bool) {
 	h, ok := parseBatch(b)
-	return h, ok && h.mark == s.super.mark() && h.gen == c.gen && h.at == s.base(c.seg)+c.at+pos && h.lsn > c.lsn
+	return h, ok && h.mark == s.super.mark() && h.gen == c.gen && h.at == s.locate(c.seg, c.at+pos) && h.lsn > c.lsn
 }
 
 // blocks verifies the data of a batch against its checksums.
 func (c *scrubber) blocks(s *Store, b []byte, h *batchHead, pos uint32) error {
-	first := s.base(c.seg) + c.at + pos + 1
+	first := s.locate(c.seg, c.at+pos+1)
 	return eachRecord(b, h, func(r *record, data uint32) error {
 		if r.kind != kindData && r.kind != kindPoison {
 			return nil
@@ -346,7 +346,7 @@ func (c *scrubber) blocks(s *Store, b []byte, h *batchHead, pos uint32) error {
 				c.Blocks++
 				continue
 			}
-			if err := c.note(s, k, kindData, first+data+i); err != nil {
+			if err := c.note(s, k, kindData, first+uint64(data+i)); err != nil {
 				return err
 			}
 		}
@@ -355,7 +355,7 @@ func (c *scrubber) blocks(s *Store, b []byte, h *batchHead, pos uint32) error {
 }
 
 // note records a bad block if the index points to it.
-func (c *scrubber) note(s *Store, k badKey, of kind, loc uint32) error {
+func (c *scrubber) note(s *Store, k badKey, of kind, loc uint64) error {
 	ch := s.chunkOf(k.v, k.c, k.l)
 	if ch == nil {
 		return nil

@@ -18,8 +18,8 @@ import (
 type rewrite struct {
 	seg     *segment
 	gen     uint64
-	first   uint32 // first disk block of the damaged batch
-	end     uint32 // first disk block after it
+	first   uint64 // first disk block of the damaged batch
+	end     uint64 // first disk block after it
 	gap     gap
 	data    []byte // [first, end)
 	chunks  []*chunk
@@ -47,7 +47,7 @@ func (c *scrubber) lost(s *Store, buf []byte) {
 	if next > 0 {
 		lost.to = next - 1
 	}
-	first := s.base(g) + c.at
+	first := s.locate(g, c.at)
 	c.at += n
 	if next == 0 && c.at < g.tail { // the gap continues in the next window, which determines its end
 		lost.to = 0
@@ -61,7 +61,7 @@ func (c *scrubber) lost(s *Store, buf []byte) {
 		}
 	}
 	c.BadHeads++
-	r := &rewrite{seg: g, gen: g.gen, first: first, end: first + n, gap: lost, data: append([]byte(nil), buf[:n*blockBytes]...)}
+	r := &rewrite{seg: g, gen: g.gen, first: first, end: first + uint64(n), gap: lost, data: append([]byte(nil), buf[:n*blockBytes]...)}
 	for _, id := range slices.Sorted(maps.Keys(s.vols)) {
 		r.chunks = append(r.chunks, s.vols[id].order...)
 	}

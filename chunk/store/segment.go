@@ -50,14 +50,17 @@ type segment struct {
 }
 
 // segOf returns the segment that holds a block of the disk.
-func (s *Store) segOf(loc uint32) *segment {
-	return s.segs[(loc-logStart)/s.super.segBlocks]
+func (s *Store) segOf(loc uint64) *segment {
+	return s.segs[(loc-logStart)/uint64(s.super.segBlocks)]
 }
 
 // base returns the first block of a segment.
-func (s *Store) base(g *segment) uint32 { return logStart + g.n*s.super.segBlocks }
+func (s *Store) base(g *segment) uint64 { return s.super.segmentStart(g.n) }
 
-func offset(block uint32) int64 { return int64(block) * blockBytes }
+// locate returns the disk block that is block at of a segment.
+func (s *Store) locate(g *segment, at uint32) uint64 { return s.base(g) + uint64(at) }
+
+func offset[N int | uint32 | uint64](block N) int64 { return int64(block) * blockBytes }
 
 // count adds (d = 1) or removes (d = -1) one entry in the counters of its segment, chunk and volume.
 func (s *Store) count(c *chunk, e entry, d int32) {
@@ -83,7 +86,7 @@ func (s *Store) count(c *chunk, e entry, d int32) {
 
 // index points the index at a record's blocks. Data blocks are at loc, loc+1, …. For the other
 // kinds, loc is the batch.
-func (s *Store) index(c *chunk, r *record, loc uint32) error {
+func (s *Store) index(c *chunk, r *record, loc uint64) error {
 	e := entry{version: ids.Version(r.version), loc: loc, kind: r.kind}
 	c.v.high = max(c.v.high, e.version)
 	if e.kind == kindPoison {
@@ -110,7 +113,7 @@ func (s *Store) index(c *chunk, r *record, loc uint32) error {
 		for j := range m {
 			at := e
 			if e.kind == kindData {
-				at.loc, at.sum = e.loc+i+j, r.sum(i+j)
+				at.loc, at.sum = e.loc+uint64(i+j), r.sum(i+j)
 			}
 			s.count(c, at, 1)
 			s.idx.set(p, first+j, at)

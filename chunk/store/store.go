@@ -31,6 +31,9 @@ type Format struct {
 	Incarnation  ids.Incarnation
 	Cluster      string // name of its cluster, ≤ 128 bytes
 	SegmentBytes int64  // 0 selects 64 MiB, or less on a small disk
+
+	// Large allows format 5, which older releases cannot open. See geometry.go.
+	Large bool
 }
 
 // Config holds the parameters of Open. The caller owns the disk and closes it after Close.
@@ -56,10 +59,13 @@ const NoRoom = "no room"
 
 // Usage reports a store's space usage and health.
 type Usage struct {
+	RawBytes      uint64 // all segments
+	UsableBytes   uint64 // RoomBytes of the empty store
 	CapacityBytes uint64 // available for guest data
 	UsedBytes     uint64 // disk space of the segments in use
 	LiveBytes     uint64 // live guest data
 	RoomBytes     uint64 // available for new blocks; overwrites need none
+	RoomByMemory  bool   // RoomBytes is what LimitMemory allows
 	State         string // "ok", "no room: why" or "failed: why"
 	Note          string // damage found by the last Open, if any
 
@@ -69,6 +75,7 @@ type Usage struct {
 	CopiedBytes            uint64 // the part of LogBytes written by compaction and defragmentation; see WriteAmplification
 	ChecksumErrors         uint64 // blocks that failed verification since Open
 	IndexBytes             uint64 // index pages in memory
+	DirectoryBytes         uint64 // the part of the index that cannot leave memory
 	IndexMisses            uint64 // index pages fetched since Open
 	ReplayedBytes          uint64 // log replayed by Open after its checkpoint
 	CheckpointLag          uint64 // bytes of log since the last checkpoint began
@@ -90,7 +97,6 @@ const (
 	reserveWrites = 4
 	minSegments   = 12
 	minSegBlocks  = 64
-	maxSegBlocks  = 64 << 20 / blockBytes
 )
 
 // Store is an open store. It is safe for concurrent use.
@@ -104,7 +110,6 @@ type Store struct {
 	recovered   uint64 // highest LSN found by Open
 	headed      uint64 // last LSN of the head that Open wrote
 	note        string
-	capacity    uint64 // blocks
 	previous    Runs   // the runs as Open found them, with the last one ended
 	runSeq      uint64 // sequence number of the newer copy of the runs; changes only before serving
 
@@ -123,6 +128,8 @@ type Store struct {
 	idx         index
 	resolved    resolvedPages
 	live        uint64 // data blocks
+	capacity    uint64 // blocks; see capacity.go
+	level       Fill
 	segs        []*segment
 	free        []*segment // free and allocated on the disk; see free_space.go
 	unallocated []*segment // free but not yet allocated
@@ -210,28 +217,6 @@ func Make(d disk.Disk, f Format) error {
 	return nil
 }
 
-// super validates f and computes the superblock for d.
-func (f *Format) super(d disk.Disk) (*super, error) {
-	if f.ID.IsZero() || f.Incarnation == 0 || len(f.Cluster) > maxCluster {
-		return nil, status.Errorf(status.Invalid, "a store needs an id, an incarnation and a cluster name of at most %d bytes", maxCluster)
-	}
-	blocks := d.Size()/blockBytes - logStart
-	if blocks > 1<<32-1-logStart {
-		return nil, status.Errorf(status.TooBig, "a store of %d bytes is over the limit of 16 TiB", d.Size())
-	}
-	seg := f.SegmentBytes
-	if seg == 0 {
-		for seg = 64 << 20; seg > 1<<20 && blocks*blockBytes/seg < 256; {
-			seg /= 2
-		}
-	}
-	if seg%blockBytes != 0 || seg < minSegBlocks*blockBytes || seg > maxSegBlocks*blockBytes || blocks*blockBytes/seg < minSegments {
-		return nil, status.Errorf(status.Invalid, "a disk of %d bytes cannot hold a store with segments of %d bytes: it needs at least %d segments, of %d KiB to 64 MiB each",
-			d.Size(), seg, minSegments, minSegBlocks*blockBytes>>10)
-	}
-	return &super{format: formatPlain, ID: f.ID, Incarnation: f.Incarnation, Cluster: f.Cluster, segBlocks: uint32(seg / blockBytes), segments: uint32(blocks * blockBytes / seg)}, nil
-}
-
 // readSuper returns an intact superblock, and the copy (0 or 1) that must be rewritten, or -1. If
 // both are intact but differ, a Grow or a format upgrade was interrupted, and the larger or newer
 // one applies.
@@ -262,7 +247,7 @@ func newStore(cfg Config, p super) *Store {
 	s := &Store{cfg: cfg, disk: cfg.Disk, super: p, vols: map[ids.VolumeID]*vol{}, drops: map[dropKey]uint64{}, back: map[dropKey]bool{}}
 	s.cond = sync.NewCond(&s.mu)
 	s.now, _ = cfg.Disk.(disk.Immediate)
-	s.idx = index{limit: cfg.IndexBytes, pages: cfg.Pages, mark: p.mark(), blocks: logStart + p.segments*p.segBlocks}
+	s.idx = index{limit: cfg.IndexBytes, pages: cfg.Pages, mark: p.mark(), blocks: p.blocks()}
 	s.batch.used = batchRoom
 	for n := range p.segments {
 		g := &segment{n: n}
@@ -270,8 +255,7 @@ func newStore(cfg Config, p super) *Store {
 		s.unallocated = append(s.unallocated, g)
 	}
 	s.compact.s = s
-	perSegment := uint64(p.segBlocks) - uint64(p.segBlocks)/32 - 4
-	s.capacity = uint64(p.segments-reserveWrites-2) * perSegment * 3 / 4
+	s.setCapacity()
 	return s
 }
 
@@ -319,6 +303,11 @@ func (s *Store) Usage() Usage {
 	if s.room() == wire.RoomNew {
 		u.RoomBytes = (s.dataLimit() - s.overwriteReserve() - s.live) * blockBytes
 	}
+	if left := s.idx.directoryRoom(); left == 0 || left < u.RoomBytes {
+		u.RoomBytes, u.RoomByMemory = left, true
+	}
+	u.RawBytes, u.UsableBytes = (s.super.blocks()-logStart)*blockBytes, (s.dataLimit()-s.overwriteReserve())*blockBytes
+	u.DirectoryBytes = uint64(s.idx.existing) * directoryEntryBytes
 	u.Segments, u.FreeSegments = len(s.segs), len(s.free)+len(s.unallocated)
 	for _, g := range s.segs {
 		if g.state != segFree {

@@ -436,15 +436,15 @@ func (s *Store) admits(q *wire.Request) error {
 	}
 	most := s.dataLimit()
 	if q.Flags&wire.FlagPlaced != 0 {
-		most += most / overReserve
+		most = s.lateLimit()
 	}
 	if blocks > 0 && s.live+uint64(blocks) > most {
 		if n := s.fresh(q); n > 0 && s.live+n > most {
 			return errFull
 		}
 	}
-	if blocks > 0 && q.Flags&wire.FlagPlaced == 0 && s.idx.short() && s.fresh(q) > 0 {
-		return errPagesFull
+	if blocks > 0 && q.Flags&wire.FlagPlaced == 0 && s.idx.refusal() != nil && s.fresh(q) > 0 {
+		return s.idx.refusal()
 	}
 	changes := q.Kind == wire.Write || q.Kind == wire.Zero || q.Kind == wire.Install
 	if room := s.roomFor(blocks, reserve); !room && blocks > 0 && !s.spaceMayFree() {

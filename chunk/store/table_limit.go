@@ -54,13 +54,11 @@ func (s *Store) tableMayGrow(sixteenths uint32) bool {
 	return s.headWithin(sixteenths) && (limit == s.capacity || s.live < limit)
 }
 
-// dataLimit returns how many live blocks the store takes. That is its capacity, unless volumes and
-// layers fill so much of each segment that compaction would be left with less than an eighth of the
+// dataLimit returns how many live blocks the store takes. That is its capacity, unless the
+// tables fill so much of each segment that compaction would be left with less than an eighth of the
 // rest. Writes would then wait for ever.
 func (s *Store) dataLimit() uint64 {
-	usable := s.super.segBlocks - s.super.segBlocks/32
-	usable -= min(usable, headBlocksFor(len(s.vols)+s.layerEntries()))
-	fits := uint64(s.super.segments-reserveWrites-2) * uint64(usable) * 7 / 8
+	fits := s.super.dataBlocks(headBlocksFor(len(s.segs)+len(s.vols)+s.layerEntries())) * 7 / 8
 	return min(s.capacity, max(fits, s.overwriteReserve()))
 }
 

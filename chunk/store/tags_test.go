@@ -41,8 +41,8 @@ func flipTag(t *testing.T, d disk.Disk, s *Store, b ids.Block, fixSum bool) {
 	}
 	found := false
 	if err := eachRecord(block, &h, func(r *record, data uint32) error {
-		if first := at + 1 + data; r.tagged() && first <= loc && loc < first+r.count {
-			r.payload[sumBytes*r.count+tagBytes*(loc-first)+5] ^= 4
+		if first := at+uint64(1+data); r.tagged() && first <= loc && loc < first+uint64(r.count) {
+			r.payload[sumBytes*r.count+tagBytes*uint32(loc-first)+5] ^= 4
 			found = true
 		}
 		return nil

@@ -49,7 +49,7 @@ func (s *Store) persistUnsynced(c *recovery) error {
 
 	extents := []disk.Extent{{Len: offset(logStart)}}
 	for _, b := range c.unsynced {
-		e := disk.Extent{Off: offset(s.base(b.seg) + b.at), Len: offset(b.blocks)}
+		e := disk.Extent{Off: offset(s.locate(b.seg, b.at)), Len: offset(b.blocks)}
 		if last := &extents[len(extents)-1]; last.Off+last.Len == e.Off {
 			last.Len += e.Len
 		} else {

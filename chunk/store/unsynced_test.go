@@ -75,7 +75,7 @@ func TestWritesDroppedFromTheCacheAreDamage(t *testing.T) {
 		what := fmt.Sprintf("page %d dropped", dropped)
 		d := &writebackFails{Mem: formatMem(t)}
 		s := open(t, d, testBoot)
-		first, m := int64(s.base(s.open)+s.open.tail), model{}
+		first, m := int64(s.locate(s.open, s.open.tail)), model{}
 		for i := range uint64(writes) {
 			b, v := ids.Block(i*blocks), ids.MakeVersion(1, i+1)
 			mustOK(t, ask(s, put(1, b, blocks, v, 10*i+1)))

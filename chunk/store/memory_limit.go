@@ -1,0 +1,48 @@
+package store
+
+import (
+	"math"
+
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// This file bounds the memory of the index. The entries of a page can be evicted, but its page struct
+// stays. These structs, the directory, grow with the data, so only refusing data bounds them.
+
+// directoryEntryBytes is the memory for a page struct, the pointer to it and its share of a chunk.
+const directoryEntryBytes = 90
+
+var errMemoryFull = status.Errorf(status.NoSpace, "the store's index has used up its memory: raise the host's memory_limit, or delete volumes or snapshots")
+
+// LimitMemory replaces Config.IndexBytes with cache, and makes the store behave as a full one while
+// Usage.DirectoryBytes is at or above directory.
+func (s *Store) LimitMemory(cache, directory uint64) {
+	var out outbox
+	s.mu.Lock()
+	s.idx.maxExisting = max(int64(directory/directoryEntryBytes), 1)
+	if s.idx.limit != int64(cache) && s.failed == nil && !s.closed {
+		s.idx.limit = int64(cache)
+		s.idx.trim(s.idx.round())
+		s.proceed(&out)
+	}
+	s.unlock(&out)
+}
+
+// directoryRoom returns how many more bytes of contiguous data the directory may describe.
+func (x *index) directoryRoom() uint64 {
+	if x.maxExisting == 0 {
+		return math.MaxUint64
+	}
+	return uint64(max(x.maxExisting-x.existing, 0)) * pageBlocks * blockBytes
+}
+
+// refusal returns why the index takes no new blocks, or nil if it does.
+func (x *index) refusal() error {
+	switch {
+	case x.short():
+		return errPagesFull
+	case x.directoryRoom() == 0:
+		return errMemoryFull
+	}
+	return nil
+}
