@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
@@ -38,7 +39,7 @@ type File struct {
 	f      *os.File // buffered I/O
 	direct *os.File // direct I/O; nil if the file system does not support it
 	fd     int      // of f
-	size   int64
+	size   atomic.Int64
 	device bool
 	left   headroom
 	behind writeBehind
@@ -173,9 +174,11 @@ func start(k kernel, f *os.File, path string, mode int) (_ *File, err error) {
 	} else if err != nil {
 		return nil, fmt.Errorf("lock store file %s: %w", path, err)
 	}
-	if d.size, d.device, err = k.size(f); err != nil {
+	var size int64
+	if size, d.device, err = k.size(f); err != nil {
 		return nil, fmt.Errorf("size of %s: %w", path, err)
 	}
+	d.size.Store(size)
 	// The /proc path refers to the same open file even if it was renamed. On a device, O_EXCL stops
 	// the kernel from mounting it and fails if it is already mounted.
 	flags := mode | unix.O_DIRECT
@@ -208,7 +211,7 @@ func start(k kernel, f *os.File, path string, mode int) (_ *File, err error) {
 }
 
 // Size returns the size in bytes.
-func (d *File) Size() int64 { return d.size }
+func (d *File) Size() int64 { return d.size.Load() }
 
 // Device reports whether this is a block device.
 func (d *File) Device() bool { return d.device }
@@ -223,10 +226,10 @@ func (d *File) Reserve() error {
 	if d.device {
 		return nil
 	}
-	if err := d.k.allocate(d.fd, 0, d.size); errors.Is(err, unix.ENOSPC) {
-		return status.Errorf(status.NoSpace, "the file system has too little free space for a store of %d bytes: make the store smaller, or thin", d.size)
+	if err := d.k.allocate(d.fd, 0, d.Size()); errors.Is(err, unix.ENOSPC) {
+		return status.Errorf(status.NoSpace, "the file system has too little free space for a store of %d bytes: make the store smaller, or thin", d.Size())
 	} else if err != nil {
-		return status.Errorf(status.IO, "reserve %d bytes for the store: %w", d.size, err)
+		return status.Errorf(status.IO, "reserve %d bytes for the store: %w", d.Size(), err)
 	}
 	if err := d.k.fsync(d.f); err != nil {
 		return status.Errorf(status.IO, "sync the reserved store file: %w", err)
@@ -241,18 +244,18 @@ func (d *File) Reserve() error {
 // to devices, which the operating system resizes. No operation may be in flight. If there is too
 // little space to reserve, Extend returns NoSpace and leaves the file unchanged.
 func (d *File) Extend(size int64, reserve bool) error {
-	if d.device || size < d.size {
-		return status.Errorf(status.Invalid, "the store's file has %d bytes and cannot be extended to %d", d.size, size)
+	if d.device || size < d.Size() {
+		return status.Errorf(status.Invalid, "the store's file has %d bytes and cannot be extended to %d", d.Size(), size)
 	}
 	if reserve {
-		err := d.k.allocate(d.fd, d.size, size-d.size)
+		err := d.k.allocate(d.fd, d.Size(), size-d.Size())
 		if err != nil { // release any space allocated beyond the end of the file
-			err = errors.Join(err, d.k.truncate(d.f, d.size))
+			err = errors.Join(err, d.k.truncate(d.f, d.Size()))
 		}
 		if errors.Is(err, unix.ENOSPC) {
-			return status.Errorf(status.NoSpace, "the file system has too little free space for %d more bytes: free some space, or add a store", size-d.size)
+			return status.Errorf(status.NoSpace, "the file system has too little free space for %d more bytes: free some space, or add a store", size-d.Size())
 		} else if err != nil {
-			return status.Errorf(status.IO, "reserve %d bytes for the store: %w", size-d.size, err)
+			return status.Errorf(status.IO, "reserve %d bytes for the store: %w", size-d.Size(), err)
 		}
 	}
 	if err := d.k.truncate(d.f, size); err != nil {
@@ -261,7 +264,7 @@ func (d *File) Extend(size int64, reserve bool) error {
 	if err := d.k.fsync(d.f); err != nil {
 		return status.Errorf(status.IO, "sync the extended store file: %w", err)
 	}
-	d.size = size
+	d.size.Store(size)
 	return nil
 }
 
@@ -291,7 +294,7 @@ func (d *File) closeFiles() error {
 
 // Submit starts op.
 func (d *File) Submit(op *Op) {
-	if err := op.checkBounds(d.size); err != nil {
+	if err := op.checkBounds(d.Size()); err != nil {
 		op.Done(err)
 		return
 	}

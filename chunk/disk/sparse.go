@@ -26,13 +26,13 @@ func (d *File) Holes() (out []Hole) {
 	if d.device || unix.Fstatfs(d.fd, &fs) != nil || fs.Type != unix.EXT4_SUPER_MAGIC && fs.Type != unix.XFS_SUPER_MAGIC {
 		return nil
 	}
-	for at := int64(0); at < d.size; {
+	for at := int64(0); at < d.Size(); {
 		from, err := unix.Seek(d.fd, at, unix.SEEK_HOLE)
-		if err != nil || from >= d.size {
+		if err != nil || from >= d.Size() {
 			break // treat the rest as data
 		}
 		if at, err = unix.Seek(d.fd, from, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) {
-			at = d.size
+			at = d.Size()
 		} else if err != nil || at <= from {
 			break
 		}

@@ -112,7 +112,7 @@ func CanCreate(path string, sizeBytes uint64, thin bool) error {
 // ErrNoDirectory is returned for a store file whose directory does not exist.
 var ErrNoDirectory = Refuse(status.NotFound, "its directory does not exist", "mount or create it")
 
-var errNoReserve = Refuse(status.Unsupported, "its file system cannot reserve space", "add `thin = true` to this [[store]]")
+var errNoReserve = Refuse(status.Unsupported, "its file system cannot reserve space", "use --thin, or add `thin = true` to this [[store]]")
 
 // reserve allocates a store file's whole size.
 func reserve(f *disk.File) error {

@@ -35,6 +35,8 @@ type Entry struct {
 	Store string `json:"store,omitempty"`    // last used at this path
 	New   string `json:"newStore,omitempty"` // created by this host and not yet registered
 
+	Replaces string `json:"replaces,omitempty"` // the store that this disk was added to replace
+
 	RefusedStore string `json:"refusedStore,omitempty"` // found but refused, for `cairn config check`
 	Refusal      string `json:"refusal,omitempty"`      // the reason
 }
@@ -164,7 +166,8 @@ func (v *Inventory) Check(host, cluster, path string, d Disk) error {
 	const renamed = "check whether the device names have changed (those in /dev/disk/by-id are stable)"
 	had := v.lastStore(path)
 	had = had[:min(8, len(had))]
-	replace := "if the disk was replaced, run " + FormatCommand(host, path, false) + "; if it was removed, delete it from the configuration"
+	replace := "if the disk was replaced, run `cairn store replace " + had + " " + ids.ShellWord(path) + "`, or for an empty store " + FormatCommand(host, path, false) +
+		"; if it was removed, run `cairn store drain` and `cairn store rm`"
 	switch {
 	case d.Content == NoDevice:
 		return Refuse(status.NotFound, d.Detail, "connect the disk, and the host opens it without a restart; or correct `path`")

@@ -99,6 +99,12 @@ func takeSideFiles(dir string, id ids.StoreID, n int) error {
 	return nil
 }
 
+// Renumber gives a store's side files the number of its position, which changes when another store is
+// removed. All stores of the directory must be closed.
+func Renumber(dir string, id ids.StoreID, position int) error {
+	return takeSideFiles(dir, id, position)
+}
+
 func renameSideFiles(dir string, from, to int) error {
 	if err := removeSideFiles(dir, to); err != nil {
 		return err

@@ -57,6 +57,7 @@ type Store struct {
 	cfg         Config
 	kind        string
 	disk        disk.Disk
+	file        *disk.File // disk, without injected faults
 	pages       *Pages
 	record      *record
 	older       string // why it may be an older copy and is not served; "" if trusted
@@ -83,7 +84,7 @@ func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 	if err != nil {
 		return nil, err
 	}
-	s.disk, s.Corker = f, f
+	s.disk, s.file, s.Corker = f, f, f
 	undo = append(undo, func() error { return s.disk.Close() })
 	label, err := store.ReadLabel(f)
 	if err != nil {

@@ -103,6 +103,15 @@ func (s *Server) Add(st Store) {
 	s.stores.Store(&stores)
 }
 
+// Remove stops serving a store. Requests that are under way may still reach it.
+func (s *Server) Remove(id ids.StoreID) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	stores := maps.Clone(*s.stores.Load())
+	delete(stores, id)
+	s.stores.Store(&stores)
+}
+
 // Serve accepts connections from l, and closes l when it returns. It returns nil after Close, or an
 // error if l fails permanently.
 func (s *Server) Serve(l net.Listener) error {

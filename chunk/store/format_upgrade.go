@@ -72,7 +72,7 @@ func (s *Store) raiseFormat(out *outbox) {
 
 // newSupers returns the operations that write both superblocks with the new format.
 func (s *Store) newSupers(format uint32, secondFirst bool) (ops []*disk.Op) {
-	p := s.super // only the format ever changes, and only here
+	p := s.super // only the holder of raise.busy changes it
 	p.format = format
 	b, order := p.encode(), []int64{0, 1}
 	if secondFirst {

@@ -35,19 +35,28 @@ func growth(d disk.Disk, size int64) (p *super, q super, bad int64, err error) {
 	if err != nil {
 		return nil, q, bad, err
 	}
+	q, err = p.grownTo(size)
+	return p, q, bad, err
+}
+
+// segmentBytes returns the total size of the segments.
+func (p *super) segmentBytes() int64 { return int64(p.segments) * int64(p.segBlocks) * blockBytes }
+
+// grownTo returns the superblock for a disk of size bytes.
+func (p *super) grownTo(size int64) (q super, err error) {
 	q = *p
 	blocks := size/blockBytes - logStart
 	if blocks > 1<<32-1-logStart {
-		return nil, q, bad, status.Errorf(status.TooBig, "a store of %d bytes is over the limit of 16 TiB", size)
+		return q, status.Errorf(status.TooBig, "a store of %d bytes is over the limit of 16 TiB", size)
 	}
 	if q.segments = uint32(max(blocks, 0) / int64(p.segBlocks)); q.segments <= p.segments {
-		return nil, q, bad, status.Errorf(status.Invalid, "%d bytes are too few for another segment of %d: the store already has %d segments", size, offset(p.segBlocks), p.segments)
+		return q, status.Errorf(status.Invalid, "%d bytes are too few for another segment of %d: the store already has %d segments", size, offset(p.segBlocks), p.segments)
 	}
 	if q.segments > p.maxSegments() {
-		return nil, q, bad, status.Errorf(status.TooBig, "this store can grow to at most %s, because it was created with segments of %s: add another store for more space",
+		return q, status.Errorf(status.TooBig, "this store can grow to at most %s, because it was created with segments of %s: add another store for more space",
 			ids.FormatSize(uint64(p.maxSegments())*uint64(offset(p.segBlocks))), ids.FormatSize(uint64(offset(p.segBlocks))))
 	}
-	return p, q, bad, nil
+	return q, nil
 }
 
 // Grow extends a store to use all of d. It returns the total size of the store's segments in bytes,
@@ -57,7 +66,7 @@ func Grow(d disk.Disk) (before, after int64, err error) {
 	if err != nil {
 		return 0, 0, err
 	}
-	before = int64(p.segments) * int64(p.segBlocks) * blockBytes
+	before = p.segmentBytes()
 	if bad >= 0 {
 		if err := p.write(d, bad); err != nil {
 			return before, before, err
@@ -76,7 +85,7 @@ func Grow(d disk.Disk) (before, after int64, err error) {
 			return before, before, err
 		}
 	}
-	return before, int64(q.segments) * int64(q.segBlocks) * blockBytes, nil
+	return before, q.segmentBytes(), nil
 }
 
 // maxSegments returns how many segments a segment head can list and still leave most of its segment

@@ -221,8 +221,8 @@ func (c *scrubber) next(s *Store, out *outbox) (bool, error) {
 		}
 	}
 	c.busy = true
-	b, format := make([]byte, 2*blockBytes), s.super.format
-	out.ops = append(out.ops, &disk.Op{Kind: disk.Read, Bufs: [][]byte{b}, Done: func(err error) { s.scrubbedSuper(b, format, err) }})
+	b, was := make([]byte, 2*blockBytes), s.super
+	out.ops = append(out.ops, &disk.Op{Kind: disk.Read, Bufs: [][]byte{b}, Done: func(err error) { s.scrubbedSuper(b, was, err) }})
 	return false, nil
 }
 
@@ -392,15 +392,15 @@ func (c *scrubber) poisoned(ch *chunk, block ids.Block, n uint32, e entry) {
 }
 
 // scrubbedSuper ends a pass and rewrites a damaged copy of the superblock. It skips that if the
-// format has changed since the read, or is changing, because both copies are then rewritten anyway.
-func (s *Store) scrubbedSuper(b []byte, format uint32, err error) {
+// superblock has changed since the read, or is changing, because both copies are then rewritten anyway.
+func (s *Store) scrubbedSuper(b []byte, was super, err error) {
 	var out outbox
 	s.mu.Lock()
 	c := &s.scrub
 	c.busy = false
 	c.Running = false
 	c.Passes++
-	if s.failed == nil && !s.closed && !s.raise.busy && s.super.format == format {
+	if s.failed == nil && !s.closed && !s.raise.busy && s.super == was {
 		good := s.super.encode()
 		for i := range int64(2) {
 			if err == nil && slices.Equal(b[i*blockBytes:(i+1)*blockBytes], good) {

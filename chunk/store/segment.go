@@ -51,7 +51,7 @@ type segment struct {
 
 // segOf returns the segment that holds a block of the disk.
 func (s *Store) segOf(loc uint32) *segment {
-	return s.segs[(loc-logStart)/s.super.segBlocks]
+	return (*s.segTable.Load())[(loc-logStart)/s.super.segBlocks]
 }
 
 // base returns the first block of a segment.

@@ -108,6 +108,8 @@ type Store struct {
 	previous    Runs   // the runs as Open found them, with the last one ended
 	runSeq      uint64 // sequence number of the newer copy of the runs; changes only before serving
 
+	segTable atomic.Pointer[[]*segment] // segs, for use without the lock
+
 	mu                sync.Mutex // guards everything below; never held while calling the disk or a sink
 	run               Runs
 	cond              *sync.Cond    // signaled when a disk operation completes
@@ -269,6 +271,7 @@ func newStore(cfg Config, p super) *Store {
 		s.segs = append(s.segs, g)
 		s.unallocated = append(s.unallocated, g)
 	}
+	s.setSegments(s.segs)
 	s.compact.s = s
 	perSegment := uint64(p.segBlocks) - uint64(p.segBlocks)/32 - 4
 	s.capacity = uint64(p.segments-reserveWrites-2) * perSegment * 3 / 4

@@ -1,8 +1,9 @@
-// This file inspects, scrubs, retires and removes stores.
+// This file inspects, scrubs and retires stores.
 
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -23,15 +24,21 @@ const storePoll = 250 * time.Millisecond
 
 // Find returns the store whose ID starts with name.
 func (s StoreService) Find(ctx context.Context, name string) (*pb.Store, error) {
+	st, err := s.state(ctx, name)
+	return st.GetStore(), err
+}
+
+// state is Find, with the store's last heartbeat.
+func (s StoreService) state(ctx context.Context, name string) (*pb.StoreState, error) {
 	hosts, err := s.Meta.Hosts(ctx)
 	if err != nil {
 		return nil, err
 	}
-	var found []*pb.Store
+	var found []*pb.StoreState
 	for _, h := range hosts {
 		for _, st := range h.Stores {
 			if name != "" && strings.HasPrefix(fmt.Sprintf("%x", st.Store.Id), strings.ToLower(name)) {
-				found = append(found, st.Store)
+				found = append(found, st)
 			}
 		}
 	}
@@ -46,10 +53,11 @@ func (s StoreService) Find(ctx context.Context, name string) (*pb.Store, error) 
 
 // StoreDetail is the output of `cairn store show -o json`.
 type StoreDetail struct {
-	ID          string            `json:"id"`
-	Host        string            `json:"host"`
-	Path        string            `json:"path"`
-	Kind        string            `json:"kind"` // file, thin file, device
+	ID   string `json:"id"`
+	Host string `json:"host"`
+	health.Disk
+	Drives      []health.Drive    `json:"drives,omitempty"` // their health; empty without smartctl
+	Kind        string            `json:"kind"`             // file, thin file, device
 	Incarnation uint64            `json:"incarnation"`
 	Openings    uint64            `json:"openings"`
 	Size        uint64            `json:"sizeBytes"`
@@ -96,18 +104,22 @@ func (s StoreService) Query(ctx context.Context, st *pb.Store) (*pb.StoreReply, 
 // Show returns a store's details. If its host is unreachable, the result has only what the metadata
 // knows.
 func (s StoreService) Show(ctx context.Context, name string) (*StoreDetail, error) {
-	st, err := s.Find(ctx, name)
+	known, err := s.state(ctx, name)
 	if err != nil {
 		return nil, err
 	}
+	st := known.Store
 	rep, away := s.Query(ctx, st)
-	if away != nil {
+	if away == nil {
+		known.Usage = rep.Usage
+	} else {
 		rep = &pb.StoreReply{Incarnation: st.Incarnation, Life: st.Life, Usage: &pb.StoreUsage{CapacityBytes: st.CapacityBytes, State: "not reached: " + away.Error()}}
 	}
-	d := &StoreDetail{ID: fmt.Sprintf("%x", st.Id), Host: st.Host, Path: rep.Path, Kind: rep.Kind, Incarnation: rep.Incarnation, Openings: rep.Life, Size: rep.SizeBytes,
+	d := &StoreDetail{ID: fmt.Sprintf("%x", st.Id), Host: st.Host, Disk: health.DiskOf(known), Drives: health.ViewDrives(known.Usage), Kind: rep.Kind, Incarnation: rep.Incarnation, Openings: rep.Life, Size: rep.SizeBytes,
 		Capacity: rep.Usage.GetCapacityBytes(), Used: rep.Usage.GetUsedBytes(), Live: rep.Usage.GetLiveBytes(), State: rep.Usage.GetState(), Note: rep.Note,
 		Retired: st.Retired, Volumes: map[string]uint64{}, Scrub: viewScrub(rep.Scrub), Bad: []BadBlocks{}}
-	names := map[uint64]string{} // the volumes that have data on the store
+	d.Path = cmp.Or(rep.Path, d.Path) // an older host reports only this
+	names := map[uint64]string{}      // the volumes that have data on the store
 	for _, v := range rep.Volumes {
 		names[v.VolumeId] = fmt.Sprintf("id:%d", v.VolumeId)
 	}
@@ -258,22 +270,5 @@ func (s StoreService) Retire(ctx context.Context, name string, undo bool) error 
 		return err
 	}
 	s.Say("store %x is draining; replicas of %s will move to other stores: check the progress with `cairn store show %x`", st.Id[:4], units.Count(left, "volume"), st.Id[:4])
-	return nil
-}
-
-// Remove removes a retired store whose disk is gone.
-func (s StoreService) Remove(ctx context.Context, name string) error {
-	st, err := s.Find(ctx, name)
-	if err != nil {
-		return err
-	}
-	if _, err := s.Query(ctx, st); err == nil && st.Retired {
-		return status.Errorf(status.Held, "host %s has store %x open and would register it again: remove the store from that host's "+
-			"configuration and restart the host first", st.Host, st.Id[:4])
-	}
-	if err := s.Do(ctx, &pb.Command{Op: &pb.Command_RemoveStore{RemoveStore: &pb.RemoveStore{Store: st.Id}}}); err != nil {
-		return err
-	}
-	s.Say("store %x has been removed", st.Id[:4])
 	return nil
 }

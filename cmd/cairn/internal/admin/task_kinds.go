@@ -21,6 +21,7 @@ func taskKinds() map[string]taskFunc {
 		"protect":    runPolicy,
 		"rekey":      runRekey,
 		"restore":    runRestore,
+		replaceKind:  runStoreReplace,
 		"sweep":      runSweep,
 		"vm-backup":  runVMBackup,
 		"vm-restore": runVMRestore,

@@ -69,7 +69,7 @@ var hostOps = []op{
 		func(ctx context.Context, s *admin.Session, in retire) (none, error) {
 			return none{}, s.Stores().Retire(ctx, in.Name, in.Undo)
 		}),
-	mutate(http.MethodDelete, "/stores/{name}", "removeStore", "Remove a retired store whose disk is gone", []rpc{commandRPC(&pb.Command_RemoveStore{RemoveStore: &pb.RemoveStore{}})},
+	mutate(http.MethodDelete, "/stores/{name}", "removeStore", "Remove a drained store from its host and from the cluster", []rpc{commandRPC(&pb.Command_RemoveStore{RemoveStore: &pb.RemoveStore{}})},
 		func(in named) []string { return []string{"store", "rm", in.Name} },
 		func(ctx context.Context, s *admin.Session, in named) (none, error) {
 			return none{}, s.Stores().Remove(ctx, in.Name)

@@ -23,7 +23,7 @@ var withoutRoute = map[string][]string{
 	"served by a login or streaming endpoint": {"api token", "vm console", "vm display"},
 	"no route yet": {
 		"host ban", "host witnesses", "image ls", "image rm", "key", "meta add", "meta remove", "meta token",
-		"place explain", "place policy", "route", "secure", "store format", "store grow", "store ls", "store resume", "store scrub",
+		"place explain", "place policy", "route", "secure", "store add", "store replace", "store format", "store grow", "store ls", "store resume", "store scrub",
 		"tenant rm", "tenant set", "user add", "user rm", "vm exec", "vm logs", "vm network", "vm nic", "vm pause",
 		"vm reset", "vm resume", "vm set", "vm xml",
 		"volume diff", "volume purge", "volume recover", "volume trust",

@@ -303,6 +303,10 @@ type Store struct {
 	FillRate    int64   `json:"fillBytesPerSecond"` // the recent rate
 	WatchedMs   int64   `json:"watchedMs"`          // the period over which FillRate was measured
 
+	Disk
+	Drives    []Drive `json:"drives,omitempty"`     // their health; empty without smartctl
+	Successor string  `json:"replacedBy,omitempty"` // the store that receives its replicas
+
 	below bool `json:"-"` // Room is limited by the underlying file system
 }
 
@@ -324,6 +328,8 @@ func ViewHost(h *pb.HostState) Host {
 		if st.Usage != nil {
 			v.Room = st.Usage.RoomBytes
 		}
+		v.Capacity = max(v.Capacity, st.Usage.GetCapacityBytes()) // it may have grown
+		v.Disk, v.Drives, v.Successor = DiskOf(st), ViewDrives(st.Usage), fmt.Sprintf("%x", st.Store.Successor)
 		switch {
 		case !st.Up && (!h.Up || v.State == "" || v.State == "ok"):
 			v.State = "down"

@@ -13,6 +13,8 @@ import (
 // DiskProblem is a configured disk that its host does not use.
 type DiskProblem struct {
 	Path   string `json:"path"`
+	Model  string `json:"model,omitempty"` // of the device that is at the path now
+	Serial string `json:"serial,omitempty"`
 	Why    string `json:"why"`
 	Remedy string `json:"remedy"`
 	Store  string `json:"store,omitempty"` // the store that was last seen at this path
@@ -21,7 +23,7 @@ type DiskProblem struct {
 
 func viewDiskProblems(problems []*pb.DiskProblem) (out []DiskProblem) {
 	for _, p := range problems {
-		out = append(out, DiskProblem{Path: p.Path, Why: p.Why, Remedy: p.Remedy, Store: hex.EncodeToString(p.Store), Since: units.Time(p.SinceUnixNs)})
+		out = append(out, DiskProblem{Path: p.Path, Model: p.Disk.GetModel(), Serial: p.Disk.GetSerial(), Why: p.Why, Remedy: p.Remedy, Store: hex.EncodeToString(p.Store), Since: units.Time(p.SinceUnixNs)})
 	}
 	return out
 }
@@ -31,6 +33,9 @@ func diskHealth(w *Cluster) (out []Finding) {
 	for _, h := range w.Hosts {
 		for _, p := range h.DiskProblems {
 			f := Finding{Severity: Warning, What: fmt.Sprintf("disk %s on host %s is not in use: %s", p.Path, h.Name, p.Why), Since: p.Since, Means: "its space is not available", Next: p.Remedy}
+			if p.Serial != "" {
+				f.What += Disk{p.Path, p.Model, p.Serial}.on()
+			}
 			if volumes := w.CopiesOn(p.Store); len(volumes) > 0 {
 				f.Means = "its store has replicas of " + units.Some(volumes)
 			}

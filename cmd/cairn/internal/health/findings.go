@@ -244,6 +244,8 @@ func hostHealth(w *Cluster, h Host, now time.Time) (out []Finding) {
 			out = append(out, retiredHealth(w, h, s)...)
 		case s.State != "ok" && !s.noRoom(): // spaceHealth reports full stores
 			out = append(out, storeHealth(w, h, s))
+		default:
+			out = append(out, driveHealth(s)...)
 		}
 	}
 	return out
@@ -251,11 +253,12 @@ func hostHealth(w *Cluster, h Host, now time.Time) (out []Finding) {
 
 func storeHealth(w *Cluster, h Host, s Store) Finding {
 	f := Finding{Severity: Warning, What: fmt.Sprintf("store %s on host %s: %s", s.ID[:8], h.Name, s.State), Means: "it holds no replicas",
-		Next: fmt.Sprintf("replace the disk and run `cairn store drain %s`; its data is rebuilt from the other replicas", s.ID[:8])}
+		Next: replaceAdvice(s.ID) + fmt.Sprintf(", or run `cairn store drain %s` to do without it; its data is rebuilt from the other replicas", s.ID[:8])}
 	if s.State == "down" {
 		f.What = fmt.Sprintf("store %s: host %s is up but has not opened it", s.ID[:8], h.Name)
 		f.Next = "connect or mount its disk, and the host opens it; if the disk is lost, " + f.Next
 	}
+	f.What += s.on()
 	oldest := int64(0)
 	for _, v := range w.Volumes {
 		for _, m := range v.Members {
@@ -277,7 +280,7 @@ func storeHealth(w *Cluster, h Host, s Store) Finding {
 // removed is not reported.
 func retiredHealth(w *Cluster, h Host, s Store) []Finding {
 	copies := w.CopiesOn(s.ID)
-	f := Finding{Severity: Notice, What: fmt.Sprintf("store %s on host %s is retired: it receives no new data", s.ID[:8], h.Name), Means: "it holds no data", Next: "you can remove its disk, and then the store with `cairn store rm`"}
+	f := Finding{Severity: Notice, What: fmt.Sprintf("store %s on host %s is retired: it receives no new data", s.ID[:8], h.Name), Means: "it holds no data", Next: "remove it with `cairn store rm` before you pull its disk"}
 	switch {
 	case len(copies) > 0:
 		f.Means, f.Next = "it still holds replicas of "+units.Some(copies), "they move to other stores automatically if those have free space"
@@ -290,6 +293,9 @@ func retiredHealth(w *Cluster, h Host, s Store) []Finding {
 		f.Means += fmt.Sprintf("; new chunks of %s are still placed there, so that writes succeed", units.Some(short))
 		f.Next = fmt.Sprintf("it cannot be emptied: these volumes need more failure domains than the %s in service; add a store, "+
 			"or lower the replica count (`cairn volume set --replicas`)", in)
+	}
+	if f.What += s.on(); s.Successor != "" {
+		f.Means += "; store " + s.Successor[:8] + " replaces it"
 	}
 	f.Next += fmt.Sprintf("; `cairn store resume %s` returns it to service", s.ID[:8])
 	return []Finding{f}

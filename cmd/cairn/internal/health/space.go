@@ -32,7 +32,7 @@ func storeSpaceHealth(h Host, s Store, watched time.Duration) []Finding {
 	case s.below:
 		f.What += ", limited by the underlying file system"
 	}
-	if s.below {
+	if f.What += s.on(); s.below {
 		f.Next += "; free space in that file system, or add a store on another one"
 	} else {
 		f.Next += "; add a store or a host, or trim or remove data; `cairn df` shows what uses the space"

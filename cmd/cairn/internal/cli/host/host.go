@@ -8,6 +8,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/drive"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/host"
 	"github.com/cairnstore/cairn/proto/linux"
 )
@@ -31,6 +32,7 @@ func Command(c *command.Cluster) *cobra.Command {
 			if err := linux.CalmWatchdog(); err != nil {
 				log.Info("cannot tune the Go runtime; requests will use more CPU time", "err", err)
 			}
+			cfg.Smartctl = drive.Smartctl()
 			h, err := host.Start(cmd.Context(), cfg, log)
 			if err != nil {
 				return err

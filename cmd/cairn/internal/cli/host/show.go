@@ -41,7 +41,7 @@ func hostRows(d *admin.HostDetail) [][]string {
 	rows := [][]string{{"host", d.Name}, {"state", health.Seen(d.Host)}, {"labels", units.Dash(health.FormatTags(d.Labels))},
 		{"addresses", fmt.Sprintf("data %s, control %s", d.Data, d.Control)}, {"VM capacity", fmt.Sprintf("%d CPUs, %s", d.CPUs, ids.FormatSize(d.Memory))}}
 	for _, st := range d.Stores {
-		rows = append(rows, []string{"store " + st.ID[:8], fmt.Sprintf("%s: %s used of %s", st.State, ids.FormatSize(st.Used), ids.FormatSize(st.Capacity))})
+		rows = append(rows, []string{"store " + st.ID[:8], fmt.Sprintf("%s: %s used of %s; %s", st.State, ids.FormatSize(st.Used), ids.FormatSize(st.Capacity), st.Label())})
 	}
 	rows = append(rows, []string{"attached", units.Dash(strings.Join(d.Volumes, " "))}, []string{"VMs", units.Dash(strings.Join(d.VMs, " "))})
 	out := []string{}

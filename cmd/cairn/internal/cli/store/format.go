@@ -33,15 +33,19 @@ A disk that contains any data, such as a store of another cluster, requires --er
 in use, or that the host can use, is never formatted.`,
 		Example: "  cairn store format /dev/disk/by-id/nvme-eui.0025385b --host host-2\n  cairn store format /srv/cairn/store-1 --host host-4 --erase",
 		RunE: c.Run(formatWait, func(ctx context.Context, s *admin.Session, args []string) error {
-			id, err := s.Stores().Format(ctx, host, args[0], erase)
-			if err != nil {
-				return err
-			}
-			return out.Result(map[string]string{"id": id, "host": host, "path": args[0]}, id)
+			return format(ctx, s, &out, host, args[0], erase)
 		}),
 	}
 	cmd.Flags().StringVar(&host, "host", "", "host that has the disk")
 	cmd.Flags().BoolVar(&erase, "erase", false, "destroy the data on the disk")
 	command.Must(cmd.MarkFlagRequired("host"))
 	return out.On(cmd)
+}
+
+func format(ctx context.Context, s *admin.Session, out *output.Flag, host, path string, erase bool) error {
+	id, err := s.Stores().Format(ctx, host, path, erase)
+	if err != nil {
+		return err
+	}
+	return out.Result(map[string]string{"id": id, "host": host, "path": path}, id)
 }

@@ -3,15 +3,19 @@
 package store
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 	"syscall"
 
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/chunk/disk"
+	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/chunk/store"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -19,28 +23,48 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-func storeGrowCommand() *cobra.Command {
+func storeGrowCommand(c *command.Cluster) *cobra.Command {
 	var out output.Flag
 	var size uint64
 	cmd := &cobra.Command{
-		Use: "grow PATH", Short: "Grow an offline store", Args: cobra.ExactArgs(1),
-		Long: `Grow a store to fill an enlarged device, or extend its file to --size. The store's host must be
-stopped; volumes keep running on their other replicas meanwhile. A preallocated file stays
-preallocated.
+		Use: "grow STORE|PATH", Short: "Grow a store", Args: cobra.ExactArgs(1),
+		Long: `Grow a store to fill an enlarged device, or extend its file to --size. A preallocated file stays
+preallocated. The store keeps serving meanwhile.
+
+Give the store's ID, or its path on this machine. A path also works while the host is stopped.
 
 No data is moved. After a crash, the store has either its old or its new size.`,
-		Example: "  cairn store grow /srv/cairn/store-1 --size 4T\n  cairn store grow /dev/vg0/cairn",
-		RunE: func(_ *cobra.Command, args []string) error {
-			before, after, err := growStore(args[0], int64(size))
+		Example: "  cairn store grow 63978029 --size 4T\n  cairn store grow /dev/vg0/cairn",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			g, err := grow(cmd.Context(), c, args[0], size)
 			if err != nil {
 				return err
 			}
-			line := fmt.Sprintf("store %s: %s -> %s", args[0], ids.FormatSize(uint64(before)), ids.FormatSize(uint64(after)))
-			return out.Result(map[string]any{"path": args[0], "fromSizeBytes": before, "toSizeBytes": after}, line)
+			return out.Result(g, fmt.Sprintf("store %s: %s -> %s", g.Path, ids.FormatSize(g.From), ids.FormatSize(g.To)))
 		},
 	}
 	units.SizeVar(cmd.Flags(), &size, "size", "", "new size of the file; not allowed for a device")
 	return out.On(cmd)
+}
+
+// grow grows a closed store of this machine itself, and has any other grown by its host.
+func grow(ctx context.Context, c *command.Cluster, name string, size uint64) (g *admin.GrownStore, err error) {
+	if _, err := os.Stat(name); err == nil || strings.Trim(strings.ToLower(name), "0123456789abcdef") != "" {
+		before, after, err := growStore(name, int64(size))
+		if status.Of(err) != status.Held {
+			return &admin.GrownStore{Path: name, From: uint64(before), To: uint64(after)}, err
+		}
+		found, probeErr := mount.Probe(name)
+		if probeErr != nil || found.Content != mount.OneStore {
+			return nil, errors.Join(err, probeErr)
+		}
+		name = found.Label.ID.String()
+	}
+	err = c.With(ctx, command.Long, func(ctx context.Context, s *admin.Session) (err error) {
+		g, err = s.Stores().Grow(ctx, name, size)
+		return err
+	})
+	return g, err
 }
 
 // growStore extends a store's file to size, or takes a device's current size, and grows the store

@@ -22,10 +22,9 @@ import (
 // Command returns `cairn store`.
 func Command(c *command.Cluster) *cobra.Command {
 	return command.Group(&cobra.Command{Use: "store", Short: "Manage stores, the disks or files that hold a host's data"},
-		storeListCommand(c), storeShowCommand(c), storeScrubCommand(c), storeVerifyCommand(c), storeRetireCommand(c), storeRemoveCommand(c), storeDumpCommand(), storeGrowCommand(), storeFormatCommand(c), storeResumeCommand(c),
+		storeListCommand(c), storeShowCommand(c), storeScrubCommand(c), storeVerifyCommand(c), storeRetireCommand(c), storeRemoveCommand(c), storeDumpCommand(), storeGrowCommand(c), storeFormatCommand(c), storeResumeCommand(c),
 		command.Alias("drain", "cairn store retire", storeRetireCommand(c)),
-		command.Alias("add", "cairn store format", command.Describe("Create a store on a disk that is already in the host's configuration", storeFormatCommand(c))),
-		command.Alias("replace", "cairn store format", command.Describe("Create an empty store on a disk that replaces a failed one", storeFormatCommand(c))))
+		storeAddCommand(c), storeReplaceCommand(c))
 }
 
 func storeListCommand(c *command.Cluster) *cobra.Command {
@@ -38,10 +37,11 @@ func storeListCommand(c *command.Cluster) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			l := out.List("STORE", "HOST", "USED", "STORED", "FREE", "CAPACITY", "CLASS", "INCARNATION", "STATE")
+			l := out.List("STORE", "HOST", "USED", "STORED", "FREE", "CAPACITY", "CLASS", "INCARNATION", "STATE", "PATH", "MODEL", "SERIAL")
 			for _, h := range hs {
 				for _, st := range h.Stores {
-					l.Add(st, st.ID, st.Host, ids.FormatSize(st.Used), ids.FormatSize(st.Live), st.RoomText(), ids.FormatSize(st.Capacity), st.Class, fmt.Sprint(st.Incarnation), st.Is())
+					l.Add(st, st.ID, st.Host, ids.FormatSize(st.Used), ids.FormatSize(st.Live), st.RoomText(), ids.FormatSize(st.Capacity), st.Class, fmt.Sprint(st.Incarnation), st.Is(),
+						cmp.Or(st.Path, "-"), cmp.Or(st.Model, "-"), cmp.Or(st.Serial, "-"))
 				}
 			}
 			return l.End(nil)
@@ -51,8 +51,13 @@ func storeListCommand(c *command.Cluster) *cobra.Command {
 
 func storeRows(d *admin.StoreDetail) [][]string {
 	rows := [][]string{{"store", d.ID}, {"host", d.Host}}
-	if d.Path != "" { // set only if the host is reachable
-		rows = append(rows, []string{"disk", d.Kind + " " + d.Path},
+	rows = append(rows, []string{"disk", strings.TrimSpace(d.Kind + " " + cmp.Or(d.Path, "unknown"))},
+		[]string{"model", cmp.Or(d.Model, "unknown")}, []string{"serial", cmp.Or(d.Serial, "unknown")})
+	for _, drive := range d.Drives {
+		rows = append(rows, []string{"health", drive.Summary()})
+	}
+	if d.Kind != "" { // set only if the host is reachable
+		rows = append(rows,
 			[]string{"size", fmt.Sprintf("%s, %s for data", ids.FormatSize(d.Size), ids.FormatSize(d.Capacity))},
 			[]string{"used", fmt.Sprintf("%s in segments, %s of data", ids.FormatSize(d.Used), ids.FormatSize(d.Live))})
 	}
@@ -63,7 +68,7 @@ func storeRows(d *admin.StoreDetail) [][]string {
 	if d.Retired {
 		rows = append(rows, []string{"retired", fmt.Sprintf("replicas of %s are left", units.Count(d.CopiesLeft, "volume"))})
 	}
-	if d.Path == "" {
+	if d.Kind == "" {
 		return rows
 	}
 	age := "never"
@@ -180,7 +185,7 @@ func storeRetireCommand(c *command.Cluster) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "retire STORE", Short: "Drain a store: move its replicas to other stores", Args: cobra.ExactArgs(1),
 		Long: `Take a store out of service. It gets no new chunks, and the gateways move its replicas to other
-stores. You can remove the disk when "cairn store show" reports that no replicas are left.
+stores. Run "cairn store rm" when "cairn store show" reports that no replicas are left.
 
 Replicas that fit nowhere else stay on the store. New chunks that fit nowhere else are still placed
 on it, so that guests can write. The command warns you if this applies.
@@ -208,8 +213,10 @@ func storeResumeCommand(c *command.Cluster) *cobra.Command {
 func storeRemoveCommand(c *command.Cluster) *cobra.Command {
 	return &cobra.Command{
 		Use: "rm STORE", Short: "Remove a drained store from the cluster", Args: cobra.ExactArgs(1),
-		Long: `Remove a store from the cluster. The store must be retired, hold no replicas, and not be open on its
-host. If its disk reappears later, it joins like a new one.`,
+		Long: `Remove a store that is drained and holds no replicas. Its host closes it and deletes it from its
+configuration file, without a restart. The disk is not erased, and a store file is not deleted.
+
+If the host is down, its configuration stays, and the store rejoins empty if the host finds it again.`,
 		Example: "  cairn store drain 63978029\n  cairn store rm 63978029",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			return s.Stores().Remove(ctx, args[0])

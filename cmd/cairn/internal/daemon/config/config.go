@@ -92,11 +92,15 @@ type Host struct {
 
 	MemoryBytes uint64        `toml:"-"`
 	ReplaceWait time.Duration `toml:"-"`
+
+	File      string `toml:"-"` // where the configuration is kept
+	Generated bool   `toml:"-"` // File is written from these values, and need not exist
+	Smartctl  string `toml:"-"` // the program that reads the health of drives; "" for none
 }
 
 type Store struct {
 	Path string `toml:"path"`
-	Size string `toml:"size"` // for a store file that does not exist yet
+	Size string `toml:"size,omitempty"` // for a store file that does not exist yet
 	// Thin makes the file sparse, so other files may fill the file system under it. Otherwise its
 	// whole size is preallocated. It has no effect on block devices.
 	Thin bool `toml:"thin,omitempty"`
@@ -160,7 +164,7 @@ func LoadMetaNode(path string) (*MetaNode, error) {
 }
 
 func LoadHost(path string) (*Host, error) {
-	c := &Host{}
+	c := &Host{File: path}
 	err := Load(path, c)
 	if err != nil {
 		return nil, err

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -71,15 +72,16 @@ func (s *hostStore) noteDamage() {
 // reportDamage writes scrub findings and store failures to the log and to the cluster's event log,
 // until ctx ends.
 func (h *Host) reportDamage(ctx context.Context) {
-	told, sums := make([]scrubNews, len(h.cfg.Stores)), make([]uint64, len(h.cfg.Stores))
+	told, sums := map[ids.StoreID]scrubNews{}, map[ids.StoreID]uint64{}
 	for linux.Sleep(ctx, time.Second); ctx.Err() == nil; linux.Sleep(ctx, time.Second) {
-		for i, s := range h.stores {
+		for _, s := range h.stores {
+			id := s.ID()
 			s.noteDamage()
-			if n := s.ChecksumErrors(); n > sums[i] {
-				h.log.Warn("checksum errors in a store", "store", s.ID().Short(), "blocks", n-sums[i])
-				sums[i] = n
+			if n := s.ChecksumErrors(); n > sums[id] {
+				h.log.Warn("checksum errors in a store", "store", s.ID().Short(), "blocks", n-sums[id])
+				sums[id] = n
 			}
-			next := told[i]
+			next := told[id]
 			what := next.news(stopped(s), s.ScrubStatus())
 			if what == "" {
 				continue
@@ -90,7 +92,7 @@ func (h *Host) reportDamage(ctx context.Context) {
 				h.log.Warn("cannot write to the event log; will retry", "err", err)
 				continue // retry in the next iteration
 			}
-			told[i] = next
+			told[id] = next
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/drive"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -39,7 +40,7 @@ const (
 // hostDisk is one [[store]] of the configuration.
 type hostDisk struct {
 	cfg     mount.Config
-	class   string
+	table   config.Store
 	problem atomic.Pointer[pb.DiskProblem] // nil if there is none
 
 	found    mount.Disk // result of the last probe
@@ -56,8 +57,10 @@ type hostDisk struct {
 // disks holds the configured disks. The inventory and the fields of each hostDisk are guarded by
 // turn, except problem, which may be read at any time.
 type disks struct {
-	turn      chan struct{} // a lock whose waiters can give up
-	list      []*hostDisk
+	turn      chan struct{}                                  // a lock whose waiters can give up
+	list      atomic.Pointer[[]*hostDisk]                    // see disk_list.go
+	numbered  int                                            // the highest number for side files so far
+	fromTable func(table config.Store, stores int) *hostDisk // stores share the memory for indexes
 	inventory *mount.Inventory
 }
 
@@ -86,10 +89,13 @@ func (h *Host) loadDisks() error {
 		return err
 	}
 	h.disks.turn = make(chan struct{}, 1)
-	for i, sc := range h.cfg.Stores {
-		h.disks.list = append(h.disks.list, &hostDisk{class: sc.Class, cfg: mount.Config{Path: sc.Path, SizeBytes: cmp.Or(sc.SizeBytes, config.DefaultStoreSize), Thin: sc.Thin, ScrubPace: sc.ScrubPace,
-			IndexBytes: int64(cmp.Or(sc.IndexBytes, defaultIndexCache(memory, len(h.cfg.Stores)))),
-			Cluster:    h.cfg.Cluster, Boot: boot, Dir: h.cfg.Dir, Number: i + 1, Rules: rules, NextRules: h.followRules(rules)}})
+	h.disks.fromTable = func(sc config.Store, stores int) *hostDisk {
+		return &hostDisk{table: sc, cfg: mount.Config{Path: sc.Path, SizeBytes: cmp.Or(sc.SizeBytes, config.DefaultStoreSize), Thin: sc.Thin, ScrubPace: sc.ScrubPace,
+			IndexBytes: int64(cmp.Or(sc.IndexBytes, defaultIndexCache(memory, stores))),
+			Cluster:    h.cfg.Cluster, Boot: boot, Dir: h.cfg.Dir, Rules: rules, NextRules: h.followRules(rules)}}
+	}
+	for _, sc := range h.cfg.Stores {
+		h.disks.replace(nil, h.disks.fromTable(sc, len(h.cfg.Stores)))
 	}
 	if h.disks.inventory, err = h.cfg.Inventory(); err != nil {
 		return err
@@ -130,7 +136,7 @@ func (ds *disks) byPrecedence() []*hostDisk {
 		}
 		return 0
 	}
-	return slices.SortedStableFunc(slices.Values(ds.list), func(a, b *hostDisk) int { return rank(a) - rank(b) })
+	return slices.SortedStableFunc(slices.Values(ds.all()), func(a, b *hostDisk) int { return rank(a) - rank(b) })
 }
 
 // openKnown opens the stores that this host has used before. It does not need the metadata service.
@@ -139,7 +145,7 @@ func (h *Host) openKnown() error {
 	if err != nil {
 		return err
 	}
-	for _, d := range h.disks.list {
+	for _, d := range h.disks.all() {
 		d.probe()
 	}
 	for _, d := range h.disks.byPrecedence() {
@@ -175,7 +181,7 @@ func (h *Host) checkDisk(d *hostDisk) error {
 	if err := cmp.Or(d.probeErr, h.disks.inventory.Check(h.cfg.Name, h.cfg.Cluster, d.cfg.Path, d.found)); err != nil {
 		return err
 	}
-	for _, o := range h.disks.list {
+	for _, o := range h.disks.all() {
 		if o != d && o.store != nil && o.store.ID() == d.found.Label.ID {
 			return mount.Twice(o.store.ID(), o.cfg.Path)
 		}
@@ -215,15 +221,10 @@ func (h *Host) use(ctx context.Context, c *clusterView, d *hostDisk) (err error)
 	if err := registerStores(ctx, h.meta, h.cfg.Name, []*hostStore{d.store}, h.log); err != nil {
 		return err
 	}
-	h.disks.inventory.Set(d.cfg.Path, mount.Entry{Store: d.store.ID().String()})
+	h.disks.inventory.Set(d.cfg.Path, mount.Entry{Store: d.store.ID().String(), Replaces: h.disks.inventory.Get(d.cfg.Path).Replaces})
 	h.saveInventory()
 	d.inUse = true
-	h.inUse.add(d.store)
-	if h.chunks != nil { // the host is already serving
-		h.chunks.Add(d.store)
-		h.gw.RenewNow()
-		h.wakeGC()
-	}
+	h.serveStore(d.store)
 	return nil
 }
 
@@ -256,7 +257,7 @@ func (h *Host) open(d *hostDisk) error {
 	if note := s.Usage().Note; note != "" {
 		h.log.Warn("a store is damaged", "store", s.ID().Short(), "what", note)
 	}
-	d.store = &hostStore{Store: s, class: d.class}
+	d.store = &hostStore{Store: s, class: d.table.Class, drives: drive.Under(d.cfg.Path)}
 	return nil
 }
 
@@ -279,6 +280,9 @@ func (h *Host) report(d *hostDisk, err error) {
 	if known := (*mount.Problem)(nil); errors.As(err, &known) {
 		p.Why, p.Remedy = known.Why, known.Remedy
 	}
+	if d.found.Device {
+		p.Disk = drive.Describe(d.cfg.Path, drive.Under(d.cfg.Path))
+	}
 	p.Store, _ = hex.DecodeString(e.Store) // only for display
 	if d.problem.Store(p); p.Why == old.GetWhy() {
 		return
@@ -293,7 +297,7 @@ func (h *Host) report(d *hostDisk, err error) {
 
 // diskProblems returns the disk problems that `cairn status` shows.
 func (h *Host) diskProblems() (out []*pb.DiskProblem) {
-	for _, d := range h.disks.list {
+	for _, d := range h.disks.all() {
 		if p := d.problem.Load(); p != nil {
 			out = append(out, p)
 		}
@@ -301,10 +305,10 @@ func (h *Host) diskProblems() (out []*pb.DiskProblem) {
 	return out
 }
 
-// retryDisks runs until every disk is in use.
+// retryDisks keeps trying the disks that are not in use.
 func (h *Host) retryDisks(ctx context.Context) {
-	for len(h.diskProblems()) > 0 && linux.Sleep(ctx, probeEvery) == nil {
-		for _, d := range h.disks.list {
+	for linux.Sleep(ctx, linux.UntilNext(probeEvery)) == nil {
+		for _, d := range h.disks.all() {
 			if h.disks.with(ctx, func() error { return h.retryDisk(ctx, d) }) != nil {
 				return
 			}
@@ -315,7 +319,7 @@ func (h *Host) retryDisks(ctx context.Context) {
 // retryDisk retries a disk if it has changed or its backoff has elapsed. It fails only when ctx
 // ends.
 func (h *Host) retryDisk(ctx context.Context, d *hostDisk) error {
-	if d.inUse || !d.probe() && time.Now().Before(d.retryAt) {
+	if d.inUse || !slices.Contains(h.disks.all(), d) || !d.probe() && time.Now().Before(d.retryAt) {
 		return nil
 	}
 	c, err := h.viewCluster(ctx)

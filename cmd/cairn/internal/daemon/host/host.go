@@ -352,6 +352,7 @@ func (h *Host) serveControl(ctx context.Context) error {
 	h.background(h.reportDamage)
 	h.background(h.retryDisks)
 	h.background(h.labelStores)
+	h.background(h.watchDrives)
 	h.background(h.watchServices)
 	h.background(h.watchKeyFiles)
 	h.background(h.worker.run)

@@ -20,6 +20,7 @@ func hostMetrics(h *Host) metrics.Collect {
 			emit(metrics.StoreLive.Of(float64(u.LiveBytes), id))
 			emit(metrics.StoreRoom.Of(float64(h.usageOf(s).GetRoomBytes()), id))
 			emit(metrics.StoreOK.Of(metrics.Yes(u.State == "ok"), id))
+			s.diskMetrics(emit)
 			for f, v := range map[metrics.Family]float64{
 				metrics.StoreFull: float64(u.LiveBytes) / float64(u.CapacityBytes), metrics.StoreLog: float64(u.LogBytes), metrics.StoreCopied: float64(u.CopiedBytes), metrics.StoreAmp: u.WriteAmplification(),
 				metrics.StoreDebt: float64(u.DebtBytes), metrics.StoreFree: float64(u.FreeSegments), metrics.StoreSums: float64(u.ChecksumErrors), metrics.StoreBad: float64(len(s.BadBlocks())),

@@ -1,9 +1,10 @@
-// This file implements the control calls that inspect and scrub a store.
+// This file implements the control calls that inspect, scrub and grow a store.
 
 package host
 
 import (
 	"context"
+	"math"
 	"slices"
 	"strings"
 
@@ -64,4 +65,27 @@ func (c *control) ScrubStore(_ context.Context, r *pb.ScrubStoreRequest) (*pb.Ho
 		err = s.BeginScrub(int64(min(r.BytesPerSecond, 1<<40)))
 	}
 	return reply(err), nil
+}
+
+// GrowStore implements pb.HostControlServer.
+func (c *control) GrowStore(ctx context.Context, r *pb.GrowStoreRequest) (*pb.GrowStoreReply, error) {
+	rep := &pb.GrowStoreReply{}
+	err := c.h.disks.with(ctx, func() error {
+		s, err := c.store(r.Store)
+		if err != nil {
+			return err
+		}
+		before, after, err := s.GrowTo(ctx, int64(min(r.SizeBytes, math.MaxInt64)))
+		if err != nil {
+			return err
+		}
+		rep.Path, rep.FromBytes, rep.ToBytes = s.Path(), uint64(before), uint64(after)
+		c.h.gw.RenewNow()
+		c.h.describe(ctx, s)
+		return nil
+	})
+	if err != nil {
+		rep.Status, rep.Detail = uint32(status.Of(err)), err.Error()
+	}
+	return rep, nil
 }

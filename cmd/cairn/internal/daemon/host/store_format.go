@@ -18,11 +18,11 @@ import (
 func (c *control) FormatStore(ctx context.Context, r *pb.FormatStoreRequest) (*pb.StoreReply, error) {
 	h, rep := c.h, &pb.StoreReply{}
 	err := h.disks.with(ctx, func() error {
-		i := slices.IndexFunc(h.disks.list, func(d *hostDisk) bool { return filepath.Clean(d.cfg.Path) == filepath.Clean(r.Path) })
+		i := slices.IndexFunc(h.disks.all(), func(d *hostDisk) bool { return filepath.Clean(d.cfg.Path) == filepath.Clean(r.Path) })
 		if i < 0 {
-			return status.Errorf(status.NotFound, "host %s has no [[store]] with the path %s, only %s: add it to the configuration and restart the host", h.cfg.Name, r.Path, strings.Join(h.cfg.StorePaths(), ", "))
+			return status.Errorf(status.NotFound, "host %s has no [[store]] with the path %s, only %s: `cairn store add` adds a disk", h.cfg.Name, r.Path, strings.Join(h.cfg.StorePaths(), ", "))
 		}
-		d := h.disks.list[i]
+		d := h.disks.all()[i]
 		if err := h.format(ctx, d, r.Erase); err != nil {
 			return err
 		}
@@ -84,7 +84,7 @@ func erasable(refusal error) bool {
 
 func (h *Host) inUseError(d *hostDisk) error {
 	if stopped(d.store) != "" {
-		return status.Errorf(status.Held, "host %s still has the failed store %s at %s open: replace the disk and restart the host first", h.cfg.Name, d.store.ID().Short(), d.cfg.Path)
+		return status.Errorf(status.Held, "host %s still has the failed store %s at %s open: install a new disk and run `cairn store replace %[2]s PATH`", h.cfg.Name, d.store.ID().Short(), d.cfg.Path)
 	}
 	return status.Errorf(status.Held, "%s holds store %s, which is in use on host %s: nothing was formatted", d.cfg.Path, d.store.ID().Short(), h.cfg.Name)
 }

@@ -12,7 +12,7 @@ import (
 func (h *Host) usageOf(s *hostStore) *pb.StoreUsage {
 	u, m := s.Usage(), s.mark()
 	out := &pb.StoreUsage{Store: m.Store, Run: m.Run, Lsn: m.Lsn, CapacityBytes: u.CapacityBytes, UsedBytes: u.UsedBytes, LiveBytes: u.LiveBytes, State: u.State,
-		RoomBytes: &u.RoomBytes, RoomBelow: strings.HasPrefix(u.State, store.NoRoom)}
+		Disk: s.disk(), Health: s.driveHealth(), RoomBytes: &u.RoomBytes, RoomBelow: strings.HasPrefix(u.State, store.NoRoom)}
 	if damaged := s.damaged.Load(); damaged != nil {
 		out.DamagedVolumes = *damaged
 	}

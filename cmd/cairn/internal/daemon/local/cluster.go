@@ -42,7 +42,7 @@ const clusterVersion = 1
 //	D/lock                    held by the running `cairn up`
 //	D/identity/NAME/          each node's key, and its list of the other nodes' keys
 //	D/keys/default            wraps the keys of encrypted volumes, which are lost without it
-//	D/meta-N/, D/host-N/      each node's data; config.toml is rewritten at every start
+//	D/meta-N/, D/host-N/      each node's data; config.toml is rewritten at every start, except for its stores
 //	D/run/NAME.pid            process id
 //	D/run/NAME.hold           keeps the supervisor from restarting NAME
 //	D/run/NAME.via            for tests: a wrapper that starts NAME, with the command as arguments
@@ -354,6 +354,8 @@ func (l *Cluster) hostConfig(i int) *config.Host {
 		}
 		c.Stores = append(c.Stores, s)
 	}
+	c.File, c.Generated = l.path(h.Name, "config.toml"), true
+	c.KeepStores()
 	return c
 }
 

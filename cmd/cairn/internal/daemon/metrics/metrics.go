@@ -148,6 +148,12 @@ var (
 	StoreMisses   = counter("store_index_misses_total", "Index pages read from disk since the store was opened.", "store")
 	StoreLag      = gauge("store_checkpoint_lag_bytes", "Size of the log written since the last checkpoint began.", "store")
 
+	DiskInfo        = gauge("disk_info", "Always 1. The labels identify the store's disk.", "store", "path", "model", "serial")
+	DiskOK          = gauge("disk_ok", "1 if smartctl reports no sign of failure for the drive.", "store", "device")
+	DiskTemperature = gauge("disk_temperature_celsius", "Temperature of the drive.", "store", "device")
+	DiskWear        = gauge("disk_wear_ratio", "Share of the drive's rated endurance that is used.", "store", "device")
+	DiskErrors      = gauge("disk_media_errors", "Unreadable sectors or uncorrected errors that the drive reports.", "store", "device")
+
 	VolServing  = gauge("volume_serving", "1 if a volume attached on this host is being served.", "volume")
 	VolInSync   = gauge("volume_replicas_in_sync", "In-sync stores of a volume attached on this host; its replica count if nothing was written yet.", "volume")
 	VolMembers  = gauge("volume_replicas", "Stores of a volume attached on this host; its replica count if nothing was written yet.", "volume")

@@ -1,0 +1,25 @@
+package store
+
+import (
+	"github.com/cairnstore/cairn/chunk/disk"
+	"github.com/cairnstore/cairn/proto/ids"
+)
+
+// PlannedCapacity returns the capacity in bytes of a new store on a disk of size bytes, or the error
+// with which Make would refuse that disk.
+func PlannedCapacity(size int64) (uint64, error) {
+	f := Format{ID: ids.StoreID{1}, Incarnation: 1}
+	p, err := f.super(plannedDisk{size: size})
+	if err != nil {
+		return 0, err
+	}
+	return newStore(Config{}, *p).capacity * blockBytes, nil
+}
+
+// plannedDisk is a disk of which only the size is known.
+type plannedDisk struct {
+	disk.Disk
+	size int64
+}
+
+func (d plannedDisk) Size() int64 { return d.size }

@@ -1,0 +1,244 @@
+// This file adds, grows and removes the stores of running hosts.
+
+package admin
+
+import (
+	"bytes"
+	"context"
+	"encoding/hex"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// NewDisk describes a disk on which to create a store.
+type NewDisk struct {
+	Host      string // "" for the host on this machine
+	Path      string
+	SizeBytes uint64 // of a file
+	Thin      bool
+	Class     string
+	Erase     bool
+}
+
+func (d NewDisk) request() *pb.AddStoreRequest {
+	return &pb.AddStoreRequest{Path: d.Path, SizeBytes: d.SizeBytes, Thin: d.Thin, Class: d.Class, Erase: d.Erase}
+}
+
+// StoreDisk names a store and its disk.
+type StoreDisk struct {
+	ID   string `json:"id"`
+	Host string `json:"host"`
+	health.Disk
+}
+
+// Add creates a store on a disk of a running host, which adds the disk to its configuration.
+func (s StoreService) Add(ctx context.Context, d NewDisk) (*StoreDisk, error) {
+	if d.Host == "" {
+		hosts, err := s.Meta.Hosts(ctx)
+		if err != nil {
+			return nil, err
+		}
+		here := localHosts(ctx, hosts)
+		if len(here) != 1 {
+			return nil, status.Errorf(status.Invalid, "this machine runs %s: name the one that has the disk with --host", units.Count(len(here), "host"))
+		}
+		d.Host = here[0]
+	}
+	rep, err := changeDisks(ctx, s, d.Host, pb.HostControlClient.AddStore, d.request())
+	if err != nil {
+		return nil, err
+	}
+	added, is := &StoreDisk{hex.EncodeToString(rep.Store), d.Host, health.ViewDisk(rep.Disk)}, "is"
+	if rep.Existed {
+		is = "was already"
+	}
+	s.Say("store %s %s in use on host %s: %s", added.ID[:8], is, d.Host, added.Label())
+	return added, nil
+}
+
+// changeDisks makes a call that older hosts do not know.
+func changeDisks[Q any, R comparable](ctx context.Context, s StoreService, host string, call metaclient.HostCall[Q, R], q Q) (R, error) {
+	var none R
+	rep, err := metaclient.OnHost(ctx, s.Meta, host, call, q)
+	if rep == none && status.Of(err) == status.Unsupported {
+		err = status.Errorf(status.Unsupported, "the version of cairn on host %s cannot change disks while it runs: upgrade it first", host)
+	}
+	return rep, err
+}
+
+// locate returns the store that name stands for: an ID, or the path of a disk on a host. If host is
+// "", a path is one of this machine.
+func (s StoreService) locate(ctx context.Context, name, host string) (*pb.StoreState, error) {
+	if !strings.ContainsRune(name, '/') {
+		st, err := s.state(ctx, name)
+		if err == nil && host != "" && st.Store.Host != host {
+			return nil, status.Errorf(status.Invalid, "store %x is on host %s, not on %s: check the ID, or omit --host", st.Store.Id[:4], st.Store.Host, host)
+		}
+		return st, err
+	}
+	hosts, err := s.Meta.Hosts(ctx)
+	if err != nil {
+		return nil, err
+	}
+	on := []string{host}
+	if host == "" {
+		on = localHosts(ctx, hosts)
+	}
+	var found []*pb.StoreState
+	for _, h := range hosts {
+		for _, st := range h.Stores {
+			if slices.Contains(on, h.Host.Name) && filepath.Clean(health.DiskOf(st).Path) == filepath.Clean(name) {
+				found = append(found, st)
+			}
+		}
+	}
+	if len(found) != 1 {
+		return nil, status.Errorf(status.NotFound, "%s is the path of %s on the host: give the ID from `cairn store ls` instead", name, units.Count(len(found), "store"))
+	}
+	return found[0], nil
+}
+
+// GrownStore is the result of growing a store. The sizes are those of its log.
+type GrownStore struct {
+	Path string `json:"path"`
+	From uint64 `json:"fromSizeBytes"`
+	To   uint64 `json:"toSizeBytes"`
+}
+
+// Grow enlarges a store while it serves: a file to size, and with size 0 a device to its new size.
+func (s StoreService) Grow(ctx context.Context, name string, size uint64) (*GrownStore, error) {
+	st, err := s.Find(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	rep, err := changeDisks(ctx, s, st.Host, pb.HostControlClient.GrowStore, &pb.GrowStoreRequest{Store: st.Id, SizeBytes: size})
+	if err != nil {
+		return nil, err
+	}
+	if rep.FromBytes == rep.ToBytes {
+		s.Say("store %x already fills its disk; a device must be enlarged first", st.Id[:4])
+	}
+	return &GrownStore{rep.Path, rep.FromBytes, rep.ToBytes}, nil
+}
+
+// storeUsers names the volumes that have a replica on a store.
+type storeUsers struct {
+	live, deleted []string
+	revisions     uint64 // their sum, which changes when a replica moves
+}
+
+func (s StoreService) users(ctx context.Context, id []byte) (u storeUsers, err error) {
+	for _, q := range []*pb.QueryRequest{AllVolumes(), DeletedVolumes()} {
+		err := s.Volumes().Each(ctx, q, func(v *pb.Volume) error {
+			switch {
+			case !slices.ContainsFunc(v.Members, func(m *pb.Member) bool { return bytes.Equal(m.Store, id) }):
+			case v.DeletedUnixNs > 0:
+				u.deleted = append(u.deleted, v.Name)
+			default:
+				u.live, u.revisions = append(u.live, v.Name), u.revisions+v.Revision
+			}
+			return nil
+		})
+		if err != nil {
+			return u, err
+		}
+	}
+	return u, nil
+}
+
+// held returns the error for a store that still has users, or nil.
+func (u storeUsers) held(st *pb.Store) error {
+	switch {
+	case len(u.live) > 0:
+		return status.Errorf(status.Held, "store %x on host %s still has a replica of %s: replicas move automatically if another store can take them; `cairn status` shows what prevents that",
+			st.Id[:4], st.Host, units.Some(u.live))
+	case len(u.deleted) > 0:
+		return status.Errorf(status.Held, "store %x on host %s still has a replica of %s: the replicas of deleted volumes do not move; undelete them, or run `cairn volume purge %s`",
+			st.Id[:4], st.Host, units.Some(u.deleted), u.deleted[0])
+	}
+	return nil
+}
+
+// CheckEmpty returns an error unless a store is retired and no volume has a replica on it.
+func (s StoreService) CheckEmpty(ctx context.Context, id []byte) error {
+	st, err := s.Find(ctx, hex.EncodeToString(id))
+	if err != nil {
+		return err
+	}
+	if !st.Retired {
+		return status.Errorf(status.Conflict, "store %x on host %s is in service: run `cairn store drain %[1]x` first, and wait until its replicas have moved", id[:4], st.Host)
+	}
+	u, err := s.users(ctx, id)
+	if err != nil {
+		return err
+	}
+	return u.held(st)
+}
+
+// Remove takes an empty, retired store out of its host and out of the cluster.
+func (s StoreService) Remove(ctx context.Context, name string) error {
+	found, err := s.state(ctx, name)
+	if err != nil {
+		return err
+	}
+	st := found.Store
+	_, unreleased := changeDisks(ctx, s, st.Host, pb.HostControlClient.ReleaseStore, &pb.StoreRef{Store: st.Id})
+	if unreleased != nil {
+		if k := status.Of(unreleased); k != status.Unavailable && k != status.Unsupported && k != status.Permission {
+			return unreleased
+		}
+		if _, err := s.Query(ctx, st); st.Retired && (err == nil || found.Up && status.Of(err) != status.NotFound) {
+			return status.Errorf(status.Held, "host %s has store %x open and would register it again: %w", st.Host, st.Id[:4], unreleased)
+		}
+	}
+	if err := s.forget(ctx, st.Id); err != nil {
+		return err
+	}
+	s.Say("%s", s.removedText(ctx, StoreDisk{hex.EncodeToString(st.Id), st.Host, health.DiskOf(found)}))
+	if unreleased != nil {
+		s.Say("the configuration of host %s is unchanged: if the host finds the disk again, the store rejoins empty", st.Host)
+	}
+	return nil
+}
+
+// forget removes a store from the metadata, which refuses if any chunk map names it.
+func (s StoreService) forget(ctx context.Context, id []byte) error {
+	return s.Do(ctx, &pb.Command{Op: &pb.Command_RemoveStore{RemoveStore: &pb.RemoveStore{Store: id}}})
+}
+
+// removedText says what may be done with the disk of a store that has been removed.
+func (s StoreService) removedText(ctx context.Context, gone StoreDisk) string {
+	text := "store " + gone.ID[:8] + " has been removed"
+	h, err := s.Meta.Host(ctx, gone.Host)
+	if err != nil || gone.Path == "" {
+		return text // promise no more than is known
+	}
+	return text + "; " + removalAdvice(gone.Disk, health.ViewHost(h))
+}
+
+// removalAdvice calls a disk safe to remove only if no other store of its host is on it.
+func removalAdvice(gone health.Disk, h health.Host) string {
+	for _, other := range h.Stores {
+		if other.Path == gone.Path {
+			return gone.Path + " now holds store " + other.ID[:8]
+		}
+	}
+	if !strings.HasPrefix(gone.Path, "/dev/") || strings.HasPrefix(gone.Path, "/dev/shm/") { // its drive has other files
+		return "the file " + gone.Path + " on host " + h.Name + " is safe to remove"
+	}
+	for _, other := range h.Stores {
+		for serial := range strings.SplitSeq(other.Serial, ", ") {
+			if serial != "" && slices.Contains(strings.Split(gone.Serial, ", "), serial) {
+				return gone.Path + " is no longer used, but its drive must stay: it also holds store " + other.ID[:8]
+			}
+		}
+	}
+	return "its disk on host " + h.Name + " is safe to remove: " + gone.Label()
+}

@@ -1,0 +1,111 @@
+// This file describes the drives under stores, and reports those that are about to fail.
+
+package health
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// Disk identifies the disk of a store. What is not known is empty.
+type Disk struct {
+	Path   string `json:"path"`
+	Model  string `json:"model"`
+	Serial string `json:"serial"`
+}
+
+// ViewDisk converts the description of a disk, which may be nil.
+func ViewDisk(d *pb.Disk) Disk { return Disk{d.GetPath(), d.GetModel(), d.GetSerial()} }
+
+// DiskOf returns a store's disk according to its last heartbeat, or else to the metadata.
+func DiskOf(st *pb.StoreState) Disk {
+	return ViewDisk(cmp.Or(st.Usage.GetDisk(), st.Store.GetDisk()))
+}
+
+// Label formats the disk for a sentence.
+func (d Disk) Label() string {
+	text := cmp.Or(d.Path, "path unknown")
+	if d.Model != "" {
+		text += ", " + d.Model
+	}
+	return text + ", serial " + cmp.Or(d.Serial, "unknown")
+}
+
+// on names the disk at the end of a finding.
+func (d Disk) on() string {
+	if d.Path == "" {
+		return ""
+	}
+	return " (disk " + d.Label() + ")"
+}
+
+// storeDisk returns the disk of the store with an ID.
+func (w *Cluster) storeDisk(id string) Disk {
+	for _, h := range w.Hosts {
+		for _, s := range h.Stores {
+			if s.ID == id {
+				return s.Disk
+			}
+		}
+	}
+	return Disk{}
+}
+
+// Drive is what smartctl last reported about a drive. Values that it lacks are nil.
+type Drive struct {
+	Device      string `json:"device"`
+	Serial      string `json:"serial"`
+	State       string `json:"state"` // ok, warning, failing, unknown
+	Why         string `json:"why,omitempty"`
+	Checked     string `json:"checked"`
+	Temperature *int64 `json:"temperatureCelsius,omitempty"`
+	Wear        *int64 `json:"wearPercent,omitempty"`
+	MediaErrors *int64 `json:"mediaErrors,omitempty"`
+	PowerOn     *int64 `json:"powerOnHours,omitempty"`
+}
+
+// ViewDrives converts the health reports in a store's usage, which may be nil.
+func ViewDrives(u *pb.StoreUsage) (out []Drive) {
+	for _, h := range u.GetHealth() {
+		out = append(out, Drive{h.Device, h.Serial, h.State, h.Why, units.Time(h.CheckedUnixNs), h.TemperatureCelsius, h.WearPercent, h.MediaErrors, h.PowerOnHours})
+	}
+	return out
+}
+
+// Summary formats the report as one line.
+func (d Drive) Summary() string {
+	text := d.Device + ": " + d.State
+	if d.Why != "" {
+		text += ": " + d.Why
+	}
+	add := func(format string, value *int64) {
+		if value != nil {
+			text += fmt.Sprintf(format, *value)
+		}
+	}
+	add("; %d °C", d.Temperature)
+	add("; %d %% worn", d.Wear)
+	add("; powered on for %d h", d.PowerOn)
+	return text + "; checked " + d.Checked
+}
+
+// driveHealth reports the drives of a store that show signs of failure.
+func driveHealth(s Store) (out []Finding) {
+	for _, d := range s.Drives {
+		severity := map[string]string{"warning": Notice, "failing": Warning}[d.State]
+		if severity == "" {
+			continue
+		}
+		disk := Disk{s.Path, s.Model, d.Serial}
+		out = append(out, Finding{Severity: severity, What: fmt.Sprintf("drive %s of store %s on host %s may fail soon: %s%s", d.Device, s.ID[:8], s.Host, d.Why, disk.on()),
+			Means: "if it fails, its volumes continue on their other replicas, if they have any", Next: replaceAdvice(s.ID)})
+	}
+	return out
+}
+
+func replaceAdvice(store string) string {
+	return fmt.Sprintf("install a new disk and run `cairn store replace %s PATH`", store[:8])
+}
