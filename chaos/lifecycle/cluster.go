@@ -42,6 +42,8 @@ type daemon struct {
 	config  map[string]any
 	disks   []string // the paths of its stores, in the order of its configuration
 
+	ownsConfig bool // it is changing its disks, so a start must not rewrite its configuration
+
 	process *os.Process // nil: it was stopped
 	started time.Time
 	ended   chan struct{} // closed when process has ended
@@ -176,6 +178,9 @@ func (d *daemon) stateDir() string           { return filepath.Join(d.systemDisk
 // configure writes a daemon's configuration with the current addresses. It omits fencing agents,
 // consoles and metrics, which no step uses.
 func (c *cluster) configure(d *daemon) error {
+	if d.ownsConfig {
+		return nil
+	}
 	for _, key := range []string{"guard", "metrics", "http", "boot_dirs"} {
 		delete(d.config, key)
 	}
@@ -315,7 +320,7 @@ func (c *cluster) close() error {
 
 // environment keeps the user's own clusters and credentials away from the round.
 func (c *cluster) environment() []string {
-	return []string{"PATH=" + os.Getenv("PATH"), "GOMAXPROCS=" + os.Getenv("GOMAXPROCS"), "HOME=" + c.dir, "TMPDIR=" + c.dir, "CAIRN_META=" + strings.Join(c.metaAddresses(), ",")}
+	return []string{"PATH=" + os.Getenv("PATH"), "GOMAXPROCS=" + os.Getenv("GOMAXPROCS"), "CAIRN_SMARTCTL=", "HOME=" + c.dir, "TMPDIR=" + c.dir, "CAIRN_META=" + strings.Join(c.metaAddresses(), ",")}
 }
 
 // commandWait bounds one command.

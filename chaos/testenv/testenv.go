@@ -19,6 +19,13 @@ import (
 	"testing"
 )
 
+// The daemons that tests start must neither query this machine's drives nor report their health.
+func init() {
+	if err := os.Setenv("CAIRN_SMARTCTL", ""); err != nil {
+		panic(err)
+	}
+}
+
 // Missing ends a test that cannot run on this machine. The message names the prerequisite, for
 // example "a loop device".
 func Missing(t testing.TB, format string, args ...any) {

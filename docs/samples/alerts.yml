@@ -83,7 +83,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Store {{ $labels.store }} on {{ $labels.instance }} has failed or is out of space.
-          description: Free space, or replace the disk and drain the store.
+          description: Free space, or replace the disk with `cairn store replace`.
           runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnstorefailed
       - alert: CairnStoreChecksumErrors
         expr: increase(cairn_store_checksum_errors_total[1h]) > 0

@@ -7,6 +7,7 @@ import (
 	"context"
 	"encoding/hex"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -223,7 +224,10 @@ func (s StoreService) removedText(ctx context.Context, gone StoreDisk) string {
 	return text + "; " + removalAdvice(gone.Disk, health.ViewHost(h))
 }
 
-// removalAdvice calls a disk safe to remove only if no other store of its host is on it.
+// driveName matches the paths of drives, but not those of logical volumes or RAID arrays.
+var driveName = regexp.MustCompile(`^/dev/((s|v|xv)d[a-z]+|nvme\d+n\d+|loop\d+|disk/by-path/.+|disk/by-id/(ata|nvme|scsi|usb|virtio|wwn)-.+)$`)
+
+// removalAdvice calls a disk safe to remove only if nothing else is on it.
 func removalAdvice(gone health.Disk, h health.Host) string {
 	for _, other := range h.Stores {
 		if other.Path == gone.Path {
@@ -239,6 +243,9 @@ func removalAdvice(gone health.Disk, h health.Host) string {
 				return gone.Path + " is no longer used, but its drive must stay: it also holds store " + other.ID[:8]
 			}
 		}
+	}
+	if !driveName.MatchString(gone.Path) || strings.Contains(gone.Path, "-part") {
+		return "host " + h.Name + " no longer uses " + gone.Label() + "; its drive may hold other data"
 	}
 	return "its disk on host " + h.Name + " is safe to remove: " + gone.Label()
 }

@@ -122,8 +122,8 @@ func (n *localCluster) checkStoreDrain(goes, stays admin.StoreDetail, uri string
 	if n.store(goes.ID).Retired {
 		t.Error("a store that was put into service again is retired")
 	}
-	if r := n.cairn("store", "grow", goes.Path, "--size", "3G"); r.status != exitFailed || !strings.Contains(r.err, "is open in another process: stop it first") {
-		t.Errorf("a running store was grown: %+v", r)
+	if r := n.cairn("store", "grow", goes.Path, "--size", "1G"); r.status != exitUsage || !strings.Contains(r.err, "cannot shrink") {
+		t.Errorf("a running store was shrunk: %+v", r)
 	}
 }
 

@@ -302,7 +302,7 @@ func retiredHealth(w *Cluster, h Host, s Store) []Finding {
 }
 
 // damageHealth reports the unreadable blocks of a volume's replicas.
-func damageHealth(v Volume, away map[string]offlineStore) (out []Finding) {
+func damageHealth(w *Cluster, v Volume, away map[string]offlineStore) (out []Finding) {
 	good := 0 // replicas that can serve as a source for repair
 	for _, m := range v.Members {
 		if a, gone := away[m.Store]; m.InSync && (!gone || a.full) {
@@ -317,7 +317,7 @@ func damageHealth(v Volume, away map[string]offlineStore) (out []Finding) {
 			Means: "they are read from the other replicas; a block that is damaged on all replicas returns an I/O error",
 			Next: "the gateway repairs them from a good replica within a minute; a block without one stays damaged " +
 				"until it is overwritten. If this recurs, retire the disk: `cairn store drain " + m.Store[:8] + "`"}
-		if v.Holder == "" {
+		if f.What += w.storeDisk(m.Store).on(); v.Holder == "" {
 			f.Next = "they are repaired when the volume is attached: `cairn volume attach " + v.Name + "`"
 		}
 		if v.Replicas == 1 || good < 2 {

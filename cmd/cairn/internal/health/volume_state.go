@@ -73,7 +73,7 @@ func volumeFindings(w *Cluster, now time.Time) []Finding {
 		down[h.Name] = !h.Up
 	}
 	for _, v := range w.Volumes {
-		own := slices.Concat(serviceHealth(v, w.domainsFor(v), now), damageHealth(v, away), volumeHealth(v, away, w.domainsFor(v)))
+		own := slices.Concat(serviceHealth(v, w.domainsFor(v), now), damageHealth(w, v, away), volumeHealth(v, away, w.domainsFor(v)))
 		details = append(details, own...)
 		h := v.assessed
 		if h.GetState() == Unknown && down[v.Holder] { // this much is known without the leader

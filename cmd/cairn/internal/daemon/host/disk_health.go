@@ -20,6 +20,7 @@ import (
 const (
 	healthEvery  = 10 * time.Minute
 	describeWait = 2 * time.Second
+	identifyWait = 10 * time.Second
 )
 
 // driveHealth returns the last report for each of the store's drives, or nil.
@@ -37,6 +38,26 @@ func (s *hostStore) disk() *pb.Disk {
 		drives[i].Serial = cmp.Or(drives[i].Serial, report.Serial)
 	}
 	return drive.Describe(s.Path(), drives)
+}
+
+// identify is disk for a path that has no store yet. It does not wait long for smartctl.
+func (h *Host) identify(ctx context.Context, path string) *pb.Disk {
+	asked := make(chan []drive.Drive, 1)
+	go func() {
+		drives := drive.Under(path)
+		for i, d := range drives {
+			if d.Serial == "" {
+				drives[i].Serial = d.Health(ctx, h.cfg.Smartctl).GetSerial()
+			}
+		}
+		asked <- drives
+	}()
+	select {
+	case drives := <-asked:
+		return drive.Describe(path, drives)
+	case <-time.After(identifyWait):
+		return drive.Describe(path, drive.Under(path))
+	}
 }
 
 // watchDrives keeps the health of the drives and the metadata's descriptions current.

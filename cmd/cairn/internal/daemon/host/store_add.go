@@ -75,7 +75,7 @@ func (a *addition) run(ctx context.Context) (*pb.AddStoreReply, error) {
 		return nil, err
 	}
 	if a.Check {
-		return &pb.AddStoreReply{Disk: drive.Describe(d.cfg.Path, drive.Under(d.cfg.Path))}, nil
+		return &pb.AddStoreReply{Disk: a.h.identify(ctx, d.cfg.Path)}, nil
 	}
 	if err := a.install(ctx, d); err != nil {
 		return nil, err

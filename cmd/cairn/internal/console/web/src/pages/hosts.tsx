@@ -69,24 +69,32 @@ export function Hosts() {
   );
 }
 
-/** The steps from a store that is out of service to a new disk in its place. */
+/** Which disk a store is on. */
+function diskOf(s: Store): string {
+  return [s.path || "path unknown", s.model, `serial ${s.serial || "unknown"}`].filter(Boolean).join(", ");
+}
+
+/** The steps from a store to a new disk in its place. */
 function Replacing({ h, s }: { h: Host; s: Store }) {
   const id = s.id.slice(0, 8);
+  const next = h.stores.find((x) => x.id === s.replacedBy);
   return (
     <>
       <h3>Replace the disk of store {id}</h3>
       <ol class="steps">
-        <li>{s.state !== "ok" ? "The disk is out of service. Its replicas are being rebuilt on other stores." : s.liveBytes ? `Wait until its replicas have moved to other stores: ${bytes(s.liveBytes)} left.` : "Its replicas have moved to other stores."}</li>
+        <li>{next ? `The new disk is ${diskOf(next)}.` : `Install an empty disk in ${h.name}. Leave the old one in place if it still works.`}</li>
         <li>
-          On {h.name}: <Command text="systemctl stop cairn-host.socket cairn-host" />
+          This command moves the replicas to the new disk while the host runs: <Command text={`cairn store replace ${id} ${next?.path ?? "PATH"}`} />
         </li>
-        <li>
-          Replace the old disk with an erased one, then start the host. The disk becomes a new store: <Command text="systemctl start cairn-host.socket cairn-host" />
-        </li>
-        <li>
-          <Action may="removeStore" button="Remove the old store" danger title={`Remove store ${id}`} text="The store must hold no replicas, and its disk must have been removed." confirm={id} method="DELETE" path={() => to("stores", s.id)} />
-        </li>
+        <li>When it says "safe to remove", take out the old disk: {diskOf(s)}.</li>
       </ol>
+      {s.retired && !next && (
+        <p>
+          Without a new disk, a replica can move only to another store of this host, or to a host that has none yet. If there is no such place, it stays, and the overview names its volume.{" "}
+          {s.state === "ok" && `${bytes(s.liveBytes)} are left.`}
+        </p>
+      )}
+      {s.retired && <Action may="removeStore" button="Remove the old store" danger title={`Remove store ${id}`} text={`The store must hold no replicas. Its host stops using ${diskOf(s)}.`} confirm={id} method="DELETE" path={() => to("stores", s.id)} />}
     </>
   );
 }
@@ -108,12 +116,23 @@ function Leaving({ h }: { h: HostDetail }) {
 }
 
 function Stores({ h }: { h: HostDetail }) {
+  const [replacing, setReplacing] = useState("");
   return (
     <Section title="Stores">
-      <Table label="Stores" head={["Store", "State", "Used", "Class", ""]}>
+      <Table label="Stores" head={["Store", "Disk", "State", "Used", "Class", ""]}>
         {h.stores.map((s) => (
           <tr key={s.id}>
             <td>{s.id.slice(0, 8)}</td>
+            <td style={{ overflowWrap: "anywhere", whiteSpace: "normal" }}>
+              {diskOf(s)}
+              {s.drives
+                ?.filter((d) => d.state === "warning" || d.state === "failing")
+                .map((d) => (
+                  <div key={d.device} class="bad">
+                    {d.device}: {d.why}
+                  </div>
+                ))}
+            </td>
             <td>
               <State is={s.retired ? `${s.state}, retired` : s.state} />
             </td>
@@ -122,11 +141,16 @@ function Stores({ h }: { h: HostDetail }) {
             </td>
             <td>{s.class}</td>
             <td>
+              {!s.retired && (
+                <button type="button" onClick={() => setReplacing(s.id)}>
+                  Replace the disk
+                </button>
+              )}{" "}
               <Action
                 may="retireStore"
-                button={s.retired ? "Resume" : "Replace the disk"}
+                button={s.retired ? "Resume" : "Drain"}
                 title={s.retired ? `Resume store ${s.id.slice(0, 8)}` : `Drain store ${s.id.slice(0, 8)}`}
-                text={s.retired ? "The store receives new data again." : "Its replicas move to other stores while volumes stay online. This page then shows the next steps."}
+                text={s.retired ? "The store receives new data again." : `The replicas on ${diskOf(s)} move to other stores while volumes stay online. Those that fit nowhere else stay until you add a disk.`}
                 path={() => to("stores", s.id, "retire")}
                 body={() => (s.retired ? { undo: true } : {})}
               />
@@ -135,10 +159,12 @@ function Stores({ h }: { h: HostDetail }) {
         ))}
       </Table>
       {h.stores
-        .filter((s) => s.retired)
+        .filter((s) => s.retired || s.id === replacing)
         .map((s) => (
           <Replacing key={s.id} h={h} s={s} />
         ))}
+      <h3>Add a disk</h3>
+      <Command text={`cairn store add PATH --host ${h.name}`} />
     </Section>
   );
 }
@@ -218,7 +244,7 @@ export function HostPage({ name }: { name: string }) {
               path={() => at("maintenance")}
               body={(v) => ({ for: v.for, keepVMs: !!v.keep })}
             />
-            <Action may="drainHost" button="Drain" title={`Drain ${name}`} text="Use this before you remove the host or replace its disks. All VMs and replicas move to other hosts, which can take hours." path={() => at("drain")} confirm={name} danger />
+            <Action may="drainHost" button="Drain" title={`Drain ${name}`} text="Use this before you remove the host. All VMs and replicas move to other hosts, which can take hours." path={() => at("drain")} confirm={name} danger />
           </>
         )}
         <Action may="removeHost" button="Remove" danger title={`Remove ${name}`} text="The host is removed from the cluster. It must be drained first." confirm={name} method="DELETE" path={() => at()} done={() => go("/hosts")} />

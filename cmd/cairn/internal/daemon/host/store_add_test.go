@@ -1,0 +1,125 @@
+package host
+
+import (
+	"bytes"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/drive"
+	"github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// fromFile starts host-1 from its configuration file, which it first writes if paths are given.
+func (s *site) fromFile(paths ...string) *Host {
+	s.t.Helper()
+	if len(paths) > 0 {
+		s.must(config.Write(s.path("host.toml"), s.config("host-1", 1, paths...)))
+	}
+	cfg, err := config.LoadHost(s.path("host.toml"))
+	s.must(err)
+	return s.host(cfg)
+}
+
+func (s *site) add(r *pb.AddStoreRequest) error {
+	_, err := client.OnHost(s.t.Context(), s.admin, "host-1", pb.HostControlClient.AddStore, r)
+	return err
+}
+
+func (s *site) content(path string) []byte {
+	b, err := os.ReadFile(path)
+	s.must(err)
+	return b
+}
+
+func TestAWrongDiskIsRefused(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	own, fresh, data, other := s.path("own"), s.path("fresh"), s.path("data"), s.path("other")
+	h := s.fromFile(own)
+	s.write("host-1")
+	s.must(s.host(s.config("host-2", 2, other)).Close())
+	s.must(errors.Join(os.WriteFile(data, siteText, 0o600), os.WriteFile(s.path("x.new"), siteText, 0o600), os.Symlink(s.path("nowhere"), s.path("link"))))
+	before, id := s.content(h.cfg.File), s.probe(own).Label.ID
+	const size = 64 << 20
+	for says, r := range map[string]*pb.AddStoreRequest{
+		"absolute path":            {Path: "relative", SizeBytes: size},
+		"give --size":              {Path: fresh},
+		"cannot hold a store":      {Path: fresh, SizeBytes: 1 << 20},
+		"maximum size":             {Path: fresh, SizeBytes: 1 << 50, Thin: true},
+		"is not fast or slow":      {Path: fresh, SizeBytes: size, Class: "quick"},
+		"use a larger disk":        {Path: fresh, SizeBytes: size, Replaces: id[:], LeastBytes: size},
+		"directory does not exist": {Path: s.path("unmounted", "store"), SizeBytes: size},
+		"it is a directory":        {Path: s.dir, SizeBytes: size, Erase: true},
+		"connect the disk":         {Path: s.path("link"), SizeBytes: size},
+		"delete the file yourself": {Path: data, SizeBytes: size, Erase: true},
+		"is in the way":            {Path: s.path("x"), SizeBytes: size},
+		"of host host-2":           {Path: other, SizeBytes: size, Erase: true},
+		"still works":              {Path: own, Replaces: id[:], Erase: true},
+		"which is in use":          {Path: own, Replaces: make([]byte, 16), Erase: true},
+		"other settings":           {Path: own, SizeBytes: size},
+	} {
+		err := s.add(r)
+		if err == nil {
+			t.Fatalf("%v is accepted", r)
+		}
+		s.says(err.Error(), r.Path, says)
+	}
+	s.absent(fresh)
+	if !bytes.Equal(before, s.content(h.cfg.File)) || !bytes.Equal(s.content(data), siteText) || len(h.disks.all()) != 1 {
+		t.Error("a refused request has changed something")
+	}
+	s.read("host-1")
+}
+
+// After a removal, the side files of each store are at its new position, where an older release looks
+// for them. The removed store does not come back by itself.
+func TestAddedAndRemovedDisksSurviveARestart(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	a, b := s.path("a"), s.path("b")
+	h, stores := s.fromFile(a), (&admin.Session{Meta: s.admin, Say: t.Logf}).Stores()
+	old := s.probe(a).Label.ID.String()
+	s.refused(stores.Remove(t.Context(), old), status.Conflict, "in service")
+	s.must(stores.Retire(t.Context(), old, false))
+	s.refused(stores.Remove(t.Context(), old), status.Held, "the only one")
+
+	// The host died after it had created the store, and before it changed its configuration.
+	s.must(h.disks.with(t.Context(), func() error {
+		return h.create(h.disks.fromTable(config.Store{Path: b, SizeBytes: 256 << 20, Thin: true}, 2), b)
+	}))
+	id := s.probe(b).Label.ID
+	for range 2 {
+		s.must(s.add(&pb.AddStoreRequest{Path: b, SizeBytes: 256 << 20, Thin: true}))
+	}
+	s.must(stores.Remove(t.Context(), old))
+	s.write("host-1")
+	s.must(h.Close())
+	if !bytes.Contains(s.content(filepath.Join(h.cfg.Dir, "seen-1")), id[:]) {
+		t.Error("the record of the first store is not seen-1")
+	}
+	if h = s.fromFile(); !slices.Equal(h.cfg.StorePaths(), []string{b}) {
+		t.Errorf("the configuration has %v", h.cfg.StorePaths())
+	}
+	s.read("host-1")
+	s.refused(s.add(&pb.AddStoreRequest{Path: a, SizeBytes: 32 << 20}), status.Exists, "--erase")
+	s.must(s.add(&pb.AddStoreRequest{Path: a, SizeBytes: 32 << 20, Thin: true, Erase: true}))
+}
+
+func TestASilentDriveKeepsItsWarning(t *testing.T) {
+	s := newSite(t)
+	open := s.fromFile(s.path("a")).inUse.all()[0]
+	st := &hostStore{Store: open.Store, drives: []drive.Drive{{Device: "mock"}}}
+	for _, report := range []string{`{"serial_number":"S1","smart_status":{"passed":false}}`, "{}"} {
+		s.must(os.WriteFile(s.path("mock"), []byte("#!/bin/sh\necho '"+report+"'\n"), 0o700))
+		if st.checkDrives(t.Context(), s.path("mock")); st.disk().Serial != "S1" || st.driveHealth()[0].State != "failing" {
+			t.Errorf("after %s: %v", report, st.driveHealth())
+		}
+	}
+}
