@@ -41,7 +41,7 @@ func Suitable(cfg Config, found Disk, dataBytes uint64) error {
 			return err
 		}
 	}
-	capacity, err := store.PlannedCapacity(size)
+	capacity, err := store.PlannedCapacity(size, false, store.Fill{})
 	if err != nil {
 		return err
 	}

@@ -80,7 +80,8 @@ func (s *Store) adoptSegments(larger *Store) error {
 		added := larger.segs[len(s.segs):]
 		s.setSegments(slices.Concat(s.segs, added))
 		s.unallocated = append(s.unallocated, added...)
-		s.super.segments, s.capacity, s.idx.blocks = q.segments, larger.capacity, larger.idx.blocks
+		s.super.segments, s.idx.blocks = q.segments, q.blocks()
+		s.setCapacity()
 	}
 	s.proceed(&out)
 	s.cond.Broadcast()

@@ -6,14 +6,16 @@ import (
 )
 
 // PlannedCapacity returns the capacity in bytes of a new store on a disk of size bytes, or the error
-// with which Make would refuse that disk.
-func PlannedCapacity(size int64) (uint64, error) {
-	f := Format{ID: ids.StoreID{1}, Incarnation: 1}
+// with which Make would refuse that disk. large is as in Format.
+func PlannedCapacity(size int64, large bool, fill Fill) (uint64, error) {
+	f := Format{ID: ids.StoreID{1}, Incarnation: 1, Large: large}
 	p, err := f.super(plannedDisk{size: size})
 	if err != nil {
 		return 0, err
 	}
-	return newStore(Config{}, *p).capacity * blockBytes, nil
+	s := Store{super: *p, level: fill}
+	s.setCapacity()
+	return s.capacity * blockBytes, nil
 }
 
 // plannedDisk is a disk of which only the size is known.

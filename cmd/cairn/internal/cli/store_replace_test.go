@@ -145,13 +145,7 @@ func TestLongReplaceADeadDisk(t *testing.T) {
 // Disks change under verified I/O in a cluster of the second release, which then uses them itself.
 func TestLongChangedDisksSurviveADowngrade(t *testing.T) {
 	u := startRelease(t, secondRelease)
-	restart := func(program string) {
-		u.use(program)
-		u.stop("host-1", syscall.SIGTERM)
-		u.start("host-1")
-		u.settle()
-	}
-	restart(u.current)
+	u.restart(u.current, "host-1")
 	added, next := filepath.Join(u.dir, "added"), filepath.Join(u.dir, "next")
 	old := storesOfHost(t, u.ok, "host-1")[0]
 	wantText(t, u.cairn("store", "add", added, "--size", "1G", "--host", "host-2"), "upgrade it first")
@@ -159,7 +153,7 @@ func TestLongChangedDisksSurviveADowngrade(t *testing.T) {
 	wantText(t, u.cairn("store", "replace", old.ID, next, "--size", "1G"), "safe to remove")
 	u.ok("store", "grow", next, "--size", "2G")
 	u.ok("store", "grow", u.ok("store", "add", added, "--size", "128M", "--host", "host-1"), "--size", "512M")
-	restart(u.old)
+	u.restart(u.old, "host-1")
 	stores := storesOfHost(t, u.ok, "host-1")
 	for _, s := range stores {
 		if len(stores) != 2 || s.State != "ok" || s.Incarnation != 1 {

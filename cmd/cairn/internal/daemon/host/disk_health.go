@@ -69,7 +69,7 @@ func (h *Host) watchDrives(ctx context.Context) {
 				s.checked = time.Now()
 				go s.checkDrives(ctx, h.cfg.Smartctl) // on a hung drive, smartctl cannot be ended
 			}
-			if !s.described.Load() {
+			if s.described.Load() != s.Usage().CapacityBytes {
 				h.describe(ctx, s)
 			}
 		}
@@ -96,7 +96,7 @@ func (s *hostStore) checkDrives(ctx context.Context, program string) {
 		reports = append(reports, report)
 	}
 	if s.health.Store(&reports); !proto.Equal(was, s.disk()) {
-		s.described.Store(false)
+		s.described.Store(0)
 	}
 }
 
@@ -107,11 +107,11 @@ func (h *Host) describe(ctx context.Context, s *hostStore) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, describeWait)
 	defer cancel()
-	s.described.Store(true) // first, so that a change meanwhile is not lost
-	id := s.ID()
-	op := &pb.DescribeStore{Store: id[:], Disk: s.disk(), CapacityBytes: s.Usage().CapacityBytes}
+	id, capacity := s.ID(), s.Usage().CapacityBytes
+	s.described.Store(capacity) // first, so that a change meanwhile is not lost
+	op := &pb.DescribeStore{Store: id[:], Disk: s.disk(), CapacityBytes: capacity}
 	if _, err := h.meta.Do(ctx, &pb.Command{Op: &pb.Command_DescribeStore{DescribeStore: op}}); err != nil {
-		s.described.Store(false)
+		s.described.Store(0)
 		h.log.Debug("cannot record a store's disk; will retry", "store", id.Short(), "err", err)
 	}
 }

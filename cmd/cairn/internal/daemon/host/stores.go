@@ -35,7 +35,7 @@ type hostStore struct {
 	health    atomic.Pointer[[]*pb.DiskHealth] // one for each drive
 	checked   time.Time                        // when watchDrives last started smartctl
 	checking  atomic.Bool                      // smartctl is running
-	described atomic.Bool                      // the metadata knows its disk and capacity
+	described atomic.Uint64                    // the capacity that the metadata knows; 0 if it does not know the disk
 }
 
 // is reports whether the store has an id.
