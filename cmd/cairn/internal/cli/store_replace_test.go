@@ -7,6 +7,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 )
@@ -63,6 +64,7 @@ func TestStoreReplace(t *testing.T) {
 
 // A failing device is reported, replaced and grown, and named while its host is down.
 func TestLongDevicesOfARunningHost(t *testing.T) {
+	testenv.Long(t)
 	old, next, mock := loopDevice(t), loopDevice(t), filepath.Join(t.TempDir(), "smartctl")
 	script := "#!/bin/sh\nfor dev; do :; done\npassed=true; [ $dev = " + old + " ] && passed=false\n" +
 		`printf '{"serial_number":"SN%s","smart_status":{"passed":%s},"temperature":{"current":41}}' $dev $passed`
@@ -111,6 +113,7 @@ func TestLongDevicesOfARunningHost(t *testing.T) {
 
 // A disk that has failed, or is missing at the start, is replaced by one at the same path.
 func TestLongReplaceADeadDisk(t *testing.T) {
+	testenv.Long(t)
 	rules := filepath.Join(t.TempDir(), "rules")
 	inject := func(rule string) {
 		if err := os.WriteFile(rules, []byte(rule), 0o600); err != nil {
@@ -144,6 +147,7 @@ func TestLongReplaceADeadDisk(t *testing.T) {
 
 // Disks change under verified I/O in a cluster of the second release, which then uses them itself.
 func TestLongChangedDisksSurviveADowngrade(t *testing.T) {
+	testenv.Long(t)
 	u := startRelease(t, secondRelease)
 	u.restart(u.current, "host-1")
 	added, next := filepath.Join(u.dir, "added"), filepath.Join(u.dir, "next")

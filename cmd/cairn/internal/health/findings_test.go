@@ -160,7 +160,7 @@ var storeCases = []findingCase{
 	{"a retired store with no other place", func(w *Cluster) { w.Hosts[1].Stores[0].Retired = true }, Warning, []string{"new data only if no other", "new chunks of v are still placed there", "cannot be emptied", "the 2 hosts in service", "cairn store resume 22222222"}},
 	{"an empty retired store", func(w *Cluster) {
 		w.Hosts[1].Stores = append(w.Hosts[1].Stores, Store{ID: strings.Repeat("7", 32), State: "ok", Retired: true})
-	}, Notice, []string{"store 77777777", "you can remove its disk"}},
+	}, Notice, []string{"store 77777777", "`cairn store rm` before you pull its disk"}},
 	{"a store at 76 %", func(w *Cluster) { w.Hosts[1].Stores[0].Used = 76 << 30 }, Notice, []string{"76 % full", "usage is not growing"}},
 	{"a store at 86 % that fills", func(w *Cluster) {
 		s := &w.Hosts[1].Stores[0]

@@ -124,11 +124,25 @@ export interface DeletedVM {
 }
 
 export interface DiskProblem {
+  model?: string;
   path: string;
   remedy: string;
+  serial?: string;
   since: string;
   store?: string;
   why: string;
+}
+
+export interface Drive {
+  checked: string;
+  device: string;
+  mediaErrors?: number;
+  powerOnHours?: number;
+  serial: string;
+  state: string;
+  temperatureCelsius?: number;
+  wearPercent?: number;
+  why?: string;
 }
 
 export interface Event {
@@ -630,13 +644,18 @@ export interface Snapshot {
 export interface Store {
   capacityBytes: number;
   class: string;
+  drives?: Drive[];
   fillBytesPerSecond: number;
   host: string;
   id: string;
   incarnation: number;
   liveBytes: number;
+  model: string;
+  path: string;
+  replacedBy?: string;
   retired: boolean;
   roomBytes?: number;
+  serial: string;
   state: string;
   usedBytes: number;
   watchedMs: number;
@@ -647,16 +666,19 @@ export interface StoreDetail {
   badBlocks: BadBlocks[];
   capacityBytes: number;
   copiesLeft: number;
+  drives?: Drive[];
   host: string;
   id: string;
   incarnation: number;
   kind: string;
   liveBytes: number;
+  model: string;
   note: string;
   openings: number;
   path: string;
   retired: boolean;
   scrub: Scrub;
+  serial: string;
   sizeBytes: number;
   state: string;
   usedBytes: number;
