@@ -122,6 +122,7 @@ var layers = map[string]int{
 	"proto/badgercheck": 0,
 	"proto/wire":        0,
 	"proto/retry":       0,
+	"proto/runset":      0,
 	"proto/sizes":       0,
 	"proto/status":      0,
 	"proto/text":        0,

@@ -105,6 +105,7 @@ func (a *attachment) bind(out *volume.Out) []outbox {
 	for i := range out.Sends {
 		s := &out.Sends[i]
 		a.g.w.secrets.leaves(a, s.Req)
+		a.g.w.check.sentToCharged(s.Req)
 		p := a.peers[s.Replica]
 		if (p.link == nil && p.local == nil) || s.Gen <= p.base {
 			continue

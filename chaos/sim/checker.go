@@ -334,7 +334,7 @@ func (c *checker) compare(a *attachment, upto ids.Version, asked func(*node) boo
 // asked records and checks an engine's call to the metadata service.
 func (c *checker) asked(a *attachment, m *volume.MetaCall) {
 	c.w.note(a.g.name, "asks", func() string {
-		return fmt.Sprintf("epoch %d: %v%v%v%v", a.epoch, m.Allocate, m.Change, m.Move, m.Detach)
+		return fmt.Sprintf("epoch %d: %v%v%v%v%v", a.epoch, m.Allocate, m.Charge, m.Change, m.Move, m.Detach)
 	}, uint64(a.epoch))
 	if m.Change != nil {
 		for _, ch := range m.Change.Changes {
@@ -449,6 +449,7 @@ func (c *checker) committed(cmd *pb.Command, res *pb.Result) {
 	}
 	if !ok && res.Status == 0 {
 		c.layersChanged(cmd)
+		c.chargesChanged(cmd.GetChargeChunks())
 	}
 	c.results[k] = b
 	if ch := cmd.GetChangeMembers(); ch != nil && slices.ContainsFunc(ch.Changes, func(m *pb.MemberChange) bool { return len(m.Add) > 0 }) {

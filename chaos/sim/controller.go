@@ -48,7 +48,7 @@ func (w *world) boot() {
 		w.violate("sim", "cannot register the hosts")
 		return
 	}
-	make := &pb.CreateVolume{Name: volumeName, SizeBytes: volumeBytes, Replicas: uint32(w.shape.replicas), ChunkBytes: chunkBytes}
+	make := &pb.CreateVolume{Name: volumeName, SizeBytes: volumeBytes, Replicas: uint32(w.shape.replicas), ChunkBytes: chunkBytes, Tenant: w.tenant()}
 	if w.secrets != nil && !w.secrets.beginsPlain() {
 		make.WrappedBy = secretNames[0]
 	}

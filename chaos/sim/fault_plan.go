@@ -178,6 +178,7 @@ type shape struct {
 	sealed          bool          // the volume is encrypted
 
 	// No seed draws these; only tests set them.
+	quota     bool          // the volume's tenant has a physical quota
 	tasks     bool          // the run has tasks; it cannot have VMs or corruption too
 	snapshots int           // at a time; 0: fewSnapshots
 	fewLayers bool          // one host limits the volume to wire.FewLayers layers

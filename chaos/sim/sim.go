@@ -30,6 +30,7 @@
 //	clone.go           clones
 //	backup.go          the block lists that backups copy
 //	resize.go          growing and shrinking the volume
+//	quota.go           the accounting of trimmed chunks
 //	encryption.go      encrypted volumes; no nonce is reused with a key
 //	rekey.go           key rotation, including interrupted rotations
 //	vms.go             VMs and their invariants
@@ -77,7 +78,7 @@ type Result struct {
 
 // Failure is a violated guarantee.
 type Failure struct {
-	Guarantee string // P1 to P8, "converge", "task", "backup" or "retention"
+	Guarantee string // P1 to P8, "converge", "quota", "task", "backup" or "retention"
 	At        time.Duration
 	Text      string
 }
@@ -196,6 +197,7 @@ func (w *world) everythingRead() {
 	w.clonesRead()
 	w.tail.read()
 	w.tasks.readResults()
+	w.check.chargesSettle()
 }
 
 // finish mixes the final state into the hash.

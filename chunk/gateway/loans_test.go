@@ -54,6 +54,9 @@ func (m *memMeta) Query(_ context.Context, q *pb.QueryRequest) (*pb.QueryReply, 
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	rep := &pb.QueryReply{Volumes: state.Volumes(m.kv)}
+	for _, v := range rep.Volumes {
+		state.MemberMarker(m.kv)(v)
+	}
 	if name := q.GetVolume(); name != "" {
 		rep.Volumes = slices.DeleteFunc(rep.Volumes, func(v *pb.Volume) bool { return v.Name != name && fmt.Sprint("id:", v.Id) != name })
 	}

@@ -50,6 +50,7 @@ type process struct {
 // faults alter the replies that the gateway receives.
 type faults struct {
 	request func(*wire.Request) status.Kind // sees each request; a result other than OK replaces the store's reply
+	reply   func(*wire.Reply)               // sees each reply of the store before the gateway does
 	command func(*pb.Command) error         // sees each command before it is applied
 	applied func(*pb.Command) error         // and after
 	query   func(*pb.QueryRequest)          // sees each query
@@ -182,6 +183,9 @@ type roomSink struct {
 
 func (s roomSink) Replies(rs []*wire.Reply) {
 	for _, rep := range rs {
+		if see := s.p.injected().reply; see != nil {
+			see(rep)
+		}
 		if room := s.p.injected().room; room != wire.RoomUnknown {
 			rep.Flags = rep.Flags&^wire.FlagRoom | uint16(room)
 		}

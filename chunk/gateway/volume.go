@@ -261,6 +261,8 @@ func (v *Volume) callMeta(c *volume.MetaCall) {
 		}
 		defer p.told.Done()
 		err = p.ask(v, c.HandOver)
+	case c.Charge != nil:
+		res, err = v.g.cfg.Meta.Do(ctx, &pb.Command{Op: &pb.Command_ChargeChunks{ChargeChunks: c.Charge}})
 	case c.Allocate != nil:
 		res, err = v.g.cfg.Meta.Do(ctx, &pb.Command{Op: &pb.Command_Allocate{Allocate: c.Allocate}})
 	default:

@@ -20,6 +20,8 @@ func (s *Store) query(c *caller, v *vol, q *wire.Request, out *outbox) error {
 	}
 	if q.Kind == wire.Stat && q.Flags&wire.FlagEntries != 0 {
 		rep.Digests = v.sizes(q.Layer, ids.LayerID(q.Block))
+	} else if q.Kind == wire.Stat && q.Chunk != 0 {
+		rep.Digests = []uint64{v.dataBlocks(q.Chunk)}
 	}
 	switch {
 	case q.Kind == wire.Digest:

@@ -333,6 +333,7 @@ func (e *Engine) allocated(ev *MetaDone) {
 // failAllocation fails every piece that waited for a chunk that cannot be allocated.
 func (e *Engine) failAllocation(i ids.ChunkIndex, k status.Kind) {
 	e.chunks.drop(i)
+	e.noteRefusal(k)
 	waiting := e.alloc.pieces[i]
 	delete(e.alloc.pieces, i)
 	for _, p := range waiting {

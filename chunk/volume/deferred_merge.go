@@ -18,6 +18,7 @@ import (
 //   - The top is frozen. Metadata then reopens the merge, which can now go downward.
 //   - The top has grown so far that moving the layer up is in proportion to it.
 //   - A store runs low on space. Only blocks of the top can be overwritten on a full store.
+//   - The tenant's quota refuses a write. The layer may keep trimmed chunks charged.
 //
 // Metadata releases the layer before its first block moves up, so that an interrupted merge is
 // finished. Restored metadata and writers of earlier releases record no release. The replicas of a
@@ -50,7 +51,8 @@ func (e *Engine) reviewDue(m merge, first ids.LayerID) bool {
 }
 
 func (e *Engine) lowOnSpace() bool {
-	return slices.ContainsFunc(e.replicas, func(r *replica) bool { return r.readable() && r.space.room > wire.RoomNew })
+	return e.now < e.charges.shortUntil ||
+		slices.ContainsFunc(e.replicas, func(r *replica) bool { return r.readable() && r.space.room > wire.RoomNew })
 }
 
 // parentMerges reports whether the layer's parent is ready to merge with it. That goes first, since

@@ -29,6 +29,7 @@
 //	transfer      block copying for all of these            transfer.go, copy_pacing.go
 //	handover      another host's gateway takes over         handover.go
 //	snapshots     layers, freeze, merging                   layer.go, snapshot_freeze.go, layer_merge.go
+//	quotas        trimmed chunks are not charged            empty_chunks.go, charges.go
 //	recovery      no replica is in sync                     recovery.go
 package volume
 
@@ -159,6 +160,8 @@ type Engine struct {
 	member         memberState
 	suspicions     uint64 // counts suspicions: a replica was suspected, or an attach continued without one
 	alloc          allocState
+	charges        charges
+	empties        emptySearch
 	attach         *attach
 	recovery       *recovery // nil unless Config.Recover is set
 	full           fullState
@@ -231,6 +234,7 @@ func New(now time.Duration, cfg Config, out *Out) (*Engine, error) {
 	}
 	e.cuts, e.cutsHeard, e.sizeRevision = v.Cuts, v.Cuts, v.Revision
 	e.setQos(v.Qos)
+	e.adoptCharges(v)
 	e.originEnd = ^uint64(0)
 	e.endOrigins(v.Origin)
 	if err := e.takeOrigins(cfg.Origins, nil); err != nil {
@@ -335,6 +339,7 @@ func (e *Engine) advance() {
 	e.stepAttach()
 	e.releaseHeld()
 	e.startConfirm()
+	e.stepCharges()
 	e.startAllocate()
 	e.startFlush()
 	e.stepJoins()
@@ -513,6 +518,7 @@ func (e *Engine) detach(force bool) {
 		e.out.Meta = append(e.out.Meta, e.detachCall())
 	case e.state == Serving:
 		e.state, e.why = Draining, "detaching"
+		e.empties.leaveAt = e.now + emptiesLinger
 		e.flush.wanted = true
 	}
 }
@@ -524,6 +530,9 @@ func (e *Engine) detachCall() *MetaCall {
 // stepDetach completes the detach once nothing is in flight and everything is durable.
 func (e *Engine) stepDetach() {
 	if e.state != Draining || e.hand != nil || e.flush.running || e.openJobs > 0 || len(e.unfinished()) > 0 || e.flush.wanted || e.dirty() || e.member.call != nil || e.alloc.call != nil {
+		return
+	}
+	if e.emptiesDelayDetach() {
 		return
 	}
 	e.out.Meta = append(e.out.Meta, e.detachCall())
@@ -565,6 +574,7 @@ func (e *Engine) refresh(ev *Refresh) {
 	e.setQos(v.Qos)
 	e.layers.take(v)
 	e.noteVolume(v)
+	e.setMetered(v.Metered)
 	if v.Origin == nil && !e.cfg.ReadOnly { // the clone was flattened
 		e.origins = nil
 	}

@@ -99,6 +99,7 @@ type LinkAction struct {
 // which may take arbitrarily long.
 type MetaCall struct {
 	Allocate *pb.Allocate
+	Charge   *pb.ChargeChunks
 	Change   *pb.ChangeMembers
 	Move     *pb.MoveChunks
 	Detach   *pb.Detach

@@ -347,6 +347,7 @@ func (e *Engine) mergeRecorded(ev *MetaDone) {
 			e.deferral = deferral{} // a deferred layer may have received blocks that the top hides
 		}
 		e.layers.take(ev.Result.Volume)
+		e.rescanEmpties(0)
 		return
 	}
 	e.requestRefresh() // the request may have taken effect

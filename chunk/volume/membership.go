@@ -209,6 +209,8 @@ func (e *Engine) metaDone(ev *MetaDone) {
 		e.changed(ev)
 	case e.hand != nil && ev.Call == e.hand.call:
 		e.handedOver(ev)
+	case ev.Call == e.charges.call:
+		e.chargesDone(ev)
 	case ev.Call == e.refreshCall:
 		e.refreshCall = nil
 		e.resumeAttestations(ev.Call)

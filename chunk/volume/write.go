@@ -200,7 +200,7 @@ func (e *Engine) issue(j *job) {
 		e.end("the epoch has run out of write versions; attach the volume again")
 		return
 	}
-	if !e.hasKey(j) || !e.findRoom(j) {
+	if !e.isCharged(j) || !e.hasKey(j) || !e.findRoom(j) {
 		return
 	}
 	j.merging = false
@@ -349,6 +349,7 @@ func (e *Engine) finish(j *job, k status.Kind) {
 			break
 		}
 	}
+	e.noteTrim(j)
 	if j.full {
 		e.notFull(j)
 	}

@@ -86,6 +86,7 @@ func (t *Term) renewLeases(kv state.KV, req *pb.RenewRequest, rep *pb.RenewReply
 	for _, l := range req.Leases {
 		if v := holds(kv, req, l); v != nil && t.leases.grant(l.VolumeId, l.Epoch, req.Host, now) {
 			mark(v)
+			v.EmptyRuns = nil // the writer knows them
 			rep.Volumes = append(rep.Volumes, v)
 		} else {
 			rep.Refused = append(rep.Refused, l)

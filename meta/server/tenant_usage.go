@@ -131,7 +131,8 @@ func (s *Server) askLive(l *storedUsage, hosts []*pb.HostState) error {
 // checkLive refuses an allocation or snapshot for a tenant that is over its quota.
 func (s *Server) checkLive(t *term, cmd *pb.Command) (err error) {
 	over := t.live.over.Load()
-	id := cmp.Or(cmd.GetAllocate().GetVolumeId(), cmd.GetPrepareSnapshot().GetVolumeId())
+	id, _ := state.ChunksWanted(cmd)
+	id = cmp.Or(id, cmd.GetPrepareSnapshot().GetVolumeId())
 	if over == nil || len(*over) == 0 || id == 0 {
 		return nil
 	}

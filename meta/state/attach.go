@@ -49,6 +49,7 @@ func (a *apply) attach(op *pb.Attach) (*pb.Result, error) {
 	a.releaseIfEmpty(v)
 	giveUpOpen(v)
 	a.reopenKept(v, op.Host)
+	a.chargeForOlderWriter(v, op.Host)
 	// Moved means that some epoch since the last detach may still be alive, so only the expiry of
 	// its lease can end it. A maintenance session never serves reads.
 	if v.HolderSession != "" {

@@ -138,6 +138,8 @@ func (a *apply) doVolume(cmd *pb.Command) (*pb.Result, error) {
 		return a.flattenVolume(op.FlattenVolume)
 	case *pb.Command_PruneLayer:
 		return a.pruneLayer(op.PruneLayer)
+	case *pb.Command_ChargeChunks:
+		return a.chargeChunks(op.ChargeChunks)
 	case *pb.Command_KeepLayer:
 		return a.keepLayer(op.KeepLayer)
 	case *pb.Command_MoveChunks:

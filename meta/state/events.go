@@ -39,7 +39,7 @@ func (a *apply) refusal(cmd *pb.Command, err error) {
 	}
 	switch cmd.Op.(type) {
 	case nil, *pb.Command_Attach, *pb.Command_Detach, *pb.Command_ForceDetach, *pb.Command_Allocate, *pb.Command_ChangeMembers, *pb.Command_MoveChunks, *pb.Command_LendVolume,
-		*pb.Command_BeginRekey, *pb.Command_RecordKeys,
+		*pb.Command_BeginRekey, *pb.Command_RecordKeys, *pb.Command_ChargeChunks,
 		*pb.Command_RegisterStore, *pb.Command_MarkStores, *pb.Command_DescribeStore, *pb.Command_InitCluster, *pb.Command_DroppedCopies, *pb.Command_PutVm:
 		return
 	}

@@ -47,6 +47,7 @@ func (a *apply) handOver(op *pb.HandOver) (*pb.Result, error) {
 	for _, v := range vs {
 		giveUpOpen(v)
 		a.reopenKept(v, op.Host)
+		a.chargeForOlderWriter(v, op.Host)
 		a.event("volume %s handed over from host %s to host %s, epoch %d", v.Name, v.HolderHost, op.Host, v.Epoch)
 		v.HolderHost, v.HolderSession, v.AttachedUnixNs, v.Moved, v.Maintenance = op.Host, op.Session, a.now, false, false
 		v.Borrowed = false

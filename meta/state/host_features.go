@@ -11,9 +11,10 @@ import (
 
 // The features. Their names are stored, so they must not change.
 const (
-	FeatureTasks      = "tasks"       // it runs tasks, and serves the calls of tasks on other hosts
-	FeatureManyLayers = "many-layers" // it stores and serves volumes with more than wire.FewLayers layers
-	FeatureMergeDown  = "merge-down"  // it merges a child down into a deleted layer, and merges while a member is out of sync
+	FeatureTasks       = "tasks"        // it runs tasks, and serves the calls of tasks on other hosts
+	FeatureManyLayers  = "many-layers"  // it stores and serves volumes with more than wire.FewLayers layers
+	FeatureMergeDown   = "merge-down"   // it merges a child down into a deleted layer, and merges while a member is out of sync
+	FeatureEmptyChunks = "empty-chunks" // it has an empty chunk charged before it writes to it
 )
 
 // Features returns the features of a host of this version.
@@ -22,6 +23,7 @@ func Features() []string {
 		FeatureTasks,
 		FeatureManyLayers,
 		FeatureMergeDown,
+		FeatureEmptyChunks,
 	}
 }
 

@@ -151,7 +151,7 @@ func NotePlaced(kv KV, hosts []*pb.HostState) {
 
 func notePlaced(kv KV, s *pb.StoreState, v *pb.Volume) {
 	if kv.Get(key(tLaid, v.Id)) == nil {
-		s.PlacedBytes += placed(v) / uint64(max(len(v.Members), 1))
+		s.PlacedBytes += v.ChunkCount * v.ChunkBytes * uint64(v.Replicas) / uint64(max(len(v.Members), 1))
 		return
 	}
 	for _, l := range layouts(kv, v.Id) {

@@ -139,12 +139,14 @@ func (a *apply) takeLayers(v *pb.Volume, f *pb.FoundVolume) {
 // the survey omits do not become orphans, because nothing proves that they were deleted.
 func (a *apply) takeChunks(v *pb.Volume, f *pb.FoundVolume) {
 	laid := a.trackLayouts(v)
+	var replaced []*pb.Chunk
 	for _, found := range f.Chunks {
 		k := key(tChunk, v.Id, found.Index)
 		if old := ChunkAt(a.kv, v.Id, found.Index); old != nil {
 			laid.add(old, -1)
 			a.kv.Delete(k)
 			v.ChunkCount--
+			replaced = append(replaced, old)
 		}
 		if len(found.Stores) == 0 {
 			continue
@@ -162,6 +164,7 @@ func (a *apply) takeChunks(v *pb.Volume, f *pb.FoundVolume) {
 		}
 	}
 	laid.keep()
+	markCharged(v, replaced)
 	used := a.storesInUse(v)
 	v.Members = slices.DeleteFunc(v.Members, func(m *pb.Member) bool {
 		if !used[string(m.Store)] {

@@ -20,7 +20,7 @@ type charge struct {
 	thick, thickPlaced, deletedPlaced          uint64 // added to the pool's row
 }
 
-func placed(v *pb.Volume) uint64 { return v.ChunkCount * v.ChunkBytes * uint64(v.Replicas) }
+func placed(v *pb.Volume) uint64 { return AllocatedBytes(v) * uint64(v.Replicas) }
 
 func chargeOf(v *pb.Volume) (c charge) {
 	if v == nil {

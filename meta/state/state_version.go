@@ -99,6 +99,8 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 		}
 	case *pb.Command_AdoptKey:
 		return fingerprintFormat
+	case *pb.Command_ChargeChunks:
+		return emptyChunksFormat
 	case *pb.Command_KeepLayer:
 		return mergeFormat
 	case *pb.Command_ForceDetach:

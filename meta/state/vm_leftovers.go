@@ -82,18 +82,18 @@ func (a *apply) leftoversInTheWay(cmd *pb.Command) []*pb.Volume {
 	if a.task.GetPolicy() != "" {
 		return nil
 	}
-	op := cmd.GetAllocate()
-	if op == nil {
+	id, chunks := ChunksWanted(cmd)
+	if chunks == 0 {
 		if t := one[pb.Tenant](a.kv, key(tTenant, a.chargedFor(cmd))); t.GetLogicalQuotaBytes() > 0 {
 			return a.leftoversOf(t)
 		}
 		return nil
 	}
-	v := VolumeByID(a.kv, op.VolumeId)
-	if a.checkQuota(v.GetTenant(), 0, uint64(len(op.Indices))*v.GetChunkBytes()*uint64(v.GetReplicas())) == nil || owningTask(a.kv, v.Owner).GetPolicy() != "" {
+	v := VolumeByID(a.kv, id)
+	if a.checkQuota(v.GetTenant(), 0, uint64(chunks)*v.GetChunkBytes()*uint64(v.GetReplicas())) == nil || owningTask(a.kv, v.Owner).GetPolicy() != "" {
 		return nil
 	}
-	return slices.DeleteFunc(a.leftoversOf(one[pb.Tenant](a.kv, key(tTenant, v.Tenant))), func(v *pb.Volume) bool { return v.ChunkCount == 0 })
+	return slices.DeleteFunc(a.leftoversOf(one[pb.Tenant](a.kv, key(tTenant, v.Tenant))), func(v *pb.Volume) bool { return placed(v) == 0 })
 }
 
 // chargedFor returns the tenant for which a command creates or grows a volume, or "".

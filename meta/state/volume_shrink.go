@@ -159,6 +159,7 @@ func (a *apply) cutSome(v *pb.Volume, due []byte) {
 	cut := all[pb.Chunk](a.kv, key(tChunk, v.Id), key(tChunk, v.Id, first), purgeChunks)
 	last := len(cut) < purgeChunks
 	cut = slices.DeleteFunc(cut, func(c *pb.Chunk) bool { return isHeader(v, c.Index) })
+	markCharged(v, cut)
 	laid := a.trackLayouts(v)
 	for _, c := range cut {
 		for _, s := range c.Stores {

@@ -11,7 +11,7 @@ import (
 )
 
 // Hint returns the notification for a changed key-value pair, or nil if there is none. A volume
-// that only gained chunks causes none, because its holder requested them.
+// that only gained chunks or changed their charges causes none, because its holder requested that.
 func Hint(k, old, val []byte) *pb.Change {
 	gone := val == nil
 	switch k[0] {
@@ -51,6 +51,6 @@ func onlyChunks(old, val []byte) bool {
 	var a, b pb.Volume
 	decode(old, &a)
 	decode(val, &b)
-	a.ChunkCount = b.ChunkCount
+	a.ChunkCount, a.EmptyRuns, a.ChargeSequence = b.ChunkCount, b.EmptyRuns, b.ChargeSequence
 	return proto.Equal(&a, &b)
 }

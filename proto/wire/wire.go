@@ -138,7 +138,7 @@ const (
 	// server: 0) and its live blocks in Reply.Count64 (all volumes and the store's
 	// totals have their own calls in chunk/store). With FlagEntries, Reply.Digests holds the numbers
 	// of data blocks in Layer and in layer Block, and about how many of the first the second hides (an
-	// older server: none). Fenced.
+	// older server: none). Otherwise, with a Chunk, it holds that chunk's data blocks in all layers. Fenced.
 	Stat Kind = 13
 	// Settle notifies a store that the volume's in-sync members were made identical and durable up
 	// to Durable, under Epoch. From then on the store is intact again. It is durable when answered.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/store"
 	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -61,7 +62,7 @@ func (s ClusterService) Pool(ctx context.Context) (*Pool, error) {
 		return nil, err
 	}
 	for _, v := range rep.Volumes {
-		x := PoolVolume{Name: v.Name, Tenant: v.Tenant, Logical: v.SizeBytes, Placed: v.ChunkCount * v.ChunkBytes * uint64(v.Replicas), Live: live[v.Id], Deleted: v.DeletedUnixNs > 0}
+		x := PoolVolume{Name: v.Name, Tenant: v.Tenant, Logical: v.SizeBytes, Placed: state.AllocatedBytes(v) * uint64(v.Replicas), Live: live[v.Id], Deleted: v.DeletedUnixNs > 0}
 		if x.Deleted {
 			p.OfDeleted += x.Live
 		} else {

@@ -10,6 +10,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -40,7 +41,7 @@ func (s VolumeService) HandOver(ctx context.Context, name, host string, force bo
 
 // ViewVolume converts a volume's metadata to its JSON form.
 func ViewVolume(v *pb.Volume) health.Volume {
-	w := health.Volume{ID: v.Id, Name: v.Name, SizeBytes: v.SizeBytes, Allocated: min(v.ChunkCount*v.ChunkBytes, v.SizeBytes), Replicas: v.Replicas, Wanted: v.ReplicasWanted, Domain: v.Domain,
+	w := health.Volume{ID: v.Id, Name: v.Name, SizeBytes: v.SizeBytes, Allocated: min(state.AllocatedBytes(v), v.SizeBytes), Trimmed: len(v.EmptyRuns) > 0, Replicas: v.Replicas, Wanted: v.ReplicasWanted, Domain: v.Domain,
 		Epoch: v.Epoch, Revision: v.Revision, Holder: v.HolderHost, State: "free", Created: units.Time(v.CreatedUnixNs), Members: []health.Member{}}
 	w.Layers(v)
 	if w.Borrowed = v.Borrowed; v.HolderHost != "" {

@@ -49,6 +49,7 @@ type Volume struct {
 	Name      string   `json:"name"`
 	SizeBytes uint64   `json:"sizeBytes"`
 	Allocated uint64   `json:"allocatedBytes"` // size of the allocated chunks, counting one replica
+	Trimmed   bool     `json:"-"`              // it has empty chunks, which Allocated omits
 	Replicas  uint32   `json:"replicas"`
 	Wanted    uint32   `json:"replicasWanted,omitempty"` // the replica count that it grows to when enough failure domains exist
 	Domain    string   `json:"failureDomain"`
