@@ -51,7 +51,7 @@ type segment struct {
 
 // segOf returns the segment that holds a block of the disk.
 func (s *Store) segOf(loc uint64) *segment {
-	return s.segs[(loc-logStart)/uint64(s.super.segBlocks)]
+	return (*s.segTable.Load())[(loc-logStart)/uint64(s.super.segBlocks)]
 }
 
 // base returns the first block of a segment.
