@@ -23,11 +23,22 @@ func backupOperations() []*operation {
 		{name: "backup-rm", args: []argument{argName}, commands: []string{"volume backup rm"}, weight: 2, after: "backup", plan: planBackupRemoval,
 			draw: func(g *generator) []string { return all(aBackup(g)) }},
 		{name: "export", args: []argument{argVolume}, commands: []string{"volume export"}, weight: 2, calls: 6, plan: planExport, draw: anyVolume},
-		{name: "import", args: []argument{argNew, argSize, argCopies, argKey, argNumber}, commands: []string{"volume import"}, weight: 3, calls: 12, plan: planImport,
-			draw: func(g *generator) []string {
-				return all(g.newVolume(), g.size(), g.oneOf(g.replicas...), g.key(), g.number(1_000_000))
-			}},
+		{name: "import", args: []argument{argNew, argSize, argCopies, argKey, argNumber}, commands: []string{"volume import"}, weight: 3, calls: 12, plan: planImport, draw: drawImport},
 	}
+}
+
+func drawImport(g *generator) []string {
+	return all(g.newVolume(), g.size(), g.oneOf(g.replicas...), g.key(), g.number(1_000_000))
+}
+
+// createOldRepository creates the unregistered repository as the releases do, unless it exists.
+func (r *round) createOldRepository(context.Context) error {
+	if err := os.Mkdir(r.repository(), 0o700); errors.Is(err, os.ErrExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	return os.WriteFile(filepath.Join(r.repository(), "cairn-backup"), []byte(`{"format":"cairn-backup","version":1}`+"\n"), 0o600)
 }
 
 func (r *round) repository() string { return filepath.Join(r.dir, "repository") }
@@ -38,6 +49,9 @@ func planBackup(r *round, a []string) *command {
 		return nil
 	}
 	c := &command{args: []string{"volume", "backup", "create", v.name, r.repository()}, volumes: a[:1], promised: !r.seen(a[0]).Parting, busy: true}
+	if r.hasProtection && len(r.hosts) != 4 { // the other rounds have the backup create it
+		c.setup = r.createOldRepository
+	}
 	if a[2] == "full" {
 		c.args = append(c.args, "--full")
 	}

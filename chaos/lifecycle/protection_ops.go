@@ -8,6 +8,8 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -45,6 +47,8 @@ func protectionOperations() []*operation {
 			draw: func(g *generator) []string { return all(hasOwned(g)) }},
 		{name: "drop-and-shrink", args: []argument{argName, "64M"}, weight: 2, calls: 9, after: "task-backup", plan: droppingSnapshots(planShrink),
 			draw: func(g *generator) []string { return all(hasOwned(g), "64M") }},
+		{name: "repo-upgrade", commands: []string{"repo upgrade"}, weight: 1, after: "backup", plan: planRepositoryUpgrade, draw: func(*generator) []string { return all() }},
+		{name: "task-import", args: []argument{argNew, argSize, argCopies, argKey, argNumber}, weight: 3, calls: 7, plan: planTaskImport, draw: drawImport},
 	}
 }
 
@@ -119,6 +123,34 @@ func planTaskBackup(r *round, a []string) *command {
 	}
 	c.aborted = []effect{nil} // the backup may complete, but its name is not known
 	return c
+}
+
+// planTaskImport imports an image from a web server.
+func planTaskImport(r *round, a []string) *command {
+	c := planImport(r, a)
+	if c == nil || !r.canRunTasks() {
+		return nil
+	}
+	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) { http.ServeFile(w, q, c.scratch) })}
+	c.setup = func(context.Context) error {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			return err
+		}
+		go func() { _ = server.Serve(l) }() // if it fails, so does the import
+		c.args[slices.Index(c.args, c.scratch)] = fmt.Sprintf("http://%s/image.raw", l.Addr())
+		return c.first()
+	}
+	c.cleanup = func(context.Context) error { return server.Close() }
+	return c
+}
+
+// planRepositoryUpgrade upgrades the unregistered repository, whose backups must stay readable. A
+// killed backup may have left it locked.
+func planRepositoryUpgrade(r *round, _ []string) *command {
+	_, err := os.Stat(r.repository())
+	return when(err == nil, &command{args: []string{"repo", "upgrade", r.repository()}, volumes: []string{},
+		then: func(ctx context.Context, _ string) error { return r.verifyBackups(ctx) }})
 }
 
 // planCancel cancels a backup at whatever step it has reached.

@@ -37,7 +37,6 @@ var notInLifecycle = map[string][]string{
 	"they need QEMU and guards; `chaos run migration` and the simulator break VMs": {
 		"vm start", "vm stop", "vm pause", "vm resume", "vm reboot", "vm reset", "vm migrate", "vm exec", "guard", "host witnesses", "libvirt"},
 	"they change a VM's devices or networks, not its data":                              {"vm set", "vm disk", "vm nic", "vm network create", "vm network rm"},
-	"rounds create repositories of the newest format; chunk/backup tests the upgrade":   {"repo upgrade"},
 	"they need the kernel's NBD client; chaos/guest tests them in a guest":              {"device", "csi"},
 	"they change routes, not storage; `chaos run fabric` breaks the network":            {"net run", "route add", "route rm"},
 	"they change who has access, not what is stored":                                    {"user", "login", "logout", "api token", "secure"},
