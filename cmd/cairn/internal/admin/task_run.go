@@ -110,30 +110,7 @@ func (r *TaskRun) position() *pb.TaskProgress {
 // Commit records the step and cursor from which the next attempt resumes. The cursor is encoded as
 // JSON of at most 4 KiB. All work before it must be durable. If the task was cancelled or given to
 // another host, the error has the kind Fenced.
-func (r *TaskRun) Commit(ctx context.Context, step string, cursor any) error {
-	return r.advance(step, cursor, func(p *pb.TaskProgress) error {
-		if r.ID() == 0 {
-			return nil
-		}
-		return r.send(ctx, &pb.UpdateTask{State: pb.TaskState_TASK_STATE_RUNNING, Progress: p})
-	})
-}
-
-// DoStep submits a command and commits a step and cursor with it: either both take effect, or
-// neither does.
-func (r *TaskRun) DoStep(ctx context.Context, c *pb.Command, step string, cursor any) (res *pb.Result, err error) {
-	err = r.advance(step, cursor, func(p *pb.TaskProgress) (err error) {
-		if c = proto.CloneOf(c); r.ID() != 0 {
-			c.TaskProgress = p
-		}
-		res, err = r.Meta.Do(ctx, c)
-		return err
-	})
-	return res, err
-}
-
-// advance adopts a step and cursor if commit succeeds with them.
-func (r *TaskRun) advance(step string, cursor any, commit func(*pb.TaskProgress) error) (err error) {
+func (r *TaskRun) Commit(ctx context.Context, step string, cursor any) (err error) {
 	r.sending.Lock()
 	defer r.sending.Unlock()
 	p := r.position()
@@ -142,8 +119,10 @@ func (r *TaskRun) advance(step string, cursor any, commit func(*pb.TaskProgress)
 			return fmt.Errorf("cannot encode the cursor of step %s: %w", step, err)
 		}
 	}
-	if err := commit(p); err != nil {
-		return err
+	if r.ID() != 0 {
+		if err := r.send(ctx, &pb.UpdateTask{State: pb.TaskState_TASK_STATE_RUNNING, Progress: p}); err != nil {
+			return err
+		}
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
