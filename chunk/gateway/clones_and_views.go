@@ -7,16 +7,15 @@ import (
 	"fmt"
 
 	"github.com/cairnstore/cairn/chunk/volume"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-const (
-	// maxShown is the maximum number of snapshots attached through one gateway.
-	maxShown = 64
-)
+// maxShown is the maximum number of snapshots attached through one gateway.
+const maxShown = state.MaxAttachedSnapshots
 
 // origins loads the origins of a clone. It returns nil for other volumes.
 func (g *Gateway) origins(ctx context.Context, v *pb.Volume, may *granted) ([]*pb.OriginState, error) {

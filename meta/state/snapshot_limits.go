@@ -43,6 +43,9 @@ func LayerLimitOf(format uint32, hosts []*pb.Host) int {
 
 func hasFewLayers(h *pb.Host) bool { return !HasFeature(h, FeatureManyLayers) }
 
+// MaxAttachedSnapshots limits the snapshots that are attached on one host.
+const MaxAttachedSnapshots = 64
+
 // ReservedLayers returns how many of a volume's limit of layers only backups may use.
 func ReservedLayers(limit int) int { return limit / 15 }
 
@@ -51,11 +54,13 @@ type SnapshotCounts struct {
 	Users, Clones int // snapshots that count towards MaxSnapshots and MaxCloneSnapshots
 	Others        int // snapshots of backups, policies and tasks
 	Deleted       int // layers of deleted snapshots that have not been merged
+	Holds         int // of the snapshot that has most
 }
 
 // CountSnapshots counts the layers of a volume.
 func CountSnapshots(v *pb.Volume) (n SnapshotCounts) {
 	for _, l := range v.Layers {
+		n.Holds = max(n.Holds, len(l.Holds))
 		switch {
 		case AwaitsMerge(l):
 			n.Deleted++

@@ -26,8 +26,8 @@ const (
 	OwnerTask   = "task"
 )
 
-// maxHolds limits the holds of one snapshot.
-const maxHolds = 8
+// MaxHolds limits the holds of one snapshot.
+const MaxHolds = 8
 
 // Before owners were recorded, cairn recognized its own snapshots by their names.
 var (
@@ -67,8 +67,8 @@ func checkOwner(owner string) error {
 }
 
 func checkHolds(holds []string) error {
-	if len(holds) > maxHolds {
-		return status.Errorf(status.TooBig, "a snapshot can have at most %d holds: release one first", maxHolds)
+	if len(holds) > MaxHolds {
+		return status.Errorf(status.TooBig, "a snapshot can have at most %d holds: release one first", MaxHolds)
 	}
 	for _, h := range holds {
 		if usersHold(h) && !validName(h) {

@@ -68,7 +68,7 @@ func TestHeldSnapshotCannotBeDeleted(t *testing.T) {
 	c.rejected(remove("v"), status.Held, "cairn snapshot release v@s --name audit")
 	c.ok(changeHolds("s", "", "task:7"))
 	c.rejected(deleteSnap("v", "s"), status.Held, "held by audit")
-	for i := range maxHolds - 1 {
+	for i := range MaxHolds - 1 {
 		c.ok(changeHolds("s", fmt.Sprint("h", i), ""))
 	}
 	c.rejected(changeHolds("s", "one-more", ""), status.TooBig)

@@ -3148,31 +3148,32 @@ func (x *VolumeUsage) GetLiveBytes() uint64 {
 }
 
 type HostStatusReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
-	Detail        string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
-	Host          string                 `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"`
-	Attachments   []*AttachmentStatus    `protobuf:"bytes,4,rep,name=attachments,proto3" json:"attachments,omitempty"`
-	Stores        []*StoreUsage          `protobuf:"bytes,5,rep,name=stores,proto3" json:"stores,omitempty"`
-	Volumes       []*VolumeUsage         `protobuf:"bytes,6,rep,name=volumes,proto3" json:"volumes,omitempty"` // stored bytes of each volume on this host's stores
-	Session       string                 `protobuf:"bytes,7,opt,name=session,proto3" json:"session,omitempty"` // of its gateway
-	DiskProblems  []*DiskProblem         `protobuf:"bytes,730,rep,name=disk_problems,json=diskProblems,proto3" json:"disk_problems,omitempty"`
-	UnixNs        int64                  `protobuf:"varint,110,opt,name=unix_ns,json=unixNs,proto3" json:"unix_ns,omitempty"`                      // its clock
-	Program       string                 `protobuf:"bytes,111,opt,name=program,proto3" json:"program,omitempty"`                                   // the commit it was built from
-	Version       string                 `protobuf:"bytes,1130,opt,name=version,proto3" json:"version,omitempty"`                                  // as in NodeReply
-	Trust         uint64                 `protobuf:"varint,201,opt,name=trust,proto3" json:"trust,omitempty"`                                      // the number of its trust list
-	Plain         []string               `protobuf:"bytes,200,rep,name=plain,proto3" json:"plain,omitempty"`                                       // addresses of peers that are connected without a key
-	Bad           []*BadCount            `protobuf:"bytes,112,rep,name=bad,proto3" json:"bad,omitempty"`                                           // unreadable blocks of each volume and store
-	VmsOpen       string                 `protobuf:"bytes,113,opt,name=vms_open,json=vmsOpen,proto3" json:"vms_open,omitempty"`                    // why its VMs are not isolated from it; empty if they are
-	Machines      []string               `protobuf:"bytes,114,rep,name=machines,proto3" json:"machines,omitempty"`                                 // VMs that run here
-	KnowsMachines bool                   `protobuf:"varint,115,opt,name=knows_machines,json=knowsMachines,proto3" json:"knows_machines,omitempty"` // false for an older host, or while it is still adopting its VMs
-	Nbd           string                 `protobuf:"bytes,210,opt,name=nbd,proto3" json:"nbd,omitempty"`                                           // the unix socket of its NBD server
-	Armed         []string               `protobuf:"bytes,211,rep,name=armed,proto3" json:"armed,omitempty"`                                       // volumes with an armed attachment here
-	Keys          []*KeyTrouble          `protobuf:"bytes,290,rep,name=keys,proto3" json:"keys,omitempty"`                                         // keys that it cannot use
-	VmsTrouble    string                 `protobuf:"bytes,212,opt,name=vms_trouble,json=vmsTrouble,proto3" json:"vms_trouble,omitempty"`           // how its fencing agent restricts its VMs, and why; empty if it does not
-	Retries       []*Retry               `protobuf:"bytes,740,rep,name=retries,proto3" json:"retries,omitempty"`                                   // start-up work that has failed so far
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	Status            uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
+	Detail            string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
+	Host              string                 `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"`
+	Attachments       []*AttachmentStatus    `protobuf:"bytes,4,rep,name=attachments,proto3" json:"attachments,omitempty"`
+	Stores            []*StoreUsage          `protobuf:"bytes,5,rep,name=stores,proto3" json:"stores,omitempty"`
+	Volumes           []*VolumeUsage         `protobuf:"bytes,6,rep,name=volumes,proto3" json:"volumes,omitempty"` // stored bytes of each volume on this host's stores
+	Session           string                 `protobuf:"bytes,7,opt,name=session,proto3" json:"session,omitempty"` // of its gateway
+	DiskProblems      []*DiskProblem         `protobuf:"bytes,730,rep,name=disk_problems,json=diskProblems,proto3" json:"disk_problems,omitempty"`
+	AttachedSnapshots uint32                 `protobuf:"varint,820,opt,name=attached_snapshots,json=attachedSnapshots,proto3" json:"attached_snapshots,omitempty"`
+	UnixNs            int64                  `protobuf:"varint,110,opt,name=unix_ns,json=unixNs,proto3" json:"unix_ns,omitempty"`                      // its clock
+	Program           string                 `protobuf:"bytes,111,opt,name=program,proto3" json:"program,omitempty"`                                   // the commit it was built from
+	Version           string                 `protobuf:"bytes,1130,opt,name=version,proto3" json:"version,omitempty"`                                  // as in NodeReply
+	Trust             uint64                 `protobuf:"varint,201,opt,name=trust,proto3" json:"trust,omitempty"`                                      // the number of its trust list
+	Plain             []string               `protobuf:"bytes,200,rep,name=plain,proto3" json:"plain,omitempty"`                                       // addresses of peers that are connected without a key
+	Bad               []*BadCount            `protobuf:"bytes,112,rep,name=bad,proto3" json:"bad,omitempty"`                                           // unreadable blocks of each volume and store
+	VmsOpen           string                 `protobuf:"bytes,113,opt,name=vms_open,json=vmsOpen,proto3" json:"vms_open,omitempty"`                    // why its VMs are not isolated from it; empty if they are
+	Machines          []string               `protobuf:"bytes,114,rep,name=machines,proto3" json:"machines,omitempty"`                                 // VMs that run here
+	KnowsMachines     bool                   `protobuf:"varint,115,opt,name=knows_machines,json=knowsMachines,proto3" json:"knows_machines,omitempty"` // false for an older host, or while it is still adopting its VMs
+	Nbd               string                 `protobuf:"bytes,210,opt,name=nbd,proto3" json:"nbd,omitempty"`                                           // the unix socket of its NBD server
+	Armed             []string               `protobuf:"bytes,211,rep,name=armed,proto3" json:"armed,omitempty"`                                       // volumes with an armed attachment here
+	Keys              []*KeyTrouble          `protobuf:"bytes,290,rep,name=keys,proto3" json:"keys,omitempty"`                                         // keys that it cannot use
+	VmsTrouble        string                 `protobuf:"bytes,212,opt,name=vms_trouble,json=vmsTrouble,proto3" json:"vms_trouble,omitempty"`           // how its fencing agent restricts its VMs, and why; empty if it does not
+	Retries           []*Retry               `protobuf:"bytes,740,rep,name=retries,proto3" json:"retries,omitempty"`                                   // start-up work that has failed so far
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *HostStatusReply) Reset() {
@@ -3259,6 +3260,13 @@ func (x *HostStatusReply) GetDiskProblems() []*DiskProblem {
 		return x.DiskProblems
 	}
 	return nil
+}
+
+func (x *HostStatusReply) GetAttachedSnapshots() uint32 {
+	if x != nil {
+		return x.AttachedSnapshots
+	}
+	return 0
 }
 
 func (x *HostStatusReply) GetUnixNs() int64 {
@@ -5473,7 +5481,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\vVolumeUsage\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x1d\n" +
 	"\n" +
-	"live_bytes\x18\x02 \x01(\x04R\tliveBytes\"\xec\x05\n" +
+	"live_bytes\x18\x02 \x01(\x04R\tliveBytes\"\x9c\x06\n" +
 	"\x0fHostStatusReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
@@ -5482,7 +5490,8 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x06stores\x18\x05 \x03(\v2\x14.cairn.v1.StoreUsageR\x06stores\x12/\n" +
 	"\avolumes\x18\x06 \x03(\v2\x15.cairn.v1.VolumeUsageR\avolumes\x12\x18\n" +
 	"\asession\x18\a \x01(\tR\asession\x12;\n" +
-	"\rdisk_problems\x18\xda\x05 \x03(\v2\x15.cairn.v1.DiskProblemR\fdiskProblems\x12\x17\n" +
+	"\rdisk_problems\x18\xda\x05 \x03(\v2\x15.cairn.v1.DiskProblemR\fdiskProblems\x12.\n" +
+	"\x12attached_snapshots\x18\xb4\x06 \x01(\rR\x11attachedSnapshots\x12\x17\n" +
 	"\aunix_ns\x18n \x01(\x03R\x06unixNs\x12\x18\n" +
 	"\aprogram\x18o \x01(\tR\aprogram\x12\x19\n" +
 	"\aversion\x18\xea\b \x01(\tR\aversion\x12\x15\n" +

@@ -280,6 +280,7 @@ type Host struct {
 	Keys        map[string]string `json:"keys,omitempty"`       // fingerprints of its encryption keys, by name
 
 	features  []string
+	snapshots int         // attached here
 	WrongKeys []string    `json:"-"` // names in Keys that are not the cluster's keys
 	Retries   []*pb.Retry `json:"-"` // start-up work that still fails
 
@@ -372,6 +373,7 @@ const (
 // Fresh updates the stores from the host's own reply. The metadata's figures date from the last
 // heartbeat, and a new leader has none before the first heartbeat.
 func (h *Host) Fresh(st *pb.HostStatusReply) {
+	h.snapshots = int(st.GetAttachedSnapshots())
 	h.DiskProblems = viewDiskProblems(st.GetDiskProblems())
 	for _, u := range st.GetStores() {
 		for i := range h.Stores {

@@ -37,7 +37,7 @@ func limitHealth(w *Cluster) (out []Finding) {
 			origins[v.ID] = v.Origin.VolumeID
 		}
 	}
-	var users, clones, all, deep []string
+	var users, clones, all, deep, held []string
 	for _, v := range w.Volumes {
 		note := func(list *[]string, n, limit int) {
 			if near(n, limit) {
@@ -50,6 +50,7 @@ func limitHealth(w *Cluster) (out []Finding) {
 		}
 		note(&users, v.counts.Users, state.MaxSnapshots)
 		note(&clones, v.counts.Clones, state.MaxCloneSnapshots)
+		note(&held, v.counts.Holds, state.MaxHolds-1)
 		note(&all, v.layers-1, room)
 		note(&deep, depth, state.MaxCloneDepth-1) // one level earlier, because each needs a flatten
 	}
@@ -65,6 +66,7 @@ func limitHealth(w *Cluster) (out []Finding) {
 		next += fmt.Sprintf("; upgrading all hosts and metadata nodes raises the limit to %d", state.MaxSnapshots)
 	}
 	add(all, "snapshots of all owners, including deleted ones", room, "at the limit, new snapshots are refused, and soon after that backups", next)
+	add(held, "holds on one snapshot", state.MaxHolds, "at the limit, new holds are refused", "release some with `cairn snapshot release`")
 	add(deep, "levels of clones", state.MaxCloneDepth, "at the limit, their snapshots cannot be cloned", "run `cairn volume flatten` on them before you take their next snapshot")
 	return append(out, clusterLimitHealth(w)...)
 }

@@ -28,6 +28,10 @@ func clusterLimitHealth(w *Cluster) (out []Finding) {
 	for _, id := range w.Keys.GetKeys() {
 		keys[id.Name]++
 	}
+	attached := map[string]int{}
+	for _, h := range w.Hosts {
+		attached[h.Name] = h.snapshots
+	}
 	const refused = "at the limit, new ones are refused"
 	const endTasks, removePolicies = "see `cairn task ls`, and cancel some with `cairn task cancel`", "merge some, or remove some with `cairn protect rm`"
 	all := func(n, limit int, what, next string) {
@@ -52,6 +56,7 @@ func clusterLimitHealth(w *Cluster) (out []Finding) {
 	each("tenants", policies, state.MaxTenantPolicies, "policies", removePolicies)
 	all(total(keys), state.MaxIdentities, "keys of users and machines", "revoked keys still count, so log in and rotate keys less often")
 	each("users and machines", keys, state.MaxOwnKeys, "keys that they add themselves", "further keys need a token from an administrator")
+	each("hosts", attached, state.MaxAttachedSnapshots, "attached snapshots", "detach some with `cairn volume detach VOLUME@SNAPSHOT`")
 	all(w.Repositories, state.MaxRepositories, "repositories", "remove some with `cairn repo rm`")
 	all(w.Networks, state.MaxNetworks, "networks", "remove those that no VM uses")
 	return append(out, tableHealth(w)...)

@@ -28,6 +28,12 @@ func cloneChain(depth int) (vs []Volume) {
 	return vs
 }
 
+func withHolds(n int) Volume {
+	v := Volume{Name: "v"}
+	v.Layers(&pb.Volume{Layers: []*pb.Layer{{State: pb.LayerState_LAYER_STATE_SNAPSHOT, Holds: make([]string, n)}, {Id: 1}}})
+	return v
+}
+
 func TestLimitsAreReportedBeforeTheyAreReached(t *testing.T) {
 	for _, c := range []struct {
 		volumes []Volume
@@ -41,6 +47,8 @@ func TestLimitsAreReportedBeforeTheyAreReached(t *testing.T) {
 		{[]Volume{withSnapshots(1010, "policy:p")}, false, "limit of 1119 snapshots of all owners"},
 		{[]Volume{withSnapshots(49, "")}, true, ""},
 		{[]Volume{withSnapshots(50, "")}, true, "upgrading all hosts"},
+		{[]Volume{withHolds(6)}, false, ""},
+		{[]Volume{withHolds(7)}, false, "limit of 8 holds on one snapshot: v (7)"},
 		{cloneChain(12), false, ""},
 		{cloneChain(13), false, "limit of 15 levels of clones: c13 (13)"},
 	} {
@@ -93,6 +101,10 @@ func TestLimitsOfTheClusterAreReportedFrom90Percent(t *testing.T) {
 		{keys(1), 900, "user/0 (900)"},
 		{func(w *Cluster, n int) { w.Repositories = n }, 922, "limit of 1024 repositories"},
 		{func(w *Cluster, n int) { w.Networks = n }, 3687, "limit of 4096 networks"},
+		{func(w *Cluster, n int) {
+			w.Hosts = []Host{{Name: "h"}}
+			w.Hosts[0].Fresh(&pb.HostStatusReply{AttachedSnapshots: uint32(n)})
+		}, 58, "limit of 64 attached snapshots: h (58)"},
 		{volumes, 3545, "01234567 on h (148890 of 165389 entries)"},
 	} {
 		below, at := &Cluster{}, &Cluster{}

@@ -328,6 +328,7 @@ func (c *control) HostStatus(ctx context.Context, _ *pb.HostStatusRequest) (*pb.
 	for _, v := range c.h.gw.Volumes() {
 		rep.Attachments = append(rep.Attachments, c.attachment(v.Name()))
 	}
+	rep.AttachedSnapshots = uint32(len(c.h.gw.Shown()))
 	live := map[ids.VolumeID]uint64{}
 	for _, s := range c.h.stores {
 		rep.Bad = append(rep.Bad, badCounts(s)...)
