@@ -34,6 +34,12 @@ type Conversion struct {
 // Convert prepares the encryption of a bucket. If the bucket is already encrypted, passphrase must
 // be its passphrase.
 func Convert(ctx context.Context, b Bucket, passphrase string) (*Conversion, error) {
+	return ConvertOlderIf(ctx, b, passphrase, nil)
+}
+
+// ConvertOlderIf is Convert, but an empty bucket gets the format of earlier releases if older, which
+// may be nil, returns true.
+func ConvertOlderIf(ctx context.Context, b Bucket, passphrase string, older func() bool) (*Conversion, error) {
 	now, err := findRecord(ctx, b)
 	if err == nil && now.encrypted() {
 		k, err := now.open(b.String(), passphrase)
@@ -55,7 +61,10 @@ func Convert(ctx context.Context, b Bucket, passphrase string) (*Conversion, err
 	if nerr == nil {
 		k, nerr = next.open(b.String(), passphrase)
 	}
-	current := now == nil || now.Version == CurrentFormat // an older repository keeps its generation
+	current := now != nil && now.Version == CurrentFormat // an older repository keeps its generation
+	if now == nil {
+		current = older == nil || !older()
+	}
 	if nerr == nil && now != nil && current != (next.Version == CurrentFormat) {
 		nerr = status.NotFound // it was upgraded after an interrupted conversion
 	}

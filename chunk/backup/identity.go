@@ -87,6 +87,8 @@ type InitOptions struct {
 	Recovery   string        // from NewRecoveryPhrase; if empty, a new one is chosen
 	Passphrase string        // if empty, only the recovery phrase opens the repository
 	Lock       time.Duration // see SetLock
+
+	older bool // in the format of earlier releases
 }
 
 // Init creates a repository in an empty bucket.
@@ -107,7 +109,9 @@ func Init(ctx context.Context, b Bucket, o InitOptions) (r *Repo, err error) {
 	if _, err := findRecord(ctx, b); err == nil {
 		return nil, status.Errorf(status.Exists, "%s holds an immutable repository, although its files are hidden: open it, or use another location", b)
 	}
-	rec.upgrade()
+	if !o.older {
+		rec.upgrade()
+	}
 	r = newRepo(b, rec, k)
 	if o.Lock != 0 {
 		return r, r.SetLock(ctx, o.Lock)

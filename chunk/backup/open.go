@@ -40,6 +40,15 @@ func (p *Passphrase) of(ctx context.Context, repo string) (string, error) {
 // unless a passphrase is given: an attacker who controls the storage could otherwise cause the next
 // backup to be written unencrypted.
 func Open(ctx context.Context, b Bucket, create bool, p *Passphrase) (*Repo, error) {
+	return openOrInit(ctx, b, create, p, InitOptions{})
+}
+
+// OpenOlder is Open with create, but a new repository gets the format of earlier releases.
+func OpenOlder(ctx context.Context, b Bucket, p *Passphrase) (*Repo, error) {
+	return openOrInit(ctx, b, true, p, InitOptions{older: true})
+}
+
+func openOrInit(ctx context.Context, b Bucket, create bool, p *Passphrase, o InitOptions) (*Repo, error) {
 	rec, err := findRecord(ctx, b)
 	given := p != nil && p.Text != ""
 	if kind := status.Of(err); given && (kind == status.Corrupt || kind == status.NotFound) && isRecovery(p.Text) {
@@ -52,7 +61,7 @@ func Open(ctx context.Context, b Bucket, create bool, p *Passphrase) (*Repo, err
 		if given {
 			return nil, cmp.Or(checkEmpty(ctx, b), status.Errorf(status.NotFound, "%s is empty: run `cairn repo encrypt %s` to create an encrypted repository and print its recovery phrase", b, ids.ShellWord(b.String())))
 		}
-		r, initErr := Init(ctx, b, InitOptions{})
+		r, initErr := Init(ctx, b, o)
 		if status.Of(initErr) != status.Exists {
 			return r, initErr
 		}

@@ -39,7 +39,7 @@ const chunkless = 3 * time.Second
 func (g *Gateway) AttachFor(ctx context.Context, name, client string, afterEpoch uint32, takeover bool) (*Volume, error) {
 	v, err := g.keep(ctx, &pb.Attach{Volume: name, Client: client, AfterEpoch: afterEpoch, Takeover: takeover})
 	if err == nil && v.outside.client != client {
-		err = status.Errorf(status.Unsupported, "volume %s cannot be served to other machines yet; upgrade all metadata nodes first", name)
+		err = status.Errorf(status.Unsupported, "volume %s cannot be served to other machines yet; upgrade every machine, then run `cairn upgrade finish`", name)
 	}
 	return v, err
 }

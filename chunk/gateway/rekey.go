@@ -130,7 +130,7 @@ func (v *Volume) announce(ctx context.Context, key *cipher.Rekey, wrappedBy stri
 	}
 	if key.Chained() {
 		return status.Errorf(status.TooBig, "another key fits into the encryption header only in a format that the previous release cannot read; "+
-			"finish the upgrade first (%v)", err)
+			"run `cairn upgrade finish` first (%v)", err)
 	}
 	vol, lookErr := v.recorded(ctx)
 	if lookErr != nil || vol.WrappedBy == wrappedBy {

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"errors"
 	"time"
 
@@ -12,13 +13,12 @@ import (
 
 // This file handles rolling upgrades, during which nodes run different versions; state.Format
 // defines the versions. Commands newer than the version in use are refused. The leader raises the
-// version when every member, including learners, reports support for a newer one, so an
-// unresponsive node blocks the upgrade until it responds or is removed. From then on an older
-// binary can neither open its directory, join the cluster nor apply the log.
+// version on request, if every member, including learners, reports support for a newer one. From
+// then on an older binary can neither open its directory, join the cluster nor apply the log.
 
 func tooNew(used, knows uint32) error {
 	return status.Errorf(status.Unsupported, "the metadata cluster uses state version %d and this binary supports only %d: start the newer "+
-		"version (a downgrade is possible only until the state version is raised)", used, knows)
+		"version (a downgrade is possible only until `cairn upgrade finish`)", used, knows)
 }
 
 func (s *Server) formatInUse() (used uint32, err error) {
@@ -26,9 +26,8 @@ func (s *Server) formatInUse() (used uint32, err error) {
 	return used, err
 }
 
-// checkFormat refuses a command that some member might not understand. The version is normally
-// raised once a second; checkFormat tries at once, so that a new cluster's first command does not
-// have to wait.
+// checkFormat refuses a command that some member might not understand. A new cluster's version is
+// raised within a second; checkFormat tries at once, so that its first command does not have to wait.
 func (s *Server) checkFormat(cmd *pb.Command) error {
 	if state.NeedsFormat(cmd) <= 1 {
 		return nil // most commands; no need to read the state
@@ -74,13 +73,16 @@ func (s *Server) awaitFirstUpgrade(t *term) error {
 	return err
 }
 
-// raiseFormat upgrades the state to the newest version that every member supports.
+// raiseFormat upgrades the state of a cluster that has no release to return to: a new one, or one
+// that this release has restored from an older backup. Earlier releases cannot join the latter, and
+// its closed volumes need state.FoundFormat.
 func (s *Server) raiseFormat() error {
 	if _, err := s.lead(); err != nil {
 		return nil // only the leader upgrades
 	}
 	used, err := s.formatInUse()
-	if err != nil || used >= s.cfg.format {
+	restored := s.lineage.Load() != nil && used < state.FoundFormat
+	if err != nil || used >= s.cfg.format || used > 1 && !restored {
 		return err
 	}
 	all := s.cfg.format
@@ -90,5 +92,37 @@ func (s *Server) raiseFormat() error {
 	if all <= used {
 		return nil
 	}
-	return s.propose(&pb.Housekeeping{Audit: true, Format: all, ClusterUuid: newUUID()})
+	return s.useFormat(all)
+}
+
+func (s *Server) useFormat(format uint32) error {
+	return s.propose(&pb.Housekeeping{Audit: true, Format: format, ClusterUuid: newUUID()})
+}
+
+// FinishUpgrade implements pb.MetaServer.
+func (s *Server) FinishUpgrade(ctx context.Context, _ *pb.FinishUpgradeRequest) (*pb.NodesReply, error) {
+	return s.changed(ctx, s.finishUpgrade(ctx))
+}
+
+// finishUpgrade upgrades the state to the newest version that any member supports, if all do.
+func (s *Server) finishUpgrade(ctx context.Context) error {
+	if _, err := s.lead(); err != nil {
+		return err
+	}
+	nodes, newest := s.nodes(ctx), s.cfg.format
+	for _, n := range nodes {
+		newest = max(newest, n.Format)
+	}
+	if used, err := s.formatInUse(); err != nil || used >= newest {
+		return err
+	}
+	for _, n := range nodes {
+		switch {
+		case n.Format == 0:
+			return status.Errorf(status.Conflict, "metadata node %s does not respond: start it, or remove it with `cairn meta remove %[1]s`; nothing was changed", n.Name)
+		case n.Format < newest:
+			return status.Errorf(status.Conflict, "metadata node %s supports only state version %d: run `cairn upgrade` first; nothing was changed", n.Name, n.Format)
+		}
+	}
+	return s.useFormat(newest)
 }

@@ -4,9 +4,11 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -43,7 +45,7 @@ func TestRollingUpgradeAndDowngrade(t *testing.T) {
 		format uint32
 	}{{0, 2}, {1, 2}, {0, 1}, {0, 2}} {
 		restart(step.node, step.format)
-		if err := newer(); !errors.Is(err, status.Unsupported) || !strings.Contains(err.Error(), "upgrade every metadata node first") {
+		if err := newer(); !errors.Is(err, status.Unsupported) || !strings.Contains(err.Error(), "cairn upgrade finish") {
 			t.Fatalf("with nodes of versions %v a newer command is answered %v", formats, err)
 		}
 	}
@@ -131,4 +133,63 @@ func TestOnlyNewClusterWaitsForAllNodes(t *testing.T) {
 		}
 		return ""
 	})
+}
+
+// A cluster that has run an earlier release keeps its state version until the upgrade is finished.
+func TestStateVersionRisesOnlyOnRequest(t *testing.T) {
+	t.Parallel()
+	format := state.Format - 1
+	tr := newTrio(t, func(_ int, c *Config) { c.format = format })
+	ctx, c := tr.ctx(), tr.client()
+	uses := func(want uint32) string {
+		s := tr.nodes[tr.leader()]
+		if err := s.raiseFormat(); err != nil || s.node().FormatInUse != want {
+			return fmt.Sprintf("state version %d is in use, want %d: %v", s.node().FormatInUse, want, err)
+		}
+		return ""
+	}
+	refused := func(says string) {
+		until(t, func() string {
+			err := c.FinishUpgrade(ctx)
+			if !errors.Is(err, status.Conflict) {
+				t.Fatalf("%v, want %q", err, says)
+			}
+			if !strings.Contains(err.Error(), says) { // a node has only just started
+				return err.Error()
+			}
+			return ""
+		})
+	}
+	allSupport := func(nodes int) {
+		until(t, func() string {
+			all := tr.nodes[tr.leader()].nodes(ctx)
+			if slices.ContainsFunc(all[:nodes], func(n *pb.NodeReply) bool { return n.Format != format }) {
+				return "the leader does not see the upgraded nodes"
+			}
+			return ""
+		})
+	}
+	until(t, func() string { return uses(format) })
+	format++
+	for i := range 2 {
+		tr.stop(i)
+		tr.start(i)
+	}
+	allSupport(2)
+	refused("supports only")
+	tr.stop(2)
+	refused("does not respond")
+	tr.start(2)
+	allSupport(3)
+	hostUp(t, ctx, c, 1)
+	if wrong := uses(format - 1); wrong != "" {
+		t.Fatal(wrong)
+	}
+	for range 2 {
+		if err := c.FinishUpgrade(ctx); err != nil {
+			t.Fatal(err)
+		}
+	}
+	until(t, func() string { return uses(format) })
+	tr.agree()
 }

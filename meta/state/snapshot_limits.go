@@ -90,7 +90,7 @@ func (a *apply) checkLayerRoom(v *pb.Volume, layers int, reserve bool) error {
 		advice = fmt.Sprintf("%d deleted ones still count, and merging them waits until %s is in sync; start that host, or drain the store", n.Deleted, store)
 	}
 	if limit < wire.MaxLayers {
-		advice += fmt.Sprintf("; or upgrade all hosts and metadata nodes, which raises the limit to %d", MaxSnapshots)
+		advice += fmt.Sprintf("; or upgrade all hosts and metadata nodes and run `cairn upgrade finish`, which raises the limit to %d", MaxSnapshots)
 	}
 	return status.Errorf(status.TooBig, "volume %s has reached its limit with %d snapshots: %s", v.Name, n.Users+n.Clones+n.Others, advice)
 }

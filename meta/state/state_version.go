@@ -26,7 +26,7 @@ import (
 //	7  changes after the second release; see the functions that check for version 7
 //
 // The version in use is part of the state, so it is the same on every node. It never decreases, and
-// the leader raises it once every member supports a newer one. Until then every binary ignores
+// `cairn upgrade finish` raises it once every member supports more. Until then every binary ignores
 // newer features exactly as an older binary does, so that old and new nodes produce the same state
 // from the same log.
 const Format = uint32(7)
@@ -117,7 +117,7 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 // CheckFormat refuses a command that some member would not understand.
 func CheckFormat(kv KV, cmd *pb.Command) error {
 	if need, now := NeedsFormat(cmd), FormatOf(kv); need > now {
-		return status.Errorf(status.Unsupported, "this needs state version %d and the cluster uses %d: upgrade every metadata node first (`cairn meta ls` shows their versions)", need, now)
+		return status.Errorf(status.Unsupported, "this needs state version %d and the cluster uses %d: upgrade every machine, then run `cairn upgrade finish`", need, now)
 	}
 	return nil
 }

@@ -81,7 +81,7 @@ func (x *hostReports) mergeInto(views []health.Host) map[string]*pb.HostStatusRe
 		for _, k := range rep.Keys {
 			w.KeyTroubles = append(w.KeyTroubles, health.KeyTrouble{Key: k.Name, Why: k.Why, Since: units.Time(k.SinceUnixNs)})
 		}
-		w.Retries = rep.Retries
+		w.Retries, w.Version = rep.Retries, rep.Version
 		w.Fresh(rep)
 	}
 	return out

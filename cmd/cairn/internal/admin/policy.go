@@ -48,7 +48,7 @@ type SetPolicy struct {
 func (s PolicyService) query(ctx context.Context, name string, points bool) (*pb.QueryReply, error) {
 	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Policies{Policies: &pb.PolicyQuery{Name: name, WithPoints: points}}})
 	if status.Of(err) == status.Unsupported {
-		return nil, status.Errorf(status.Unsupported, "this cluster's version has no policies: upgrade every metadata node first")
+		return nil, status.Errorf(status.Unsupported, "this cluster's version has no policies: upgrade every machine, then run `cairn upgrade finish`")
 	}
 	return rep, err
 }

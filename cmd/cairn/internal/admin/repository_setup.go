@@ -170,7 +170,7 @@ func (s RepositoryService) checkNotNested(ctx context.Context, row *pb.Repositor
 func (s RepositoryService) checkNameFree(ctx context.Context, name string) error {
 	cluster, err := s.Backups().clusterUUID(ctx)
 	if err == nil && cluster == "" { // it gets one with the state version that has repositories
-		return status.Errorf(status.Unsupported, "this cluster cannot register repositories yet: upgrade every metadata node first (`cairn meta ls` shows their versions)")
+		return status.Errorf(status.Unsupported, "this cluster cannot register repositories yet: upgrade every machine, then run `cairn upgrade finish`")
 	}
 	if err == nil {
 		_, err = s.get(ctx, name)

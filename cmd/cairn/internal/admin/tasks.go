@@ -72,7 +72,7 @@ func (s TaskService) Run(ctx context.Context, spec TaskSpec, result any) error {
 }
 
 // notUpgraded is the reason for running a task's steps in the command's own process.
-const notUpgraded = "this cluster cannot run the task until its machines are upgraded and in service"
+const notUpgraded = "this cluster cannot run the task until its machines are upgraded and in service, and `cairn upgrade finish` has run"
 
 // Here returns a run for steps that must stay in this process, for example because they read a
 // local file. If the session is not to wait, it fails with the reason why.
@@ -145,7 +145,7 @@ type refusedInput struct{ error }
 
 func (r refusedInput) Unwrap() error { return r.error }
 
-var errNoTasks = status.Errorf(status.Unsupported, "this cluster has no tasks yet: upgrade its metadata nodes")
+var errNoTasks = status.Errorf(status.Unsupported, "this cluster has no tasks yet: upgrade every machine, then run `cairn upgrade finish`")
 
 // Follow treats a task that an operation has started as the session's TaskOptions say.
 func (s TaskService) Follow(ctx context.Context, t *pb.Task, result any) error {

@@ -23,7 +23,7 @@ func (s VMService) Remove(ctx context.Context, name string, keep time.Duration) 
 	if d := res.DeletedVm; d != nil {
 		s.Say("VM %s has been removed; you can restore it with `cairn vm undelete id:%d` until %s", name, d.Vm.Id, units.Time(d.PurgeUnixNs))
 	} else if keep > 0 {
-		s.Say("VM %s has been removed; a VM can be undeleted only after every metadata node has been upgraded", name)
+		s.Say("VM %s has been removed; only VMs that are removed after `cairn upgrade finish` can be undeleted", name)
 	}
 	for _, disk := range res.GetVm().GetDisks() {
 		if slices.ContainsFunc(res.Volumes, func(v *pb.Volume) bool { return v.Name == disk }) {

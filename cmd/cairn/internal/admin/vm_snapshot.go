@@ -99,7 +99,7 @@ func (s VMService) querySnapshots(ctx context.Context, vm, name string) ([]*pb.V
 // needsUpgrade explains the refusal of a query by a metadata node of an earlier release.
 func needsUpgrade(err error) error {
 	if status.Of(err) == status.Unsupported {
-		return status.Errorf(status.Unsupported, "this cluster has no snapshots or deleted VMs yet: upgrade every metadata node first (`cairn meta ls` shows their versions)")
+		return status.Errorf(status.Unsupported, "this cluster has no snapshots or deleted VMs yet: upgrade every machine, then run `cairn upgrade finish`")
 	}
 	return err
 }

@@ -190,7 +190,7 @@ func hintIfHolderDown(err error, v *pb.Volume, asked string) error {
 func (s VolumeService) forceDetach(ctx context.Context, v *pb.Volume, lost string) error {
 	err := s.Do(ctx, &pb.Command{Op: &pb.Command_ForceDetach{ForceDetach: &pb.ForceDetach{VolumeId: v.Id, Epoch: v.Epoch}}})
 	if status.Of(err) == status.Unsupported {
-		return status.Errorf(status.Unsupported, "volume %s cannot be detached without host %s until all metadata nodes are upgraded: `cairn volume attach %s --takeover` serves the volume elsewhere", v.Name, v.HolderHost, v.Name)
+		return status.Errorf(status.Unsupported, "volume %s cannot be detached without host %s before `cairn upgrade finish`: `cairn volume attach %s --takeover` serves the volume elsewhere", v.Name, v.HolderHost, v.Name)
 	}
 	if err != nil {
 		return err

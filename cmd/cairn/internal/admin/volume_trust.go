@@ -114,7 +114,7 @@ func (t *Truster) checkUpgraded(ctx context.Context, v *pb.Volume) error {
 		return err
 	}
 	if t.upgraded = slices.ContainsFunc(nodes, func(n *pb.NodeReply) bool { return n.FormatInUse >= state.FoundFormat }); !t.upgraded {
-		return status.Errorf(status.Unsupported, "volume %s stays closed: it has changed since the backup, and recording that needs state version %d: upgrade and start every metadata node (`cairn meta ls` shows their versions)", v.Name, state.FoundFormat)
+		return status.Errorf(status.Unsupported, "volume %s stays closed: it has changed since the backup, and recording that needs state version %d: upgrade and start every metadata node, then run `cairn upgrade finish`", v.Name, state.FoundFormat)
 	}
 	return nil
 }

@@ -140,7 +140,12 @@ func backups(ctx context.Context, s *admin.Session, in backupsOf) ([]admin.Backu
 
 func backUp(ctx context.Context, s *admin.Session, in newBackup) (made admin.Backup, err error) {
 	err = s.Backups().Create(ctx, admin.CreateBackup{Volumes: []string{in.Name}, Location: in.Where,
-		Open: func() (*backup.Repo, error) { return in.open(ctx, true) },
+		Open: func() (*backup.Repo, error) {
+			if in.Passphrase == "" {
+				return s.Backups().OpenOrCreate(ctx, in.Where, &backup.Passphrase{})
+			}
+			return in.open(ctx, true)
+		},
 		Done: func(x *backup.Index) { made = admin.ViewBackup(x, true) }})
 	return made, err
 }

@@ -61,6 +61,35 @@ func (f fixtureCluster) checkContents() {
 	}
 }
 
+// finishUpgrade checks what changes with `cairn upgrade finish`, and that it does not change earlier.
+func (f fixtureCluster) finishUpgrade() {
+	f.t.Helper()
+	if err := os.WriteFile(f.path("phrase"), []byte("correct horse battery staple"), 0o600); err != nil {
+		f.t.Fatal(err)
+	}
+	hasFormat := func(repo string, format int) {
+		if record := tool(f.t, "cat", f.path(repo+"/cairn-backup")); !strings.Contains(record, fmt.Sprintf(`"version":%d`, format)) {
+			f.t.Errorf("want format %d: %s", format, record)
+		}
+	}
+	f.ok("backup", "create", "plain", f.path("early"))
+	hasFormat("early", 1)
+	f.ok("repo", "encrypt", f.path("sealed"), "--passphrase-file", f.path("phrase"))
+	hasFormat("sealed", 2)
+	for _, finished := range []bool{false, true} {
+		for _, args := range [][]string{{"status"}, {"repo", "upgrade", f.path("early")}, {"repo", "add", "offsite", f.path("early")}, {"snapshot", "hold", "plain@first"}} {
+			if r := run(f.t, bin(f.t), append(args, "--meta", fixtureMeta)...); strings.Contains(r.out+r.err, "cairn upgrade finish") == finished {
+				f.t.Errorf("finished: %v; cairn %v: %+v", finished, args, r)
+			}
+		}
+		f.ok("upgrade", "finish")
+	}
+	hasFormat("early", 3)
+	f.ok("backup", "create", "plain", f.path("late"))
+	hasFormat("late", 3)
+	f.checkContents()
+}
+
 // The fixture has every on-disk format of its release: a store with encrypted blocks, its
 // index and records, volume headers, a metadata directory, machine keys, a volume key, a plain
 // and an encrypted metadata backup, and an encrypted repository.
@@ -77,6 +106,7 @@ func TestReleasedFiles(t *testing.T) {
 		}
 		f.start("meta-1")
 		f.start("host-1")
+		f.finishUpgrade()
 		t.Setenv("CAIRN_PASSPHRASE", passphrase)
 		f.ok("volume", "restore", f.path("repo"), "small", "restored", "--replicas", "1")
 		f.holds("restored", 5)

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/testenv"
@@ -41,9 +42,10 @@ func releasedProgram(t *testing.T, commit string) string {
 	return filepath.Join(dir, "cairn")
 }
 
-// upgrade is a cluster of three machines whose daemons switch binaries one at a time.
+// upgrade is a cluster whose daemons switch binaries one at a time.
 type upgrade struct {
 	*machines
+	size         int // machines of a release's cluster: 1 or 3
 	old, current string
 	options      map[string][]string // flags of `volume create` for each kind of volume
 	contents     map[string][2]int   // byte values at the beginning of both chunks, by volume or snapshot
@@ -56,25 +58,31 @@ type runningLoad struct {
 	done   chan error
 }
 
-// startRelease starts a cluster of a release, with data at rest and verified I/O.
-func startRelease(t *testing.T, commit string) *upgrade {
-	u := &upgrade{machines: newMachines(t), old: releasedProgram(t, commit), current: bin(t),
+func newUpgrade(t *testing.T, old string) *upgrade {
+	u := &upgrade{machines: newMachines(t), old: old, current: bin(t),
 		options: map[string][]string{"plain": nil}, contents: map[string][2]int{}, loads: map[string]*runningLoad{}}
+	u.use(old)
+	return u
+}
+
+// startRelease starts a cluster of a release, with data at rest and verified I/O.
+func startRelease(t *testing.T, commit string, size int) *upgrade {
+	u := newUpgrade(t, releasedProgram(t, commit))
+	u.size = size
 	if commit != firstRelease {
 		u.options["secret"] = []string{"--encrypt"}
 	}
-	u.use(u.old)
 	u.configure(commit)
 	for _, kind := range []string{"meta", "host"} {
-		for n := 1; n <= 3; n++ {
+		for n := 1; n <= u.size; n++ {
 			u.start(fmt.Sprintf("%s-%d", kind, n))
 		}
 	}
 	u.writeVolumes("old")
 	for kind, options := range u.options {
 		name := kind + "-busy"
-		u.ok(append([]string{"volume", "create", name, "--size", "128M", "--replicas", "3"}, options...)...)
-		uri := u.ok("volume", "attach", name, "--host", map[string]string{"plain": "host-1", "secret": "host-2"}[kind])
+		u.ok(append([]string{"volume", "create", name, "--size", "128M", "--replicas", fmt.Sprint(u.size)}, options...)...)
+		uri := u.ok("volume", "attach", name, "--host", map[string]string{"plain": "host-1", "secret": fmt.Sprint("host-", min(2, size))}[kind])
 		ctx, cancel := context.WithCancel(t.Context())
 		l := &runningLoad{cancel: cancel, done: make(chan error, 1)}
 		l.Load = check.NewLoad(check.Config{Dial: check.PatientNBD(uri, commandWait), Seed: 1, Base: 63 << 20, Blocks: 512, Conns: 1, Depth: 4, Rate: 200, Log: t.Logf})
@@ -95,9 +103,9 @@ func (u *upgrade) configure(commit string) {
 		u.t.Fatal(err)
 	}
 	if commit != firstRelease {
-		tool(u.t, u.old, "config", "new", "--machines", "127.0.0.1,127.0.0.2,127.0.0.3", "--to", made)
+		tool(u.t, u.old, "config", "new", "--machines", strings.Join([]string{"127.0.0.1", "127.0.0.2", "127.0.0.3"}[:u.size], ","), "--to", made)
 	}
-	for n := 1; n <= 3; n++ {
+	for n := 1; n <= u.size; n++ {
 		ip := fmt.Sprintf("127.0.0.%d", n)
 		for _, kind := range []string{"meta", "host"} {
 			name, text := fmt.Sprintf("%s-%d", kind, n), ""
@@ -133,7 +141,7 @@ func (u *upgrade) writeVolumes(suffix string) {
 	u.t.Helper()
 	for kind, options := range u.options {
 		name, clone, value := kind+"-"+suffix, kind+"-"+suffix+"-clone", len(u.contents)*4+1
-		u.ok(append([]string{"volume", "create", name, "--size", "128M", "--replicas", "3"}, options...)...)
+		u.ok(append([]string{"volume", "create", name, "--size", "128M", "--replicas", fmt.Sprint(u.size)}, options...)...)
 		u.write(name, 0, value)
 		u.ok("volume", "snapshot", name, "--name", "merged")
 		u.write(name, 1, value+1)
@@ -195,7 +203,7 @@ func (u *upgrade) settle() (version uint32) {
 			StateVersionInUse uint32
 		}](u.t, r.out)
 		version = nodes[0].StateVersionInUse
-		return len(nodes) == 3 && nodes[0].StateHash != "" && nodes[0] == nodes[1] && nodes[0] == nodes[2]
+		return len(nodes) == u.size && nodes[0].StateHash != "" && len(slices.Compact(nodes)) == 1
 	})
 	return version
 }
@@ -215,7 +223,7 @@ func (u *upgrade) restart(program string, names ...string) {
 // finish ends the loads and checks all data on all replicas.
 func (u *upgrade) finish() {
 	u.t.Helper()
-	hosts := []string{"host-1", "host-2", "host-3"}
+	hosts := []string{"host-1", "host-2", "host-3"}[:u.size]
 	for name, l := range u.loads {
 		l.cancel()
 		if err := <-l.done; err != nil {
@@ -243,18 +251,22 @@ func (u *upgrade) finish() {
 	})
 }
 
+// Daemons are upgraded by hand, and one host only after the upgrade was finished.
 func TestLongUpgrade(t *testing.T) {
 	testenv.Long(t)
 	for _, commit := range []string{firstRelease, secondRelease} {
 		t.Run(commit, func(t *testing.T) {
-			u := startRelease(t, commit)
+			u := startRelease(t, commit, 3)
 			u.restart(u.current, "meta-1", "host-1", "meta-2", "host-2")
 			u.writeVolumes("mixed")
+			u.fails("meta-3 still runs an earlier release", "upgrade", "finish", "--force")
 			u.restart(u.current, "meta-3")
+			u.fails("host-3 runs an earlier release", "upgrade", "finish")
+			u.ok("upgrade", "finish", "--force")
 			until(t, "the state version rises", func() bool { return u.settle() == state.Format })
 			u.writeVolumes("old-host")
 			u.verify("host-3")
-			u.restart(u.current, "host-3")
+			u.changes(1, "--exec", installCurrent)
 			u.writeVolumes("new")
 			u.use(u.old) // scripts on other machines still have the old command line
 			u.verify("host-1")
@@ -264,29 +276,62 @@ func TestLongUpgrade(t *testing.T) {
 	}
 }
 
-// One metadata node keeps the old binary, so the state version does not rise.
+func TestLongUpgradeCommandFromFirstRelease(t *testing.T) {
+	testenv.Long(t)
+	u := startRelease(t, firstRelease, 3)
+	u.changes(3, "--exec", installCurrent)
+	u.fails("cairn upgrade finish", "secure")
+	u.ok("upgrade", "finish")
+	u.ok("secure")
+	u.finish()
+}
+
+// The whole cluster is upgraded, used, and rolled back. The release must read all that was written.
 func TestLongDowngrade(t *testing.T) {
 	testenv.Long(t)
-	u := startRelease(t, secondRelease)
-	version := u.settle()
-	upgraded := []string{"meta-1", "host-1", "meta-2", "host-2", "host-3"}
-	u.restart(u.current, upgraded...)
-	u.restart(u.old, "meta-3") // so that a new binary leads
-	u.use(u.current)
-	u.writeVolumes("new")
-	u.ok("volume", "rekey", "secret-old")
-	u.ok("volume", "flatten", "plain-old-clone")
-	u.write("secret-old", 1, 200)
-	u.write("plain-old", 1, 201)
-	u.verify("host-2")
-	if now := u.settle(); now != version {
-		t.Fatalf("the state version has risen from %d to %d", version, now)
-	}
-	u.restart(u.old, upgraded...)
-	u.writeVolumes("back")
-	u.finish()
+	for _, size := range []int{1, 3} {
+		t.Run(fmt.Sprint(size, " machines"), func(t *testing.T) {
+			u := startRelease(t, secondRelease, size)
+			version, repo, metadata := u.settle(), filepath.Join(u.dir, "repo"), filepath.Join(u.dir, "metadata")
+			u.changes(size, "--exec", installCurrent, "--undo", installOld)
+			u.logPauses()
+			u.writeVolumes("new")
+			u.ok("volume", "rekey", "secret-old")
+			u.ok("volume", "flatten", "plain-old-clone")
+			u.write("secret-old", 1, 200)
+			u.write("plain-old", 1, 201)
+			u.ok("backup", "create", "plain-new", repo)
+			u.ok("meta", "backup", metadata)
+			u.verify("host-1")
+			if now := u.settle(); now != version {
+				t.Fatalf("the state version has risen from %d to %d", version, now)
+			}
 
-	u.restart(u.current, append(upgraded, "meta-3")...)
-	until(t, "the state version rises", func() bool { return u.settle() == state.Format })
-	u.finish()
+			u.changes(size, "rollback", "--exec", installOld)
+			u.logPauses()
+			u.use(u.old)
+			tool(t, u.old, "meta", "restore", metadata, "--check")
+			u.ok("volume", "restore", repo, "plain-new", "restored")
+			u.contents["restored"] = u.contents["plain-new"]
+			u.writeVolumes("back")
+			u.settle()
+			u.finish()
+
+			u.changes(size, "--exec", installCurrent)
+			u.ok("upgrade", "finish")
+			until(t, "the state version rises", func() bool { return u.settle() == state.Format })
+			u.refuses("no unfinished upgrade", "rollback", "--exec", installOld)
+			u.finish()
+		})
+	}
+}
+
+func (u *upgrade) logPauses() {
+	for name, l := range u.loads {
+		var longest int64
+		for _, k := range l.Stats().Kinds {
+			longest = max(longest, k.LongestNs)
+		}
+		u.t.Logf("the longest request to %s so far took %v", name, time.Duration(longest))
+	}
 }

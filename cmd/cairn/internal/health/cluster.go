@@ -251,6 +251,7 @@ type MetaNode struct {
 	Dir       string `json:"dir,omitempty"`
 	WriteMs   uint32 `json:"writeLatencyMs"` // of its Raft log; 0 if unknown or below a millisecond
 
+	Version string     `json:"-"` // as in Daemon
 	Refused []string   `json:"-"` // names or IP addresses that recently failed to authenticate
 	Work    []*pb.Work `json:"-"`
 }
@@ -280,6 +281,7 @@ type Host struct {
 	Keys        map[string]string `json:"keys,omitempty"`       // fingerprints of its encryption keys, by name
 
 	features  []string
+	Version   string      `json:"-"` // as in Daemon
 	WrongKeys []string    `json:"-"` // names in Keys that are not the cluster's keys
 	Retries   []*pb.Retry `json:"-"` // start-up work that still fails
 

@@ -78,6 +78,7 @@ func Findings(w *Cluster, now time.Time) (out []Finding) {
 	out = append(out, metaNodeHealth(w)...)
 	out = append(out, clockHealth(w)...)
 	out = append(out, versionHealth(w)...)
+	out = append(out, upgradeHealth(w)...)
 	out = append(out, keyHealth(w)...)
 	out = append(out, retryHealth(w)...)
 	if len(w.Hosts) == 0 {
@@ -163,7 +164,7 @@ func metaHealth(w *Cluster) (out []Finding) {
 	}
 	if len(older) > 0 {
 		out = append(out, Finding{Notice, fmt.Sprintf("metadata nodes run different versions: the newest supports state version %d, and %s support older ones", newest, strings.Join(older, ", ")), "",
-			fmt.Sprintf("the cluster uses version %d; newer features are refused, and the upgraded nodes can still be downgraded", uses), "upgrade the remaining nodes; the cluster then switches to the newer version automatically"})
+			fmt.Sprintf("the cluster uses version %d; newer features are refused, and the upgraded nodes can still be downgraded", uses), "upgrade the remaining nodes with `cairn upgrade`, then run `cairn upgrade finish`"})
 	}
 	if len(silent) > 0 {
 		left := up - voters/2 - 1

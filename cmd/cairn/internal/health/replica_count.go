@@ -67,5 +67,5 @@ func versionHealth(w *Cluster) []Finding {
 	}
 	slices.Sort(each)
 	return []Finding{{Notice, "daemons run different versions: " + strings.Join(each, "; "), "", "an upgrade is incomplete",
-		"upgrade the remaining machines one at a time: metadata nodes first, then hosts"}}
+		"upgrade the remaining machines with `cairn upgrade`"}}
 }

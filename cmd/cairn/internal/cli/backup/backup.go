@@ -110,7 +110,11 @@ func create(ctx context.Context, s *admin.Session, pass *command.Passphrase, r a
 		return err
 	}
 	r.Open = func() (*backup.Repo, error) {
-		repo, err := pass.Open(ctx, r.Location, true)
+		given, err := pass.Get()
+		if err != nil {
+			return nil, err
+		}
+		repo, err := s.Backups().OpenOrCreate(ctx, r.Location, given)
 		if err == nil && repo.Overheard() {
 			command.Say("%s is not encrypted and its endpoint uses plain http: anyone on the network path can read the volume's data", r.Location)
 		}

@@ -4,6 +4,7 @@ package backup
 
 import (
 	"context"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/prompt"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // Repo returns `cairn repo`. It cannot be mounted below `volume backup`, where "repo" could
@@ -83,11 +85,26 @@ repository's record is rewritten: existing backups stay readable and incremental
 cairn refuse the repository afterwards, and the upgrade cannot be undone.` + command.RepoHelp,
 		Example: "  cairn repo upgrade /mnt/backup",
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if mayDowngrade(cmd.Context(), c) {
+				return status.Errorf(status.Conflict, "the cluster can still run a release that refuses upgraded repositories: run `cairn upgrade finish` first")
+			}
 			return arg.With(cmd.Context(), args[0], func(ctx context.Context, repo admin.RepoRef) error { return repo.Upgrade(ctx, breakLock) })
 		},
 	}
 	breakLockFlag(cmd, &breakLock)
 	return cmd
+}
+
+// clusterWait limits a question to the cluster by a command that also works without one.
+const clusterWait = 5 * time.Second
+
+// mayDowngrade reports whether a cluster responds and can still run an earlier release.
+func mayDowngrade(ctx context.Context, c *command.Cluster) (may bool) {
+	err := c.With(ctx, clusterWait, func(ctx context.Context, s *admin.Session) (err error) {
+		may, err = s.Cluster().MayDowngrade(ctx)
+		return err
+	})
+	return err == nil && may
 }
 
 func repoEncrypt(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
@@ -114,7 +131,7 @@ twice the space. To resume after an interruption, even kill -9, run the same com
 					return err
 				}
 			}
-			repo, err := c.Offline().Backups().EncryptRepo(cmd.Context(), args[0], text, breakLock)
+			repo, err := c.Offline().Backups().EncryptRepo(cmd.Context(), args[0], text, breakLock, func() bool { return mayDowngrade(cmd.Context(), c) })
 			if err != nil {
 				return err
 			}

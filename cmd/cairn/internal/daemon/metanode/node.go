@@ -217,7 +217,7 @@ const membersFile = "members.json"
 // ServerConfig converts a configuration file into the server's configuration, without listeners and
 // other run-time parts.
 func ServerConfig(c *config.MetaNode) server.Config {
-	sc := server.Config{ID: c.ID, Cluster: c.Cluster, Dir: c.Dir, Join: c.Join, Timeout: time.Duration(c.TimeoutMs) * time.Millisecond, Program: build.Program()}
+	sc := server.Config{ID: c.ID, Cluster: c.Cluster, Dir: c.Dir, Join: c.Join, Timeout: time.Duration(c.TimeoutMs) * time.Millisecond, Version: build.Version(), Program: build.Program()}
 	sc.ClusterFile, sc.MembersFile = filepath.Join(c.IdentityDir(), server.ClusterFileName), filepath.Join(c.IdentityDir(), membersFile)
 	for _, p := range c.Peers {
 		sc.Peers = append(sc.Peers, server.Peer{ID: p.ID, RaftAddr: p.Raft, APIAddr: p.API})

@@ -1,0 +1,82 @@
+// This file finishes an upgrade, and keeps to the formats of the earlier release until then.
+
+package admin
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// FinishUpgrade enables the formats and features of the release that the cluster runs, and returns
+// the state version. With force, hosts may still run another release.
+func (s ClusterService) FinishUpgrade(ctx context.Context, force bool) (uint32, error) {
+	u := &upgrader{Session: s.Session}
+	if err := u.look(ctx); err != nil {
+		return 0, err
+	}
+	if err := u.awaitHeartbeats(ctx); err != nil {
+		return 0, err
+	}
+	var newest health.MetaNode
+	for _, n := range u.cluster.Meta {
+		if n.Knows > 0 && n.Version == "" {
+			return 0, status.Errorf(status.Conflict, "metadata node %s still runs an earlier release: run `cairn upgrade` first; nothing was changed", n.Name)
+		}
+		if n.Knows > newest.Knows {
+			newest = n
+		}
+	}
+	if used := u.cluster.StateVersion(); used > 0 && used == newest.Knows {
+		s.Say("there is no unfinished upgrade: the cluster uses state version %d", used)
+		return used, nil
+	}
+	for _, h := range u.cluster.Hosts {
+		switch {
+		case !h.Answers: // giving up on a lost host may need the new features
+			s.Say("warning: host %s does not respond: if it returns with an earlier release, upgrade it", h.Name)
+		case h.Version != newest.Version && !force:
+			return 0, status.Errorf(status.Conflict, "host %s runs %s: run `cairn upgrade` first, or add --force to upgrade that host later; nothing was changed",
+				h.Name, cmp.Or(h.Version, "an earlier release"))
+		}
+	}
+	if err := s.Meta.FinishUpgrade(ctx); err != nil {
+		return 0, err
+	}
+	s.Say("the upgrade is finished: the cluster uses state version %d", newest.Knows)
+	return newest.Knows, nil
+}
+
+// MayDowngrade reports whether the cluster runs, or can return to, a release that refuses the newest
+// format of repositories.
+func (s ClusterService) MayDowngrade(ctx context.Context) (bool, error) {
+	if id, err := s.Backups().clusterUUID(ctx); err != nil || id != "" { // a cluster gets its ID with state version 7
+		return false, err
+	}
+	nodes := s.Meta.Nodes(ctx)
+	isNew := slices.ContainsFunc(nodes, func(n *pb.NodeReply) bool { return n.Leader && n.FormatInUse == 1 })
+	id, err := s.Backups().clusterUUID(ctx) // a new cluster may have got it meanwhile
+	return !isNew && id == "" && err == nil, err
+}
+
+// OpenOrCreate opens the repository for a backup. If it is new, it gets a format that the cluster can
+// still read after a downgrade.
+func (s BackupService) OpenOrCreate(ctx context.Context, repo string, p *backup.Passphrase) (*backup.Repo, error) {
+	older, err := s.Cluster().MayDowngrade(ctx)
+	if err != nil {
+		return nil, err
+	}
+	b, err := openBucket(repo, true)
+	if err != nil {
+		return nil, err
+	}
+	if older {
+		return backup.OpenOlder(ctx, b, p)
+	}
+	return backup.Open(ctx, b, true, p)
+}

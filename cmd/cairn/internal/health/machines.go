@@ -1,0 +1,162 @@
+// This file groups daemons into machines, and decides whether a machine may restart.
+
+package health
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+)
+
+// Machine is a group of daemons that share an IP address or host name.
+type Machine struct {
+	Name  string // the first address of its host, or else of its metadata node, without the port
+	Meta  []MetaNode
+	Hosts []Host
+
+	addrs []string
+}
+
+// Machines returns the cluster's machines, ordered by name.
+func (w *Cluster) Machines() (out []Machine) {
+	at := func(addrs, daemon string) *Machine {
+		names := machinesOf(addrs)
+		i := slices.IndexFunc(out, func(m Machine) bool {
+			return slices.ContainsFunc(names, func(name string) bool { return slices.Contains(m.addrs, name) })
+		})
+		if i < 0 {
+			i, out = len(out), append(out, Machine{Name: cmp.Or(cmp.Or(names...), daemon)})
+		}
+		out[i].addrs = append(out[i].addrs, names...)
+		return &out[i]
+	}
+	for _, h := range w.Hosts {
+		m := at(h.Control+","+h.Data, h.Name)
+		m.Hosts = append(m.Hosts, h)
+	}
+	for _, n := range w.Meta {
+		m := at(n.Addr, n.Name)
+		m.Meta = append(m.Meta, n)
+	}
+	slices.SortFunc(out, func(a, b Machine) int { return cmp.Compare(a.Name, b.Name) })
+	return out
+}
+
+// Daemon is a metadata node or a host.
+type Daemon struct {
+	Name     string
+	Version  string // empty up to the second release, and if it does not respond
+	Responds bool
+}
+
+// Daemons lists the machine's metadata nodes and hosts.
+func (m Machine) Daemons() (out []Daemon) {
+	for _, n := range m.Meta {
+		out = append(out, Daemon{n.Name, n.Version, n.State != "unreachable"})
+	}
+	for _, h := range m.Hosts {
+		out = append(out, Daemon{h.Name, h.Version, h.Answers})
+	}
+	return out
+}
+
+// String returns the machine's name and those of its daemons.
+func (m Machine) String() string {
+	var names []string
+	for _, d := range m.Daemons() {
+		names = append(names, d.Name)
+	}
+	return fmt.Sprintf("%s (%s)", m.Name, strings.Join(names, ", "))
+}
+
+// Leads reports whether the metadata leader runs on the machine.
+func (m Machine) Leads() bool {
+	return slices.ContainsFunc(m.Meta, func(n MetaNode) bool { return n.Leader })
+}
+
+// HasHost reports whether the named host runs on the machine.
+func (m Machine) HasHost(name string) bool {
+	return slices.ContainsFunc(m.Hosts, func(h Host) bool { return h.Name == name })
+}
+
+// Applied returns the index of the last command that any metadata node has applied.
+func (w *Cluster) Applied() (index uint64) {
+	for _, n := range w.Meta {
+		index = max(index, n.Applied)
+	}
+	return index
+}
+
+// Behind says why the cluster cannot rely on a machine yet, or returns "". Its metadata node must
+// have applied the command with the given index.
+func (w *Cluster) Behind(m Machine, applied uint64) string {
+	for _, d := range m.Daemons() {
+		if !d.Responds {
+			return d.Name + " does not respond"
+		}
+	}
+	for _, n := range m.Meta {
+		if n.Applied < applied || !n.Leader && n.State != "follower" {
+			return n.Name + " has not caught up with the metadata leader"
+		}
+	}
+	inService := map[string]bool{}
+	for _, h := range m.Hosts {
+		for _, s := range h.Stores {
+			if inService[s.ID] = !s.Retired; !s.Retired && s.State != "ok" && !s.noRoom() {
+				return fmt.Sprintf("store %.8s on %s is not in service: %s", s.ID, h.Name, s.State)
+			}
+		}
+	}
+	for _, v := range w.Volumes {
+		for _, r := range v.Members {
+			if !r.InSync && inService[r.Store] {
+				return fmt.Sprintf("replicas on %s are out of sync", r.Host)
+			}
+		}
+	}
+	return ""
+}
+
+// Needs says what stops working while a machine is down, or returns "". It assumes that no other
+// machine is behind.
+func (w *Cluster) Needs(m Machine) string {
+	if all, here := countVoters(w.Meta), countVoters(m.Meta); here > 0 && all-here <= all/2 {
+		return "the metadata service has no quorum"
+	}
+	retired := map[string]bool{}
+	for _, h := range w.Hosts {
+		for _, s := range h.Stores {
+			retired[s.ID] = s.Retired
+		}
+	}
+	var names []string
+	for _, v := range w.Volumes {
+		hosts, missing, here := map[string]bool{}, map[string]bool{}, false // a host has at most one replica of a chunk
+		for _, r := range v.Members {
+			hosts[r.Host], here = true, here || m.HasHost(r.Host)
+			if m.HasHost(r.Host) || !r.InSync && retired[r.Store] {
+				missing[r.Host] = true
+			}
+		}
+		if here && len(missing) >= min(int(v.Replicas), len(hosts)) {
+			names = append(names, v.Name)
+		}
+	}
+	if len(names) > 0 {
+		return "these volumes have no other replica: " + units.Some(names)
+	}
+	return ""
+}
+
+func countVoters(nodes []MetaNode) (n int) {
+	for _, node := range nodes {
+		if node.Role == "voter" {
+			n++
+		}
+	}
+	return n
+}
