@@ -43,7 +43,7 @@ var operations []*operation
 func init() {
 	operations = slices.Concat(volumeOperations(), settingOperations(), snapshotOperations(), backupOperations(),
 		clusterOperations(), machineEvents(), identityEvents(), metadataEvents())
-	for _, op := range slices.Concat(protectionOperations(), vmOperations()) {
+	for _, op := range slices.Concat(protectionOperations(), vmOperations(), upgradeOperations()) {
 		op.protection, operations = true, append(operations, op)
 	}
 }

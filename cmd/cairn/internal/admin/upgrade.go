@@ -151,6 +151,8 @@ func (u *upgrader) checkPlan() error {
 	switch used := u.cluster.StateVersion(); {
 	case u.Single && len(u.cluster.Machines()) > 1:
 		return status.Errorf(status.Invalid, "the cluster has several machines, so each command must contain {machine}, as in 'ssh {machine} dpkg -i cairn.deb'")
+	case slices.ContainsFunc(u.cluster.Volumes, func(v health.Volume) bool { return v.Name == scratchVolume }):
+		return status.Errorf(status.Exists, "volume %s has the name that an upgrade needs for its test of I/O: rename it", scratchVolume)
 	case used > state.Format:
 		return status.Errorf(status.Unsupported, "the cluster uses state version %d, and this command supports only %d: run the cairn of the release that you are installing", used, state.Format)
 	case used == state.Format && u.Rollback:

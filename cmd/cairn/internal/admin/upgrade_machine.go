@@ -43,7 +43,7 @@ func (u *upgrader) change(ctx context.Context, m health.Machine) error {
 		u.Say("%s: done", m)
 		return u.release(ctx, m)
 	case ctx.Err() != nil:
-		return fmt.Errorf("interrupted while changing %s: run the command again to continue (%w)", m, ctx.Err())
+		return fmt.Errorf("interrupted while changing %s: run the command again to continue", m)
 	}
 	return fmt.Errorf("stopped at %s: %w; %s", m, err, u.undo(ctx, m))
 }

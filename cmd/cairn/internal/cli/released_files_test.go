@@ -77,7 +77,7 @@ func (f fixtureCluster) finishUpgrade() {
 	f.ok("repo", "encrypt", f.path("sealed"), "--passphrase-file", f.path("phrase"))
 	hasFormat("sealed", 2)
 	for _, finished := range []bool{false, true} {
-		for _, args := range [][]string{{"status"}, {"repo", "upgrade", f.path("early")}, {"repo", "add", "offsite", f.path("early")}, {"snapshot", "hold", "plain@first"}} {
+		for _, args := range [][]string{{"status"}, {"repo", "upgrade", f.path("early")}, {"repo", "add", "offsite", f.path("early"), "--hosts", "host-1"}, {"snapshot", "hold", "plain@first"}} {
 			if r := run(f.t, bin(f.t), append(args, "--meta", fixtureMeta)...); strings.Contains(r.out+r.err, "cairn upgrade finish") == finished {
 				f.t.Errorf("finished: %v; cairn %v: %+v", finished, args, r)
 			}

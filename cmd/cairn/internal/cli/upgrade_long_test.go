@@ -117,7 +117,7 @@ func (u *upgrade) configure(commit string) {
 				text = tool(u.t, "cat", filepath.Join(made, ip, kind+".toml")) + "\n"
 			}
 			text = strings.NewReplacer("/var/lib/cairn/"+kind, filepath.Join(u.dir, name), "/etc/cairn", filepath.Join(made, ip)).Replace(text)
-			text = regexp.MustCompile(`(?m)^size = .*$`).ReplaceAllString(text, `size = "4G"`)
+			text = regexp.MustCompile(`(?m)^size = .*$`).ReplaceAllString(text, `size = "1G"`)
 			for from, to := range u.port {
 				text = strings.ReplaceAll(text, from, to)
 			}

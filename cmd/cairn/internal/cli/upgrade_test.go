@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/build"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
@@ -123,8 +124,22 @@ func relabeled(t *testing.T) string {
 	return file
 }
 
+func TestUpgradeSingleMachine(t *testing.T) {
+	u := newUpgrade(t, relabeled(t))
+	u.size = 1
+	u.configure("")
+	u.start("meta-1")
+	u.start("host-1")
+	u.ok("volume", "create", "db", "--size", "128M")
+	u.write("db", 0, 1)
+	u.changes(1, "--exec", installCurrent)
+	u.changes(0, "--exec", installCurrent)
+	u.verify("host-1")
+}
+
 // Machine 3 has only a metadata node, and machine 4 only a host.
-func TestUpgradeStopsUndoesAndResumes(t *testing.T) {
+func TestLongUpgradeStopsUndoesAndResumes(t *testing.T) {
+	testenv.Long(t)
 	u := newUpgrade(t, relabeled(t))
 	for n := 1; n <= 3; n++ {
 		u.config("meta.toml", n)
@@ -148,7 +163,7 @@ func TestUpgradeStopsUndoesAndResumes(t *testing.T) {
 	u.refuses("host-4 is in maintenance", args...)
 	u.ok("host", "maintenance", "host-4", "--end")
 	u.ok("volume", "create", "cairn-upgrade-check", "--size", "1M")
-	u.refuses("already exists", args...)
+	u.refuses("rename it", args...)
 	u.ok("volume", "rename", "cairn-upgrade-check", "mine")
 	u.stop("host-4", syscall.SIGTERM)
 	u.refuses("host-4 does not respond", append(args, "--timeout", "1s")...)
