@@ -148,7 +148,7 @@ func TestLongReplaceADeadDisk(t *testing.T) {
 // Disks change under verified I/O in a cluster of the second release, which then uses them itself.
 func TestLongChangedDisksSurviveADowngrade(t *testing.T) {
 	testenv.Long(t)
-	u := startRelease(t, secondRelease)
+	u := startRelease(t, secondRelease, 3)
 	u.restart(u.current, "host-1")
 	added, next := filepath.Join(u.dir, "added"), filepath.Join(u.dir, "next")
 	old := storesOfHost(t, u.ok, "host-1")[0]

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
@@ -34,8 +35,11 @@ func (u *upgrade) install(_ *os.Process, program, machine string) int {
 	defer u.use(u.current)
 	for _, kind := range []string{"meta-", "host-"} {
 		if name := kind + strings.TrimPrefix(machine, "127.0.0."); u.stderr[name] != nil { // it has run before
+			begun := time.Now()
 			u.stop(name, syscall.SIGTERM)
+			stopped := time.Now()
 			u.start(name)
+			u.t.Logf("%s stopped in %v and started in %v", name, stopped.Sub(begun), time.Since(stopped))
 		}
 	}
 	return 0
