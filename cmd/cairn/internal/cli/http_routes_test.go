@@ -16,7 +16,7 @@ var withoutRoute = map[string][]string{
 		"bench", "chaos", "config", "csi", "demo", "device", "down", "guard", "host here", "host join", "host run",
 		"libvirt", "login", "logout", "manual", "meta audit", "meta backup", "meta restore", "meta run", "net lab",
 		"net run", "place simulate", "repo encrypt", "repo passphrase", "repo recovery", "repo upgrade",
-		"store dump", "store verify", "support", "up", "version",
+		"store dump", "store verify", "support", "up", "upgrade", "version",
 		"image import", "volume backup export", "volume export", "volume import",
 	},
 	"a client polls GET /tasks/{id}":          {"task wait"},

@@ -307,6 +307,7 @@ func TestLongDowngrade(t *testing.T) {
 				t.Fatalf("the state version has risen from %d to %d", version, now)
 			}
 
+			u.logPauses()
 			u.changes(size, "rollback", "--exec", installOld)
 			u.logPauses()
 			u.use(u.old)
