@@ -65,6 +65,7 @@ var layers = map[string]int{
 
 	"cmd/cairn/internal/health":         3,
 	"cmd/cairn/internal/daemon/metrics": 3,
+	"cmd/cairn/internal/daemon/drive":   3,
 	"cmd/cairn/internal/build":          3,
 	"meta/leader":                       3,
 	"meta/client":                       3,
@@ -122,6 +123,7 @@ var layers = map[string]int{
 	"proto/badgercheck": 0,
 	"proto/wire":        0,
 	"proto/retry":       0,
+	"proto/runset":      0,
 	"proto/sizes":       0,
 	"proto/status":      0,
 	"proto/text":        0,

@@ -221,8 +221,8 @@ func (c *scrubber) next(s *Store, out *outbox) (bool, error) {
 		}
 	}
 	c.busy = true
-	b, format := make([]byte, 2*blockBytes), s.super.format
-	out.ops = append(out.ops, &disk.Op{Kind: disk.Read, Bufs: [][]byte{b}, Done: func(err error) { s.scrubbedSuper(b, format, err) }})
+	b, was := make([]byte, 2*blockBytes), s.super
+	out.ops = append(out.ops, &disk.Op{Kind: disk.Read, Bufs: [][]byte{b}, Done: func(err error) { s.scrubbedSuper(b, was, err) }})
 	return false, nil
 }
 
@@ -236,7 +236,7 @@ func (c *scrubber) readWindow(s *Store, out *outbox) {
 	c.credit -= int64(n) * blockBytes
 	c.ReadBytes += uint64(n) * blockBytes
 	c.seg.pins.Add(1)
-	buf, off := c.buf[:n*blockBytes], offset(s.base(c.seg)+c.at)
+	buf, off := c.buf[:n*blockBytes], offset(s.locate(c.seg, c.at))
 	out.ops = append(out.ops, &disk.Op{Kind: disk.Read, Direct: true, Off: off, Bufs: [][]byte{buf}, Done: func(err error) {
 		if err != nil {
 			s.readEach(buf, off)
@@ -324,12 +324,12 @@ func (c *scrubber) verifyWindow(s *Store, buf []byte) error {
 // batch parses the batch at pos in the window, and reports whether it belongs to this segment.
 func (c *scrubber) batch(s *Store, b []byte, pos uint32) (batchHead, bool) {
 	h, ok := parseBatch(b)
-	return h, ok && h.mark == s.super.mark() && h.gen == c.gen && h.at == s.base(c.seg)+c.at+pos && h.lsn > c.lsn
+	return h, ok && h.mark == s.super.mark() && h.gen == c.gen && h.at == s.locate(c.seg, c.at+pos) && h.lsn > c.lsn
 }
 
 // blocks verifies the data of a batch against its checksums.
 func (c *scrubber) blocks(s *Store, b []byte, h *batchHead, pos uint32) error {
-	first := s.base(c.seg) + c.at + pos + 1
+	first := s.locate(c.seg, c.at+pos+1)
 	return eachRecord(b, h, func(r *record, data uint32) error {
 		if r.kind != kindData && r.kind != kindPoison {
 			return nil
@@ -346,7 +346,7 @@ func (c *scrubber) blocks(s *Store, b []byte, h *batchHead, pos uint32) error {
 				c.Blocks++
 				continue
 			}
-			if err := c.note(s, k, kindData, first+data+i); err != nil {
+			if err := c.note(s, k, kindData, first+uint64(data+i)); err != nil {
 				return err
 			}
 		}
@@ -355,7 +355,7 @@ func (c *scrubber) blocks(s *Store, b []byte, h *batchHead, pos uint32) error {
 }
 
 // note records a bad block if the index points to it.
-func (c *scrubber) note(s *Store, k badKey, of kind, loc uint32) error {
+func (c *scrubber) note(s *Store, k badKey, of kind, loc uint64) error {
 	ch := s.chunkOf(k.v, k.c, k.l)
 	if ch == nil {
 		return nil
@@ -392,15 +392,15 @@ func (c *scrubber) poisoned(ch *chunk, block ids.Block, n uint32, e entry) {
 }
 
 // scrubbedSuper ends a pass and rewrites a damaged copy of the superblock. It skips that if the
-// format has changed since the read, or is changing, because both copies are then rewritten anyway.
-func (s *Store) scrubbedSuper(b []byte, format uint32, err error) {
+// superblock has changed since the read, or is changing, because both copies are then rewritten anyway.
+func (s *Store) scrubbedSuper(b []byte, was super, err error) {
 	var out outbox
 	s.mu.Lock()
 	c := &s.scrub
 	c.busy = false
 	c.Running = false
 	c.Passes++
-	if s.failed == nil && !s.closed && !s.raise.busy && s.super.format == format {
+	if s.failed == nil && !s.closed && !s.raise.busy && s.super == was {
 		good := s.super.encode()
 		for i := range int64(2) {
 			if err == nil && slices.Equal(b[i*blockBytes:(i+1)*blockBytes], good) {

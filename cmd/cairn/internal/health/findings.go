@@ -78,6 +78,7 @@ func Findings(w *Cluster, now time.Time) (out []Finding) {
 	out = append(out, metaNodeHealth(w)...)
 	out = append(out, clockHealth(w)...)
 	out = append(out, versionHealth(w)...)
+	out = append(out, upgradeHealth(w)...)
 	out = append(out, keyHealth(w)...)
 	out = append(out, retryHealth(w)...)
 	if len(w.Hosts) == 0 {
@@ -163,7 +164,7 @@ func metaHealth(w *Cluster) (out []Finding) {
 	}
 	if len(older) > 0 {
 		out = append(out, Finding{Notice, fmt.Sprintf("metadata nodes run different versions: the newest supports state version %d, and %s support older ones", newest, strings.Join(older, ", ")), "",
-			fmt.Sprintf("the cluster uses version %d; newer features are refused, and the upgraded nodes can still be downgraded", uses), "upgrade the remaining nodes; the cluster then switches to the newer version automatically"})
+			fmt.Sprintf("the cluster uses version %d; newer features are refused, and the upgraded nodes can still be downgraded", uses), "upgrade the remaining nodes with `cairn upgrade`, then run `cairn upgrade finish`"})
 	}
 	if len(silent) > 0 {
 		left := up - voters/2 - 1
@@ -244,6 +245,8 @@ func hostHealth(w *Cluster, h Host, now time.Time) (out []Finding) {
 			out = append(out, retiredHealth(w, h, s)...)
 		case s.State != "ok" && !s.noRoom(): // spaceHealth reports full stores
 			out = append(out, storeHealth(w, h, s))
+		default:
+			out = append(out, driveHealth(s)...)
 		}
 	}
 	return out
@@ -251,11 +254,12 @@ func hostHealth(w *Cluster, h Host, now time.Time) (out []Finding) {
 
 func storeHealth(w *Cluster, h Host, s Store) Finding {
 	f := Finding{Severity: Warning, What: fmt.Sprintf("store %s on host %s: %s", s.ID[:8], h.Name, s.State), Means: "it holds no replicas",
-		Next: fmt.Sprintf("replace the disk and run `cairn store drain %s`; its data is rebuilt from the other replicas", s.ID[:8])}
+		Next: replaceAdvice(s.ID) + fmt.Sprintf(", or run `cairn store drain %s` to do without it; its data is rebuilt from the other replicas", s.ID[:8])}
 	if s.State == "down" {
 		f.What = fmt.Sprintf("store %s: host %s is up but has not opened it", s.ID[:8], h.Name)
 		f.Next = "connect or mount its disk, and the host opens it; if the disk is lost, " + f.Next
 	}
+	f.What += s.on()
 	oldest := int64(0)
 	for _, v := range w.Volumes {
 		for _, m := range v.Members {
@@ -277,7 +281,7 @@ func storeHealth(w *Cluster, h Host, s Store) Finding {
 // removed is not reported.
 func retiredHealth(w *Cluster, h Host, s Store) []Finding {
 	copies := w.CopiesOn(s.ID)
-	f := Finding{Severity: Notice, What: fmt.Sprintf("store %s on host %s is retired: it receives no new data", s.ID[:8], h.Name), Means: "it holds no data", Next: "you can remove its disk, and then the store with `cairn store rm`"}
+	f := Finding{Severity: Notice, What: fmt.Sprintf("store %s on host %s is retired: it receives no new data", s.ID[:8], h.Name), Means: "it holds no data", Next: "remove it with `cairn store rm` before you pull its disk"}
 	switch {
 	case len(copies) > 0:
 		f.Means, f.Next = "it still holds replicas of "+units.Some(copies), "they move to other stores automatically if those have free space"
@@ -291,12 +295,15 @@ func retiredHealth(w *Cluster, h Host, s Store) []Finding {
 		f.Next = fmt.Sprintf("it cannot be emptied: these volumes need more failure domains than the %s in service; add a store, "+
 			"or lower the replica count (`cairn volume set --replicas`)", in)
 	}
+	if f.What += s.on(); s.Successor != "" {
+		f.Means += "; store " + s.Successor[:8] + " replaces it"
+	}
 	f.Next += fmt.Sprintf("; `cairn store resume %s` returns it to service", s.ID[:8])
 	return []Finding{f}
 }
 
 // damageHealth reports the unreadable blocks of a volume's replicas.
-func damageHealth(v Volume, away map[string]offlineStore) (out []Finding) {
+func damageHealth(w *Cluster, v Volume, away map[string]offlineStore) (out []Finding) {
 	good := 0 // replicas that can serve as a source for repair
 	for _, m := range v.Members {
 		if a, gone := away[m.Store]; m.InSync && (!gone || a.full) {
@@ -311,7 +318,7 @@ func damageHealth(v Volume, away map[string]offlineStore) (out []Finding) {
 			Means: "they are read from the other replicas; a block that is damaged on all replicas returns an I/O error",
 			Next: "the gateway repairs them from a good replica within a minute; a block without one stays damaged " +
 				"until it is overwritten. If this recurs, retire the disk: `cairn store drain " + m.Store[:8] + "`"}
-		if v.Holder == "" {
+		if f.What += w.storeDisk(m.Store).on(); v.Holder == "" {
 			f.Next = "they are repaired when the volume is attached: `cairn volume attach " + v.Name + "`"
 		}
 		if v.Replicas == 1 || good < 2 {
