@@ -94,10 +94,16 @@ func (tr *triangle) boot(n int) {
 		}
 		cmd := exec.Command("nsenter", tr.on(n, "sh", "-c", `exec "$0" $1 run --config /var/lib/$2 2>> /var/lib/log`, bin(tr.t), daemon, file)...)
 		cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-		if err := cmd.Start(); err != nil {
+		out, err := cmd.StdoutPipe()
+		if err := errors.Join(err, cmd.Start()); err != nil {
 			tr.t.Fatal(err)
 		}
 		tr.daemons[n] = append(tr.daemons[n], cmd)
+		if daemon == "meta" { // commands on the machine need its credential
+			if _, err := bufio.NewReader(out).ReadString('\n'); err != nil {
+				tr.t.Fatalf("the metadata node of machine %d did not start: %v", n, err)
+			}
+		}
 	}
 }
 

@@ -253,6 +253,7 @@ type MetaNode struct {
 
 	Tiebreaker bool `json:"tiebreaker,omitempty"` // unknown while the node is unreachable
 
+	Version string     `json:"-"` // as in Daemon
 	Refused []string   `json:"-"` // names or IP addresses that recently failed to authenticate
 	Work    []*pb.Work `json:"-"`
 }
@@ -282,6 +283,8 @@ type Host struct {
 	Keys        map[string]string `json:"keys,omitempty"`       // fingerprints of its encryption keys, by name
 
 	features  []string
+	snapshots int         // attached here
+	Version   string      `json:"-"` // as in Daemon
 	WrongKeys []string    `json:"-"` // names in Keys that are not the cluster's keys
 	Retries   []*pb.Retry `json:"-"` // start-up work that still fails
 
@@ -380,6 +383,7 @@ const (
 // Fresh updates the stores from the host's own reply. The metadata's figures date from the last
 // heartbeat, and a new leader has none before the first heartbeat.
 func (h *Host) Fresh(st *pb.HostStatusReply) {
+	h.snapshots = int(st.GetAttachedSnapshots())
 	h.DiskProblems = viewDiskProblems(st.GetDiskProblems())
 	for _, u := range st.GetStores() {
 		for i := range h.Stores {
