@@ -59,6 +59,7 @@ type cluster struct {
 	metas     []*daemon
 	machines  int            // the highest number given to one
 	disks     int            // how many have been made
+	replaced  bool           // a running host has had a disk replaced
 	names     map[string]int // how many have been given, by kind
 	meta      *client.Client
 }

@@ -11,9 +11,11 @@ import (
 // diskOperations change the disks of a running host. Each leaves it with as many disks as before.
 func diskOperations() []*operation {
 	roomy := func(g *generator) []string { return when(g.storeSize != smallStore, quietHost(g)) }
+	// One in a round: the leader waits half a minute before it moves a detached volume again.
+	once := func(g *generator) []string { return when(!g.replaced, roomy(g)) }
 	return []*operation{
-		{name: "store-add", args: []argument{argHost}, commands: []string{"store add"}, weight: 1, calls: 3, draw: roomy, plan: planNewDisk("add")},
-		{name: "store-replace", args: []argument{argHost}, commands: []string{"store replace"}, weight: 1, calls: 16, draw: roomy, plan: planNewDisk("replace")},
+		{name: "store-add", args: []argument{argHost}, commands: []string{"store add"}, weight: 1, calls: 3, draw: once, plan: planNewDisk("add")},
+		{name: "store-replace", args: []argument{argHost}, commands: []string{"store replace"}, weight: 1, calls: 16, draw: once, plan: planNewDisk("replace")},
 		{name: "store-grow", args: []argument{argHost}, commands: []string{"store grow"}, weight: 1, calls: 4, draw: roomy, plan: planGrowStore},
 	}
 }
@@ -34,7 +36,7 @@ func planNewDisk(verb string) func(*round, []string) *command {
 		}
 		c.setup = func(ctx context.Context) error {
 			r.machinesChanged()
-			d.ownsConfig = true
+			d.ownsConfig, r.replaced = true, true
 			return inOrder(ctx, r.returnToService, r.undeleteAll, r.settle)
 		}
 		c.cleanup = func(ctx context.Context) error {

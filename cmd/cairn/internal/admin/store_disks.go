@@ -234,7 +234,7 @@ func removalAdvice(gone health.Disk, h health.Host) string {
 			return gone.Path + " now holds store " + other.ID[:8]
 		}
 	}
-	if !strings.HasPrefix(gone.Path, "/dev/") || strings.HasPrefix(gone.Path, "/dev/shm/") { // its drive has other files
+	if !gone.IsDevice() { // its drive has other files
 		return "the file " + gone.Path + " on host " + h.Name + " is safe to remove"
 	}
 	for _, other := range h.Stores {

@@ -63,6 +63,9 @@ func (s StoreService) Replace(ctx context.Context, old string, d NewDisk) (*Repl
 	if next, err = changeDisks(ctx, s, st.Host, pb.HostControlClient.AddStore, req); err != nil {
 		return nil, err
 	}
+	if err := s.awaitUp(ctx, next.Store); err != nil {
+		return nil, err
+	}
 	if err := s.retireFor(ctx, st.Id, next.Store); err != nil {
 		return nil, err
 	}
@@ -110,6 +113,16 @@ func (s StoreService) checkSuccessor(ctx context.Context, st *pb.Store, next []b
 		return err
 	}
 	return status.Errorf(status.Conflict, "store %x is already being replaced by %s: repeat the command with that path, or end that replacement with `cairn store resume %[1]x`", st.Id[:4], health.DiskOf(first).Path)
+}
+
+// awaitUp waits for a new store's first heartbeat, before which replicas would move elsewhere.
+func (s StoreService) awaitUp(ctx context.Context, id []byte) error {
+	for began := time.Now(); time.Since(began) < shortWait; linux.Sleep(ctx, storePoll) {
+		if st, err := s.state(ctx, hex.EncodeToString(id)); err != nil || st.Up {
+			return err
+		}
+	}
+	return status.Errorf(status.Unavailable, "the new store %x has not come up, so no replica moves yet: check `cairn status`, and repeat the command", id[:4])
 }
 
 // retireFor retires a store in favor of another one. An older cluster records no preference.

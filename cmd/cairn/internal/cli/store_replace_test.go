@@ -106,7 +106,8 @@ func TestLongDevicesOfARunningHost(t *testing.T) {
 		m.stop(name, syscall.SIGTERM)
 		m.start(name)
 	}
-	for _, view := range [][]string{{"store", "ls"}, {"store", "show", r.out}, {"host", "show", "host-1"}} {
+	until(t, "the host is down", func() bool { return strings.Contains(m.cairn("status").out, "host-1 is down") })
+	for _, view := range [][]string{{"status"}, {"store", "ls"}, {"store", "show", r.out}, {"host", "show", "host-1"}} {
 		wantText(t, m.cairn(view...), " "+next, "SN"+next)
 	}
 }

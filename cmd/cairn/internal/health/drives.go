@@ -5,6 +5,7 @@ package health
 import (
 	"cmp"
 	"fmt"
+	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -32,6 +33,25 @@ func (d Disk) Label() string {
 		text += ", " + d.Model
 	}
 	return text + ", serial " + cmp.Or(d.Serial, "unknown")
+}
+
+// IsDevice reports whether the path is that of a device.
+func (d Disk) IsDevice() bool {
+	return strings.HasPrefix(d.Path, "/dev/") && !strings.HasPrefix(d.Path, "/dev/shm/")
+}
+
+// devices names a host's data disks at the end of a finding.
+func (h Host) devices() string {
+	var names []string
+	for _, s := range h.Stores {
+		if s.IsDevice() {
+			names = append(names, s.ID[:8]+s.on())
+		}
+	}
+	if len(names) == 0 {
+		return ""
+	}
+	return "; stores offline: " + units.Some(names)
 }
 
 // on names the disk at the end of a finding.

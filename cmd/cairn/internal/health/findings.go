@@ -220,7 +220,7 @@ func hostHealth(w *Cluster, h Host, now time.Time) (out []Finding) {
 			means += fmt.Sprintf("; attached there and not served: %s", units.Some(held))
 			next += "; `cairn volume attach --takeover` serves a volume elsewhere"
 		}
-		f := Finding{Warning, "host " + h.Name + " is down", since, means, next}
+		f := Finding{Warning, "host " + h.Name + " is down", since, means + h.devices(), next}
 		if why, wayOut := w.authProblem("host", h.Name, h.Control); why != "" {
 			f.What, f.Next = f.What+": "+why, wayOut
 		}

@@ -38,6 +38,9 @@ func (h *Host) release(ctx context.Context, id ids.StoreID) error {
 	if only {
 		return status.Errorf(status.Held, "store %s is the only one of host %s: add another with `cairn store add` first, or remove the host", id.Short(), h.cfg.Name)
 	}
+	if _, err := h.cfg.StoresInFile(); err != nil {
+		return err
+	}
 	if d.inUse {
 		h.withdraw(d.store)
 	}
