@@ -69,7 +69,7 @@ type Client struct {
 
 	mu       sync.Mutex // guards all below
 	conns    map[string]*grpc.ClientConn
-	order    []string  // order in which nodes are tried after the leader; configured ones first
+	order    []string  // order in which nodes are tried after the leader
 	leader   string    // the address that replied last
 	reported []string  // the nodes' addresses, as the cluster last reported them
 	learned  time.Time // when they were last requested
@@ -298,12 +298,12 @@ func (c *Client) addrs() []string {
 }
 
 // learn adopts the addresses of all metadata nodes. It keeps the configured ones, because a node
-// that is down may be listed nowhere else.
+// that is down may be listed nowhere else, but tries them last.
 func (c *Client) learn(addrs []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	order := slices.Clone(c.cfg.Addrs)
-	for _, a := range addrs {
+	order := slices.DeleteFunc(slices.Clone(c.cfg.Addrs), func(a string) bool { return !slices.Contains(addrs, a) })
+	for _, a := range slices.Concat(addrs, c.cfg.Addrs) {
 		if !slices.Contains(order, a) && len(order) < maxConns {
 			order = append(order, a)
 		}

@@ -41,7 +41,8 @@ func (c *Client) ReplaceNode(ctx context.Context, addr, name string) ([]*pb.Node
 		return c.add(ctx, addr, name, fmt.Sprintf("metadata node %s replaced by the one at %s", name, addr))
 	}
 	if c.node(ctx, addr).State == unreachable {
-		return nil, status.Errorf(status.NotFound, "no metadata node responds at %s: start it there with `join = true` in its configuration first; nothing was changed", addr)
+		return nil, status.Errorf(status.NotFound, "no metadata node responds at %s: start it there first, with `join = true` and a join_token from "+
+			"`cairn meta token` in its configuration; nothing was changed", addr)
 	}
 	for _, n := range nodes {
 		if n.Addr == addr || n.Id != name && n.Name != name {
@@ -76,10 +77,19 @@ func (c *Client) add(ctx context.Context, addr, replace, done string) ([]*pb.Nod
 // itself may stop before it replies, so a node that is missing after an attempt with an unknown
 // outcome counts as removed.
 func (c *Client) RemoveNode(ctx context.Context, name string) ([]*pb.NodeReply, error) {
+	return c.remove(ctx, name, false)
+}
+
+// RemovePredecessor is RemoveNode for a node whose name has been given to a new one, whose key stays valid.
+func (c *Client) RemovePredecessor(ctx context.Context, name string) ([]*pb.NodeReply, error) {
+	return c.remove(ctx, name, true)
+}
+
+func (c *Client) remove(ctx context.Context, name string, keepKey bool) ([]*pb.NodeReply, error) {
 	var rep *pb.NodesReply
 	tried := false
 	err := c.ask(ctx, changeWait, func(ctx context.Context, m pb.MetaClient) (_ status.Kind, _, _ string, err error) {
-		rep, err = m.RemoveNode(ctx, &pb.RemoveNodeRequest{Name: name, Who: c.cfg.Who})
+		rep, err = m.RemoveNode(ctx, &pb.RemoveNodeRequest{Name: name, Who: c.cfg.Who, KeepKey: keepKey})
 		kind := status.Kind(rep.GetStatus())
 		if kind == status.NotFound && tried {
 			kind = status.OK
@@ -126,12 +136,13 @@ func (c *Client) members(ctx context.Context, nodes []*pb.NodeReply) []*pb.NodeR
 	if best.LeaderAddr != "" {
 		c.learnMembers(best.Members)
 	}
-	missing := slices.Clone(best.Members)
+	missing, seen := slices.Clone(best.Members), map[string]string{} // addresses by id
 	nodes = slices.DeleteFunc(nodes, func(n *pb.NodeReply) bool {
 		i := slices.IndexFunc(missing, func(m *pb.NodeReply) bool { return m.Id == n.Id || n.State == unreachable && m.Addr == n.Addr })
 		if i < 0 {
-			return n.State == unreachable
+			return n.State == unreachable || seen[n.Id] == n.Addr // a node may answer at its former address too
 		}
+		seen[n.Id] = n.Addr
 		if n.State == unreachable {
 			n.Id, n.Name, n.RaftAddr = missing[i].Id, missing[i].Name, missing[i].RaftAddr
 		}

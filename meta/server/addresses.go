@@ -130,6 +130,7 @@ func (s *Server) search(p Peer, replies []*pb.NodeReply) *pb.NodeReply {
 			}
 		}
 	}
+	addrs = append(addrs, s.cfg.Search...)
 	slices.Sort(addrs)
 	addrs = slices.DeleteFunc(slices.Compact(addrs), func(a string) bool { return a == "" || a == p.APIAddr })
 	for i, r := range s.askEach(s.ctx, addrs) {

@@ -39,6 +39,7 @@ type Config struct {
 	Audit        *audit.Log        // audit log; may be nil; closed by the caller
 	Keys         *keyring.Ring     // this node's keys; nil disables authentication
 	Local        []net.Listener    // for local clients (keyring.ListenLocal, ListenOperators); closed by Close
+	Search       []string          // further API addresses at which to look for members that have moved
 	Timeout      time.Duration     // heartbeat and election timeout; 0: 1 s
 	Lease        time.Duration     // 0: 8 s; must be the same on every node; only tests change it
 	Fatal        func(error)       // if set, called once when the node fails; Done is closed too

@@ -226,6 +226,9 @@ func (s *Server) join(ctx context.Context, join *pb.Join) error {
 	if err = cmp.Or(err, unknown); err != nil {
 		return err
 	}
+	if err := s.checkNameFree(ctx, join.Who); err != nil {
+		return err
+	}
 	op := housekeepingOf(&pb.Housekeeping{Join: join})
 	if err := s.checkFormat(op); err != nil {
 		return err

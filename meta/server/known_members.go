@@ -31,6 +31,16 @@ func (s *Server) knownMembers() []Peer {
 	return s.cfg.Peers
 }
 
+// RecordedAPIs returns the members' API addresses from a node's directory, which may be in use. It
+// returns none if the record cannot be read.
+func RecordedAPIs(dir string) []string {
+	var rec record
+	if b, err := os.ReadFile((&nodeDir{path: dir}).file("node.json")); err != nil || json.Unmarshal(b, &rec) != nil {
+		return nil
+	}
+	return apiAddrs(rec.Members)
+}
+
 // loadMembers initializes the known members at startup.
 func (s *Server) loadMembers() error {
 	members := s.dir.rec.Members

@@ -89,6 +89,9 @@ func (s *Server) addNode(ctx context.Context, req *pb.AddNodeRequest) error {
 		if err := s.admit(servers, goes, rep, used); err != nil {
 			return err
 		}
+		if err := s.recordAddress(s.addrs[raft.ServerID(s.id)]); err != nil { // the new node has no other source for it
+			return s.changeFailed(s.id, err)
+		}
 		f := s.raft.Load().AddNonvoter(raft.ServerID(p.ID), joinAddr(p), 0, changeTimeout)
 		if err := s.await(f); err != nil {
 			return s.changeFailed(p.ID, err)
@@ -144,6 +147,20 @@ func (s *Server) replaced(ctx context.Context, servers []raft.Server, name, by s
 			"or add the new node without --replace and then run `cairn meta remove %s`; nothing was changed", nameOf(p.ID), p.APIAddr, nameOf(p.ID))
 	}
 	return goes, nil
+}
+
+// checkNameFree refuses a new key for a running member. Admitting it would revoke the member's key,
+// which may cost the quorum.
+func (s *Server) checkNameFree(ctx context.Context, who *pb.Identity) error {
+	for _, p := range s.members() {
+		if who.Name != state.MetaKind+p.Name() || slices.ContainsFunc(s.cfg.Keys.Trust().GetKeys(), func(id *pb.Identity) bool { return slices.Equal(id.Key, who.Key) }) {
+			continue
+		}
+		if rep := s.askAll(ctx, []Peer{p})[0]; rep != nil {
+			return status.Errorf(status.Exists, "metadata node %s is alive at %s, and only a dead node can be replaced: stop it first", p.Name(), p.APIAddr)
+		}
+	}
+	return nil
 }
 
 // alive reports whether a node responds to an API call or, in case only its API is unreachable, to
@@ -217,10 +234,21 @@ func (s *Server) removeNode(ctx context.Context, req *pb.RemoveNodeRequest) erro
 	if goes == nil {
 		return status.Errorf(status.NotFound, "there is no metadata node %q: `cairn meta ls` lists them", req.Name)
 	}
+	if req.KeepKey {
+		return s.dropMember(ctx, *goes)
+	}
 	return s.remove(ctx, *goes)
 }
 
+// remove removes a member and revokes its key.
 func (s *Server) remove(ctx context.Context, goes raft.Server) error {
+	if err := s.dropMember(ctx, goes); err != nil {
+		return err
+	}
+	return s.expel(nameOf(string(goes.ID)))
+}
+
+func (s *Server) dropMember(ctx context.Context, goes raft.Server) error {
 	var left []Peer
 	for _, sv := range voters(s.servers()) {
 		if sv.ID != goes.ID {
@@ -240,7 +268,7 @@ func (s *Server) remove(ctx context.Context, goes raft.Server) error {
 		return s.changeFailed(string(goes.ID), err)
 	}
 	s.log.Info("metadata node removed", "node", goes.ID)
-	return s.expel(nameOf(string(goes.ID)))
+	return nil
 }
 
 // settleVoters waits until every fencing agent with a lease knows the current voters. After the

@@ -46,6 +46,6 @@ func (s *Server) wasRemoved() bool {
 // errRemoved has the kind Unavailable, so that a client tries the next node.
 func (s *Server) errRemoved() error {
 	return status.Errorf(status.Unavailable, "metadata node %[1]s was removed from the cluster, or its key was revoked: stop it (`systemctl "+
-		"disable --now cairn-meta`), and use the remaining nodes. To add it again, start it with an empty "+
-		"directory, `join = true` and a join_token from `cairn meta token --for %[1]s`", nameOf(s.id))
+		"disable --now cairn-meta`), and use the remaining nodes. To add it again, run `cairn meta join` "+
+		"with a token from `cairn meta token --for %[1]s`", nameOf(s.id))
 }

@@ -152,6 +152,9 @@ type CreateHostToken struct {
 	Uses  uint32        // how many hosts may join with it
 	Valid time.Duration // time until it expires
 	Host  string        // if set, the existing host that gets a new credential with it
+
+	Keys   []string // the encryption keys that the hosts may fetch; empty: the usual ones
+	NoKeys bool
 }
 
 // CreateToken creates a join token for hosts and returns it.
@@ -160,7 +163,11 @@ func (s HostService) CreateToken(ctx context.Context, r CreateHostToken) (string
 	if r.Host != "" {
 		op.Name = keyring.HostName(r.Host)
 	}
-	if token, err := s.Security().joinToken(ctx, op); status.Of(err) != status.Unsupported {
+	permits, err := s.keyPermits(ctx, r)
+	if err != nil {
+		return "", err
+	}
+	if token, err := s.Security().joinToken(ctx, op, permits...); status.Of(err) != status.Unsupported {
 		return token, err
 	}
 	// The cluster has no authentication, so the token is only a random secret.

@@ -26,7 +26,7 @@ func (s SecurityService) Trust(ctx context.Context) (*pb.Trust, []*pb.NodeReply,
 
 // joinToken creates a join token and returns it. op specifies who may use the token and when it
 // expires.
-func (s SecurityService) joinToken(ctx context.Context, op *pb.MakeToken) (string, error) {
+func (s SecurityService) joinToken(ctx context.Context, op *pb.MakeToken, permits ...*pb.KeyPermit) (string, error) {
 	trust, nodes, err := s.Trust(ctx)
 	if err != nil {
 		return "", err
@@ -39,10 +39,14 @@ func (s SecurityService) joinToken(ctx context.Context, op *pb.MakeToken) (strin
 		name = keyring.AnyHost
 	}
 	t := keyring.NewTicket(name, nodes)
+	t.Permits = permits
 	sum := sha256.Sum256(t.Secret)
 	op.SecretSha256 = sum[:]
 	if err := s.Do(ctx, &pb.Command{Op: &pb.Command_MakeToken{MakeToken: op}}); err != nil {
 		return "", err
+	}
+	if op.Role == "" && len(nodes) == 1 && nodes[0].Addr == "127.0.0.1:7100" { // as the package configures it
+		s.Say("other machines cannot reach this cluster: run `cairn host set-address ADDRESS` first, and create a new token")
 	}
 	return keyring.WriteTicket(t)
 }

@@ -14,7 +14,7 @@ import (
 
 // Messages and help texts suggest a command in the spelling that the manual teaches.
 func TestHintsUseTheManualsSpelling(t *testing.T) {
-	older := regexp.MustCompile(".[`\"]cairn (backup repo|volume (backup|snapshot|restore)|store retire|host join)\\b")
+	older := regexp.MustCompile(".[`\"]cairn (backup repo|volume (backup|snapshot|restore)|store retire|host add)\\b")
 	continued := regexp.MustCompile(`" ?\+\s*"`)
 	err := filepath.WalkDir(repositoryRoot, func(path string, _ fs.DirEntry, err error) error {
 		if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {

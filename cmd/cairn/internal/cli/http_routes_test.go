@@ -13,7 +13,7 @@ import (
 // An entry also covers its subcommands.
 var withoutRoute = map[string][]string{
 	"runs a process, or acts on files or devices, on the local machine": {
-		"bench", "chaos", "config", "csi", "demo", "device", "down", "guard", "host here", "host join", "host run",
+		"bench", "chaos", "config", "csi", "demo", "device", "down", "guard", "host here", "host join", "host run", "host set-address", "meta join",
 		"libvirt", "login", "logout", "manual", "meta audit", "meta backup", "meta restore", "meta run", "net lab",
 		"net run", "place simulate", "repo encrypt", "repo passphrase", "repo recovery", "repo upgrade",
 		"store dump", "store verify", "support", "up", "version",

@@ -3,11 +3,7 @@
 package host
 
 import (
-	"bytes"
 	"context"
-	"fmt"
-	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"time"
@@ -21,7 +17,6 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/join"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/prompt"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
-	"github.com/cairnstore/cairn/proto/status"
 )
 
 func hostTokenCommand(c *command.Cluster) *cobra.Command {
@@ -29,14 +24,19 @@ func hostTokenCommand(c *command.Cluster) *cobra.Command {
 	var uses uint32
 	var valid time.Duration
 	var revoke, again string
+	var keys []string
+	var noKeys bool
 	cmd := &cobra.Command{
 		Use:   "token",
 		Short: "Create a join token for new hosts",
 		Long: `Create a join token for new hosts and print it to standard output. A host cannot join without one.
-Run "cairn host add TOKEN" on the new machine, or set "join_token" in its configuration.
+Run "cairn host join TOKEN" on the new machine, or set "join_token" in its configuration.
 
 The cluster stores only the token's hash. The new host verifies the cluster's identity before it
 sends the secret, and then gets its own key.
+
+The token also lets the host fetch encryption keys: the key "default" and those that all hosts have,
+or with --for those that the host had. Keep it secret.
 
 With --for, a host that has lost its key can rejoin under its old name, with its stores. Its old key
 is then revoked.`,
@@ -46,7 +46,7 @@ is then revoked.`,
 			if revoke != "" {
 				return s.Hosts().RevokeToken(ctx, revoke)
 			}
-			token, err := s.Hosts().CreateToken(ctx, admin.CreateHostToken{Uses: uses, Valid: valid, Host: again})
+			token, err := s.Hosts().CreateToken(ctx, admin.CreateHostToken{Uses: uses, Valid: valid, Host: again, Keys: keys, NoKeys: noKeys})
 			if err != nil {
 				return err
 			}
@@ -58,6 +58,9 @@ is then revoked.`,
 	cmd.Flags().StringVar(&again, "for", "", "existing host that gets a new key")
 	cmd.Flags().StringVar(&revoke, "revoke", "", "token to revoke instead: its ID from \"cairn events\", all, or - to read it from standard input "+
 		"(other users can see command lines)")
+	cmd.Flags().StringSliceVar(&keys, "keys", nil, "encryption keys that the hosts may fetch, instead of the usual ones")
+	cmd.Flags().BoolVar(&noKeys, "no-keys", false, "let the hosts fetch no encryption key")
+	cmd.MarkFlagsMutuallyExclusive("keys", "no-keys")
 	return out.On(cmd)
 }
 
@@ -74,22 +77,19 @@ The command writes /etc/cairn/host.toml and starts the host. It first disables t
 cluster that the package configured, by renaming its files to NAME.before-join; nothing is deleted.
 It refuses if that cluster has volumes.
 
-/etc/cairn/volume.key is kept if it is the cluster's encryption key. Otherwise it is renamed too,
-and the command tells you which file to copy. If the command is interrupted, run it again.`,
+The command fetches the encryption keys that the token permits, and names those that you have to
+copy. It never overwrites a key file. If the command is interrupted, run it again.`,
 		Example: "  cairn host join cairn-join-2-…\n  cairn host join - --name host-4 --store /dev/disk/by-id/nvme-X --label rack=r2 <token",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if h.Token, err = prompt.Arg(args[0], cmd.InOrStdin()); err != nil {
 				return err
 			}
-			if os.Geteuid() != 0 {
-				return status.Errorf(status.Permission, "only root can write %s and start the host: run the command with sudo", config.SystemDir)
+			m, err := join.ThisMachine(command.Say)
+			if err != nil {
+				return err
 			}
-			h.Token = strings.TrimSpace(h.Token)
-			m := join.Machine{ConfigDir: config.SystemDir, DataDir: "/var/lib/cairn", Say: command.Say, NoStart: noStart}
-			if _, err := os.Stat("/run/systemd/system"); err == nil {
-				m.Systemctl = systemctl
-			}
+			h.Token, m.NoStart = strings.TrimSpace(h.Token), noStart
 			return m.Join(cmd.Context(), h)
 		},
 	}
@@ -107,11 +107,4 @@ and the command tells you which file to copy. If the command is interrupted, run
 		}
 		return hereView{cfg.Name, cfg.Cluster, cfg.Meta, cfg.NBD}, nil
 	})
-}
-
-func systemctl(ctx context.Context, args ...string) error {
-	if out, err := exec.CommandContext(ctx, "systemctl", args...).CombinedOutput(); err != nil {
-		return fmt.Errorf("systemctl %s failed (%w): %s", strings.Join(args, " "), err, bytes.TrimSpace(out))
-	}
-	return nil
 }

@@ -109,7 +109,7 @@ func hostHereCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			w := hereView{cfg.Name, cfg.Cluster, cfg.Meta, cfg.NBD}
+			w := hereView{cfg.Name, cfg.Cluster, cfg.MetaAddrs(), cfg.NBD}
 			return out.Show(w, nil, [][]string{{"host", w.Name}, {"cluster", w.Cluster}, {"metadata nodes", strings.Join(w.Meta, " ")}, {"NBD socket", w.NBD}})
 		},
 	})

@@ -66,7 +66,7 @@ func Command() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			s := command.NewSession(cfg.Meta, nil, command.GiveUp)
+			s := command.NewSession(cfg.MetaAddrs(), nil, command.GiveUp)
 			defer s.Meta.Close()
 			ctx, cancel := context.WithTimeout(cmd.Context(), command.Wait)
 			defer cancel()
@@ -83,7 +83,7 @@ func Command() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			s := command.NewSession(cfg.Meta, nil, command.GiveUp)
+			s := command.NewSession(cfg.MetaAddrs(), nil, command.GiveUp)
 			defer s.Meta.Close()
 			return s.VMs().WatchLibvirt(cmd.Context(), cfg.Name, cfg.NBD, socket, command.Log(cfg.LogFormat))
 		},

@@ -28,7 +28,8 @@ func metaAddCommand(c *command.Cluster) *cobra.Command {
 		Short: "Add a metadata node to the cluster",
 		Long: `Add a metadata node to the cluster. First start the node with an empty directory, and with
 "join = true" and a join_token from "cairn meta token" in its configuration. The node becomes a voter
-once it has caught up. Use an odd number of nodes: 1, 3 or 5.
+once it has caught up. Use an odd number of nodes: 1, 3 or 5. On the new machine, "cairn meta join"
+does all of this.
 
 With --replace, the named dead node is removed once the new node has caught up. If the command is
 interrupted, run it again to resume.
@@ -77,9 +78,9 @@ func metaTokenCommand(c *command.Cluster) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "token",
 		Short: "Create a join token for a new metadata node",
-		Long: `Create a join token for a new metadata node and print it to standard output. Set "join_token" to the
-token and "join = true" in the node's configuration, start the node, and add it with
-"cairn meta add". Use --for if the new node reuses the name of a dead one.`,
+		Long: `Create a join token for a new metadata node and print it to standard output. Run
+"cairn meta join TOKEN" on the new machine, or set "join_token" in its configuration.
+Use --for if the new node reuses the name of a dead one.`,
 		Example: "  cairn meta token\n  cairn meta token --for meta-2",
 		Args:    cobra.NoArgs,
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {

@@ -53,7 +53,7 @@ func Command(c *command.Cluster) *cobra.Command {
 	}
 	run.Flags().StringVar(&file, "config", "", "configuration file")
 	command.Must(run.MarkFlagRequired("config"))
-	cmd.AddCommand(run, metaListCommand(c), metaAddCommand(c), metaRemoveCommand(c), metaTokenCommand(c), metaAuditCommand(c), metaBackupCommand(c), metaRestoreCommand())
+	cmd.AddCommand(run, metaListCommand(c), metaJoinCommand(), metaAddCommand(c), metaRemoveCommand(c), metaTokenCommand(c), metaAuditCommand(c), metaBackupCommand(c), metaRestoreCommand())
 	return cmd
 }
 

@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/cairnstore/cairn/chunk/vault"
 	"github.com/cairnstore/cairn/docs/samples"
 	"github.com/cairnstore/cairn/netplane/keyring"
 )
@@ -34,11 +35,11 @@ const foundsAndJoinsText = "first_keys founds a new cluster and join_token joins
 // join_token for a host that has run in a cluster of its own.
 func (c *Host) checkJoining() error {
 	if c.Known() && c.hasOtherIdentity() {
-		return fmt.Errorf("join_token is from another cluster than the one-machine cluster in %s: run `cairn host add TOKEN`, which sets that cluster aside", c.Dir)
+		return fmt.Errorf("join_token is from another cluster than the one-machine cluster in %s: run `cairn host join TOKEN`, which sets that cluster aside", c.Dir)
 	}
 	member := c.Known() && CheckHostName(c.Dir, c.Name) == nil
 	if foundsAndJoins(keyring.HostName(c.Name), c.FirstKeys, c.JoinToken) && !member {
-		return errors.New(foundsAndJoinsText + "run `cairn host add TOKEN`, which replaces this file, or delete the first_keys line and use the cluster's volume.key")
+		return errors.New(foundsAndJoinsText + "run `cairn host join TOKEN`, which replaces this file, or delete the first_keys line and use the cluster's volume.key")
 	}
 	return nil
 }
@@ -70,14 +71,13 @@ type NewHost struct {
 	Token         string
 	Dir           string
 	Labels        map[string]string
-	Store, Size   string // without a size, a store file is thin and may fill most of its disk
-	KeyFile       string // of the key "default"; "": none
+	Store, Size   string      // without a size, a store file is thin and may fill most of its disk
+	Keys          []vault.Key // with files only
 }
 
 var (
 	nameLine  = regexp.MustCompile(`(?m)^(name *= *)"[^"]*"`)
 	dirLine   = regexp.MustCompile(`(?m)^(dir *= *)"[^"]*"`)
-	metaLine  = regexp.MustCompile(`(?m)^(meta *= *).*$`)
 	tokenLine = regexp.MustCompile(`(?m)^# (join_token = ).*$`)
 )
 
@@ -92,17 +92,11 @@ func (n *NewHost) Text() (string, error) {
 		return "", err
 	}
 	text, _, _ = strings.Cut(text, "\n[labels]")
-	set := func(line *regexp.Regexp, value string) {
-		text = line.ReplaceAllString(text, "${1}"+strings.ReplaceAll(value, "$", "$$"))
-	}
-	var meta []string
-	for _, m := range n.Meta {
-		meta = append(meta, strconv.Quote(m))
-	}
+	set := func(line *regexp.Regexp, value string) { text = setLine(text, line, value) }
 	set(nameLine, strconv.Quote(n.Name))
 	set(clusterLine, strconv.Quote(n.Cluster))
 	set(dirLine, strconv.Quote(n.Dir))
-	set(metaLine, "["+strings.Join(meta, ", ")+"]")
+	text = WithMeta(text, n.Meta)
 	set(tokenLine, strconv.Quote(n.Token))
 	text += "\n[labels]                    # failure domains, such as rack and zone\n"
 	for _, k := range slices.Sorted(maps.Keys(n.Labels)) {
@@ -114,8 +108,11 @@ func (n *NewHost) Text() (string, error) {
 	} else if !strings.HasPrefix(n.Store, "/dev/") {
 		text += thinStore(n.Store) + "\n"
 	}
-	if n.KeyFile != "" {
-		text += keySection(n.KeyFile)
+	for _, k := range n.Keys {
+		text += setLine(keySection(k.File), nameLine, strconv.Quote(k.Name))
+		if len(k.OldFiles) > 0 {
+			text += "old_files = " + quoteList(k.OldFiles) + "\n"
+		}
 	}
 	return text, nil
 }

@@ -2,7 +2,6 @@ package config
 
 import (
 	"path/filepath"
-	"strings"
 
 	"github.com/cairnstore/cairn/netplane/keyring"
 )
@@ -16,20 +15,17 @@ const SystemDir = "/etc/cairn"
 // according to the configuration files in a directory. Only root can read those files, because they
 // contain keys; members of the group cairn get the node that runs on this machine.
 func MetaHere(folder string) []string {
+	var addrs []string
 	var h Host
-	if err := Load(filepath.Join(folder, "host.toml"), &h); err == nil && len(h.Meta) > 0 {
-		return h.Meta
+	if Load(filepath.Join(folder, "host.toml"), &h) == nil {
+		addrs = h.MetaAddrs()
 	}
 	var m MetaNode
-	if err := Load(filepath.Join(folder, "meta.toml"), &m); err != nil {
+	if Load(filepath.Join(folder, "meta.toml"), &m) == nil && len(addrs) == 0 {
+		addrs = Union(m.MemberAPIs(), m.APIs())
+	}
+	if len(addrs) == 0 {
 		return keyring.ForOperators()
-	}
-	addrs := []string{}
-	for _, p := range m.Peers {
-		addrs = append(addrs, p.API)
-	}
-	if len(addrs) == 0 && m.API != "" {
-		addrs = strings.Fields(m.API)
 	}
 	return addrs
 }

@@ -55,7 +55,7 @@ func Guard(ctx context.Context, cfg *config.Host, log *slog.Logger, ready func()
 	if err != nil {
 		return err
 	}
-	gc := guard.Config{Host: cfg.Name, Cluster: cfg.Cluster, Dir: cfg.Dir, Machines: filepath.Join(cfg.Dir, "vm"), Meta: cfg.Meta, Keys: keys, Listener: l, Audit: asked, Log: log}
+	gc := guard.Config{Host: cfg.Name, Cluster: cfg.Cluster, Dir: cfg.Dir, Machines: filepath.Join(cfg.Dir, "vm"), Meta: cfg.MetaAddrs(), Keys: keys, Listener: l, Audit: asked, Log: log}
 	if len(cfg.Bridges) > 0 {
 		gc.OpenGate = func() (guard.Gate, error) { return gate.Open(cfg.Dir) }
 	}

@@ -134,7 +134,7 @@ func Start(ctx context.Context, cfg *config.Host, log *slog.Logger) (h *Host, er
 	}
 	h.keys.OnRefused(h.audit.Refused)
 	h.cleanups = append(h.cleanups, h.audit.Close)
-	h.meta = metaclient.New(metaclient.Config{Addrs: cfg.Meta, Who: cfg.Name, Keys: h.keys})
+	h.meta = metaclient.New(metaclient.Config{Addrs: cfg.MetaAddrs(), Who: cfg.Name, Keys: h.keys})
 	h.cleanups = append(h.cleanups, h.meta.Close, h.markStoresAtExit)
 	met := h.connectEarly(ctx)
 	if err := h.loadDisks(); err != nil {
@@ -346,6 +346,7 @@ func (h *Host) serveControl(ctx context.Context) error {
 	h.background(h.keeper.Run)
 	h.background(h.collectGarbage)
 	h.background(h.watchPeers)
+	h.background(h.saveMetaAddrs)
 	h.background(h.watch)
 	h.background(h.reportIOErrors)
 	h.background(func(ctx context.Context) { h.meta.KeepKey(ctx, h.log) })

@@ -226,6 +226,9 @@ func (h *Host) claimName(ctx context.Context, c *clusterView) (_ *clusterView, e
 		if marked {
 			return nil, refusal
 		}
+		if h.cfg.TakeMove(old.Host.ControlAddr) {
+			return c, nil
+		}
 		switch livenessOf(old, c.asked.Sub(began)) {
 		case gone:
 			return c, nil

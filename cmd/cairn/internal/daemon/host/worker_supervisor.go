@@ -16,6 +16,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -268,11 +269,5 @@ func (p *workerProcess) end(patience time.Duration) {
 // metaAddrs returns the addresses of the metadata nodes: those that are configured, and those that
 // the cluster has reported since.
 func (h *Host) metaAddrs() []string {
-	addrs := slices.Clone(h.cfg.Meta)
-	for _, a := range h.meta.Addresses() {
-		if !slices.Contains(addrs, a) {
-			addrs = append(addrs, a)
-		}
-	}
-	return addrs
+	return config.Union(h.meta.Addresses(), h.cfg.Meta)
 }

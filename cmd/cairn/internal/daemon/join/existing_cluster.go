@@ -26,7 +26,8 @@ import (
 
 // existing lists what a join finds on the machine and must move out of the way.
 type existing struct {
-	units []string // to stop
+	units   []string // to stop
+	listens []string // the addresses of those units
 	// paths are renamed in this order. The metadata goes after the host's directory, because it
 	// is the proof that this directory holds no volumes.
 	paths []string
@@ -35,17 +36,19 @@ type existing struct {
 // inspect refuses a machine that belongs to another cluster, or whose own cluster has volumes.
 // A metadata node of a larger cluster is left alone.
 func (m *Machine) inspect(ctx context.Context, h *config.NewHost, t *pb.Ticket) (*existing, error) {
-	host, node := config.Host{Dir: m.hostDir()}, config.MetaNode{}
-	for name, into := range map[string]any{"host.toml": &host, "meta.toml": &node} {
-		if err := config.Load(m.configFile(name), into); err != nil && status.Of(err) != status.NotFound {
-			return nil, fmt.Errorf("%w; correct the file, or move it away", err)
-		}
+	host, node, err := m.loadExisting()
+	if err != nil {
+		return nil, err
 	}
 	old := &existing{}
 	if host.Name != "" {
 		old.units = []string{"cairn-host.socket", "cairn-host.service", "cairn-guard.service"}
+		old.listens = host.Listens()
 	}
-	alone := len(node.Peers) == 1 && isLoopback(node.API)
+	alone := isAlone(node)
+	if !alone && node.ID == h.Name {
+		return nil, errSameName(h.Name)
+	}
 	hasRun := alone && exists(node.Dir)
 	if hasRun && keyring.Issued(keyring.ListIn(config.IdentityDir(node.Dir, node.ID)), t) {
 		return nil, status.Errorf(status.Conflict, "this token is from this machine's own cluster: run the command on the new machine")
@@ -56,7 +59,7 @@ func (m *Machine) inspect(ctx context.Context, h *config.NewHost, t *pb.Ticket) 
 		return nil, status.Errorf(status.Conflict, "this machine is already a host of a cluster (%s holds its data): to give that host a new key, put a token of `cairn host token --for NAME` into its host.toml as join_token; to join as a new host, stop it and move %s and %s away first", host.Dir, host.Dir, m.configFile("host.toml"))
 	}
 	if hasRun {
-		if err := m.checkUnused(ctx, &node); err != nil {
+		if err := m.checkUnused(ctx, node); err != nil {
 			return nil, err
 		}
 	}
@@ -69,6 +72,7 @@ func (m *Machine) inspect(ctx context.Context, h *config.NewHost, t *pb.Ticket) 
 	}
 	if alone {
 		old.units = append(old.units, "cairn-meta.service")
+		old.listens = append(old.listens, node.Listens()...)
 		if !returns || hostIsOwn {
 			old.paths = append(old.paths, config.IdentityDir(host.Dir, "host-1"))
 		}
@@ -76,6 +80,21 @@ func (m *Machine) inspect(ctx context.Context, h *config.NewHost, t *pb.Ticket) 
 	}
 	return old, nil
 }
+
+// loadExisting reads the machine's configuration without checking it. A daemon that it does not
+// have has no name.
+func (m *Machine) loadExisting() (*config.Host, *config.MetaNode, error) {
+	host, node := &config.Host{Dir: m.hostDir()}, &config.MetaNode{}
+	for name, into := range map[string]any{"host.toml": host, "meta.toml": node} {
+		if err := config.Load(m.configFile(name), into); err != nil && status.Of(err) != status.NotFound {
+			return nil, nil, fmt.Errorf("%w; correct the file, or move it away", err)
+		}
+	}
+	return host, node, nil
+}
+
+// isAlone reports whether a node is configured like the package's single-machine cluster.
+func isAlone(node *config.MetaNode) bool { return len(node.Peers) == 1 && isLoopback(node.API) }
 
 func exists(path string) bool {
 	_, err := os.Lstat(path)
@@ -87,7 +106,7 @@ func isLoopback(addr string) bool {
 	return net.ParseIP(host).IsLoopback()
 }
 
-// isLocked reports whether a running host holds the lock of a directory.
+// isLocked reports whether a running daemon holds the lock of a directory.
 func isLocked(dir string) bool {
 	f, err := os.Open(filepath.Join(dir, "lock"))
 	if err != nil {

@@ -163,7 +163,7 @@ func TestJoin(t *testing.T) {
 			_, err = cfg.Keys() // as a start with this file does
 			text = fmt.Sprintf("join_token = %q\n%s", newToken(t, c), text)
 			must(t, err, os.WriteFile(file, []byte(text), 0o600), os.Remove(m.configFile("volume.key")))
-			if _, err := config.LoadHost(file); err == nil || !strings.Contains(err.Error(), "cairn host add") {
+			if _, err := config.LoadHost(file); err == nil || !strings.Contains(err.Error(), "cairn host join") {
 				t.Errorf("first_keys next to join_token: %v", err)
 			}
 			must(t, os.WriteFile(file, []byte(strings.Replace(text, "\nfirst_keys", "\n# first_keys", 1)), 0o600))

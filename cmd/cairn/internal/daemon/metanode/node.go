@@ -85,6 +85,9 @@ func Start(cfg *config.MetaNode, log *slog.Logger, sidecars ...Sidecar) (*Node, 
 		return nil, errors.Join(err, m.audit.Close())
 	}
 	m.srv = srv
+	if len(server.RecordedAPIs(cfg.Dir)) == 1 { // there is no other leader to wait for
+		srv.Campaign()
+	}
 	if cfg.Metrics != "" {
 		if m.metrics, err = metrics.Serve(cfg.Metrics, metaMetrics(m), m.keys, log); err != nil {
 			return nil, errors.Join(err, srv.Close())
@@ -139,13 +142,8 @@ func (m *Node) open() (*server.Server, error) {
 	sc := ServerConfig(m.Cfg)
 	sc.RaftListener, sc.APIListener, sc.Placer, sc.Log, sc.Keys, sc.Audit = raftL, apiL, driver.New(), m.log, m.keys, m.audit
 	sc.Work, sc.MembersFile = m.work, filepath.Join(m.keys.Dir(), membersFile)
-	for _, listen := range []func(string) (net.Listener, error){m.keys.ListenLocal, keyring.ListenOperators} {
-		if l, err := listen(m.Cfg.API); err != nil {
-			m.log.Warn("cannot open a local socket; local clients will need a credential", "err", err)
-		} else if l != nil {
-			sc.Local = append(sc.Local, l)
-		}
-	}
+	move := m.Cfg.Move()
+	sc.Local, sc.Search = append(m.localListeners(m.Cfg.API), m.formerListeners(move.Former)...), move.Nodes
 	srv, err := server.New(sc)
 	if err != nil {
 		return nil, errors.Join(err, link.IgnoreClosed(raftL.Close()), link.IgnoreClosed(apiL.Close()))

@@ -1,0 +1,86 @@
+// This file obtains the permits with which a joining host fetches encryption keys.
+
+package admin
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/cairnstore/cairn/chunk/vault"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// permitWait is the timeout for one host's permit.
+const permitWait = 3 * time.Second
+
+// keyPermits returns the permits for a token. Only a key that the request names must be available.
+func (s HostService) keyPermits(ctx context.Context, r CreateHostToken) (permits []*pb.KeyPermit, err error) {
+	if r.NoKeys {
+		return nil, nil
+	}
+	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Hosts{Hosts: true}})
+	if err != nil {
+		return nil, err
+	}
+	names := r.Keys
+	if len(names) == 0 {
+		names = usualKeys(rep, r.Host)
+	}
+	for _, name := range names {
+		p, err := s.keyPermit(ctx, rep, &pb.PermitKeyRequest{Key: name, Host: r.Host, ValidSeconds: units.Seconds(r.Valid)})
+		switch k := status.Of(err); {
+		case err == nil:
+			permits = append(permits, p)
+		case len(r.Keys) > 0:
+			return nil, fmt.Errorf("the token cannot include key %s: %w", name, err)
+		case k != status.Unsupported && k != status.Permission:
+			s.Say("the token does not include key %s: %v", name, err)
+		}
+	}
+	return permits, nil
+}
+
+// usualKeys returns the keys that a returning host had. For a new host, it returns the default key
+// and those that no host is kept from.
+func usualKeys(rep *pb.QueryReply, host string) (names []string) {
+	if i := slices.IndexFunc(rep.Hosts, func(h *pb.HostState) bool { return h.Host.Name == host }); i >= 0 {
+		return slices.Sorted(maps.Keys(rep.Hosts[i].Host.Wraps))
+	}
+	for _, name := range slices.Sorted(maps.Keys(state.FingerprintsOf(rep))) {
+		if name == vault.Default || !slices.ContainsFunc(rep.Hosts, func(h *pb.HostState) bool { return h.Host.Wraps[name] == "" }) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+func (s HostService) keyPermit(ctx context.Context, rep *pb.QueryReply, r *pb.PermitKeyRequest) (permit *pb.KeyPermit, err error) {
+	err = WithKeyHolder(ctx, rep, r.Key, permitWait, func(ctx context.Context, h *pb.Host) error {
+		got, err := client.CallHost(ctx, s.Meta, h, pb.HostControlClient.PermitKey, r)
+		permit = got.GetPermit()
+		return err
+	})
+	return permit, err
+}
+
+// WithKeyHolder calls f for the running hosts that have the cluster's key of a name, until it
+// succeeds. hosts is the reply to a hosts query, and wait is the timeout of each call.
+func WithKeyHolder(ctx context.Context, hosts *pb.QueryReply, key string, wait time.Duration, f func(context.Context, *pb.Host) error) (err error) {
+	want := state.FingerprintsOf(hosts)[key]
+	err = status.Errorf(status.NotFound, "no running host has it: see `cairn key ls`")
+	for _, h := range hosts.Hosts {
+		if err != nil && h.Up && want != "" && h.Host.Wraps[key] == want {
+			ctx, cancel := context.WithTimeout(ctx, wait)
+			err = f(ctx, h.Host)
+			cancel()
+		}
+	}
+	return err
+}

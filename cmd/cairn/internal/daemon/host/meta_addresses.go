@@ -1,0 +1,31 @@
+package host
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/cairnstore/cairn/proto/linux"
+)
+
+// metaAddrsPoll is how often the host compares the metadata nodes' addresses with the saved ones.
+const metaAddrsPoll = 500 * time.Millisecond
+
+// saveMetaAddrs saves the addresses that heartbeats report, so that the next start finds the
+// cluster even if all configured ones are gone.
+func (h *Host) saveMetaAddrs(ctx context.Context) {
+	saved, warned := h.cfg.LearnedMeta(), false
+	for ending := false; !ending; {
+		ending = linux.Sleep(ctx, metaAddrsPoll) != nil
+		now := h.meta.Addresses()
+		if len(now) == 0 || slices.Equal(now, saved) {
+			continue
+		}
+		if err := h.cfg.SaveLearnedMeta(now); err == nil {
+			saved, warned = now, false
+		} else if !warned {
+			warned = true
+			h.log.Warn("cannot save the addresses of the metadata nodes; will retry", "err", err)
+		}
+	}
+}

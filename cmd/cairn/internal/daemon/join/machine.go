@@ -1,0 +1,133 @@
+// This file accesses the machine: its files, its ports and systemd.
+
+package join
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
+	"github.com/cairnstore/cairn/netplane/link"
+	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// Machine is the machine that joins or moves.
+type Machine struct {
+	ConfigDir string // /etc/cairn
+	DataDir   string // /var/lib/cairn
+	// Systemctl runs systemctl. It is nil if systemd is not running.
+	Systemctl func(ctx context.Context, args ...string) error
+	NoStart   bool // only write the configuration
+	Say       func(format string, args ...any)
+}
+
+// ThisMachine returns this machine, with the package's directories.
+func ThisMachine(say func(format string, args ...any)) (*Machine, error) {
+	if os.Geteuid() != 0 {
+		return nil, status.Errorf(status.Permission, "only root can write %s and start the daemons: run the command with sudo", config.SystemDir)
+	}
+	m := &Machine{ConfigDir: config.SystemDir, DataDir: "/var/lib/cairn", Say: say}
+	if _, err := os.Stat("/run/systemd/system"); err == nil {
+		m.Systemctl = systemctl
+	}
+	return m, nil
+}
+
+func systemctl(ctx context.Context, args ...string) error {
+	if out, err := exec.CommandContext(ctx, "systemctl", args...).CombinedOutput(); err != nil {
+		return fmt.Errorf("systemctl %s failed (%w): %s", strings.Join(args, " "), err, bytes.TrimSpace(out))
+	}
+	return nil
+}
+
+func (m *Machine) configFile(name string) string { return filepath.Join(m.ConfigDir, name) }
+
+// writeFile writes a file that only its owner can read. It sets one with other contents aside.
+func (m *Machine) writeFile(path string, content []byte) error {
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		return err
+	}
+	if old, err := os.ReadFile(path); err != nil || !bytes.Equal(old, content) {
+		if err := m.rename(path); err != nil {
+			return err
+		}
+	}
+	return linux.Replace(path, content)
+}
+
+// editFile changes a configuration file atomically, if load accepts the result. The file keeps its
+// owner and mode.
+func editFile[T any](path string, load func(string) (T, error), edit func(string) string) error {
+	path, err := filepath.EvalSymlinks(path)
+	if err != nil {
+		return err
+	}
+	var st unix.Stat_t
+	old, err := os.ReadFile(path)
+	if err := cmp.Or(err, unix.Stat(path, &st)); err != nil {
+		return err
+	}
+	text, draft := edit(string(old)), path+".draft"
+	if text == string(old) {
+		return nil
+	}
+	if err := linux.Replace(draft, []byte(text)); err != nil {
+		return err
+	}
+	_, err = load(draft)
+	if err := cmp.Or(err, os.Chown(draft, int(st.Uid), int(st.Gid)), os.Chmod(draft, os.FileMode(st.Mode).Perm())); err != nil {
+		return errors.Join(fmt.Errorf("cannot change %s: %w", path, err), os.Remove(draft))
+	}
+	return linux.Rename(draft, path)
+}
+
+// checkListen checks that this machine can listen on addresses. It skips those in freed, whose
+// daemons are about to stop.
+func checkListen(addrs, freed []string) error {
+	for _, a := range addrs {
+		l, err := net.Listen("tcp", a)
+		switch {
+		case err == nil:
+			err = l.Close()
+		case errors.Is(err, unix.EADDRNOTAVAIL):
+			return status.Errorf(status.Conflict, "this machine does not have the address %s: add it to a network interface first", config.MachineOf(a))
+		case errors.Is(err, unix.EADDRINUSE) && slices.Contains(freed, a):
+			continue
+		}
+		if err != nil {
+			return status.Errorf(status.Conflict, "this machine cannot listen on %s (%w): free that port, or use another address", a, err)
+		}
+	}
+	return nil
+}
+
+// accepts reports whether a daemon of this machine listens on an address.
+func accepts(addrs string) bool {
+	conn, err := net.DialTimeout("tcp", link.SplitAddrs(addrs)[0], time.Second)
+	return err == nil && conn.Close() == nil
+}
+
+// await polls until done reports true, for at most askWait.
+func await(ctx context.Context, done func(context.Context) bool) bool {
+	ctx, cancel := context.WithTimeout(ctx, askWait)
+	defer cancel()
+	for !done(ctx) {
+		if linux.Sleep(ctx, 100*time.Millisecond) != nil {
+			return false
+		}
+	}
+	return true
+}

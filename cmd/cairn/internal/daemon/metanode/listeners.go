@@ -1,0 +1,34 @@
+package metanode
+
+import (
+	"net"
+
+	"github.com/cairnstore/cairn/netplane/keyring"
+	"github.com/cairnstore/cairn/netplane/link"
+)
+
+// localListeners opens the sockets through which local users reach an API address.
+func (m *Node) localListeners(api string) (ls []net.Listener) {
+	for _, listen := range []func(string) (net.Listener, error){m.keys.ListenLocal, keyring.ListenOperators} {
+		if l, err := listen(api); err != nil {
+			m.log.Warn("cannot open a local socket; local clients will need a credential", "err", err)
+		} else if l != nil {
+			ls = append(ls, l)
+		}
+	}
+	return ls
+}
+
+// formerListeners serves the API at the node's former address too, if the machine still has it.
+func (m *Node) formerListeners(api string) []net.Listener {
+	if api == "" {
+		return nil
+	}
+	l, err := link.Listen(link.Config{Addr: link.SplitAddrs(api)[0]})
+	if err != nil {
+		m.log.Debug("not listening at the node's former address", "err", err)
+		return nil
+	}
+	m.log.Info("also listening at the node's former address", "api", api)
+	return append(m.localListeners(api), l)
+}
