@@ -19,7 +19,7 @@ import (
 // identityEvents add, remove, clone, reinstall and readdress machines and disks.
 func identityEvents() []*operation {
 	return []*operation{
-		{name: "readdress", args: []argument{argHost}, weight: 3, event: readdress, draw: quietHost},
+		{name: "readdress", args: []argument{argHost}, commands: []string{"host set-address"}, weight: 3, event: readdress, draw: quietHost},
 		{name: "reinstall", args: []argument{argHost}, commands: []string{"host token", "volume recover"}, weight: 2, event: reinstall, draw: quietHost},
 		{name: "new-cluster", args: []argument{argHost}, weight: 2, event: newCluster, draw: quietHost},
 		{name: "clone-machine", args: []argument{argHost}, weight: 2, event: cloneMachine, draw: quietHost},
@@ -71,7 +71,7 @@ func (r *round) forget(d *daemon) {
 }
 
 // readdress gives a machine another address. Only that machine is restarted, unless it has the only
-// metadata node, because the other daemons could not learn the new address.
+// metadata node, and its files are edited: the other daemons could not learn the new address.
 func readdress(ctx context.Context, r *round, a []string) error {
 	d, err := r.subject(ctx, a[0])
 	if err != nil || r.machines >= maxMachines {
@@ -82,8 +82,14 @@ func readdress(ctx context.Context, r *round, a []string) error {
 	if len(moved) > 1 && len(r.metas) == 1 {
 		restarted = r.daemons()
 	}
-	stop(syscall.SIGTERM, restarted...)
 	machine := r.nextMachine()
+	if r.hasProtection && machine%2 == 0 { // otherwise by editing the files, as in the releases
+		restarted = moved
+		if err := r.setAddress(ctx, moved, machine); err != nil {
+			return err
+		}
+	}
+	stop(syscall.SIGTERM, restarted...)
 	for _, m := range moved {
 		m.machine = machine
 	}
@@ -95,6 +101,16 @@ func readdress(ctx context.Context, r *round, a []string) error {
 		return err
 	}
 	return r.checkQuorum(ctx)
+}
+
+// setAddress runs `cairn host set-address` for each running daemon of a machine.
+func (r *round) setAddress(ctx context.Context, daemons []*daemon, machine int) error {
+	for _, d := range daemons {
+		if _, err := r.insist(ctx, "host", "set-address", strings.TrimSuffix(r.address(machine, 0), ":0"), "--config-dir", d.dir); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // reinstall wipes a host's system disk and keeps its data disks. Volumes that have no other replica

@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -33,6 +34,9 @@ type testMachine struct {
 	Machine
 	t    *testing.T
 	said strings.Builder
+
+	units  map[string]io.Closer // the running ones
+	failAt []string             // the next systemctl calls that fail
 }
 
 func install(t *testing.T, address string) *testMachine {

@@ -13,10 +13,13 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/fence"
 	"github.com/cairnstore/cairn/netplane/keyring"
+	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -225,7 +228,9 @@ func (v *move) writeFiles() error {
 }
 
 func (v *move) writeHost() error {
-	if to := v.moves.Apply(v.host.Control); v.hostRuns && to != v.host.Control {
+	// A clone's host also holds its directory while it tries to start, but it lacks the address.
+	serves := v.hostRuns && errors.Is(checkListen(link.SplitAddrs(v.host.Control), nil), unix.EADDRINUSE)
+	if to := v.moves.Apply(v.host.Control); serves && to != v.host.Control {
 		if err := v.host.AnnounceMove(to); err != nil {
 			return err
 		}
@@ -291,12 +296,13 @@ func (v *move) awaitHeartbeats(ctx context.Context) error {
 // passLeadership spares the cluster an election timeout if this machine's node leads.
 func (v *move) passLeadership(ctx context.Context) {
 	up, _ := v.otherVoters()
-	if len(up) < 2 || !slices.ContainsFunc(v.members, func(n *pb.NodeReply) bool { return n.Leader && n.Name == v.node.ID }) {
+	self := slices.IndexFunc(v.members, func(n *pb.NodeReply) bool { return n.Leader && n.Name == v.node.ID })
+	if len(up) < 2 || self < 0 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, leaderWait)
 	defer cancel()
-	if err := v.meta.Elect(ctx, up[0]); err != nil {
+	if err := v.meta.Elect(ctx, v.members[self].Addr, up[0]); err != nil {
 		v.Say("cannot make %s the leader, so the other nodes will hold an election: %v", up[0], err)
 	}
 }
