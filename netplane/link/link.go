@@ -214,8 +214,12 @@ func (d Dialer) dialOne(ctx context.Context, w candidate) (*Conn, error) {
 			return setDSCP(fd, d.DSCP)
 		})
 	}}
-	if w.local.IsValid() {
-		nd.LocalAddr = &net.TCPAddr{IP: w.local.AsSlice(), Zone: w.local.Zone()}
+	local := w.local
+	if !local.IsValid() {
+		local = sourceFor(ctx, w.addr)
+	}
+	if local.IsValid() {
+		nd.LocalAddr = &net.TCPAddr{IP: local.AsSlice(), Zone: local.Zone()}
 	}
 	nc, err := nd.DialContext(ctx, "tcp", w.addr)
 	if err != nil {

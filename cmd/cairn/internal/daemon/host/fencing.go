@@ -51,6 +51,7 @@ func Guard(ctx context.Context, cfg *config.Host, log *slog.Logger, ready func()
 	}
 	defer func() { err = errors.Join(err, asked.Close()) }()
 	keys.OnRefused(asked.Refused)
+	link.PreferSource(cfg.Guard)
 	l, err := link.ListenPatiently(link.Config{Addr: cfg.Guard})
 	if err != nil {
 		return err

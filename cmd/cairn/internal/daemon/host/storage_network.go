@@ -25,6 +25,7 @@ func (h *Host) startNetwork() (err error) {
 		}
 		h.cleanups = append(h.cleanups, h.net.Close)
 	}
+	link.PreferSource(h.cfg.Data)
 	cfg := link.PathsConfig{Log: h.log, Names: n.Names}
 	if h.net != nil {
 		cfg.Observe = func(s link.PathState) {

@@ -131,6 +131,7 @@ func (m *Node) join() error {
 
 // open starts the server once.
 func (m *Node) open() (*server.Server, error) {
+	link.PreferSource(m.Cfg.Raft)
 	raftL, err := link.ListenPatiently(link.Config{Addr: m.Cfg.Raft})
 	if err != nil {
 		return nil, err
