@@ -194,7 +194,7 @@ func (s *Server) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinReply, 
 			return pb.NewMetaClient(conn).Join(ctx, req)
 		}
 		fallthrough
-	case p.Is("meta"):
+	case p.Is("meta") && p.Name != req.Name: // a node that repeats its own request vouches for nobody
 		op.Who, op.Vouched = &pb.Identity{Name: req.Name, Key: req.Key, Role: req.Role}, true
 	default:
 		sum := sha256.Sum256(req.Secret)

@@ -37,7 +37,7 @@ func TestJoinFetchesPermittedKeys(t *testing.T) {
 	busy, err := net.Listen("tcp", "127.79.2.12:7111")
 	must(t, err)
 	two.refuses("free that port", func() error {
-		return two.Join(ctx, config.NewHost{Token: h.Token, Name: h.Name, Address: "127.79.2.12"})
+		return two.Join(ctx, config.NewHost{Token: h.Token, Name: h.Name, Address: "127.79.2.12", Size: h.Size})
 	})
 	must(t, busy.Close())
 	two.interrupted(func() error { return two.Join(ctx, h) }, "disable", "enable")
