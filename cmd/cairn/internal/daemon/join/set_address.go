@@ -297,13 +297,14 @@ func (v *move) awaitHeartbeats(ctx context.Context) error {
 func (v *move) passLeadership(ctx context.Context) {
 	up, _ := v.otherVoters()
 	self := slices.IndexFunc(v.members, func(n *pb.NodeReply) bool { return n.Leader && n.Name == v.node.ID })
-	if len(up) < 2 || self < 0 {
+	next := slices.IndexFunc(v.members, func(n *pb.NodeReply) bool { return slices.Contains(up, n.Name) && !n.Tiebreaker })
+	if len(up) < 2 || self < 0 || next < 0 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, leaderWait)
 	defer cancel()
-	if err := v.meta.Elect(ctx, v.members[self].Addr, up[0]); err != nil {
-		v.Say("cannot make %s the leader, so the other nodes will hold an election: %v", up[0], err)
+	if err := v.meta.Elect(ctx, v.members[self].Addr, v.members[next].Name); err != nil {
+		v.Say("cannot make %s the leader, so the other nodes will hold an election: %v", v.members[next].Name, err)
 	}
 }
 
