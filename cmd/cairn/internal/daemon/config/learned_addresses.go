@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/cairnstore/cairn/meta/server"
 	"github.com/cairnstore/cairn/proto/linux"
 )
 
@@ -99,11 +98,3 @@ func (c *MetaNode) Move() NodeMove { return readAdvisory[NodeMove](c.moveFile())
 
 // SaveMove records a move for the node's next starts.
 func (c *MetaNode) SaveMove(m NodeMove) error { return writeAdvisory(c.moveFile(), m) }
-
-// MemberAPIs returns the API addresses of the cluster's nodes, as this node has last recorded them.
-func (c *MetaNode) MemberAPIs() []string {
-	if addrs := server.RecordedAPIs(c.Dir); len(addrs) > 0 {
-		return addrs
-	}
-	return c.APIs()
-}

@@ -22,7 +22,7 @@ func MetaHere(folder string) []string {
 	}
 	var m MetaNode
 	if Load(filepath.Join(folder, "meta.toml"), &m) == nil && len(addrs) == 0 {
-		addrs = Union(m.MemberAPIs(), m.APIs())
+		addrs = Union(m.APIs())
 	}
 	if len(addrs) == 0 {
 		return keyring.ForOperators()

@@ -16,6 +16,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/meta/server"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -193,7 +194,7 @@ func (m *Machine) becomeVoter(ctx context.Context, cfg *config.MetaNode, t *pb.T
 	for _, d := range t.Doors {
 		doors = append(doors, d.Addr)
 	}
-	c := client.New(client.Config{Addrs: config.Union(doors, cfg.MemberAPIs()), Who: cfg.ID, Keys: keys, GiveUp: 2 * askWait})
+	c := client.New(client.Config{Addrs: config.Union(doors, memberAPIs(cfg)), Who: cfg.ID, Keys: keys, GiveUp: 2 * askWait})
 	defer func() { err = errors.Join(err, c.Close()) }()
 	members, err := c.Members(ctx)
 	if err != nil {
@@ -228,6 +229,14 @@ func (m *Machine) listNodesForHost(ctx context.Context, c *client.Client, t *pb.
 		return err
 	}
 	return editFile(m.configFile("host.toml"), config.LoadHost, func(text string) string { return config.WithMeta(text, apisOf(members)) })
+}
+
+// memberAPIs returns the API addresses of the cluster's nodes, as a node has last recorded them.
+func memberAPIs(c *config.MetaNode) []string {
+	if addrs := server.RecordedAPIs(c.Dir); len(addrs) > 0 {
+		return addrs
+	}
+	return c.APIs()
 }
 
 func apisOf(nodes []*pb.NodeReply) (addrs []string) {

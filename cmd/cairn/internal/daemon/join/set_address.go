@@ -108,7 +108,7 @@ func (v *move) plan(address string) (err error) {
 // knownNodes returns every address of a metadata node that the machine knew before the move.
 func (v *move) knownNodes() (addrs []string) {
 	if v.node != nil {
-		addrs = config.Union([]string{v.node.API}, v.node.MemberAPIs())
+		addrs = config.Union([]string{v.node.API}, memberAPIs(v.node))
 	}
 	if v.host != nil {
 		addrs = config.Union(addrs, v.host.MetaAddrs())
@@ -212,7 +212,7 @@ func (v *move) writeFiles() error {
 	}
 	if hasMetadata(v.node.Dir) {
 		record, api := v.node.Move(), v.moves.Apply(v.node.API)
-		if api != v.node.API && len(v.node.MemberAPIs()) == 1 {
+		if api != v.node.API && len(memberAPIs(v.node)) == 1 {
 			record.Former = v.node.API
 		} else if api == record.Former {
 			record.Former = ""
