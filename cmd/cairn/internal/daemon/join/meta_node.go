@@ -202,11 +202,15 @@ func (m *Machine) becomeVoter(ctx context.Context, cfg *config.MetaNode, t *pb.T
 	}
 	m.Say("waiting until %s has caught up and votes", cfg.ID)
 	nodes := (&admin.Session{Meta: c, Who: cfg.ID, Say: m.Say}).MetaNodes()
-	if slices.ContainsFunc(members, func(n *pb.NodeReply) bool { return n.Name == replace && n.Addr != cfg.API }) {
-		err = nodes.Replace(ctx, cfg.API, replace)
-	} else {
-		err = nodes.Add(ctx, cfg.API)
-	}
+	replaces := slices.ContainsFunc(members, func(n *pb.NodeReply) bool { return n.Name == replace && n.Addr != cfg.API })
+	await(ctx, func(context.Context) bool { // the node may still be starting, or the leader waiting to reconnect
+		if replaces {
+			err = nodes.Replace(ctx, cfg.API, replace)
+		} else {
+			err = nodes.Add(ctx, cfg.API)
+		}
+		return status.Of(err) != status.NotFound && status.Of(err) != status.Permission
+	})
 	if status.Of(err) == status.NotFound {
 		return status.Errorf(status.Unavailable, "metadata node %s runs, but the leader cannot reach it: allow %s and %s in the firewall, and run this command again", cfg.ID, cfg.API, cfg.Raft)
 	}

@@ -191,7 +191,7 @@ func (v *move) otherVoters() (up, down []string) {
 
 // checkQuorum lets a complete cluster of one or two nodes pass, because it cannot do better.
 func (v *move) checkQuorum() error {
-	if !v.nodeRuns || v.moves.Apply(v.node.API) == v.node.API {
+	if !v.nodeRuns || !v.needsRestart(v.node.Raft) {
 		return nil
 	}
 	if up, down := v.otherVoters(); len(down) > 0 && len(up) <= len(down)+1 {
