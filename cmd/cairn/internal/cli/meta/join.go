@@ -49,6 +49,7 @@ the command is interrupted, run it again.`,
 	f.StringVar(&n.Name, "name", "", "the node's permanent name (default: meta- and this machine's host name)")
 	f.StringVar(&n.Address, "address", "", "this machine's address for the other machines (default: the one that reaches the metadata nodes)")
 	f.StringVar(&replace, "replace", "", "dead node that the new node replaces")
+	f.BoolVar(&n.Tiebreaker, "tiebreaker", false, "make the node the tiebreaker of a cluster with two hosts")
 	f.BoolVar(&noStart, "no-start", false, "only write the configuration; run the command again to continue")
 	return command.WithResult(cmd, func(context.Context, []string) (any, error) {
 		cfg, err := config.LoadMetaNode(filepath.Join(config.SystemDir, "meta.toml"))

@@ -35,8 +35,8 @@ type NewMachine struct {
 	Files      []string `json:"files"` // in the subdirectory that is named after Address
 }
 
-// TiebreakerLine is the setting that makes a metadata node a tiebreaker.
-const TiebreakerLine = "tiebreaker = true           # leads only while the other nodes cannot reach each other"
+// tiebreakerLine is the setting that makes a metadata node a tiebreaker.
+const tiebreakerLine = "tiebreaker = true           # leads only while the other nodes cannot reach each other"
 
 // NewCluster writes a Layout without a tiebreaker.
 func NewCluster(machines []string, to, name string) error {
@@ -144,7 +144,7 @@ func (l Layout) files(m NewMachine, keys map[string]string, volumeKey string) (m
 		}
 		settings := fmt.Sprintf("cluster = %q\nfirst_keys = %q", l.Name, keys[daemon])
 		if m.Tiebreaker {
-			settings += "\n" + TiebreakerLine
+			settings += "\n" + tiebreakerLine
 		}
 		files[file] = clusterLine.ReplaceAllLiteralString(text, settings)
 	}

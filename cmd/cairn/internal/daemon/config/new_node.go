@@ -19,6 +19,7 @@ type NewNode struct {
 	Address       string // of this machine
 	Token         string
 	Dir           string
+	Tiebreaker    bool
 }
 
 var idLine = regexp.MustCompile(`(?m)^(id *= *)"[^"]*"`)
@@ -35,6 +36,9 @@ func (n *NewNode) Render() (*MetaNode, string, error) {
 		text = setLine(text, line, strconv.Quote(value))
 	}
 	text += "log_format = \"json\"\n"
+	if n.Tiebreaker {
+		text += tiebreakerLine + "\n"
+	}
 	cfg := &MetaNode{}
 	if _, err := toml.Decode(text, cfg); err != nil {
 		return nil, "", err

@@ -15,7 +15,7 @@ func TestJoinMeta(t *testing.T) {
 	two.ctl("enable", "cairn-meta", "cairn-host")
 	joins := func(m *testMachine, token, name, replace string) func() error {
 		return func() error {
-			return m.JoinMeta(t.Context(), config.NewNode{Token: token, Name: name, Address: filepath.Base(m.ConfigDir)}, replace)
+			return m.JoinMeta(t.Context(), config.NewNode{Token: token, Name: name, Address: filepath.Base(m.ConfigDir), Tiebreaker: m == four}, replace)
 		}
 	}
 	token := one.metaToken("")
@@ -45,5 +45,8 @@ func TestJoinMeta(t *testing.T) {
 	replace := joins(four, one.metaToken(""), "meta-4", "meta-2")
 	must(t, replace(), replace())
 	four.wantVoters("meta-1@127.79.1.1", "meta-3@127.79.1.3", "meta-4@127.79.1.4")
+	if cfg, err := config.LoadMetaNode(four.configFile("meta.toml")); err != nil || !cfg.Tiebreaker {
+		t.Errorf("meta-4 is no tiebreaker: %v", err)
+	}
 	one.ctl("disable", "cairn-host")
 }
