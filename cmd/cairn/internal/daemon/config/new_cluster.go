@@ -51,7 +51,7 @@ func (l Layout) addresses() []string {
 	return append(slices.Clone(l.Hosts), l.Tiebreaker)
 }
 
-var dnsName = regexp.MustCompile(`^\w[\w.-]*$`)
+var machineName = regexp.MustCompile(`^\w[\w.-]*$`)
 
 func (l Layout) check() error {
 	switch {
@@ -67,7 +67,7 @@ func (l Layout) check() error {
 		canonical := strings.ToLower(m)
 		if ip, err := netip.ParseAddr(strings.Trim(m, "[]")); err == nil {
 			canonical = ip.String()
-		} else if !dnsName.MatchString(m) || strings.Trim(m, "0123456789.") == "" {
+		} else if !machineName.MatchString(m) || strings.Trim(m, "0123456789.") == "" {
 			return status.Errorf(status.Invalid, "%q is not the address of a machine: give an IP address or a DNS name, without a port", m)
 		}
 		if seen[canonical] {
