@@ -16,12 +16,17 @@ type pool struct {
 	domains int
 	largest uint64 // capacity of the largest store
 	hosts   int
+	total   uint64 // capacity of all stores; 0 before allStoresFormat
 }
+
+// allStoresFormat is the first state version in which more than one store of a host counts.
+const allStoresFormat = 7
 
 // pool scans the stores in service, but stops as soon as they suffice for the volume: there may be
 // tens of thousands, and every node runs the scan.
 func (a *apply) pool(domain string, size uint64, replicas uint32) pool {
 	var p pool
+	all := FormatOf(a.kv) >= allStoresFormat
 	domains, hosts := map[string]bool{}, map[string]bool{}
 	a.kv.Scan(key(tStore), nil, func(_, val []byte) bool {
 		s := &pb.Store{}
@@ -30,7 +35,10 @@ func (a *apply) pool(domain string, size uint64, replicas uint32) pool {
 		}
 		domains[Label(HostByName(a.kv, s.Host), domain)] = true
 		hosts[s.Host] = true
-		p = pool{domains: len(domains), hosts: len(hosts), largest: max(p.largest, s.CapacityBytes)}
+		p.domains, p.hosts, p.largest = len(domains), len(hosts), max(p.largest, s.CapacityBytes)
+		if all {
+			p.total += min(s.CapacityBytes, math.MaxUint64-p.total)
+		}
 		return p.domains < int(replicas) || p.most(replicas) < size
 	})
 	return p
@@ -42,7 +50,7 @@ func (p pool) most(replicas uint32) uint64 {
 	if hi > 0 {
 		return math.MaxUint64
 	}
-	return lo / uint64(replicas)
+	return max(lo, p.total) / uint64(replicas)
 }
 
 // checkFits refuses a volume that could never be filled. Thin volumes may overcommit the pool
