@@ -63,6 +63,8 @@ var storeGroups = []struct {
 	{"sequential", onStore((*storeBench).sequential)},
 	{"sustained", onStore((*storeBench).sustained)},
 	{"recovery", (*storeBench).recovery},
+	{"fill", (*storeBench).fillLevels},
+	{"memory", (*storeBench).memory},
 }
 
 // RunStore measures one file-backed store, with its index pages in Badger, and the underlying raw
@@ -99,7 +101,7 @@ func RunStore(ctx context.Context, cfg StoreConfig) error {
 // onStore runs f on a new store.
 func onStore(f func(*storeBench, context.Context, *openStore) error) func(*storeBench, context.Context) error {
 	return func(b *storeBench, ctx context.Context) (err error) {
-		o, err := b.makeStore("store", b.cfg.StoreBytes)
+		o, err := b.makeStore("store", b.cfg.StoreBytes, 0)
 		if err != nil {
 			return err
 		}

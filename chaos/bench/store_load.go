@@ -33,14 +33,14 @@ type openStore struct {
 	close func() error // keeps the file, unlike remove
 }
 
-// makeStore formats a store in a preallocated file, as a host does by default.
-func (b *storeBench) makeStore(name string, size int64) (*openStore, error) {
+// makeStore formats a store in a preallocated file, as a host does by default. segmentBytes may be 0.
+func (b *storeBench) makeStore(name string, size, segmentBytes int64) (*openStore, error) {
 	d, err := disk.Create(b.path(name), size)
 	if err != nil {
 		return nil, err
 	}
 	if err = d.Reserve(); err == nil {
-		err = store.Make(d, store.Format{ID: ids.NewStoreID(), Incarnation: 1})
+		err = store.Make(d, store.Format{ID: ids.NewStoreID(), Incarnation: 1, SegmentBytes: segmentBytes})
 	}
 	if err = errors.Join(err, d.Close()); err != nil {
 		return nil, err
@@ -112,6 +112,7 @@ type load struct {
 	count int  // number of operations; 0: run for the duration in each
 	each  time.Duration
 	next  func(q *wire.Request) // fills in a request of the load
+	timed func(time.Duration)   // if set, receives the latency of each operation
 }
 
 // loadResult is how a load went.
@@ -207,6 +208,9 @@ func (r *runner) refill() {
 			}
 			if r.ops++; !s.since.IsZero() {
 				r.longest = max(r.longest, now.Sub(s.since))
+				if r.timed != nil {
+					r.timed(now.Sub(s.since))
+				}
 			}
 			if r.stopped || r.count > 0 && r.ops+r.flying > r.count {
 				r.flying--

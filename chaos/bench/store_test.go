@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -33,6 +34,7 @@ func TestLongStoreFigures(t *testing.T) {
 	want := []string{"4k random write, depth 32", "4k random write, depth 1", "4k write + flush, depth 32", "4k write + flush, depth 1",
 		"4k random read, warm, depth 32", "4k random read, warm, depth 1", "4k random read, cold, depth 32", "4k random read, cold, depth 1",
 		"index page", "1 MiB sequential write", "1 MiB sequential read", "write amplification", "IOPS when full", "longest write", "opening 64 MiB"}
+	want = slices.Concat(want, slices.Repeat([]string{"fill 75 %"}, 6), slices.Repeat([]string{"fill 85 %"}, 6), []string{"memory per TiB", "memory besides"})
 	if len(r.Figures) != len(want) {
 		t.Fatalf("%d figures, want %d: %s", len(r.Figures), len(want), out.String())
 	}

@@ -339,7 +339,7 @@ func (b *storeBench) recovery(ctx context.Context) (err error) {
 // writing until it is killed.
 func RunStoreVictim(ctx context.Context, path string, size int64) error {
 	b := &storeBench{dir: ""}
-	o, err := b.makeStore(path, size/3*4+size/8+(256<<20))
+	o, err := b.makeStore(path, size/3*4+size/8+(256<<20), 0)
 	if err != nil {
 		return err
 	}

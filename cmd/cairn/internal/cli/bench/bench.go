@@ -272,7 +272,7 @@ func benchStoreCommand() *cobra.Command {
 	var out output.Flag
 	var cfg bench.StoreConfig
 	cmd := out.On(&cobra.Command{
-		Use:     "store [writes|flushes|reads|misses|sequential|sustained|recovery …]",
+		Use:     "store [writes|flushes|reads|misses|sequential|sustained|recovery|fill|memory …]",
 		Short:   "Benchmark one store and compare it with the raw disk",
 		Example: "  cairn bench store\n  cairn bench store recovery sustained --overwrites 2\n  cairn bench store flushes --dir /mnt/fast -o json",
 		RunE: runBenchmark(&out, &cfg.Config, func(ctx context.Context, args []string) error {
@@ -283,7 +283,7 @@ func benchStoreCommand() *cobra.Command {
 	})
 	units.SpanVar(cmd.Flags(), &cfg.Each, "each", 3*time.Second, "duration of each run of a workload")
 	cmd.Flags().IntVar(&cfg.Rounds, "rounds", 3, "number of rounds per workload; medians are shown")
-	cmd.Flags().IntVar(&cfg.Overwrites, "overwrites", 10, "number of times that the sustained workload overwrites the store")
+	cmd.Flags().IntVar(&cfg.Overwrites, "overwrites", 10, "number of times that the sustained and fill workloads overwrite the store")
 	cmd.Flags().StringVar(&cfg.Dir, "dir", "", "directory on the disk to measure (default: a new directory in TMPDIR)")
 	return cmd
 }

@@ -1,0 +1,127 @@
+// This file measures what a store's fill level costs, and how its memory grows with its data.
+
+package bench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"runtime"
+	"slices"
+	"time"
+
+	"github.com/cairnstore/cairn/chunk/store"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/wire"
+)
+
+// fillSegments gives a small store the proportions of a large one, in which the reserved segments
+// hardly count.
+const fillSegments = 1024
+
+func (b *storeBench) fillLevels(ctx context.Context) error {
+	for _, percent := range []int{store.DefaultFillPercent, store.MaxFillPercent} {
+		o, err := b.makeStore("store", b.cfg.StoreBytes, b.cfg.StoreBytes/fillSegments)
+		if err != nil {
+			return err
+		}
+		o.SetFill(store.Fill{Percent: percent, ReserveBytes: ids.BlockSize})
+		if err := errors.Join(b.overwriteFull(ctx, o, percent), o.remove()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// overwriteFull fills a store to its capacity and overwrites it at random. The first pass brings
+// compaction to its steady state, and is not measured.
+func (b *storeBench) overwriteFull(ctx context.Context, o *openStore, percent int) error {
+	m := newMaker(o.capacity() / bigBlocks * bigBlocks)
+	if err := o.fill(ctx, m); err != nil {
+		return err
+	}
+	if _, err := o.run(ctx, load{depth: 32, count: m.blocks, next: m.randomWrite}); err != nil {
+		return err
+	}
+	before := o.Usage()
+	took := make([]time.Duration, 0, m.blocks)
+	r, err := o.run(ctx, load{depth: 32, count: b.cfg.Overwrites * m.blocks, next: m.randomWrite, timed: func(d time.Duration) { took = append(took, d) }})
+	if err = errors.Join(err, ctx.Err()); err != nil {
+		return err
+	}
+	if len(took) == 0 {
+		return errors.New("nothing was overwritten: --overwrites must be at least 1")
+	}
+	slices.Sort(took)
+	add := func(name string, value float64, unit string) {
+		b.add(StoreFigure{Name: fmt.Sprintf("fill %d %%: %s", percent, name), Value: value, Unit: unit, Met: true})
+	}
+	add("live data", 100*float64(before.LiveBytes)/float64(before.RawBytes), "% of raw")
+	add("write amplification", float64(o.Usage().LogBytes-before.LogBytes)/float64(r.ops)/ids.BlockSize, "×")
+	add("4k random write, depth 32", r.perS(), "/s")
+	add("CPU per write", r.cpuUs(), "µs")
+	add("p99", took[len(took)*99/100].Seconds()*1000, "ms")
+	add("longest write", r.longest.Seconds()*1000, "ms")
+	return nil
+}
+
+const (
+	indexPageBlocks  = 128
+	memoryCacheBytes = 1 << 20
+)
+
+// memory writes one block to each index page of a large volume, which builds the same index as writing
+// all of it. It compares the live heap of the reopened store at two sizes.
+func (b *storeBench) memory(ctx context.Context) (err error) {
+	m, idle := newMaker(0), liveHeap()
+	o, err := b.makeStore("store", b.cfg.StoreBytes, 0)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, o.remove()) }()
+	pages := int(b.cfg.StoreBytes / ids.BlockSize / 4)
+	var heap [2]float64
+	for i := range heap {
+		_, err := o.run(ctx, load{depth: 32, count: pages, next: func(q *wire.Request) {
+			m.write(q, m.at, 1)
+			m.at += indexPageBlocks
+		}})
+		if err = errors.Join(err, ctx.Err(), o.close()); err != nil {
+			return err
+		}
+		again, err := runStore(o.path, memoryCacheBytes)
+		if err != nil {
+			return err
+		}
+		o = again
+		if heap[i], err = restingHeap(ctx); err != nil {
+			return err
+		}
+	}
+	span := uint64(pages) * indexPageBlocks * ids.BlockSize
+	b.add(StoreFigure{Name: fmt.Sprintf("memory per TiB stored, from %s to %s", ids.FormatSize(span), ids.FormatSize(2*span)), Value: (heap[1] - heap[0]) * (1 << 40) / float64(span), Unit: "MiB", Met: true})
+	b.add(StoreFigure{Name: "memory besides that and the index cache", Value: 2*heap[0] - heap[1] - idle, Unit: "MiB", Met: true})
+	return nil
+}
+
+// restingHeap returns the lowest live heap of some seconds, to leave out the buffers of background work.
+func restingHeap(ctx context.Context) (float64, error) {
+	least := liveHeap()
+	for range 10 {
+		if err := linux.Sleep(ctx, time.Second); err != nil {
+			return 0, err
+		}
+		least = min(least, liveHeap())
+	}
+	return least, nil
+}
+
+// liveHeap returns the reachable heap in MiB.
+func liveHeap() float64 {
+	var stats runtime.MemStats
+	runtime.GC()
+	runtime.GC() // the first one only ages the contents of pools
+	runtime.ReadMemStats(&stats)
+	return float64(stats.HeapAlloc) / (1 << 20)
+}
