@@ -29,7 +29,10 @@ func Create(cfg Config, id ids.StoreID) error {
 	if err != nil {
 		return err
 	}
-	form := store.Format{ID: id, Incarnation: 1, Cluster: cfg.Cluster}
+	if err := cfg.CheckLarge(); err != nil {
+		return err
+	}
+	form := store.Format{ID: id, Incarnation: 1, Cluster: cfg.Cluster, Large: cfg.Large}
 	switch found.Content {
 	case NoFile:
 		return createFile(&cfg, form)
@@ -86,7 +89,7 @@ func createFile(cfg *Config, form store.Format) error {
 // matters because a failed reservation briefly fills the file system.
 func CanCreate(path string, sizeBytes uint64, thin bool) error {
 	if sizeBytes > maxDiskBytes {
-		return Refuse(status.TooBig, "the maximum size of a store is 16 TiB", "give it a smaller `size`, and add more stores")
+		return Refuse(status.TooBig, "the maximum size of a store is 64 TiB", "give it a smaller `size`, and add more stores")
 	}
 	if thin {
 		return nil

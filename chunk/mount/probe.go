@@ -31,8 +31,8 @@ const (
 )
 
 const (
-	edgeBytes    = 1 << 20  // at each end of a device; all zeros if it is blank
-	maxDiskBytes = 16 << 40 // a store addresses 2^32 blocks
+	edgeBytes    = 1 << 20 // at each end of a device; all zeros if it is blank
+	maxDiskBytes = store.MaxBytes
 )
 
 // Disk is the result of Probe. Results compare equal as long as the path's content is unchanged.
@@ -130,7 +130,7 @@ func probeDevice(f *os.File) (Disk, error) {
 	case size < 2*edgeBytes:
 		return d, Refuse(status.Invalid, fmt.Sprintf("the device has %d bytes, too few for a store", size), "use a larger one")
 	case size > maxDiskBytes:
-		return d, Refuse(status.TooBig, fmt.Sprintf("the device has %s, but the maximum size of a store is 16 TiB", ids.FormatSize(uint64(size))), "partition it, and list each partition as a [[store]]")
+		return d, Refuse(status.TooBig, fmt.Sprintf("the device has %s, but the maximum size of a store is 64 TiB", ids.FormatSize(uint64(size))), "partition it, and list each partition as a [[store]]")
 	}
 	b, zeros := make([]byte, edgeBytes), make([]byte, edgeBytes)
 	for _, off := range edges(size) {

@@ -42,6 +42,7 @@ type Config struct {
 	Rules     disk.Rules // faults to inject; nil for none
 
 	IndexBytes int64 // see store.Config
+	Large      bool  // see store.Format
 
 	NextRules func() (disk.Rules, bool) // see disk.Faulty.Follow; nil if the rules are fixed
 }
@@ -149,6 +150,9 @@ func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 
 // Path returns the store's path.
 func (s *Store) Path() string { return s.cfg.Path }
+
+// IndexCache returns the Config.IndexBytes that the store was opened with.
+func (s *Store) IndexCache() int64 { return s.cfg.IndexBytes }
 
 // Kind returns "file", "thin file" or "device".
 func (s *Store) Kind() string { return s.kind }

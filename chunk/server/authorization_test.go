@@ -184,7 +184,7 @@ func TestWindowTotalIsLimited(t *testing.T) {
 	q := func(i int) *wire.Request {
 		return &wire.Request{Kind: wire.Write, ID: uint64(i), Store: st.id, Count: 1, Sums: []uint32{1}, Data: make([]byte, ids.BlockSize)}
 	}
-	_, addr, _ := start(t, Config{Stores: []Store{st}, allBytes: 5 * int64(stream.Cost(q(0)))})
+	_, addr, _ := start(t, Config{Stores: []Store{st}, AllBytes: 5 * int64(stream.Cost(q(0)))})
 	a, b := greeted(t, addr), greeted(t, addr)
 	for i := range 5 {
 		a.send(q(i))

@@ -29,5 +29,5 @@ func (s *Server) share(c *conn) error {
 // fits reports whether another request may be admitted. One request is always allowed, and its
 // reply wakes the waiting reader. The caller holds c.mu.
 func (c *conn) fits(cost int) bool {
-	return c.used == 0 || c.used+cost <= c.s.cfg.WindowBytes && c.s.used.Load()+int64(cost) <= c.s.cfg.allBytes
+	return c.used == 0 || c.used+cost <= c.s.cfg.WindowBytes && c.s.used.Load()+int64(cost) <= c.s.cfg.AllBytes
 }

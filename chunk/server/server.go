@@ -54,7 +54,7 @@ type Config struct {
 	WindowBytes int
 	Log         *slog.Logger // nil: silent
 
-	allBytes int64 // overrides the constant allBytes in tests
+	AllBytes int64 // cost of the requests of all connections (default 2 GiB)
 }
 
 // Server serves stores until it is closed.
@@ -84,7 +84,7 @@ func New(cfg Config) *Server {
 	if cfg.WindowBytes <= 0 {
 		cfg.WindowBytes = stream.Window
 	}
-	cfg.allBytes = cmp.Or(cfg.allBytes, allBytes)
+	cfg.AllBytes = cmp.Or(cfg.AllBytes, allBytes)
 	s := &Server{cfg: cfg, log: cfg.Log, start: time.Now(), stop: make(chan struct{}), listeners: map[net.Listener]bool{}, conns: map[*conn]bool{}}
 	s.log = cmp.Or(s.log, slog.New(slog.DiscardHandler))
 	s.stores.Store(&map[ids.StoreID]Store{})

@@ -130,7 +130,7 @@ func inUse(u *pb.StoreUsage) uint64 {
 	switch {
 	case strings.HasPrefix(u.GetState(), "no room") || u != nil && u.RoomBytes != nil && *u.RoomBytes == 0:
 		return max(u.LiveBytes, open)
-	case u.GetRoomBelow():
+	case u.GetRoomBelow(), u.GetRoomMemory():
 		return max(u.LiveBytes, open-min(*u.RoomBytes, open))
 	}
 	return u.GetLiveBytes()

@@ -82,6 +82,8 @@ type Host struct {
 
 	ReplaceAfter string `toml:"replace_after,omitempty"` // replicas that are offline for longer are rebuilt elsewhere (10m)
 
+	Sizing
+
 	NBDServer
 
 	Resources
@@ -322,7 +324,7 @@ func (c *Host) Check() (err error) {
 			return fmt.Errorf("memory: %w", err)
 		}
 	}
-	if err := cmp.Or(c.Resources.check(), c.VMs.check()); err != nil {
+	if err := cmp.Or(c.Sizing.check(), c.Resources.check(), c.VMs.check()); err != nil {
 		return err
 	}
 	return cmp.Or(c.checkWraps(), c.checkStores())

@@ -212,6 +212,7 @@ func (h *Host) use(ctx context.Context, c *clusterView, d *hostDisk) (err error)
 			h.log.Warn("cannot write the cluster's id to a store", "path", d.cfg.Path, "err", err)
 		}
 	}
+	h.applyFill(d.store)
 	if err := registerStores(ctx, h.meta, h.cfg.Name, []*hostStore{d.store}, h.log); err != nil {
 		return err
 	}
@@ -219,6 +220,7 @@ func (h *Host) use(ctx context.Context, c *clusterView, d *hostDisk) (err error)
 	h.saveInventory()
 	d.inUse = true
 	h.inUse.add(d.store)
+	h.shareMemory()
 	if h.chunks != nil { // the host is already serving
 		h.chunks.Add(d.store)
 		h.gw.RenewNow()
@@ -231,7 +233,7 @@ func (h *Host) use(ctx context.Context, c *clusterView, d *hostDisk) (err error)
 // records the id first; otherwise the store would look foreign after a crash.
 func (h *Host) create(d *hostDisk, path string) error {
 	id, e, cfg := ids.NewStoreID(), h.disks.inventory.Get(d.cfg.Path), d.cfg
-	e.New, cfg.Path = id.String(), path
+	e.New, cfg.Path, cfg.Large = id.String(), path, h.pastDowngrade()
 	h.disks.inventory.Set(d.cfg.Path, e)
 	if err := h.disks.inventory.Save(); err != nil {
 		return err
@@ -249,7 +251,9 @@ func (h *Host) open(d *hostDisk) error {
 	if d.store != nil {
 		return nil
 	}
-	s, err := mount.Open(d.cfg, d.found.Label.ID)
+	cfg := d.cfg
+	cfg.IndexBytes = h.limitedCache(cfg.IndexBytes, len(h.disks.list))
+	s, err := mount.Open(cfg, d.found.Label.ID)
 	if err != nil {
 		return err
 	}
@@ -340,6 +344,7 @@ func (h *Host) labelStores(ctx context.Context) {
 			}
 			for _, s := range h.stores {
 				if stopped(s) == "" {
+					h.applyFill(s)
 					err = errors.Join(err, s.SetClusterUUID(c.uuid))
 				}
 			}

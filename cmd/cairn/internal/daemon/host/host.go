@@ -121,6 +121,7 @@ func Start(ctx context.Context, cfg *config.Host, log *slog.Logger) (h *Host, er
 	if err := config.CheckHostName(cfg.Dir, cfg.Name); err != nil {
 		return h, err
 	}
+	h.limitHeap()
 	h.background(boundHeap)
 	h.openGate()
 	if err := errors.Join(h.openGuard(), h.startNetwork()); err != nil {
@@ -169,13 +170,14 @@ func Start(ctx context.Context, cfg *config.Host, log *slog.Logger) (h *Host, er
 }
 
 func (h *Host) serveChunks(l net.Listener) error {
-	sc := chunkserver.Config{Cluster: h.cfg.Cluster, Keys: h.keys, Log: h.log}
+	sc := chunkserver.Config{Cluster: h.cfg.Cluster, Keys: h.keys, Log: h.log, AllBytes: h.requestBytes()}
 	for _, s := range h.stores {
 		sc.Stores = append(sc.Stores, s)
 	}
 	h.chunks = chunkserver.New(sc)
 	h.cleanups = append(h.cleanups, h.closeChunks)
 	h.background(h.stepStores) // compaction and other background work
+	h.background(h.keepMemoryShared)
 	go h.served("chunk server", func() error { return h.chunks.Serve(l) })
 	return nil
 }

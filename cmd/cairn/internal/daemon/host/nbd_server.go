@@ -12,6 +12,7 @@ import (
 // serveNBD starts the host's NBD server on its sockets.
 func (h *Host) serveNBD() error {
 	sc := nbdserver.Config{Exports: h.gw.Exports(), Default: h.cfg.NBDDefault, Log: h.log, Refused: func(from net.Addr, why error) { h.audit.Refused(from, keyring.Peer{}, why) }}
+	sc.MaxAllBytes = int(h.requestBytes())
 	tcp := h.cfg.NBDTCP
 	if tcp != nil {
 		sc.Allow = h.cfg.NBDServer.Allow

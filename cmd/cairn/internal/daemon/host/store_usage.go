@@ -16,6 +16,7 @@ func (h *Host) usageOf(s *hostStore) *pb.StoreUsage {
 	if damaged := s.damaged.Load(); damaged != nil {
 		out.DamagedVolumes = *damaged
 	}
+	out.RawBytes, out.UsableBytes, out.RoomMemory = u.RawBytes, u.UsableBytes, u.RoomByMemory
 	mine := s.Below()
 	if mine == nil {
 		return out
@@ -27,7 +28,7 @@ func (h *Host) usageOf(s *hostStore) *pb.StoreUsage {
 		}
 	}
 	if left := mine.Free / max(sharers, 1); left < u.RoomBytes {
-		*out.RoomBytes, out.RoomBelow = left, true
+		*out.RoomBytes, out.RoomBelow, out.RoomMemory = left, true, false
 	}
 	return out
 }

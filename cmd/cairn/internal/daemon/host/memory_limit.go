@@ -1,0 +1,76 @@
+package host
+
+import (
+	"context"
+	"runtime/debug"
+	"time"
+
+	"github.com/cairnstore/cairn/proto/linux"
+)
+
+// This file enforces memory_limit. Each large use of memory has a share:
+//
+//	1/2    the stores' index directories, which grow with the data; beyond it, stores count as full
+//	1/8    the stores' index caches
+//	1/16   NBD requests
+//	1/16   replication requests
+//
+// The last quarter is for everything else, and for garbage.
+const (
+	directoryShare = 2
+	cacheShare     = 8
+	requestShare   = 16
+
+	maxRequestBytes = 2 << 30 // the servers' default
+	shareEvery      = 1200 * time.Millisecond
+)
+
+// limitHeap makes the garbage collector work harder as the process approaches its limit.
+func (h *Host) limitHeap() {
+	if limit := h.cfg.MemoryLimitBytes; limit > 0 {
+		old := debug.SetMemoryLimit(int64(limit - limit/16)) // the runtime overshoots a little
+		h.cleanups = append(h.cleanups, func() error { debug.SetMemoryLimit(old); return nil })
+	}
+}
+
+// requestBytes returns the memory for the requests of one server, or 0 for its default.
+func (h *Host) requestBytes() int64 {
+	return int64(min(h.cfg.MemoryLimitBytes/requestShare, maxRequestBytes))
+}
+
+// limitedCache returns the index cache that one of so many stores gets.
+func (h *Host) limitedCache(wanted int64, stores int) int64 {
+	if h.cfg.MemoryLimitBytes == 0 {
+		return wanted
+	}
+	return min(wanted, int64(h.cfg.MemoryLimitBytes)/cacheShare/int64(max(stores, 1)))
+}
+
+// keepMemoryShared follows the stores as they fill, come and go.
+func (h *Host) keepMemoryShared(ctx context.Context) {
+	for h.cfg.MemoryLimitBytes > 0 && linux.Sleep(ctx, linux.UntilNext(shareEvery)) == nil {
+		h.shareMemory()
+	}
+}
+
+// shareMemory divides what is left of the directories' share among the stores, by their free space.
+func (h *Host) shareMemory() {
+	if h.cfg.MemoryLimitBytes == 0 {
+		return
+	}
+	stores := h.inUse.all()
+	held, free := make([]uint64, len(stores)), make([]float64, len(stores))
+	left, allFree := h.cfg.MemoryLimitBytes/directoryShare, 0.0
+	for i, s := range stores {
+		u := s.Usage()
+		held[i] = u.DirectoryBytes
+		left -= min(left, held[i])
+		if stopped(s) == "" {
+			free[i] = float64(max(u.CapacityBytes-min(u.CapacityBytes, u.LiveBytes), u.CapacityBytes/100))
+			allFree += free[i]
+		}
+	}
+	for i, s := range stores {
+		s.LimitMemory(uint64(h.limitedCache(s.IndexCache(), len(stores))), held[i]+uint64(float64(left)*free[i]/max(allFree, 1)))
+	}
+}

@@ -1,0 +1,68 @@
+package host
+
+import (
+	"errors"
+	"log/slog"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/cairnstore/cairn/chunk/mount"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+func TestSizingSettings(t *testing.T) {
+	s := newSite(t)
+	cfg := s.config("host-1", 1, s.path("a"), s.path("b"))
+	for _, bad := range []config.Sizing{{FillPercent: 86}, {FillPercent: 74}, {FillPercent: -1}, {MemoryLimit: "512M"}, {MemoryLimit: "much"}, {MemoryLimit: "0"}} {
+		cfg.Sizing = bad
+		if err := cfg.Check(); err == nil || !strings.Contains(err.Error(), "must be") {
+			t.Errorf("%+v: %v", bad, err)
+		}
+	}
+	cfg.Sizing = config.Sizing{FillPercent: 85, MemoryLimit: "1G"}
+	cfg.Stores[0].Size, cfg.Stores[1].Size = "1T", "3T"
+	s.must(cfg.Check())
+	h := s.host(cfg)
+	s.labelled(s.path("a"))
+	s.labelled(s.path("b"))
+	h.shareMemory()
+	var room uint64
+	for _, st := range h.inUse.all() {
+		u := h.usageOf(st)
+		if u.UsableBytes*100/u.RawBytes < 70 || !st.Usage().RoomByMemory || st.IndexCache() > 64<<20 {
+			t.Errorf("%v, with an index cache of %d", u, st.IndexCache())
+		}
+		room += st.Usage().RoomBytes
+	}
+	if room>>30 != 512*1024/180 { // half of the limit, at 180 MiB per TiB
+		t.Errorf("the stores have room for %s", ids.FormatSize(room))
+	}
+}
+
+func TestCapacityWaitsForTheEndOfAnUpgrade(t *testing.T) {
+	s := newSite(t)
+	cfg := s.config("host-1", 1, s.path("disk"), s.path("huge"))
+	cfg.FillPercent, cfg.Stores[0].Size, cfg.Stores[1].Size = 85, "128G", "32T"
+	s.must(errors.Join(cfg.Check(), os.MkdirAll(cfg.Dir, 0o755)))
+	h := &Host{cfg: cfg, log: slog.New(slog.DiscardHandler)}
+	s.must(h.loadDisks())
+	d, huge := h.disks.list[0], h.disks.list[1]
+	err := h.create(huge, huge.cfg.Path)
+	if status.Of(err) != status.Unsupported || !strings.Contains(err.Error(), "cairn upgrade finish") || s.probe(huge.cfg.Path).Content != mount.NoFile {
+		t.Errorf("a store of 32 TiB: %v", err)
+	}
+	s.must(h.create(d, d.cfg.Path))
+	s.must(h.open(d))
+	defer func() { s.must(d.store.Close()) }()
+	usual, uuid := d.store.Usage().CapacityBytes, "id"
+	if h.applyFill(d.store); d.store.Usage().CapacityBytes != usual {
+		t.Error("the capacity rose while a downgrade was possible")
+	}
+	h.uuid.Store(&uuid)
+	if h.applyFill(d.store); d.store.Usage().CapacityBytes <= usual {
+		t.Error("the capacity did not rise afterwards")
+	}
+}
