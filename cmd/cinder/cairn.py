@@ -115,6 +115,11 @@ class CairnDriver(driver.VolumeDriver):
         pool = self._ask('df', '--quick')
         copies = (self.configuration.cairn_replicas or
                   pool['usualCopies'] or 1)
+        total = pool['capacityBytes'] / copies
+        free = pool['freeBytes'] / copies
+        for space in pool.get('byReplicas', []):
+            if space['replicas'] == copies:
+                total, free = space['effectiveBytes'], space['writableBytes']
 
         def gib(size):
             return round(size / units.Gi, 2)
@@ -125,8 +130,8 @@ class CairnDriver(driver.VolumeDriver):
             'vendor_name': 'cairn',
             'driver_version': self.VERSION,
             'storage_protocol': constants.FILE,  # of those there are, a path
-            'total_capacity_gb': gib(pool['capacityBytes'] / copies),
-            'free_capacity_gb': gib(pool['freeBytes'] / copies),
+            'total_capacity_gb': gib(total),
+            'free_capacity_gb': gib(free),
             'provisioned_capacity_gb': gib(pool['logicalBytes']),
             'max_over_subscription_ratio':
                 self.configuration.safe_get('max_over_subscription_ratio'),

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/cairnstore/cairn/chunk/store"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -30,6 +31,7 @@ type Pool struct {
 
 // Room is the part of the space accounting that the metadata service knows from heartbeats.
 type Room struct {
+	health.Space
 	Capacity uint64 `json:"capacityBytes"` // of the stores that are up and not retired
 	Used     uint64 `json:"usedBytes"`     // segments in use on those stores
 	Free     uint64 `json:"freeBytes"`     // capacity - used
@@ -92,7 +94,9 @@ func (s ClusterService) Capacity(ctx context.Context) (r Room, err error) {
 	}
 	hosts, err := s.Meta.Hosts(ctx)
 	r = roomOf(rep)
+	var views []health.Host
 	for _, h := range hosts {
+		views = append(views, health.ViewHost(h))
 		r.countHost(h)
 		for _, st := range h.Stores {
 			if st.Up && !st.Store.Retired {
@@ -102,6 +106,7 @@ func (s ClusterService) Capacity(ctx context.Context) (r Room, err error) {
 		}
 	}
 	r.Free = r.Capacity - min(r.Used, r.Capacity)
+	r.Space = health.SpaceOf(views)
 	return r, err
 }
 
@@ -123,9 +128,11 @@ func (s ClusterService) liveBytes(ctx context.Context, p *Pool) (map[uint64]uint
 		return nil, err
 	}
 	live := map[uint64]uint64{}
+	var views []health.Host
 	for _, h := range hosts {
 		stores, retired, down := []*pb.StoreUsage{}, map[string]bool{}, map[string]bool{}
 		p.countHost(h)
+		views = append(views, health.ViewHost(h))
 		for _, st := range h.Stores {
 			down[string(st.Store.Id)] = !st.Up
 			if retired[string(st.Store.Id)] = st.Store.Retired; st.Usage != nil {
@@ -137,6 +144,7 @@ func (s ClusterService) liveBytes(ctx context.Context, p *Pool) (map[uint64]uint
 			p.Silent = append(p.Silent, h.Host.Name)
 		} else {
 			stores = rep.Stores
+			views[len(views)-1].Fresh(rep)
 			for _, u := range stores { // more recent than its last heartbeat
 				down[string(u.Store)] = u.State != "ok" && !strings.HasPrefix(u.State, store.NoRoom)
 			}
@@ -155,5 +163,6 @@ func (s ClusterService) liveBytes(ctx context.Context, p *Pool) (map[uint64]uint
 			}
 		}
 	}
+	p.Space = health.SpaceOf(views)
 	return live, nil
 }

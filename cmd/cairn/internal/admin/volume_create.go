@@ -46,9 +46,13 @@ func (s VolumeService) CreateMany(ctx context.Context, names []string, r CreateV
 		if err != nil {
 			return nil, err
 		}
+		s.noteOversize(ctx, v)
 		return []*pb.Volume{v}, nil
 	}
 	res, err := s.create(ctx, &pb.Command{Op: &pb.Command_CreateVolumes{CreateVolumes: &pb.CreateVolumes{Like: r.proto(), Names: names}}})
+	if err == nil && len(res.Volumes) > 0 {
+		s.noteOversize(ctx, res.Volumes[0])
+	}
 	return res.GetVolumes(), err
 }
 

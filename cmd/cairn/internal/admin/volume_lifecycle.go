@@ -61,6 +61,8 @@ func (s VolumeService) Resize(ctx context.Context, r ResizeVolume) error {
 		return err
 	}
 	s.Say("volume %s is now %s", v.Name, ids.FormatSize(r.SizeBytes))
+	v.SizeBytes = r.SizeBytes
+	s.noteOversize(ctx, v)
 	return nil
 }
 

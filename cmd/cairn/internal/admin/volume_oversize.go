@@ -3,26 +3,32 @@ package admin
 import (
 	"context"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
-// WarnOversize tells the user if a volume, which was created with pb.CreateVolume.Oversize, is
-// larger than all stores together.
+// WarnOversize tells the user if a volume is larger than what the empty cluster would hold. The
+// metadata's own check is only an upper bound, and pb.CreateVolume.Oversize turns it off.
 func (s VolumeService) WarnOversize(ctx context.Context, v *pb.Volume) error {
-	hosts, err := s.Meta.Hosts(ctx)
-	var raw uint64
-	for _, h := range hosts {
-		for _, st := range h.Stores {
-			if !st.Store.Retired {
-				raw += st.Store.CapacityBytes
-			}
-		}
+	hosts, err := s.Hosts().List(ctx)
+	most, limitedBy := health.Holds(hosts, int(v.Replicas), v.Domain)
+	if most == 0 || v.SizeBytes <= most { // tenant users do not see the stores
+		return err
 	}
-	if most := raw / uint64(max(v.Replicas, 1)); raw > 0 && v.SizeBytes > most { // tenant users do not see the stores
-		s.Say("warning: the volume has a size of %s, but this cluster holds only %s at %s; writes fail once it is full, so add stores in time",
-			ids.FormatSize(v.SizeBytes), ids.FormatSize(most), units.Count(int(v.Replicas), "replica"))
+	limit := ""
+	if len(limitedBy) > 0 {
+		limit = ", limited by " + units.Some(limitedBy)
 	}
-	return err
+	s.Say("warning: the volume has a size of %s, but this cluster holds only %s at %s%s; writes fail once it is full, so add stores in time",
+		ids.FormatSize(v.SizeBytes), ids.FormatSize(most), units.Count(int(v.Replicas), "replica"), limit)
+	return nil
+}
+
+// noteOversize is WarnOversize for an operation that has already succeeded, and must not fail now.
+func (s VolumeService) noteOversize(ctx context.Context, v *pb.Volume) {
+	if err := s.WarnOversize(ctx, v); err != nil {
+		s.Say("warning: cannot check whether the stores have space for the whole volume: %v", err)
+	}
 }

@@ -77,6 +77,7 @@ type Summary struct {
 	Meta     []health.MetaNode `json:"meta"`
 	Hosts    []health.Host     `json:"hosts"`
 	Volumes  Counts            `json:"volumes"`
+	Space    health.Space      `json:"space"`
 	AgeMs    int64             `json:"ageMs"` // age of the hosts' reports; greater than 0 in large clusters
 }
 
@@ -95,7 +96,7 @@ func summary(ctx context.Context, s *admin.Session, _ none) (*Summary, error) {
 	if w == nil {
 		return nil, err
 	}
-	out := &Summary{Cluster: w.Cluster, Problems: w.Problems, Evidence: w.Evidence, Meta: w.Meta, Hosts: w.Hosts, AgeMs: age.Milliseconds()}
+	out := &Summary{Cluster: w.Cluster, Problems: w.Problems, Evidence: w.Evidence, Meta: w.Meta, Hosts: w.Hosts, Space: health.SpaceOf(w.Hosts), AgeMs: age.Milliseconds()}
 	for _, v := range w.Volumes {
 		out.Volumes.All++
 		out.Volumes.Logical += v.SizeBytes

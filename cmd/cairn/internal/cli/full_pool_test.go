@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -76,6 +77,11 @@ func TestLongFullPoolAcceptsOverwrites(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
 	p := &fullPool{localCluster: startUp(t, dir(t), "--store-size", "512M"), devs: map[string]*nbdclient.Client{}, written: map[string]int64{}}
+	writable := func() int64 { return int64(decodeJSON[admin.Pool](t, p.ok("df", "-o", "json")).ByReplicas[2].Writable) }
+	promised := writable()
+	if r := p.cairn("volume", "create", "large", "--size", "340M"); r.status != exitOK || !strings.Contains(r.err, "holds only") {
+		t.Errorf("a volume larger than %d bytes: %+v", promised, r)
+	}
 	for _, name := range []string{"v", "w"} {
 		p.ok("volume", "create", name, "--size", "256M")
 		p.attach(name)
@@ -94,6 +100,9 @@ func TestLongFullPoolAcceptsOverwrites(t *testing.T) {
 	})
 	if err := p.fill("w"); !errors.Is(err, status.NoSpace) {
 		t.Fatalf("the pool is full, and a write ends with %v", err)
+	}
+	if wrote, left := p.written["v"]+p.written["w"], writable(); wrote < promised-poolPiece || wrote > promised+4*poolPiece || left > 0 {
+		t.Errorf("df showed %d bytes as writable; after %d the pool is full, and it shows %d", promised, wrote, left)
 	}
 	p.overwrite(2)
 	if err := p.fill("w"); !errors.Is(err, status.NoSpace) {

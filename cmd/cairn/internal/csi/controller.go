@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -278,20 +279,12 @@ func (d *driver) GetCapacity(ctx context.Context, r *csi.GetCapacityRequest) (*c
 	if at := r.AccessibleTopology.GetSegments()[topologyKey]; at != "" && at != id {
 		return &csi.GetCapacityResponse{}, nil
 	}
-	hosts, err := d.s.Meta.Hosts(ctx)
+	hosts, err := d.s.Hosts().List(ctx)
 	if err != nil {
 		return nil, err
 	}
-	var free uint64
-	for _, h := range hosts {
-		for _, st := range h.Stores {
-			if u := st.Usage; u != nil && !st.Store.Retired && h.Up {
-				free += u.CapacityBytes - min(u.UsedBytes, u.CapacityBytes)
-			}
-		}
-	}
-	copies := uint64(cmp.Or(op.Replicas, uint32(min(3, max(1, len(hosts))))))
-	return &csi.GetCapacityResponse{AvailableCapacity: int64(free / copies), MinimumVolumeSize: wrapperspb.Int64(stepBytes)}, nil
+	space := health.SpaceAt(hosts, int(cmp.Or(op.Replicas, 3)), op.Domain)
+	return &csi.GetCapacityResponse{AvailableCapacity: int64(space.Writable), MinimumVolumeSize: wrapperspb.Int64(stepBytes)}, nil
 }
 
 // ControllerExpandVolume implements csi.ControllerServer.

@@ -303,7 +303,9 @@ type Store struct {
 	FillRate    int64   `json:"fillBytesPerSecond"` // the recent rate
 	WatchedMs   int64   `json:"watchedMs"`          // the period over which FillRate was measured
 
-	below bool `json:"-"` // Room is limited by the underlying file system
+	below       bool   `json:"-"` // Room is limited by the underlying file system
+	memory      bool   `json:"-"` // or by the host's memory_limit
+	raw, usable uint64 `json:"-"` // 0 if not reported
 }
 
 // ViewHost converts the metadata's record of a host.
@@ -322,7 +324,7 @@ func ViewHost(h *pb.HostState) Host {
 			Capacity: st.Store.CapacityBytes, Used: st.Usage.GetUsedBytes(), Live: st.Usage.GetLiveBytes(), State: st.Usage.GetState(),
 			below: st.Usage.GetRoomBelow(), Retired: st.Store.Retired, FillRate: int64(st.FillBytesPerSecond), WatchedMs: st.WatchedMs}
 		if st.Usage != nil {
-			v.Room = st.Usage.RoomBytes
+			v.Room, v.memory, v.raw, v.usable = st.Usage.RoomBytes, st.Usage.RoomMemory, st.Usage.RawBytes, st.Usage.UsableBytes
 		}
 		switch {
 		case !st.Up && (!h.Up || v.State == "" || v.State == "ok"):
@@ -377,6 +379,7 @@ func (h *Host) Fresh(st *pb.HostStatusReply) {
 		for i := range h.Stores {
 			if s := &h.Stores[i]; s.ID == fmt.Sprintf("%x", u.Store) && u.CapacityBytes > 0 {
 				s.Capacity, s.Used, s.Live, s.Room, s.below = u.CapacityBytes, u.UsedBytes, u.LiveBytes, u.RoomBytes, u.RoomBelow
+				s.memory, s.raw, s.usable = u.RoomMemory, u.RawBytes, u.UsableBytes
 			}
 		}
 	}

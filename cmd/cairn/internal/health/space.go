@@ -31,10 +31,15 @@ func storeSpaceHealth(h Host, s Store, watched time.Duration) []Finding {
 		f.What += strings.TrimPrefix(s.State, store.NoRoom)
 	case s.below:
 		f.What += ", limited by the underlying file system"
+	case s.memory:
+		f.What += ", limited by the host's memory_limit"
 	}
-	if s.below {
+	switch {
+	case s.below:
 		f.Next += "; free space in that file system, or add a store on another one"
-	} else {
+	case s.memory:
+		f.Next += "; raise memory_limit and restart the host, or delete volumes or snapshots"
+	default:
 		f.Next += "; add a store or a host, or trim or remove data; `cairn df` shows what uses the space"
 	}
 	return []Finding{f}

@@ -11,6 +11,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/ids"
 )
@@ -22,13 +23,23 @@ func DF(c *command.Cluster) *cobra.Command {
 	cmd := out.On(&cobra.Command{
 		Example: "  cairn df\n  cairn df -o json",
 		Use:     "df", Short: "Show capacity and space usage", Args: cobra.NoArgs,
+		Long: `Show how much data fits at each replica count, and what uses the space.
+
+EFFECTIVE is what the empty cluster would hold, and WRITABLE the new data that still fits. Each
+replica needs a host of its own, so a small or full host can limit both. The rows share one pool.`,
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
 			if quick {
 				r, err := s.Cluster().Capacity(ctx)
 				if err != nil {
 					return err
 				}
-				return out.Show(r, nil, [][]string{{"capacity", ids.FormatSize(r.Capacity)}, {"free", ids.FormatSize(r.Free)}, {"logical", ids.FormatSize(r.Logical)}, {"raw allocated", ids.FormatSize(r.Placed)}})
+				if !out.JSON() {
+					if err := printWritable(r.Space); err != nil {
+						return err
+					}
+				}
+				return out.Show(r, nil, [][]string{{"raw", ids.FormatSize(r.Raw)}, {"usable", ids.FormatSize(r.Usable)},
+					{"capacity", ids.FormatSize(r.Capacity)}, {"free", ids.FormatSize(r.Free)}, {"logical", ids.FormatSize(r.Logical)}, {"raw allocated", ids.FormatSize(r.Placed)}})
 			}
 			p, err := s.Cluster().Pool(ctx)
 			if err != nil {
@@ -44,17 +55,34 @@ func DF(c *command.Cluster) *cobra.Command {
 	return cmd
 }
 
+func printWritable(space health.Space) error {
+	if space.Raw == 0 {
+		return nil
+	}
+	var rows [][]string
+	for _, r := range space.ByReplicas {
+		rows = append(rows, []string{fmt.Sprint(r.Replicas), ids.FormatSize(r.Effective), ids.FormatSize(r.Writable), r.Limit()})
+	}
+	defer fmt.Println()
+	return output.Table([]string{"REPLICAS", "EFFECTIVE", "WRITABLE", "LIMITED BY"}, rows)
+}
+
 func printPool(p *admin.Pool) error {
+	if err := printWritable(p.Space); err != nil {
+		return err
+	}
 	line := func(name string, n uint64, what string) []string { return []string{name, ids.FormatSize(n), what} }
 	rows := [][]string{
-		line("capacity", p.Capacity, "stores that are up and in service"),
+		line("raw", p.Raw, "stores that are up and in service"),
+		line("usable", p.Usable, "for data, counting all replicas"),
+		line("capacity", p.Capacity, "usable, plus a reserve for overwrites"),
 		line("  stored", p.Live, "readable blocks, counting all replicas"),
 		line("    in volumes", p.OfVolumes, ""),
 		line("    in deleted volumes", p.OfDeleted, "freed when they are purged"),
 		line("    unreferenced", p.OfNobody, "freed shortly by garbage collection"),
 		line("    on retired stores", p.Retired, "not part of the capacity; moving to other stores"),
 		line("  reclaimable", p.Reclaimable, "overwritten or deleted; freed by compaction"),
-		line("  free", p.Free, ""),
+		line("  free", p.Free, "summed over all stores; WRITABLE is what volumes can use"),
 		line("logical", p.Logical, "total size of all volumes"),
 		line("raw allocated", p.Placed, "allocated chunks, counting all replicas"),
 		line("thick", p.Thick, "reserved for thick volumes"),

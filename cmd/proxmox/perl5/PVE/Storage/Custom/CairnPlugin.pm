@@ -137,6 +137,9 @@ sub status {
     my $pool = ask($scfg, ['df', '--quick'], timeout => 8); # of pvestatd's round for all storages
     my $copies = $scfg->{'cairn-replicas'} || $pool->{usualCopies} || 1;
     my ($total, $free) = map { int($_ / $copies) } $pool->@{qw(capacityBytes freeBytes)};
+    if (my $space = $pool->{byReplicas}->[$copies - 1]) {
+        ($total, $free) = $space->@{qw(effectiveBytes writableBytes)};
+    }
     return ($total, $free, $total - $free, 1);
 }
 

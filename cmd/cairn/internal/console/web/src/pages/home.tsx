@@ -4,7 +4,7 @@ import { useKnown, type Known } from "../api";
 import { History } from "../chart";
 import { bytes, count, moment } from "../format";
 import { Rebuilds } from "../rebuilds";
-import type { Event, Finding, Summary } from "../types";
+import type { Event, Finding, Space, Summary } from "../types";
 import { Age, Bar, Link, Section, Sentence, useNow, usePaged } from "../ui";
 import { Volumes } from "./volumes";
 import { Who } from "../who";
@@ -71,10 +71,23 @@ export function FindingItem({ f }: { f: Finding }) {
   );
 }
 
+/** The space for volumes with the default replica count. */
+function FreeSpace({ space }: { space: Space }) {
+  const at = space.byReplicas.slice(0, 3).pop();
+  if (!at) return <div>No stores yet</div>;
+  const taken = at.effectiveBytes - at.writableBytes;
+  const limit = at.limitedBy.length > 2 ? count(at.limitedBy.length, "host") : at.limitedBy.join(" and ");
+  return (
+    <div title={`${bytes(space.rawBytes)} raw, ${bytes(space.usableBytes)} usable`}>
+      <b>{bytes(at.writableBytes)}</b>
+      free of {bytes(at.effectiveBytes)} {at.degraded ? "on the hosts that are up" : `at ${count(at.replicas, "replica")}`}
+      {limit && `, limited by ${limit}`}
+      <Bar part={taken} of={at.effectiveBytes} label={`${bytes(taken)} of ${bytes(at.effectiveBytes)} taken`} />
+    </div>
+  );
+}
+
 function Numbers({ s }: { s: Summary }) {
-  const stores = s.hosts.flatMap((h) => h.stores).filter((st) => !st.retired && /^(ok|no room)/.test(st.state));
-  const used = stores.reduce((n, st) => n + st.usedBytes, 0);
-  const capacity = stores.reduce((n, st) => n + st.capacityBytes, 0);
   const up = s.hosts.filter((h) => h.up).length;
   const meta = s.meta.filter((m) => m.state !== "unreachable").length;
   return (
@@ -90,11 +103,7 @@ function Numbers({ s }: { s: Summary }) {
         {s.volumes.all === 1 ? "volume" : "volumes"}, {s.volumes.attached} attached{s.volumes.degraded > 0 && `, ${s.volumes.degraded} degraded`}
         {s.volumes.unavailable > 0 && `, ${s.volumes.unavailable} unavailable`}
       </Link>
-      <div>
-        <b>{bytes(Math.max(0, capacity - used))}</b>
-        free of {bytes(capacity)}
-        <Bar part={used} of={capacity} label={`${bytes(used)} of ${bytes(capacity)} used`} />
-      </div>
+      <FreeSpace space={s.space} />
       <div>
         <b>
           {meta} of {s.meta.length}

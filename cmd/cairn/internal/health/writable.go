@@ -1,0 +1,122 @@
+// This file computes how much data fits into the cluster at each replica count.
+
+package health
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+)
+
+// Space is what the stores that are up and not retired can hold.
+type Space struct {
+	Raw        uint64         `json:"rawBytes"`    // their size
+	Usable     uint64         `json:"usableBytes"` // what they take in all, counting every replica
+	ByReplicas []ReplicaSpace `json:"byReplicas"`  // from 1 replica up to the number of hosts with stores, at most 5
+}
+
+// ReplicaSpace is the space for volumes with one replica count, as their users count it.
+type ReplicaSpace struct {
+	Replicas  int      `json:"replicas"`
+	Effective uint64   `json:"effectiveBytes"` // what would fit if the stores were empty
+	Writable  uint64   `json:"writableBytes"`  // new data that still fits
+	LimitedBy []string `json:"limitedBy"`      // hosts that are full then, fullest first; empty if all are
+	Degraded  bool     `json:"degraded"`       // too few hosts are up, so new data gets fewer replicas
+}
+
+const listedReplicas = 5
+
+// SpaceOf returns the space on these hosts, for volumes whose failure domain is the host.
+func SpaceOf(hosts []Host) Space {
+	out := Space{ByReplicas: []ReplicaSpace{}}
+	for _, h := range hosts {
+		for _, s := range h.Stores {
+			if s.takesData() {
+				out.Raw, out.Usable = out.Raw+s.rawBytes(), out.Usable+s.usableBytes()
+			}
+		}
+	}
+	for n := range min(len(usableByDomain(hosts, "")), listedReplicas) {
+		out.ByReplicas = append(out.ByReplicas, SpaceAt(hosts, n+1, ""))
+	}
+	return out
+}
+
+// SpaceAt returns the space for volumes with these replicas and this kind of failure domain.
+func SpaceAt(hosts []Host, replicas int, domain string) ReplicaSpace {
+	usable, room := map[string]uint64{}, map[string]uint64{}
+	for _, drained := range []bool{false, true} { // as in placement, drained hosts are the last resort
+		for _, h := range hosts {
+			for _, s := range h.Stores {
+				if h.Drained == drained && s.takesData() {
+					left, _ := s.left()
+					usable[h.domain(domain)] += s.usableBytes()
+					room[h.domain(domain)] += min(left, s.usableBytes())
+				}
+			}
+		}
+		if len(room) >= replicas {
+			break
+		}
+	}
+	out := ReplicaSpace{Replicas: replicas, Degraded: len(room) < replicas}
+	out.Effective, _ = spread(usable, replicas)
+	out.Writable, out.LimitedBy = spread(room, replicas)
+	return out
+}
+
+// Holds returns how much data the empty cluster would hold with all its stores up, and the failure
+// domains that limit it.
+func Holds(hosts []Host, replicas int, domain string) (bytes uint64, limitedBy []string) {
+	return spread(usableByDomain(hosts, domain), replicas)
+}
+
+func usableByDomain(hosts []Host, domain string) map[string]uint64 {
+	usable := map[string]uint64{}
+	for _, h := range hosts {
+		for _, s := range h.Stores {
+			if !s.Retired {
+				usable[h.domain(domain)] += s.usableBytes()
+			}
+		}
+	}
+	return usable
+}
+
+// spread returns how much data fits if each replica needs a domain of its own, and which domains are
+// full then, unless all are. A domain with more than an even share of the space takes one replica of
+// everything, so the other replicas must fit into the other domains.
+func spread(space map[string]uint64, replicas int) (bytes uint64, full []string) {
+	names := slices.SortedFunc(maps.Keys(space), func(a, b string) int { return cmp.Or(cmp.Compare(space[a], space[b]), cmp.Compare(a, b)) })
+	var total uint64
+	for _, n := range space {
+		total += n
+	}
+	left := uint64(max(min(replicas, len(names)), 1))
+	for full = []string{}; left > 1 && space[names[len(names)-1]] > total/left; left-- {
+		total -= space[names[len(names)-1]]
+		names = names[:len(names)-1]
+		full = names
+	}
+	return total / left, full
+}
+
+// Limit names what limits the writable space, for a table.
+func (r ReplicaSpace) Limit() string {
+	text := "all hosts"
+	if len(r.LimitedBy) > 0 {
+		text = units.Some(r.LimitedBy)
+	}
+	if r.Degraded {
+		text += " (too few hosts are up for all replicas)"
+	}
+	return text
+}
+
+func (s Store) takesData() bool { return !s.Retired && (s.State == "ok" || s.noRoom()) }
+
+// rawBytes and usableBytes are estimated from the capacity if the host has not reported them.
+func (s Store) rawBytes() uint64    { return cmp.Or(s.raw, s.Capacity/93*128) }
+func (s Store) usableBytes() uint64 { return cmp.Or(s.usable, s.Capacity-s.Capacity/20) }
