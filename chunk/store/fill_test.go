@@ -129,7 +129,7 @@ func TestWritesKeepPaceWithCompaction(t *testing.T) {
 			longest = max(longest, s.copied-before)
 		}
 	}
-	if t.Log(longest); longest == 0 || longest > seg/2 {
+	if t.Log(longest); longest == 0 || longest > seg/4 {
 		t.Errorf("a write waited while %d blocks were copied, in segments of %d", longest, seg)
 	}
 }

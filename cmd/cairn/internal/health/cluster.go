@@ -139,7 +139,7 @@ func LeftHealth(v Volume) (out []Finding, hopeless bool) {
 		out = append(out, Finding{Severity: Warning, What: fmt.Sprintf("volume %s was recovered from out-of-sync replicas by %s", v.Name, r.Who), Since: r.Time, Means: r.Loss,
 			Next: fmt.Sprintf("check its contents (fsck, or compare with a backup), then clear this finding with `cairn volume trust %s`", v.Name)})
 	}
-	hopeless = v.Allocated > 0 && len(v.Members) > 0 && !slices.ContainsFunc(v.Members, func(m Member) bool { return m.InSync })
+	hopeless = (v.Allocated > 0 || v.Trimmed) && len(v.Members) > 0 && !slices.ContainsFunc(v.Members, func(m Member) bool { return m.InSync })
 	f := Finding{Severity: Critical, What: fmt.Sprintf("volume %s has no in-sync replica: all of its stores were damaged or went out of sync", v.Name), Means: "it cannot be read or written, and cannot resync automatically"}
 	switch {
 	case hopeless:
@@ -303,6 +303,10 @@ type Store struct {
 	FillRate    int64   `json:"fillBytesPerSecond"` // the recent rate
 	WatchedMs   int64   `json:"watchedMs"`          // the period over which FillRate was measured
 
+	Disk
+	Drives    []Drive `json:"drives,omitempty"`     // their health; empty without smartctl
+	Successor string  `json:"replacedBy,omitempty"` // the store that receives its replicas
+
 	below       bool   `json:"-"` // Room is limited by the underlying file system
 	memory      bool   `json:"-"` // or by the host's memory_limit
 	raw, usable uint64 `json:"-"` // 0 if not reported
@@ -326,6 +330,8 @@ func ViewHost(h *pb.HostState) Host {
 		if st.Usage != nil {
 			v.Room, v.memory, v.raw, v.usable = st.Usage.RoomBytes, st.Usage.RoomMemory, st.Usage.RawBytes, st.Usage.UsableBytes
 		}
+		v.Capacity = max(v.Capacity, st.Usage.GetCapacityBytes()) // it may have grown
+		v.Disk, v.Drives, v.Successor = DiskOf(st), ViewDrives(st.Usage), fmt.Sprintf("%x", st.Store.Successor)
 		switch {
 		case !st.Up && (!h.Up || v.State == "" || v.State == "ok"):
 			v.State = "down"

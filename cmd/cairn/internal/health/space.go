@@ -34,6 +34,7 @@ func storeSpaceHealth(h Host, s Store, watched time.Duration) []Finding {
 	case s.memory:
 		f.What += ", limited by the host's memory_limit"
 	}
+	f.What += s.on()
 	switch {
 	case s.below:
 		f.Next += "; free space in that file system, or add a store on another one"

@@ -49,7 +49,7 @@ func TestCapacityWaitsForTheEndOfAnUpgrade(t *testing.T) {
 	s.must(errors.Join(cfg.Check(), os.MkdirAll(cfg.Dir, 0o755)))
 	h := &Host{cfg: cfg, log: slog.New(slog.DiscardHandler)}
 	s.must(h.loadDisks())
-	d, huge := h.disks.list[0], h.disks.list[1]
+	d, huge := h.disks.all()[0], h.disks.all()[1]
 	err := h.create(huge, huge.cfg.Path)
 	if status.Of(err) != status.Unsupported || !strings.Contains(err.Error(), "cairn upgrade finish") || s.probe(huge.cfg.Path).Content != mount.NoFile {
 		t.Errorf("a store of 32 TiB: %v", err)
