@@ -32,7 +32,7 @@ func Create(cfg Config, id ids.StoreID) error {
 	if err := cfg.CheckLarge(); err != nil {
 		return err
 	}
-	form := store.Format{ID: id, Incarnation: 1, Cluster: cfg.Cluster, Large: cfg.Large}
+	form := store.Format{ID: id, Incarnation: 1, Cluster: cfg.Cluster, Large: cfg.Large, Fill: cfg.Fill}
 	switch found.Content {
 	case NoFile:
 		return createFile(&cfg, form)

@@ -12,7 +12,7 @@ import (
 )
 
 // CheckLarge returns an error if a new store at c.Path would need Large, and that is not set.
-func (c *Config) CheckLarge() error {
+func (c Config) CheckLarge() error {
 	if c.Large {
 		return nil
 	}

@@ -41,8 +41,9 @@ type Config struct {
 	Number    int        // N: the position in the configuration (side_files.go)
 	Rules     disk.Rules // faults to inject; nil for none
 
-	IndexBytes int64 // see store.Config
-	Large      bool  // see store.Format
+	IndexBytes int64      // see store.Config
+	Large      bool       // see store.Format
+	Fill       store.Fill // likewise
 
 	NextRules func() (disk.Rules, bool) // see disk.Faulty.Follow; nil if the rules are fixed
 }

@@ -41,7 +41,10 @@ func Suitable(cfg Config, found Disk, dataBytes uint64) error {
 			return err
 		}
 	}
-	capacity, err := store.PlannedCapacity(size, false, store.Fill{})
+	if err := cfg.CheckLarge(); err != nil {
+		return err
+	}
+	capacity, err := store.PlannedCapacity(size, cfg.Large, cfg.Fill)
 	if err != nil {
 		return err
 	}

@@ -40,8 +40,6 @@ type compaction struct {
 	blocked bool       // no space to copy to, until a segment is freed or the next tick
 	idle    bool       // compaction would free nothing; reset by any change
 	staged  uint64     // LSN of the last copy; the next window waits for it
-	began   int64      // Store.appended when the victim was picked
-	gain    uint32     // blocks that the victim was then expected to free
 	list    []*segment // the next victims, best first, ≤ shortlist
 	deaths  uint64     // blocks that became dead since the list was built
 	barren  bool       // the last scan found nothing worth moving
@@ -74,8 +72,7 @@ func (c *compaction) step(out *outbox, tick bool) error {
 			return nil
 		}
 		c.idle = false
-		c.at, c.staged, c.began = 0, 0, s.appended()
-		c.gain = s.super.segBlocks - min(s.super.segBlocks, c.victim.weight())
+		c.at, c.staged = 0, 0
 		c.victim.pins.Add(1)
 	}
 	if s.written < c.staged {
@@ -90,27 +87,6 @@ func (c *compaction) step(out *outbox, tick bool) error {
 	out.ops = append(out.ops, &disk.Op{Kind: disk.Read, Off: offset(s.locate(c.victim, c.at)), Bufs: [][]byte{buf},
 		Done: func(err error) { c.windowRead(buf, err) }})
 	return nil
-}
-
-// behind reports whether data must wait for compaction's next window. When the last free segments are
-// in use, writes get the space that the victim will free, in step with the progress through it. They
-// would otherwise run into the reserve and wait for a whole segment, which takes too long if segments
-// are large or nearly full.
-func (c *compaction) behind() bool {
-	s := c.s
-	if c.victim == nil || s.freeSegments() > reserveWrites+2 || s.super.format < formatLarge && s.capacity == s.super.defaultCapacity() {
-		return false
-	}
-	return s.appended()-c.began >= offset(c.gain)*int64(min(c.at+windowBlocks, c.victim.tail))/int64(max(c.victim.tail, 1))
-}
-
-// appended returns the bytes written or staged since Open, other than copied blocks.
-func (s *Store) appended() int64 {
-	n := s.logged - offset(s.copied)
-	for _, g := range s.queue {
-		n += int64(len(g.buf))
-	}
-	return n
 }
 
 // end releases the victim.

@@ -20,7 +20,7 @@ func TestFillBySize(t *testing.T) {
 		{32 << 30, true, 681, 681}, {64 << 30, true, 686, 718}, {512 << 30, true, 689, 779}, {4 << 40, true, 689, 762},
 		{8 << 40, true, 690, 779}, {32 << 40, true, 690, 772}, {16 << 40, false, 690, 704},
 	} {
-		p, err := (&Format{ID: testID, Incarnation: 1, Large: c.large}).super(newHugeDisk(c.size))
+		p, err := (&Format{ID: testID, Incarnation: 1, Large: c.large, Fill: Fill{Percent: MaxFillPercent}}).super(newHugeDisk(c.size))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -88,56 +88,3 @@ func TestFullAtHighestFill(t *testing.T) {
 		}
 	}
 }
-
-// Writes that outrun compaction are slowed down evenly, and do not wait for whole segments.
-func TestWritesKeepPaceWithCompaction(t *testing.T) {
-	const seg, piece, depth = 16 * windowBlocks, 64, 16
-	d := newHugeDisk(offset(logStart + 16*seg))
-	if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: offset(seg)}); err != nil {
-		t.Fatal(err)
-	}
-	s := open(t, d, testBoot)
-	s.SetFill(Fill{Percent: MaxFillPercent, ReserveBytes: blockBytes})
-	pieces, ver := int(s.capacity/piece), ids.Version(0)
-	request := func(n int) *wire.Request { // of zeros, which take no memory on this disk
-		ver++
-		q := &wire.Request{ID: uint64(ver), Kind: wire.Write, Volume: 1, Chunk: 1, Block: ids.Block(n * piece), Count: piece, Version: ver, Data: zeros[:piece*blockBytes]}
-		for i := range ids.Block(piece) {
-			q.Sums = append(q.Sums, wire.BlockSum(1, 1, 0, q.Block+i, ver, zeros[:blockBytes]))
-		}
-		return q
-	}
-	for n := range pieces {
-		mustOK(t, ask(s, *request(n)))
-	}
-	queue, rng, longest := &queuedDisk{Disk: d}, rand.New(rand.NewPCG(1, 1)), uint64(0)
-	s.disk = queue
-	for round := range 2 * pieces / depth {
-		box, before := newInbox(), s.copied
-		for range depth {
-			s.Submit([]*wire.Request{request(rng.IntN(pieces))}, box)
-		}
-		for len(box.got) < depth {
-			if len(queue.ops) == 0 {
-				t.Fatalf("writes wait while the disk is idle: %+v", s.Usage())
-			}
-			op := queue.ops[0]
-			queue.ops = queue.ops[1:]
-			d.Submit(op)
-		}
-		if round > pieces/depth {
-			longest = max(longest, s.copied-before)
-		}
-	}
-	if t.Log(longest); longest == 0 || longest > seg/4 {
-		t.Errorf("a write waited while %d blocks were copied, in segments of %d", longest, seg)
-	}
-}
-
-// queuedDisk collects operations for the test to run.
-type queuedDisk struct {
-	disk.Disk
-	ops []*disk.Op
-}
-
-func (d *queuedDisk) Submit(op *disk.Op) { d.ops = append(d.ops, op) }

@@ -8,7 +8,8 @@ import (
 
 // This file divides a disk into segments. Up to format 4, block numbers have 32 bits and segments at
 // most 64 MiB. Every head lists the segments in use, which would take a fifth of a 32 TiB disk. So
-// format 5 has larger segments as well as longer block numbers.
+// format 5 has larger segments as well as longer block numbers. A saturated store makes writes wait
+// for the compaction of a segment, so a smaller disk gets that format only if it is to be filled further.
 
 const (
 	// MaxBytes is the size of the largest store, and MaxSmallBytes that without Format.Large.
@@ -28,7 +29,7 @@ func (f *Format) super(d disk.Disk) (*super, error) {
 	p := &super{format: formatPlain, ID: f.ID, Incarnation: f.Incarnation, Cluster: f.Cluster}
 	space, seg := d.Size()-logStart*blockBytes, f.SegmentBytes
 	switch {
-	case f.Large && (d.Size() > MaxSmallBytes || d.Size() > largeFromBytes && seg == 0):
+	case f.Large && (d.Size() > MaxSmallBytes || d.Size() > largeFromBytes && seg == 0 && f.Fill.Percent > DefaultFillPercent):
 		p.format, seg = formatLarge, largeSegmentBytes
 	case seg == 0:
 		for seg = smallSegmentBytes; seg > 1<<20 && space/seg < 256; {

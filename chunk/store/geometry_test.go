@@ -49,7 +49,7 @@ func (d *hugeDisk) Submit(op *disk.Op) {
 func makeLarge(t *testing.T, size int64) *hugeDisk {
 	t.Helper()
 	d := newHugeDisk(size)
-	if err := Make(d, Format{ID: testID, Incarnation: 1, Large: true}); err != nil {
+	if err := Make(d, Format{ID: testID, Incarnation: 1, Large: true, Fill: Fill{Percent: MaxFillPercent}}); err != nil {
 		t.Fatal(err)
 	}
 	return d
@@ -69,6 +69,11 @@ func continueAt(t *testing.T, s *Store, off int64) *segment {
 }
 
 func TestFormatBySize(t *testing.T) {
+	for size, want := range map[int64]uint32{16 << 40: formatPlain, 17 << 40: formatLarge} {
+		if p, err := (&Format{ID: testID, Incarnation: 1, Large: true}).super(newHugeDisk(size)); err != nil || p.format != want {
+			t.Errorf("%d bytes at the default fill level: %+v, %v", size, p, err)
+		}
+	}
 	for _, c := range []struct {
 		size, segment int64
 		large         bool
@@ -78,7 +83,7 @@ func TestFormatBySize(t *testing.T) {
 		{16 << 40, 0, false, formatPlain}, {17 << 40, 0, false, 0},
 		{16 << 40, 64 << 20, true, formatPlain}, {17 << 40, 64 << 20, true, formatLarge},
 	} {
-		f := Format{ID: testID, Incarnation: 1, SegmentBytes: c.segment, Large: c.large}
+		f := Format{ID: testID, Incarnation: 1, SegmentBytes: c.segment, Large: c.large, Fill: Fill{Percent: MaxFillPercent}}
 		d := newHugeDisk(c.size)
 		if p, err := f.super(d); c.want == 0 && status.Of(err) != status.TooBig || c.want > 0 && (err != nil || p.format != c.want || p.fits(d) != nil) {
 			t.Errorf("%+v: %+v, %v", c, p, err)

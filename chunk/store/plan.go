@@ -8,7 +8,7 @@ import (
 // PlannedCapacity returns the capacity in bytes of a new store on a disk of size bytes, or the error
 // with which Make would refuse that disk. large is as in Format.
 func PlannedCapacity(size int64, large bool, fill Fill) (uint64, error) {
-	f := Format{ID: ids.StoreID{1}, Incarnation: 1, Large: large}
+	f := Format{ID: ids.StoreID{1}, Incarnation: 1, Large: large, Fill: fill}
 	p, err := f.super(plannedDisk{size: size})
 	if err != nil {
 		return 0, err

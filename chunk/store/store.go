@@ -34,6 +34,7 @@ type Format struct {
 
 	// Large allows format 5, which older releases cannot open. See geometry.go.
 	Large bool
+	Fill  Fill // the level that the store will be used at
 }
 
 // Config holds the parameters of Open. The caller owns the disk and closes it after Close.

@@ -452,9 +452,6 @@ func (s *Store) admits(q *wire.Request) error {
 	} else if !room || s.stagedBytes() > maxStaged || changes && s.idx.full() {
 		return errWait
 	}
-	if len(q.Data) > 0 && s.compact.behind() {
-		return errWait
-	}
 	return nil
 }
 

@@ -233,12 +233,12 @@ func (h *Host) use(ctx context.Context, c *clusterView, d *hostDisk) (err error)
 // records the id first; otherwise the store would look foreign after a crash.
 func (h *Host) create(d *hostDisk, path string) error {
 	id, e, cfg := ids.NewStoreID(), h.disks.inventory.Get(d.cfg.Path), d.cfg
-	e.New, cfg.Path, cfg.Large = id.String(), path, h.pastDowngrade()
+	e.New, cfg.Path = id.String(), path
 	h.disks.inventory.Set(d.cfg.Path, e)
 	if err := h.disks.inventory.Save(); err != nil {
 		return err
 	}
-	if err := mount.Create(cfg, id); err != nil {
+	if err := mount.Create(h.sized(cfg), id); err != nil {
 		return err
 	}
 	h.log.Info("created a store", "store", id.Short(), "path", d.cfg.Path)

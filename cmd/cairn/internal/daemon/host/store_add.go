@@ -148,7 +148,7 @@ func (a *addition) plan() (*hostDisk, error) {
 	case !found.Device && table.Size == "" && a.listed == nil:
 		return nil, mount.Refuse(status.Invalid, "it is not a device", "check the path, or give --size to create a store file")
 	}
-	return d, mount.Suitable(d.cfg, found, a.LeastBytes)
+	return d, mount.Suitable(a.h.sized(d.cfg), found, a.LeastBytes)
 }
 
 // table returns the new disk's settings: those of the request, else those that the file has for the

@@ -61,6 +61,9 @@ func (h *Host) format(ctx context.Context, d *hostDisk, erase bool) error {
 		if !erase {
 			return status.Errorf(status.Exists, "%s is not empty (%s): --erase destroys its content", path, d.problem.Load().Why)
 		}
+		if err := h.sized(d.cfg).CheckLarge(); err != nil {
+			return err
+		}
 		if path, err = mount.Erase(path); err != nil {
 			return err
 		}
