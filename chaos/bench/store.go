@@ -71,6 +71,9 @@ var storeGroups = []struct {
 // disk in the same rounds.
 func RunStore(ctx context.Context, cfg StoreConfig) error {
 	cfg.StoreBytes, cfg.Overwrites, cfg.KillBytes = cmp.Or(cfg.StoreBytes, 4<<30), cmp.Or(cfg.Overwrites, 10), cmp.Or(cfg.KillBytes, 10<<30)
+	if cfg.StoreBytes < 1<<30 || cfg.StoreBytes%(1<<20) != 0 {
+		return errors.New("the size of the store must be at least 1 GiB, and a multiple of 1 MiB")
+	}
 	if err := cfg.defaults("fio"); err != nil {
 		return err
 	}

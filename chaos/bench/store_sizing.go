@@ -12,17 +12,16 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
 // fillSegments gives a small store the proportions of a large one, in which the reserved segments
 // hardly count.
-const fillSegments = 1024
+const fillSegments = 512
 
 func (b *storeBench) fillLevels(ctx context.Context) error {
 	for _, percent := range []int{store.DefaultFillPercent, store.MaxFillPercent} {
-		o, err := b.makeStore("store", b.cfg.StoreBytes, b.cfg.StoreBytes/fillSegments)
+		o, err := b.makeStore("store", b.cfg.StoreBytes, min(b.cfg.StoreBytes/fillSegments>>20, 64)<<20)
 		if err != nil {
 			return err
 		}
@@ -74,14 +73,15 @@ const (
 // memory writes one block to each index page of a large volume, which builds the same index as writing
 // all of it. It compares the live heap of the reopened store at two sizes.
 func (b *storeBench) memory(ctx context.Context) (err error) {
-	m, idle := newMaker(0), liveHeap()
+	m := newMaker(0)
 	o, err := b.makeStore("store", b.cfg.StoreBytes, 0)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, o.remove()) }()
-	pages := int(b.cfg.StoreBytes / ids.BlockSize / 4)
+	pages := int(b.cfg.StoreBytes / ids.BlockSize / 16)
 	var heap [2]float64
+	var working float64
 	for i := range heap {
 		_, err := o.run(ctx, load{depth: 32, count: pages, next: func(q *wire.Request) {
 			m.write(q, m.at, 1)
@@ -90,31 +90,33 @@ func (b *storeBench) memory(ctx context.Context) (err error) {
 		if err = errors.Join(err, ctx.Err(), o.close()); err != nil {
 			return err
 		}
-		again, err := runStore(o.path, memoryCacheBytes)
+		if heap[i], working, err = indexHeap(o.path); err != nil {
+			return err
+		}
+		again, err := runStore(o.path, 0)
 		if err != nil {
 			return err
 		}
 		o = again
-		if heap[i], err = restingHeap(ctx); err != nil {
-			return err
-		}
 	}
 	span := uint64(pages) * indexPageBlocks * ids.BlockSize
 	b.add(StoreFigure{Name: fmt.Sprintf("memory per TiB stored, from %s to %s", ids.FormatSize(span), ids.FormatSize(2*span)), Value: (heap[1] - heap[0]) * (1 << 40) / float64(span), Unit: "MiB", Met: true})
-	b.add(StoreFigure{Name: "memory besides that and the index cache", Value: 2*heap[0] - heap[1] - idle, Unit: "MiB", Met: true})
+	b.add(StoreFigure{Name: "memory besides that and the index cache", Value: working, Unit: "MiB", Met: true})
 	return nil
 }
 
-// restingHeap returns the lowest live heap of some seconds, to leave out the buffers of background work.
-func restingHeap(ctx context.Context) (float64, error) {
-	least := liveHeap()
-	for range 10 {
-		if err := linux.Sleep(ctx, time.Second); err != nil {
-			return 0, err
-		}
-		least = min(least, liveHeap())
+// indexHeap opens a store with a minimal cache. It returns the MiB that the store and its index take,
+// and those of the page database, whose buffers vary too much to be measured with them.
+func indexHeap(path string) (index, database float64, err error) {
+	o, err := runStore(path, memoryCacheBytes)
+	if err != nil {
+		return 0, 0, err
 	}
-	return least, nil
+	open := liveHeap()
+	err = o.close()
+	closed := liveHeap()
+	runtime.KeepAlive(o)
+	return closed - liveHeap(), open - closed, err
 }
 
 // liveHeap returns the reachable heap in MiB.

@@ -450,6 +450,7 @@ export interface Policy {
 }
 
 export interface Pool {
+  byReplicas: ReplicaSpace[];
   capacityBytes: number;
   freeBytes: number;
   liveBytes: number;
@@ -458,10 +459,12 @@ export interface Pool {
   liveOfVolumesBytes: number;
   logicalBytes: number;
   placedBytes: number;
+  rawBytes: number;
   reclaimableBytes: number;
   retiredBytes: number;
   silentHosts: string[];
   thickBytes: number;
+  usableBytes: number;
   usedBytes: number;
   usualCopies: number;
   volumes: PoolVolume[];
@@ -558,6 +561,14 @@ export interface RecoveryPoint {
   tiers: string[];
 }
 
+export interface ReplicaSpace {
+  degraded: boolean;
+  effectiveBytes: number;
+  limitedBy: string[];
+  replicas: number;
+  writableBytes: number;
+}
+
 export interface Report {
   bird: BIRD;
   links: Link[];
@@ -641,6 +652,12 @@ export interface Snapshot {
   volume: string;
 }
 
+export interface Space {
+  byReplicas: ReplicaSpace[];
+  rawBytes: number;
+  usableBytes: number;
+}
+
 export interface Store {
   capacityBytes: number;
   class: string;
@@ -715,6 +732,7 @@ export interface Summary {
   hosts: Host[];
   meta: MetaNode[];
   problems: string[];
+  space: Space;
   volumes: Counts;
 }
 
