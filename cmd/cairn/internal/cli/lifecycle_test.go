@@ -37,13 +37,12 @@ var notInLifecycle = map[string][]string{
 	"they need QEMU and guards; `chaos run migration` and the simulator break VMs": {
 		"vm start", "vm stop", "vm pause", "vm resume", "vm reboot", "vm reset", "vm migrate", "vm exec", "guard", "host witnesses", "libvirt"},
 	"they change a VM's devices or networks, not its data":                              {"vm set", "vm disk", "vm nic", "vm network create", "vm network rm"},
-	"rounds create repositories of the newest format; chunk/backup tests the upgrade":   {"repo upgrade"},
 	"they need the kernel's NBD client; chaos/guest tests them in a guest":              {"device", "csi"},
 	"they change routes, not storage; `chaos run fabric` breaks the network":            {"net run", "route add", "route rm"},
 	"they change who has access, not what is stored":                                    {"user", "login", "logout", "api token", "secure"},
 	"an image is an import and a snapshot, which are drawn":                             {"image import", "image rm"},
 	"they run Argon2id for a second; chunk/backup interrupts them at every operation":   {"repo encrypt", "repo passphrase"},
-	"it writes /etc/cairn and starts systemd's units; rounds join hosts by a token":     {"host join"},
+	"they write /etc/cairn and start systemd's units; rounds join by a token":           {"host join", "meta join"},
 	"it declares another key file to be the right one, and rounds have only right ones": {"key adopt"},
 }
 

@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -33,6 +34,9 @@ type testMachine struct {
 	Machine
 	t    *testing.T
 	said strings.Builder
+
+	units  map[string]io.Closer // the running ones
+	failAt []string             // the next systemctl calls that fail
 }
 
 func install(t *testing.T, address string) *testMachine {
@@ -163,7 +167,7 @@ func TestJoin(t *testing.T) {
 			_, err = cfg.Keys() // as a start with this file does
 			text = fmt.Sprintf("join_token = %q\n%s", newToken(t, c), text)
 			must(t, err, os.WriteFile(file, []byte(text), 0o600), os.Remove(m.configFile("volume.key")))
-			if _, err := config.LoadHost(file); err == nil || !strings.Contains(err.Error(), "cairn host add") {
+			if _, err := config.LoadHost(file); err == nil || !strings.Contains(err.Error(), "cairn host join") {
 				t.Errorf("first_keys next to join_token: %v", err)
 			}
 			must(t, os.WriteFile(file, []byte(strings.Replace(text, "\nfirst_keys", "\n# first_keys", 1)), 0o600))
