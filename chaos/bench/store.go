@@ -63,12 +63,17 @@ var storeGroups = []struct {
 	{"sequential", onStore((*storeBench).sequential)},
 	{"sustained", onStore((*storeBench).sustained)},
 	{"recovery", (*storeBench).recovery},
+	{"fill", (*storeBench).fillLevels},
+	{"memory", (*storeBench).memory},
 }
 
 // RunStore measures one file-backed store, with its index pages in Badger, and the underlying raw
 // disk in the same rounds.
 func RunStore(ctx context.Context, cfg StoreConfig) error {
 	cfg.StoreBytes, cfg.Overwrites, cfg.KillBytes = cmp.Or(cfg.StoreBytes, 4<<30), cmp.Or(cfg.Overwrites, 10), cmp.Or(cfg.KillBytes, 10<<30)
+	if cfg.StoreBytes < 1<<30 || cfg.StoreBytes%(1<<20) != 0 {
+		return errors.New("the size of the store must be at least 1 GiB, and a multiple of 1 MiB")
+	}
 	if err := cfg.defaults("fio"); err != nil {
 		return err
 	}
@@ -99,7 +104,7 @@ func RunStore(ctx context.Context, cfg StoreConfig) error {
 // onStore runs f on a new store.
 func onStore(f func(*storeBench, context.Context, *openStore) error) func(*storeBench, context.Context) error {
 	return func(b *storeBench, ctx context.Context) (err error) {
-		o, err := b.makeStore("store", b.cfg.StoreBytes)
+		o, err := b.makeStore("store", b.cfg.StoreBytes, 0)
 		if err != nil {
 			return err
 		}
