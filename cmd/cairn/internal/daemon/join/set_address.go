@@ -259,6 +259,11 @@ func (v *move) restartNode(ctx context.Context) error {
 		return nil
 	}
 	if v.needsRestart(v.node.Raft) || v.needsRestart(v.node.API) {
+		if len(v.members) > 1 { // a host may know only this node, if the others have just joined or moved
+			if err := v.awaitHeartbeats(ctx); err != nil {
+				return err
+			}
+		}
 		v.passLeadership(ctx)
 		if err := v.Systemctl(ctx, "try-restart", "cairn-meta"); err != nil {
 			return err
@@ -275,20 +280,22 @@ func (v *move) restartNode(ctx context.Context) error {
 		return status.Errorf(status.Timeout, "the cluster does not reach metadata node %s at %s: check the firewall and `journalctl -u cairn-meta`", v.node.ID, api)
 	}
 	v.Say("metadata node %s is at %s", v.node.ID, api)
-	if len(v.members) == 1 {
+	if len(v.members) == 1 { // the hosts can learn the new address only at the old one
 		return v.awaitHeartbeats(ctx)
 	}
 	return nil
 }
 
-// awaitHeartbeats waits until the other hosts have heard from the only metadata node since its
-// restart. They can learn its new address only at the old one.
+// awaitHeartbeats waits until every running host has sent another heartbeat, whose reply lists the
+// current addresses of the metadata nodes.
 func (v *move) awaitHeartbeats(ctx context.Context) error {
+	began := time.Now()
 	if !await(ctx, func(ctx context.Context) bool {
+		waited := time.Since(began).Milliseconds()
 		hosts, err := v.meta.Hosts(ctx)
-		return err == nil && !slices.ContainsFunc(hosts, func(h *pb.HostState) bool { return h.Up && h.LastSeenMs < 0 })
+		return err == nil && !slices.ContainsFunc(hosts, func(h *pb.HostState) bool { return h.Up && (h.LastSeenMs < 0 || h.LastSeenMs >= waited) })
 	}) {
-		return status.Errorf(status.Timeout, "not all hosts have learned the new address: keep the old one, and see `cairn host ls`")
+		return status.Errorf(status.Timeout, "not all hosts have learned where the metadata nodes are: keep the old address, and see `cairn host ls`")
 	}
 	return linux.Sleep(ctx, fence.Rest) // their fencing agents ask on their own
 }

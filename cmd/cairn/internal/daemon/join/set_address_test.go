@@ -124,7 +124,7 @@ func TestLongGrowAndMove(t *testing.T) {
 	must(t, joinHost(2), joinMeta(2), joinMeta(3), joinHost(3))
 	healthy()
 	for i, m := range all {
-		t.Log("moving machine", i+1)
+		t.Log("moving machine", i+1, "while host-1 knows", one.host().LearnedMeta())
 		m.interrupted(func() error { return m.SetAddress(ctx, address(11+i), nil) }, "try-restart cairn-meta", "try-restart cairn-host")
 		healthy()
 	}
