@@ -11,8 +11,8 @@ import (
 	"maps"
 
 	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/meta/state"
-	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -163,7 +163,7 @@ func (s BackupService) restoreAsBest(ctx context.Context, repo *backup.Repo, x *
 		op.SizeBytes, op.Tags = x.SizeBytes, map[string]string{restoredFrom: x.Name()}
 		op.Oversize = !op.Thick && cluster != "" // the cluster gets its id with the state version that allows this
 		maps.Copy(op.Tags, r.Tags)
-		err = s.Volumes().fillVolume(ctx, op, func(dev *nbdclient.Patient, again bool) error {
+		err = s.Volumes().fillVolume(ctx, op, func(dev *copier.Target, again bool) error {
 			created = true
 			v, err := s.Meta.Volume(ctx, op.Name) // by now the temporary name
 			if err != nil {
@@ -189,7 +189,7 @@ func (s BackupService) restoreAsBest(ctx context.Context, repo *backup.Repo, x *
 }
 
 // copyBackup writes x to dev. With again, it skips what an interrupted restore has written.
-func (s BackupService) copyBackup(ctx context.Context, repo *backup.Repo, x *backup.Index, r RestoreBackup, dev *nbdclient.Patient, again bool) (err error) {
+func (s BackupService) copyBackup(ctx context.Context, repo *backup.Repo, x *backup.Index, r RestoreBackup, dev *copier.Target, again bool) (err error) {
 	total, skipped := repo.DataBytes(ctx, x, r.From.Offset)
 	bar := s.Progress("restoring "+x.Name(), total)
 	defer func() { bar.Finish(err) }()

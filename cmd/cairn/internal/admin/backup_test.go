@@ -63,7 +63,7 @@ func TestNewBackupID(t *testing.T) {
 
 // An out-of-space error is reported with a remedy.
 func TestFullPool(t *testing.T) {
-	err := fullPool("v", fmt.Errorf("write: %w", status.Errorf(status.NoSpace, "error 28: no space")))
+	err := fullPool("v", "", fmt.Errorf("write: %w", status.Errorf(status.NoSpace, "error 28: no space")))
 	if status.Of(err) != status.NoSpace || !strings.Contains(err.Error(), "cairn df") || !strings.Contains(err.Error(), "no space") || strings.Contains(err.Error(), "28") {
 		t.Error(err)
 	}

@@ -13,7 +13,6 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/chunk/image"
-	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -192,7 +191,7 @@ func importImage(ctx context.Context, run *TaskRun, op *pb.CreateVolume, src ima
 		return err
 	}
 	name := op.Name
-	return run.Volumes().fillVolume(ctx, op, func(dev *nbdclient.Patient, _ bool) error {
+	return run.Volumes().fillVolume(ctx, op, func(dev *copier.Target, _ bool) error {
 		v, err := run.Meta.Volume(ctx, op.Name) // by now the temporary name
 		if err != nil {
 			return err
@@ -228,7 +227,7 @@ func fitImage(op *pb.CreateVolume, size int64) error {
 }
 
 // copyImage returns the job that writes an image's data to a new volume.
-func copyImage(img *image.Image, dev *nbdclient.Patient, bar Progress) copier.Job {
+func copyImage(img *image.Image, dev *copier.Target, bar Progress) copier.Job {
 	return copier.Job{
 		End: img.Size,
 		Next: func(from int64) int64 {

@@ -12,7 +12,6 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/chunk/image"
-	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -31,7 +30,7 @@ func importDownload(ctx context.Context, run *TaskRun, op *pb.CreateVolume, in *
 	if err := commit(0); err != nil {
 		return err
 	}
-	return run.Volumes().fillVolume(ctx, op, func(dev *nbdclient.Patient, again bool) error {
+	return run.Volumes().fillVolume(ctx, op, func(dev *copier.Target, again bool) error {
 		v, err := run.Meta.Volume(ctx, op.Name) // by now the temporary name
 		if err != nil {
 			return err

@@ -9,8 +9,8 @@ import (
 	"maps"
 	"strings"
 
+	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/meta/state"
-	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -18,7 +18,7 @@ import (
 // fillOwned is fillVolume for a worker. It continues with the volume of an earlier attempt, and does
 // not call f if that one is complete. After an error the volume stays: the next attempt needs it, and
 // the metadata service removes it if there is none.
-func (s VolumeService) fillOwned(ctx context.Context, op *pb.CreateVolume, f func(dev *nbdclient.Patient, again bool) error) error {
+func (s VolumeService) fillOwned(ctx context.Context, op *pb.CreateVolume, f func(dev *copier.Target, again bool) error) error {
 	name := op.Name
 	v, err := s.ownedVolume(ctx, name)
 	again := v != nil
@@ -29,9 +29,9 @@ func (s VolumeService) fillOwned(ctx context.Context, op *pb.CreateVolume, f fun
 		return err
 	}
 	if op.Name = v.Name; v.Name != name {
-		ret, err := s.writeVolume(ctx, v.Id, v.Name, func(dev *nbdclient.Patient) error { return f(dev, again) })
+		ret, err := s.writeVolume(ctx, v.Id, v.Name, func(dev *copier.Target) error { return f(dev, again) })
 		if ret(); err != nil {
-			return fullPool(name, err)
+			return fullPool(name, op.Tenant, err)
 		}
 		err = s.Do(ctx, &pb.Command{Op: &pb.Command_RenameVolume{RenameVolume: &pb.RenameVolume{Volume: byID(v.Id), Name: name}}})
 		if status.Of(err) == status.Held { // its host could not detach it, and the end of the attempt does

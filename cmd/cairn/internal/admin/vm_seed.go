@@ -8,8 +8,8 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/meta/state"
-	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/vmhook/seed"
 )
@@ -44,7 +44,7 @@ func (s VMService) rewriteSeed(ctx context.Context, name string, identity seed.S
 		return err
 	}
 	img := make([]byte, min(v.SizeBytes, seed.ImageMax))
-	err = s.onVolume(ctx, v, func(dev *nbdclient.Patient) error {
+	err = s.onVolume(ctx, v, func(dev *copier.Target) error {
 		_, err := dev.ReadAt(img, 0)
 		return err
 	})
@@ -59,7 +59,7 @@ func (s VMService) rewriteSeed(ctx context.Context, name string, identity seed.S
 			return err
 		}
 	}
-	return s.onVolume(ctx, v, func(dev *nbdclient.Patient) error {
+	return s.onVolume(ctx, v, func(dev *copier.Target) error {
 		const from, to = seed.DirectoryAt, seed.DirectoryAt + seed.BlockBytes
 		for _, part := range [][2]int{{to, len(img)}, {0, from}, {from, to}} { // the directory comes last
 			if _, err := dev.WriteAt(img[part[0]:part[1]], int64(part[0])); err != nil {
@@ -74,7 +74,7 @@ func (s VMService) rewriteSeed(ctx context.Context, name string, identity seed.S
 }
 
 // onVolume borrows a volume and opens it for f.
-func (s VMService) onVolume(ctx context.Context, v *pb.Volume, f func(*nbdclient.Patient) error) error {
+func (s VMService) onVolume(ctx context.Context, v *pb.Volume, f func(*copier.Target) error) error {
 	l, err := s.Volumes().borrow(ctx, v.Name)
 	if err != nil {
 		return err

@@ -7,8 +7,8 @@ import (
 	"context"
 	"errors"
 
+	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/meta/state"
-	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -155,7 +155,7 @@ func (s VMService) fillSeed(ctx context.Context, op *pb.CreateVolume, first seed
 	img := first.Image()
 	img = append(img, make([]byte, (ids.BlockSize-len(img)%ids.BlockSize)%ids.BlockSize)...)
 	op.SizeBytes = uint64(len(img))
-	return s.Volumes().fillVolume(ctx, op, func(dev *nbdclient.Patient, _ bool) error {
+	return s.Volumes().fillVolume(ctx, op, func(dev *copier.Target, _ bool) error {
 		_, err := dev.WriteAt(img, 0)
 		return err
 	})

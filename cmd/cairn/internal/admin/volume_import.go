@@ -46,7 +46,7 @@ const (
 
 // failFastWriter aborts all pending writes when one write fails. On a full pool, a write could
 // otherwise wait for free space indefinitely.
-type failFastWriter struct{ dev *nbdclient.Patient }
+type failFastWriter struct{ dev *copier.Target }
 
 func (f failFastWriter) WriteAt(p []byte, off int64) (int, error) {
 	n, err := f.dev.WriteAt(p, off)
@@ -164,7 +164,7 @@ func discardHint(name string) string {
 
 // fillVolume creates a volume and calls f to fill it. After a failure it removes the volume, unless
 // the fill can be resumed. In a worker it does what fillOwned says.
-func (s VolumeService) fillVolume(ctx context.Context, op *pb.CreateVolume, f func(dev *nbdclient.Patient, again bool) error) error {
+func (s VolumeService) fillVolume(ctx context.Context, op *pb.CreateVolume, f func(dev *copier.Target, again bool) error) error {
 	if s.run != nil {
 		return s.fillOwned(ctx, op, f)
 	}
@@ -176,7 +176,7 @@ func (s VolumeService) fillVolume(ctx context.Context, op *pb.CreateVolume, f fu
 	if err != nil {
 		return err
 	}
-	ret, err := s.writeVolume(ctx, id, op.Name, func(dev *nbdclient.Patient) error { return f(dev, again) })
+	ret, err := s.writeVolume(ctx, id, op.Name, func(dev *copier.Target) error { return f(dev, again) })
 	defer ret()
 	switch k := status.Of(err); {
 	case err == nil:
@@ -187,18 +187,18 @@ func (s VolumeService) fillVolume(ctx context.Context, op *pb.CreateVolume, f fu
 	case tagged && (ctx.Err() != nil || k == status.Unavailable || k == status.Timeout):
 		return fmt.Errorf("%w; the partial data is kept in volume %s: run the same command to resume; %s", err, op.Name, discardHint(op.Name))
 	}
-	return errors.Join(fullPool(name, err), s.discardVolume(byID(id)))
+	return errors.Join(fullPool(name, op.Tenant, err), s.discardVolume(byID(id)))
 }
 
 // writeVolume borrows a volume, lets f write to it, and flushes. The caller must call ret, which
 // returns the volume, even after an error. While the volume is not borrowed, a concurrent import may
 // replace it and reuse its name. Every step therefore checks its id.
-func (s VolumeService) writeVolume(ctx context.Context, id uint64, name string, f func(*nbdclient.Patient) error) (ret func(), err error) {
+func (s VolumeService) writeVolume(ctx context.Context, id uint64, name string, f func(*copier.Target) error) (ret func(), err error) {
 	l, err := s.borrow(ctx, name)
 	if err != nil {
 		return func() {}, err
 	}
-	return func() { l.end() }, s.onDevice(ctx, id, name, l, func(dev *nbdclient.Patient) error {
+	return func() { l.end() }, s.onDevice(ctx, id, name, l, func(dev *copier.Target) error {
 		if err := f(dev); err != nil {
 			return err
 		}
@@ -206,10 +206,14 @@ func (s VolumeService) writeVolume(ctx context.Context, id uint64, name string, 
 	})
 }
 
-// fullPool adds a remedy to an out-of-space error.
-func fullPool(name string, err error) error {
+// fullPool adds a remedy to an out-of-space error. NBD does not tell whether a quota was the cause.
+func fullPool(name, tenant string, err error) error {
 	if status.Of(err) != status.NoSpace {
 		return err
+	}
+	if tenant != "" {
+		return status.Errorf(status.NoSpace, "no space left for volume %s in the physical quota of tenant %s, or on the stores: check "+
+			"`cairn tenant ls` and `cairn df`, then raise the quota, add a store or remove unused volumes with `cairn volume rm NAME --now`", name, tenant)
 	}
 	return status.Errorf(status.NoSpace, "no space left on the stores for volume %s: check the usage with `cairn df`, then add a store or "+
 		"remove unused volumes with `cairn volume rm NAME --now`", name)
@@ -294,8 +298,8 @@ func copyPiece(bar Progress, move func(buf []byte, off int64) error) func(contex
 
 // onDevice opens a borrowed volume and runs f, whose requests are cancelled with ctx. If the host
 // restarts, the volume is borrowed again without f noticing. If another volume has taken its name
-// meanwhile, f fails instead of writing to that one.
-func (s VolumeService) onDevice(ctx context.Context, id uint64, name string, l *loan, f func(*nbdclient.Patient) error) error {
+// meanwhile, f fails instead of writing to that one. If writes were lost meanwhile, its next flush fails.
+func (s VolumeService) onDevice(ctx context.Context, id uint64, name string, l *loan, f func(*copier.Target) error) error {
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
 	opened := false
@@ -329,7 +333,7 @@ func (s VolumeService) onDevice(ctx context.Context, id uint64, name string, l *
 	}
 	end := context.AfterFunc(ctx, func() { _ = dev.Close() }) // the Close below returns the same error
 	defer end()
-	err = errors.Join(f(dev), dev.Close())
+	err = errors.Join(f(&copier.Target{Device: dev}), dev.Close())
 	if cause := context.Cause(ctx); errors.Is(cause, errReplaced) {
 		return cause
 	}

@@ -9,8 +9,8 @@ import (
 	"io"
 	"os"
 
+	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/chunk/image"
-	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -29,7 +29,7 @@ func canStream(op *pb.CreateVolume, src image.Source) bool {
 // importStream fills a new volume from a stream.
 func (s VolumeService) importStream(ctx context.Context, op *pb.CreateVolume, in *os.File) error {
 	name, size := op.Name, int64(op.SizeBytes)
-	return s.fillVolume(ctx, op, func(dev *nbdclient.Patient, _ bool) error {
+	return s.fillVolume(ctx, op, func(dev *copier.Target, _ bool) error {
 		bar := s.Progress("importing "+name, size)
 		err := streamIn(ctx, failFastWriter{dev}, in, size, bar.Add)
 		bar.Finish(err)
