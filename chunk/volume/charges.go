@@ -25,6 +25,9 @@ const (
 // quotaMemory is how long after a refused write the tenant counts as short of quota.
 const quotaMemory = 10 * time.Second
 
+// metaSilence is how long after its last Refresh metadata is presumed to be unreachable.
+const metaSilence = 4 * time.Second
+
 // charges tracks the accounting of chunks. One command is in flight at a time.
 type charges struct {
 	of         map[ids.ChunkID]chargeState // omits charged chunks
@@ -33,11 +36,13 @@ type charges struct {
 	calls      uint64
 	after      time.Duration // earliest time of the next command
 	shortUntil time.Duration // see quotaMemory
+	heardAt    time.Duration // see metaSilence
 }
 
 // adoptCharges loads the empty chunks of a new engine.
 func (e *Engine) adoptCharges(v *pb.Volume) {
 	e.charges.of, e.empties.on = map[ids.ChunkID]chargeState{}, v.Metered
+	e.charges.heardAt = e.now
 	for _, r := range runset.Decode(v.EmptyRuns) {
 		for i := r.First; i < r.End; i++ {
 			if c := e.chunks.at(ids.ChunkIndex(i)); c != nil {
@@ -66,11 +71,13 @@ func (e *Engine) stepCharges() {
 	if e.charges.call != nil || e.now < e.charges.after || e.state != Serving && e.state != Draining {
 		return
 	}
-	if empty, filled := e.takeFindings(); len(empty)+len(filled) > 0 {
-		e.sendCharges(&pb.ChargeChunks{Empty: empty, Filled: filled})
-		return
+	if e.mayReport() {
+		if empty, filled := e.takeFindings(); len(empty)+len(filled) > 0 {
+			e.sendCharges(&pb.ChargeChunks{Empty: empty, Filled: filled})
+			return
+		}
+		e.searchEmpties()
 	}
-	e.searchEmpties()
 	var wanted []*pb.Chunk
 	for _, j := range e.charges.waiting {
 		if len(wanted) < allocMax && !slices.ContainsFunc(wanted, j.c.is) {
@@ -81,6 +88,10 @@ func (e *Engine) stepCharges() {
 		e.sendCharges(&pb.ChargeChunks{Wanted: wanted})
 	}
 }
+
+// mayReport reports whether the search may go on. A report blocks writes to its chunks until metadata
+// answers, and one that arrives after a handover is fenced.
+func (e *Engine) mayReport() bool { return e.hand == nil && e.now < e.charges.heardAt+metaSilence }
 
 func (c *chunk) ref() *pb.Chunk        { return &pb.Chunk{Index: uint32(c.index), Id: uint64(c.id)} }
 func (c *chunk) is(ref *pb.Chunk) bool { return ref.Id == uint64(c.id) }

@@ -80,7 +80,7 @@ func (e *Engine) emptiesDelayDetach() bool {
 // searchEmpties starts a round if one is due.
 func (e *Engine) searchEmpties() {
 	s := &e.empties
-	if !e.emptiesDue() || s.left > 0 || e.hand != nil || e.state == Serving && e.now < s.after {
+	if !e.emptiesDue() || s.left > 0 || e.state == Serving && e.now < s.after {
 		return
 	}
 	s.unwritten = map[*chunk]bool{}

@@ -575,6 +575,7 @@ func (e *Engine) refresh(ev *Refresh) {
 	e.layers.take(v)
 	e.noteVolume(v)
 	e.setMetered(v.Metered)
+	e.charges.heardAt = e.now
 	if v.Origin == nil && !e.cfg.ReadOnly { // the clone was flattened
 		e.origins = nil
 	}
