@@ -310,7 +310,9 @@ type Store struct {
 	Drives    []Drive `json:"drives,omitempty"`     // their health; empty without smartctl
 	Successor string  `json:"replacedBy,omitempty"` // the store that receives its replicas
 
-	below bool `json:"-"` // Room is limited by the underlying file system
+	below       bool   `json:"-"` // Room is limited by the underlying file system
+	memory      bool   `json:"-"` // or by the host's memory_limit
+	raw, usable uint64 `json:"-"` // 0 if not reported
 }
 
 // ViewHost converts the metadata's record of a host.
@@ -329,7 +331,7 @@ func ViewHost(h *pb.HostState) Host {
 			Capacity: st.Store.CapacityBytes, Used: st.Usage.GetUsedBytes(), Live: st.Usage.GetLiveBytes(), State: st.Usage.GetState(),
 			below: st.Usage.GetRoomBelow(), Retired: st.Store.Retired, FillRate: int64(st.FillBytesPerSecond), WatchedMs: st.WatchedMs}
 		if st.Usage != nil {
-			v.Room = st.Usage.RoomBytes
+			v.Room, v.memory, v.raw, v.usable = st.Usage.RoomBytes, st.Usage.RoomMemory, st.Usage.RawBytes, st.Usage.UsableBytes
 		}
 		v.Capacity = max(v.Capacity, st.Usage.GetCapacityBytes()) // it may have grown
 		v.Disk, v.Drives, v.Successor = DiskOf(st), ViewDrives(st.Usage), fmt.Sprintf("%x", st.Store.Successor)
@@ -387,6 +389,7 @@ func (h *Host) Fresh(st *pb.HostStatusReply) {
 		for i := range h.Stores {
 			if s := &h.Stores[i]; s.ID == fmt.Sprintf("%x", u.Store) && u.CapacityBytes > 0 {
 				s.Capacity, s.Used, s.Live, s.Room, s.below = u.CapacityBytes, u.UsedBytes, u.LiveBytes, u.RoomBytes, u.RoomBelow
+				s.memory, s.raw, s.usable = u.RoomMemory, u.RawBytes, u.UsableBytes
 			}
 		}
 	}
