@@ -321,7 +321,7 @@ func TestCompactionPinsVictimDuringRead(t *testing.T) {
 			drain()
 		}
 	}
-	if victim.live+victim.marks > 0 || victim.state != segLeaving {
+	if uint64(victim.live)+victim.marks > 0 || victim.state != segLeaving {
 		t.Fatalf("the victim is in state %d with %d live blocks", victim.state, victim.live)
 	}
 	read()

@@ -98,7 +98,7 @@ func (c *compaction) end() {
 // weight estimates the cost of moving a segment's live content, in blocks. It is approximate,
 // because a partly overwritten tombstone takes several records.
 func (g *segment) weight() uint32 {
-	return g.live + g.live/60 + min(g.marks, 8*g.markRecords)/64 + 2
+	return g.live + g.live/60 + uint32(min(g.marks, 8*uint64(g.markRecords))/64) + 2
 }
 
 // shortlist is the number of victims that one scan of all segments selects.
@@ -137,7 +137,7 @@ func (c *compaction) pick(tick bool) *segment {
 
 // movable reports whether a segment can be compacted.
 func (g *segment) movable() bool {
-	return g.state == segClosed && !g.stuck && g.written == g.tail && g.live+g.marks > 0
+	return g.state == segClosed && !g.stuck && g.written == g.tail && uint64(g.live)+g.marks > 0
 }
 
 // maxWeight returns the weight from which moving a segment is not worthwhile, because the copies
@@ -239,7 +239,7 @@ func (c *compaction) copy(buf []byte) error {
 	c.at += pos
 	c.staged = s.lsn
 	if c.at >= g.tail {
-		g.stuck = g.live+g.marks > 0
+		g.stuck = uint64(g.live)+g.marks > 0
 		c.end()
 	}
 	return nil

@@ -611,7 +611,7 @@ func figures(s *Store) string {
 		total += mine
 	}
 	for i, g := range s.segs {
-		if g.live != live[i] || g.marks != marks[i] || (live[i]+marks[i] > 0 && (g.state == segFree || g.state == segLeaving)) {
+		if g.live != live[i] || g.marks != uint64(marks[i]) || (live[i]+marks[i] > 0 && (g.state == segFree || g.state == segLeaving)) {
 			return fmt.Sprintf("segment %d in state %d has %d live blocks and %d marks, not %d and %d", i, g.state, live[i], marks[i], g.live, g.marks)
 		}
 	}

@@ -57,7 +57,7 @@ type SegmentReport struct {
 	Opening uint32         `json:"life"`
 	Used    uint32         `json:"usedBlocks"`
 	Live    uint32         `json:"liveBlocks"`
-	Marks   uint32         `json:"tombstoneBlocks"` // live tombstones, holes and poisoned blocks
+	Marks   uint64         `json:"tombstoneBlocks"` // live tombstones, holes and poisoned blocks
 	Batches int            `json:"batches"`
 	Records map[string]int `json:"records"` // by kind
 }

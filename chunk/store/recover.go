@@ -406,7 +406,7 @@ func (s *Store) adopt(c *recovery) {
 			s.pinned = append(s.pinned, g) // discarded once the head is durable
 		case g.state == segFree:
 			s.unallocated = append(s.unallocated, g)
-		case g.live+g.marks == 0:
+		case uint64(g.live)+g.marks == 0:
 			s.dead = append(s.dead, g)
 		}
 	}

@@ -39,7 +39,7 @@ type segment struct {
 	tail    uint32 // blocks assigned to batches
 	written uint32 // blocks written to the disk
 	live    uint32
-	marks   uint32
+	marks   uint64
 	// markRecords is the number of records that originally held those marks.
 	markRecords uint32
 	score       float64 // from the last scan for compaction victims
@@ -74,7 +74,7 @@ func (s *Store) count(c *chunk, e entry, d int32) {
 		c.v.live = uint64(int64(c.v.live) + int64(d))
 		s.live = uint64(int64(s.live) + int64(d))
 	} else {
-		g.marks = uint32(int32(g.marks) + d)
+		g.marks = uint64(int64(g.marks) + int64(d))
 	}
 	if d < 0 {
 		s.compact.deaths++
@@ -106,7 +106,7 @@ func (s *Store) index(c *chunk, r *record, loc uint64) error {
 		}
 		if m == pageBlocks && e.kind != kindData {
 			s.idx.fill(p, e)
-			s.segOf(e.loc).marks += m
+			s.segOf(e.loc).marks += uint64(m)
 			i += m
 			continue
 		}
