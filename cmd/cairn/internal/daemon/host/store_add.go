@@ -65,6 +65,9 @@ func (a *addition) run(ctx context.Context) (*pb.AddStoreReply, error) {
 	case d.inUse && !d.store.is(a.Replaces):
 		return nil, a.h.inUseError(d)
 	case len(a.Replaces) == 0 && a.SizeBytes == 0 && !a.Thin && a.Class == "" && !a.Check: // its table stays as it is
+		if err := a.checkVacant(d.cfg.Path); err != nil {
+			return nil, err
+		}
 		if err := a.h.format(ctx, d, a.Erase); err != nil {
 			return nil, err
 		}
@@ -190,11 +193,11 @@ func sizeSetting(n uint64) string {
 // checkContent refuses a disk whose content may not be destroyed.
 func (a *addition) checkContent(d *hostDisk) error {
 	found, id := d.found, d.found.Label.ID
-	switch known := a.cluster.stores[id]; {
+	switch taken := a.checkVacant(d.cfg.Path); {
 	case found.Content == mount.NoDevice:
 		return mount.Refuse(status.NotFound, found.Detail, "connect the disk, or correct the path")
-	case known != nil:
-		return mount.Refuse(status.Held, "it holds store "+id.Short()+" of host "+known.Store.Host, "check the path; a store of this cluster is not erased before `cairn store rm`")
+	case taken != nil:
+		return taken
 	case found.Content == mount.OtherData && !found.Device && a.listed == nil: // the daemon could delete any file
 		return mount.Refuse(status.Exists, found.Detail, "check the path, or delete the file yourself")
 	case found.Content == mount.OtherData && !a.Erase:
@@ -203,13 +206,27 @@ func (a *addition) checkContent(d *hostDisk) error {
 		return mount.Refuse(status.Exists, "it holds store "+id.Short()+", which was removed or belongs to another cluster", "check the path; --erase destroys its content")
 	}
 	e := a.h.disks.inventory.Get(d.cfg.Path)
-	for other := range a.cluster.stores {
-		if a.listed != nil && len(a.Replaces) > 0 && other.String() == e.Store && e.Store != hex.EncodeToString(a.Replaces) {
-			return mount.Refuse(status.Conflict, "it is the path of store "+other.Short()+", which is missing", "check the path, or replace that store")
-		}
-	}
 	if _, err := os.Lstat(d.cfg.Path + ".new"); err == nil && e.New == "" {
 		return mount.Refuse(status.Exists, d.cfg.Path+".new is in the way", "move that file, or use another path")
+	}
+	return nil
+}
+
+// checkVacant refuses a path that holds a store of the cluster, or from which one is missing that the
+// request does not replace.
+func (a *addition) checkVacant(path string) error {
+	found, err := mount.Probe(path)
+	if err != nil {
+		return err
+	}
+	if known := a.cluster.stores[found.Label.ID]; known != nil {
+		return mount.Refuse(status.Held, "it holds store "+found.Label.ID.Short()+" of host "+known.Store.Host, "check the path; a store of this cluster is not erased before `cairn store rm`")
+	}
+	last := a.h.disks.inventory.Get(path).Store
+	for id := range a.cluster.stores {
+		if a.listed != nil && id.String() == last && last != hex.EncodeToString(a.Replaces) {
+			return mount.Refuse(status.Conflict, "it is the path of store "+id.Short()+", which is missing", "check the path, connect or mount that store's disk, or run `cairn store replace "+id.Short()+" PATH`")
+		}
 	}
 	return nil
 }

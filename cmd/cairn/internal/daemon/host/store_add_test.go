@@ -123,3 +123,23 @@ func TestASilentDriveKeepsItsWarning(t *testing.T) {
 		}
 	}
 }
+
+// A configured disk that the host refuses may still have the only replica of some data.
+func TestAddDoesNotFormatOverAStoreOfTheCluster(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	a, b := s.path("a"), s.path("b")
+	s.must(s.fromFile(a, b).Close())
+	id := s.probe(b).Label.ID
+
+	s.must(os.Rename(b, s.path("unmounted")))
+	s.fromFile()
+	for _, size := range []uint64{0, 64 << 20} {
+		s.refused(s.add(&pb.AddStoreRequest{Path: b, SizeBytes: size}), status.Conflict, id.Short())
+	}
+	s.absent(b)
+
+	s.must(os.WriteFile(b, siteText, 0o600)) // its superblocks are gone
+	s.refused(s.add(&pb.AddStoreRequest{Path: b, Erase: true}), status.Conflict, id.Short())
+	s.must(s.add(&pb.AddStoreRequest{Path: b, Erase: true, Replaces: id[:]}))
+}
