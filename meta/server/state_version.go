@@ -73,19 +73,25 @@ func (s *Server) awaitFirstUpgrade(t *term) error {
 	return err
 }
 
+// automaticFormat is the state version of the second release, which enabled it without a command.
+const automaticFormat = 6
+
 // raiseFormat upgrades the state of a cluster that has no release to return to: a new one, or one
 // that this release has restored from an older backup. Earlier releases cannot join the latter, and
-// its closed volumes need state.FoundFormat.
+// its closed volumes need state.FoundFormat. Any other cluster rises only to automaticFormat.
 func (s *Server) raiseFormat() error {
 	if _, err := s.lead(); err != nil {
 		return nil // only the leader upgrades
 	}
 	used, err := s.formatInUse()
 	restored := s.lineage.Load() != nil && used < state.FoundFormat
-	if err != nil || used >= s.cfg.format || used > 1 && !restored {
+	all := s.cfg.format
+	if used > 1 && !restored {
+		all = min(all, automaticFormat)
+	}
+	if err != nil || used >= all {
 		return err
 	}
-	all := s.cfg.format
 	for _, n := range s.nodes(s.ctx) {
 		all = min(all, n.Format) // 0 if the node did not respond
 	}

@@ -193,3 +193,27 @@ func TestStateVersionRisesOnlyOnRequest(t *testing.T) {
 	until(t, func() string { return uses(format) })
 	tr.agree()
 }
+
+// The second release enabled its features without a command, and programs rely on that.
+func TestFirstReleaseGetsTheSecondStateVersionUnasked(t *testing.T) {
+	t.Parallel()
+	format := uint32(5)
+	tr := newTrio(t, func(_ int, c *Config) { c.format = format })
+	reaches := func(want uint32) {
+		until(t, func() string {
+			s := tr.nodes[tr.leader()]
+			if err := s.raiseFormat(); err != nil || s.node().FormatInUse != want {
+				return fmt.Sprintf("state version %d is in use, want %d: %v", s.node().FormatInUse, want, err)
+			}
+			return ""
+		})
+	}
+	reaches(5)
+	format = state.Format
+	for i := range 3 {
+		tr.stop(i)
+		tr.start(i)
+	}
+	reaches(6)
+	tr.agree()
+}

@@ -280,9 +280,8 @@ func TestLongUpgradeCommandFromFirstRelease(t *testing.T) {
 	testenv.Long(t)
 	u := startRelease(t, firstRelease, 3)
 	u.changes(3, "--exec", installCurrent)
-	u.fails("cairn upgrade finish", "secure")
+	u.ok("secure") // a feature of the second release
 	u.ok("upgrade", "finish")
-	u.ok("secure")
 	u.finish()
 }
 
