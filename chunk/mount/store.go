@@ -41,7 +41,9 @@ type Config struct {
 	Number    int        // N: the position in the configuration (side_files.go)
 	Rules     disk.Rules // faults to inject; nil for none
 
-	IndexBytes int64 // see store.Config
+	IndexBytes int64      // see store.Config
+	Large      bool       // see store.Format
+	Fill       store.Fill // likewise
 
 	NextRules func() (disk.Rules, bool) // see disk.Faulty.Follow; nil if the rules are fixed
 }
@@ -150,6 +152,9 @@ func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 
 // Path returns the store's path.
 func (s *Store) Path() string { return s.cfg.Path }
+
+// IndexCache returns the Config.IndexBytes that the store was opened with.
+func (s *Store) IndexCache() int64 { return s.cfg.IndexBytes }
 
 // Kind returns "file", "thin file" or "device".
 func (s *Store) Kind() string { return s.kind }

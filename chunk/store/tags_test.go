@@ -41,7 +41,7 @@ func flipTag(t *testing.T, d disk.Disk, s *Store, b ids.Block, fixSum bool) {
 	}
 	found := false
 	if err := eachRecord(block, &h, func(r *record, data uint32) error {
-		if first := at+uint64(1+data); r.tagged() && first <= loc && loc < first+uint64(r.count) {
+		if first := at + uint64(1+data); r.tagged() && first <= loc && loc < first+uint64(r.count) {
 			r.payload[sumBytes*r.count+tagBytes*uint32(loc-first)+5] ^= 4
 			found = true
 		}

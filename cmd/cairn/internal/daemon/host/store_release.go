@@ -67,6 +67,7 @@ func (h *Host) release(ctx context.Context, id ids.StoreID) error {
 // serveStore makes a registered store available.
 func (h *Host) serveStore(s *hostStore) {
 	h.inUse.add(s)
+	h.shareMemory()
 	if h.chunks != nil { // the host is already serving
 		h.chunks.Add(s)
 		h.gw.RenewNow()
