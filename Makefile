@@ -71,14 +71,14 @@ install: $(CAIRN)
 	install -d $(DESTDIR)$(PREFIX)/lib/systemd/system $(SHARE)/man/man1 $(SHARE)/doc/cairn \
 	  $(SHARE)/bash-completion/completions $(SHARE)/zsh/site-functions $(SHARE)/fish/vendor_completions.d
 	@export CAIRN_DIR= CAIRN_META= XDG_DATA_HOME= HOME='~'; \
-	for u in cairn-meta.service cairn-host.service cairn-host.socket cairn-guard.service; do \
+	for u in $(notdir $(wildcard docs/samples/cairn-*)); do \
 	  $(CAIRN) config sample $$u | sed '1d; s:/usr/bin/cairn:$(PREFIX)/bin/cairn:' >$(DESTDIR)$(PREFIX)/lib/systemd/system/$$u; \
 	done; \
 	$(CAIRN) manual $(SHARE)/man/man1; gzip -9nf $(SHARE)/man/man1/cairn*.1; \
 	$(CAIRN) completion bash >$(SHARE)/bash-completion/completions/cairn; \
 	$(CAIRN) completion zsh >$(SHARE)/zsh/site-functions/_cairn; \
 	$(CAIRN) completion fish >$(SHARE)/fish/vendor_completions.d/cairn.fish
-	cd docs; find . -name '*.md' -o -name '*.png' | xargs -I{} install -D -m 644 {} $(abspath $(SHARE))/doc/cairn/{}
+	find README.md CONTRIBUTING.md LICENSE docs -type f ! -name '*.go' | xargs -I{} install -D -m 644 {} $(abspath $(SHARE))/doc/cairn/{}
 	install -m 644 LICENSE $(SHARE)/doc/cairn/copyright
 
 # Tools are installed separately, so that their modules do not become dependencies of cairn.
@@ -101,7 +101,7 @@ packages: build $(NFPM)
 	    ARCH=$$a ROOT=dist/linux-$$a/root VERSION=$(VERSION) $(NFPM) package -f cmd/packaging/nfpm.yaml -p $$p -t dist/; \
 	  done; \
 	done
-	@export SOURCE_DATE_EPOCH=$(DATE) VERSION=$(VERSION); \
+	@export SOURCE_DATE_EPOCH=$(DATE) VERSION=$(VERSION) DEB_VERSION='$(subst -,~,$(VERSION))'; \
 	for p in proxmox cinder; do $(NFPM) package -f cmd/packaging/$$p.yaml -p deb -t dist/; done
 
 # Everything that is published, with checksums and a bill of materials. The build is reproducible.
@@ -194,36 +194,37 @@ $(CINDER): | deps
 	for d in *.deb; do dpkg-deb -x $$d ..; done; rm -r ../deb
 	mv $@.new $@
 
-# A minimal Debian for the package tests, from this machine's package mirror.
-DEBIAN := .cache/debian
+# A minimal Debian for the package tests, from this machine's package mirror. Raise the number when
+# the list of packages changes.
+DEBIAN := .cache/debian-2
 $(DEBIAN): | deps
 	rm -rf $@.new; mkdir -p $(@D); . /etc/os-release; \
 	from=$$(apt-get indextargets --format '$$(REPO_URI)' 'Created-By: Packages' "Codename: $$VERSION_CODENAME" 'Component: main' | head -n 1); \
-	mmdebstrap --quiet --variant=apt --include=systemd,systemd-sysv,passwd,iproute2 --dpkgopt=force-unsafe-io "$$VERSION_CODENAME" $@.new "$$from"
+	mmdebstrap --quiet --variant=apt --include=systemd,systemd-sysv,passwd,iproute2,nftables,rpm,openssh-server --dpkgopt=force-unsafe-io "$$VERSION_CODENAME" $@.new "$$from"
 	mv $@.new $@
 
-# Tests the upgrade from the previous commit's package, or from this one's if that builds none.
-BEFORE := .cache/before
-test-packages: $(DEBIAN)
-	$(MAKE) --no-print-directory packages ARCHS=$(ARCH) KINDS=deb
-	rm -rf $(BEFORE); mkdir -p $(BEFORE)/dist; \
-	if git archive HEAD^ | tar -x -C $(BEFORE) && grep -q '^packages:' $(BEFORE)/Makefile; then \
-	  $(MAKE) --no-print-directory -C $(BEFORE) packages ARCHS=$(ARCH) KINDS=deb NFPM=$(CURDIR)/$(NFPM) \
-	    COMMIT=$$(git rev-parse --short=12 HEAD^) DATE=$$(git log -1 --format=%ct HEAD^); \
-	else \
-	  cp dist/cairn_*.deb $(BEFORE)/dist/; \
-	fi
-	CAIRN_DEBIAN=$(CURDIR)/$(DEBIAN) CAIRN_PACKAGE='$(CURDIR)/dist/cairn_*.deb' CAIRN_PACKAGE_BEFORE='$(CURDIR)/$(BEFORE)/dist/cairn_*.deb' \
-	  $(GO) test -count=1 -v ./cmd/packaging
-	rm -rf $(BEFORE)
+# The package of the last release, built from the git history by that release's own Makefile.
+RELEASED := .cache/package-978e5665
+.cache/package-%: | $(NFPM)
+	rm -rf $@.new; mkdir -p $@.new; git archive $* | tar -x -C $@.new
+	GOFLAGS='$(GOFLAGS) -buildvcs=false' $(MAKE) --no-print-directory -C $@.new packages ARCHS=$(ARCH) KINDS=deb NFPM=$(CURDIR)/$(NFPM) \
+	  COMMIT=$$(git rev-parse --short=12 $*) DATE=$$(git log -1 --format=%ct $*)
+	mv $@.new/dist $@; rm -rf $@.new
+
+# Tests the packages on containers that boot systemd. LONG=PATTERN runs only the matching tests.
+test-packages: $(DEBIAN) $(RELEASED)
+	$(MAKE) --no-print-directory packages ARCHS=$(ARCH)
+	CAIRN_TEST_LONG=1 CAIRN_DEBIAN=$(CURDIR)/$(DEBIAN) CAIRN_PACKAGES=$(CURDIR)/dist CAIRN_PACKAGES_RELEASED=$(CURDIR)/$(RELEASED) \
+	  $(TEST) -v -artifacts -outputdir $(CURDIR)/.cache -timeout 1h -run '$(value LONG)' ./cmd/packaging
 
 # The tests named TestLong…, the package tests, the cores' tests in full, and all unit tests under the
 # race detector.
 # LONG=PATTERN runs only the matching long tests.
-test-long: test-tools $(if $(LONG),,test-packages test-cores-full test-race) $(VERSITYGW) $(CINDER)
+PACKAGE_TESTS = $(shell grep -ho '^func Test[A-Za-z]*' cmd/packaging/*_test.go | cut -c 6- | grep -E '$(value LONG)')
+test-long: test-tools $(if $(PACKAGE_TESTS),test-packages) $(if $(LONG),,test-cores-full test-race) $(VERSITYGW) $(CINDER)
 	$(ISOLATED) CAIRN_TEST_LONG=1 CAIRN_VERSITYGW=$(CURDIR)/$(VERSITYGW) CAIRN_CINDER=$(CURDIR)/$(CINDER)/usr/lib/python3/dist-packages \
 	  $(TEST) -p 1 -timeout 6h -run '$(or $(value LONG),^TestLong)' \
-	  $$(git grep -l '^func TestLong' -- '*_test.go' | xargs -n 1 dirname | sort -u | sed 's,^,./,')
+	  $$(git grep -l '^func TestLong' -- '*_test.go' ':!cmd/packaging' | xargs -n 1 dirname | sort -u | sed 's,^,./,')
 
 # Each entry is command-or-file:package. apt is not run if all are present.
 NEEDS := cbc:coinor-cbc qemu-system-x86_64:qemu-system-x86 qemu-nbd:qemu-utils nbdkit:nbdkit nbdinfo:libnbd-bin nbdsh:python3-libnbd \

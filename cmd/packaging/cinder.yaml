@@ -12,7 +12,7 @@ description: |
   OpenStack Cinder driver for cairn
   Provides Cinder volumes, snapshots, clones and images on a cairn cluster
   whose hosts are the compute nodes.
-depends: [cairn, python3-cinder]
+depends: ["cairn (>= ${DEB_VERSION})", python3-cinder]
 
 contents:
   - src: cmd/cinder/cairn.py

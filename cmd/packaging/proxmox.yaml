@@ -12,7 +12,7 @@ description: |
   Proxmox VE storage plugin for cairn
   Provides VM and container disks, snapshots, linked clones and live migration
   on a cairn cluster whose hosts are the Proxmox nodes.
-depends: [cairn, libpve-storage-perl]
+depends: ["cairn (>= ${DEB_VERSION})", libpve-storage-perl]
 
 contents:
   - src: cmd/proxmox/perl5/Cairn/Proxmox/*.pm

@@ -3,12 +3,36 @@ package cli
 import (
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/docs/samples"
 )
+
+// Every service reports when it is ready, and stops only after what depends on it.
+func TestSystemdUnitsAreOrderedBeforeTheirUsers(t *testing.T) {
+	for unit, settings := range map[string]string{
+		"meta":    "",
+		"guard":   "",
+		"libvirt": "After=cairn-host.service Before=libvirt-guests.service",
+		"device":  "Wants=remote-fs-pre.target Before=remote-fs-pre.target Before=kubelet.service Before=containerd.service",
+		"host": "After=cairn-meta.service After=cairn-guard.service Wants=remote-fs-pre.target Before=remote-fs-pre.target " +
+			"Before=cairn-device.service Before=pve-storage.target Before=pve-guests.service Before=libvirt-guests.service",
+	} {
+		text, err := samples.Files.ReadFile("cairn-" + unit + ".service")
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, setting := range strings.Fields("Type=notify " + settings) {
+			key, value, _ := strings.Cut(setting, "=")
+			if !regexp.MustCompile("(?m)^" + key + "=(.* )?" + value + "( |$)").Match(text) {
+				t.Errorf("cairn-%s.service lacks %s", unit, setting)
+			}
+		}
+	}
+}
 
 // The socket unit has the path and name that the sample host expects, and systemd restarts both
 // daemons without limit.

@@ -144,7 +144,7 @@ survive a restart of the service, and programs that reconnect can continue.`,
 			}
 			defer func() { err = errors.Join(err, s.Meta.Close()) }()
 			cfg.Meta = s.Meta
-			return device.Run(cmd.Context(), cfg, func() { fmt.Println("ready") })
+			return device.Run(cmd.Context(), cfg, command.Starting(cfg.Log).Ready)
 		},
 	}
 	cmd.Flags().StringVar(&mode, "mode", "0660", "file mode of the NBD socket")

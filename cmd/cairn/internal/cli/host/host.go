@@ -2,8 +2,6 @@
 package host
 
 import (
-	"fmt"
-
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
@@ -31,11 +29,12 @@ func Command(c *command.Cluster) *cobra.Command {
 			if err := linux.CalmWatchdog(); err != nil {
 				log.Info("cannot tune the Go runtime; requests will use more CPU time", "err", err)
 			}
+			startup := command.Starting(log)
 			h, err := host.Start(cmd.Context(), cfg, log)
 			if err != nil {
 				return err
 			}
-			fmt.Println("ready")
+			startup.Ready()
 			<-cmd.Context().Done()
 			return h.Close()
 		},
@@ -63,7 +62,11 @@ func Guard() *cobra.Command {
 			}
 			log := command.Log(cfg.LogFormat)
 			command.WarnUnreachable(log, cfg.OnLoopback())
-			return host.Guard(cmd.Context(), cfg, log, func() { fmt.Println("ready") })
+			startup := command.Starting(log)
+			if cfg.Guard == "" { // to systemd, an exit before the end of the start is a failure
+				startup.Done("not configured")
+			}
+			return host.Guard(cmd.Context(), cfg, log, startup.Ready)
 		},
 	}
 	run.Flags().StringVar(&file, "config", "", "configuration file of the host")

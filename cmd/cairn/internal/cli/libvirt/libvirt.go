@@ -85,7 +85,9 @@ func Command() *cobra.Command {
 			}
 			s := command.NewSession(cfg.Meta, nil, command.GiveUp)
 			defer s.Meta.Close()
-			return s.VMs().WatchLibvirt(cmd.Context(), cfg.Name, cfg.NBD, socket, command.Log(cfg.LogFormat))
+			log := command.Log(cfg.LogFormat)
+			command.Starting(log).Done("watching")
+			return s.VMs().WatchLibvirt(cmd.Context(), cfg.Name, cfg.NBD, socket, log)
 		},
 	}
 	watch.Flags().StringVar(&socket, "socket", libvirt.DefaultSocket, "path of libvirtd's socket")

@@ -4,7 +4,6 @@ package meta
 import (
 	"context"
 	"errors"
-	"fmt"
 	"os"
 	"runtime"
 
@@ -43,11 +42,12 @@ func Command(c *command.Cluster) *cobra.Command {
 			if err := metanode.CoarseTimers(); err != nil {
 				log.Info("cannot set the timer slack; commands will use more CPU time", "err", err)
 			}
+			startup := command.Starting(log)
 			m, err := metanode.Start(cfg, log, api.Serve)
 			if err != nil {
 				return err
 			}
-			fmt.Println("ready")
+			startup.Ready()
 			return waitMeta(cmd.Context(), m)
 		},
 	}

@@ -1,0 +1,78 @@
+package command
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"sync"
+	"time"
+)
+
+const (
+	// startupWait limits how long a starting daemon holds back the units that are ordered after it.
+	// A host may wait indefinitely for a quorum, which must not block the boot, logins, or the
+	// administrator who is about to start the next machine.
+	startupWait = 20 * time.Second
+
+	notifyWait = 5 * time.Second
+)
+
+// Startup reports the start of a daemon to systemd, with the protocol of sd_notify(3).
+type Startup struct {
+	socket string // empty unless the unit has Type=notify
+	log    *slog.Logger
+	late   *time.Timer
+
+	mu    sync.Mutex
+	ready bool
+}
+
+// Starting begins the start of a daemon. If it takes longer than startupWait, systemd is told to
+// proceed, and the daemon keeps starting.
+func Starting(log *slog.Logger) *Startup {
+	s := &Startup{socket: os.Getenv("NOTIFY_SOCKET"), log: log}
+	Must(os.Unsetenv("NOTIFY_SOCKET")) // child processes must not report for the daemon
+	s.late = time.AfterFunc(startupWait, s.overdue)
+	return s
+}
+
+func (s *Startup) overdue() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.ready {
+		s.notify("still starting: opening its data, or waiting for a quorum of metadata nodes")
+	}
+}
+
+// Ready reports that the daemon serves, to systemd and on the standard output.
+func (s *Startup) Ready() {
+	s.Done("serving")
+	fmt.Println("ready")
+}
+
+// Done ends the start, with a state for `systemctl status` to show.
+func (s *Startup) Done(state string) {
+	s.late.Stop()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.ready = true
+	s.notify(state)
+}
+
+func (s *Startup) notify(state string) {
+	if s.socket == "" {
+		return
+	}
+	conn, err := net.Dial("unixgram", s.socket)
+	if err == nil {
+		if err = conn.SetDeadline(time.Now().Add(notifyWait)); err == nil {
+			_, err = fmt.Fprintf(conn, "READY=1\nSTATUS=%s", state)
+		}
+		err = errors.Join(err, conn.Close())
+	}
+	if err != nil {
+		s.log.Warn("cannot tell systemd that the daemon has started", "err", err)
+	}
+}
