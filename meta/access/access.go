@@ -80,6 +80,9 @@ var rights = map[string]Role{
 	"Meta/RemoveNode": Admin,
 	"Meta/Backup":     Admin,
 
+	"Meta/Elect":         Admin,
+	"Meta/FinishUpgrade": Admin,
+
 	"Meta/Do/open_session": Host | see | Tenant,
 	"Meta/Do/note":         Host | work,
 	"Meta/Do/init_cluster": Host | Admin,
@@ -87,6 +90,7 @@ var rights = map[string]Role{
 	"Meta/Do/register_host":    Host,
 	"Meta/Do/register_store":   Host,
 	"Meta/Do/mark_stores":      Host,
+	"Meta/Do/describe_store":   Host,
 	"Meta/Do/dropped_copies":   Host,
 	"Meta/Do/attach":           Host,
 	"Meta/Do/detach":           Host,
@@ -222,8 +226,14 @@ var rights = map[string]Role{
 	"HostControl/LookNow":         Host | work,
 	"HostControl/ScrubStore":      work,
 	"HostControl/FormatStore":     Admin,
+	"HostControl/AddStore":        Admin,
+	"HostControl/GrowStore":       Admin,
+	"HostControl/ReleaseStore":    Admin,
 	"HostControl/AddRoute":        Admin,
 	"HostControl/RemoveRoute":     Admin,
+
+	"HostControl/PermitKey": Admin,
+	"HostControl/FetchKey":  Host, // with a permit
 
 	"HostControl/ReceiveVM":  Host,
 	"HostControl/ArriveVM":   Host,

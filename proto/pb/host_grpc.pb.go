@@ -61,6 +61,8 @@ const (
 	HostControl_FlattenVolume_FullMethodName   = "/cairn.v1.HostControl/FlattenVolume"
 	HostControl_RekeyVolume_FullMethodName     = "/cairn.v1.HostControl/RekeyVolume"
 	HostControl_RotateVolumeKey_FullMethodName = "/cairn.v1.HostControl/RotateVolumeKey"
+	HostControl_PermitKey_FullMethodName       = "/cairn.v1.HostControl/PermitKey"
+	HostControl_FetchKey_FullMethodName        = "/cairn.v1.HostControl/FetchKey"
 	HostControl_FindHeader_FullMethodName      = "/cairn.v1.HostControl/FindHeader"
 	HostControl_SurveyVolume_FullMethodName    = "/cairn.v1.HostControl/SurveyVolume"
 	HostControl_ReclaimVolume_FullMethodName   = "/cairn.v1.HostControl/ReclaimVolume"
@@ -70,6 +72,9 @@ const (
 	HostControl_ShowStore_FullMethodName       = "/cairn.v1.HostControl/ShowStore"
 	HostControl_ScrubStore_FullMethodName      = "/cairn.v1.HostControl/ScrubStore"
 	HostControl_FormatStore_FullMethodName     = "/cairn.v1.HostControl/FormatStore"
+	HostControl_AddStore_FullMethodName        = "/cairn.v1.HostControl/AddStore"
+	HostControl_GrowStore_FullMethodName       = "/cairn.v1.HostControl/GrowStore"
+	HostControl_ReleaseStore_FullMethodName    = "/cairn.v1.HostControl/ReleaseStore"
 	HostControl_ListRepository_FullMethodName  = "/cairn.v1.HostControl/ListRepository"
 	HostControl_UseRepository_FullMethodName   = "/cairn.v1.HostControl/UseRepository"
 	HostControl_SetUpRepository_FullMethodName = "/cairn.v1.HostControl/SetUpRepository"
@@ -152,6 +157,9 @@ type HostControlClient interface {
 	// host does that. If it returns Unsupported (an older host, or state version 6), use
 	// UpdateVolume and RekeyVolume.
 	RotateVolumeKey(ctx context.Context, in *RekeyRequest, opts ...grpc.CallOption) (*HostReply, error)
+	// PermitKey issues a permit for a join token, and FetchKey gives the key to a host that has one.
+	PermitKey(ctx context.Context, in *PermitKeyRequest, opts ...grpc.CallOption) (*PermitKeyReply, error)
+	FetchKey(ctx context.Context, in *KeyPermit, opts ...grpc.CallOption) (*FetchKeyReply, error)
 	// FindHeader searches this host's stores for the keys of a volume whose metadata was restored
 	// from a backup.
 	FindHeader(ctx context.Context, in *VolumeRef, opts ...grpc.CallOption) (*FindHeaderReply, error)
@@ -171,6 +179,12 @@ type HostControlClient interface {
 	ScrubStore(ctx context.Context, in *ScrubStoreRequest, opts ...grpc.CallOption) (*HostReply, error)
 	// FormatStore creates an empty store on a configured disk that is not in use.
 	FormatStore(ctx context.Context, in *FormatStoreRequest, opts ...grpc.CallOption) (*StoreReply, error)
+	// AddStore adds a disk to the host's configuration, and creates a store on it.
+	AddStore(ctx context.Context, in *AddStoreRequest, opts ...grpc.CallOption) (*AddStoreReply, error)
+	// GrowStore enlarges a store while it serves.
+	GrowStore(ctx context.Context, in *GrowStoreRequest, opts ...grpc.CallOption) (*GrowStoreReply, error)
+	// ReleaseStore closes a retired store without replicas, and removes it from the configuration.
+	ReleaseStore(ctx context.Context, in *StoreRef, opts ...grpc.CallOption) (*HostReply, error)
 	// These reach a backup repository from this host, for a caller who need not have access to it.
 	// ListRepository describes backups, UseRepository also exports and removes them, and
 	// SetUpRepository creates or checks a repository and encrypts its credentials.
@@ -602,6 +616,26 @@ func (c *hostControlClient) RotateVolumeKey(ctx context.Context, in *RekeyReques
 	return out, nil
 }
 
+func (c *hostControlClient) PermitKey(ctx context.Context, in *PermitKeyRequest, opts ...grpc.CallOption) (*PermitKeyReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PermitKeyReply)
+	err := c.cc.Invoke(ctx, HostControl_PermitKey_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *hostControlClient) FetchKey(ctx context.Context, in *KeyPermit, opts ...grpc.CallOption) (*FetchKeyReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FetchKeyReply)
+	err := c.cc.Invoke(ctx, HostControl_FetchKey_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *hostControlClient) FindHeader(ctx context.Context, in *VolumeRef, opts ...grpc.CallOption) (*FindHeaderReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(FindHeaderReply)
@@ -695,6 +729,36 @@ func (c *hostControlClient) FormatStore(ctx context.Context, in *FormatStoreRequ
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(StoreReply)
 	err := c.cc.Invoke(ctx, HostControl_FormatStore_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *hostControlClient) AddStore(ctx context.Context, in *AddStoreRequest, opts ...grpc.CallOption) (*AddStoreReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AddStoreReply)
+	err := c.cc.Invoke(ctx, HostControl_AddStore_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *hostControlClient) GrowStore(ctx context.Context, in *GrowStoreRequest, opts ...grpc.CallOption) (*GrowStoreReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GrowStoreReply)
+	err := c.cc.Invoke(ctx, HostControl_GrowStore_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *hostControlClient) ReleaseStore(ctx context.Context, in *StoreRef, opts ...grpc.CallOption) (*HostReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(HostReply)
+	err := c.cc.Invoke(ctx, HostControl_ReleaseStore_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -835,6 +899,9 @@ type HostControlServer interface {
 	// host does that. If it returns Unsupported (an older host, or state version 6), use
 	// UpdateVolume and RekeyVolume.
 	RotateVolumeKey(context.Context, *RekeyRequest) (*HostReply, error)
+	// PermitKey issues a permit for a join token, and FetchKey gives the key to a host that has one.
+	PermitKey(context.Context, *PermitKeyRequest) (*PermitKeyReply, error)
+	FetchKey(context.Context, *KeyPermit) (*FetchKeyReply, error)
 	// FindHeader searches this host's stores for the keys of a volume whose metadata was restored
 	// from a backup.
 	FindHeader(context.Context, *VolumeRef) (*FindHeaderReply, error)
@@ -854,6 +921,12 @@ type HostControlServer interface {
 	ScrubStore(context.Context, *ScrubStoreRequest) (*HostReply, error)
 	// FormatStore creates an empty store on a configured disk that is not in use.
 	FormatStore(context.Context, *FormatStoreRequest) (*StoreReply, error)
+	// AddStore adds a disk to the host's configuration, and creates a store on it.
+	AddStore(context.Context, *AddStoreRequest) (*AddStoreReply, error)
+	// GrowStore enlarges a store while it serves.
+	GrowStore(context.Context, *GrowStoreRequest) (*GrowStoreReply, error)
+	// ReleaseStore closes a retired store without replicas, and removes it from the configuration.
+	ReleaseStore(context.Context, *StoreRef) (*HostReply, error)
 	// These reach a backup repository from this host, for a caller who need not have access to it.
 	// ListRepository describes backups, UseRepository also exports and removes them, and
 	// SetUpRepository creates or checks a repository and encrypts its credentials.
@@ -990,6 +1063,12 @@ func (UnimplementedHostControlServer) RekeyVolume(context.Context, *RekeyRequest
 func (UnimplementedHostControlServer) RotateVolumeKey(context.Context, *RekeyRequest) (*HostReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method RotateVolumeKey not implemented")
 }
+func (UnimplementedHostControlServer) PermitKey(context.Context, *PermitKeyRequest) (*PermitKeyReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method PermitKey not implemented")
+}
+func (UnimplementedHostControlServer) FetchKey(context.Context, *KeyPermit) (*FetchKeyReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method FetchKey not implemented")
+}
 func (UnimplementedHostControlServer) FindHeader(context.Context, *VolumeRef) (*FindHeaderReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method FindHeader not implemented")
 }
@@ -1016,6 +1095,15 @@ func (UnimplementedHostControlServer) ScrubStore(context.Context, *ScrubStoreReq
 }
 func (UnimplementedHostControlServer) FormatStore(context.Context, *FormatStoreRequest) (*StoreReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method FormatStore not implemented")
+}
+func (UnimplementedHostControlServer) AddStore(context.Context, *AddStoreRequest) (*AddStoreReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method AddStore not implemented")
+}
+func (UnimplementedHostControlServer) GrowStore(context.Context, *GrowStoreRequest) (*GrowStoreReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method GrowStore not implemented")
+}
+func (UnimplementedHostControlServer) ReleaseStore(context.Context, *StoreRef) (*HostReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReleaseStore not implemented")
 }
 func (UnimplementedHostControlServer) ListRepository(*RepositoryCall, grpc.ServerStreamingServer[RepositoryReply]) error {
 	return status.Error(codes.Unimplemented, "method ListRepository not implemented")
@@ -1738,6 +1826,42 @@ func _HostControl_RotateVolumeKey_Handler(srv interface{}, ctx context.Context, 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _HostControl_PermitKey_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PermitKeyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HostControlServer).PermitKey(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HostControl_PermitKey_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HostControlServer).PermitKey(ctx, req.(*PermitKeyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _HostControl_FetchKey_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KeyPermit)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HostControlServer).FetchKey(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HostControl_FetchKey_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HostControlServer).FetchKey(ctx, req.(*KeyPermit))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _HostControl_FindHeader_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(VolumeRef)
 	if err := dec(in); err != nil {
@@ -1889,6 +2013,60 @@ func _HostControl_FormatStore_Handler(srv interface{}, ctx context.Context, dec 
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(HostControlServer).FormatStore(ctx, req.(*FormatStoreRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _HostControl_AddStore_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AddStoreRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HostControlServer).AddStore(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HostControl_AddStore_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HostControlServer).AddStore(ctx, req.(*AddStoreRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _HostControl_GrowStore_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GrowStoreRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HostControlServer).GrowStore(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HostControl_GrowStore_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HostControlServer).GrowStore(ctx, req.(*GrowStoreRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _HostControl_ReleaseStore_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(StoreRef)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HostControlServer).ReleaseStore(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HostControl_ReleaseStore_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HostControlServer).ReleaseStore(ctx, req.(*StoreRef))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2082,6 +2260,14 @@ var HostControl_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _HostControl_RotateVolumeKey_Handler,
 		},
 		{
+			MethodName: "PermitKey",
+			Handler:    _HostControl_PermitKey_Handler,
+		},
+		{
+			MethodName: "FetchKey",
+			Handler:    _HostControl_FetchKey_Handler,
+		},
+		{
 			MethodName: "FindHeader",
 			Handler:    _HostControl_FindHeader_Handler,
 		},
@@ -2112,6 +2298,18 @@ var HostControl_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "FormatStore",
 			Handler:    _HostControl_FormatStore_Handler,
+		},
+		{
+			MethodName: "AddStore",
+			Handler:    _HostControl_AddStore_Handler,
+		},
+		{
+			MethodName: "GrowStore",
+			Handler:    _HostControl_GrowStore_Handler,
+		},
+		{
+			MethodName: "ReleaseStore",
+			Handler:    _HostControl_ReleaseStore_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{
