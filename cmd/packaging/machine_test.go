@@ -17,7 +17,7 @@ import (
 )
 
 // limit is the timeout for a command, a shutdown, or a condition to become true.
-const limit = 5 * time.Minute
+const limit = 3 * time.Minute
 
 func must(t *testing.T, err error) {
 	t.Helper()
@@ -103,9 +103,9 @@ func newNetwork(t *testing.T) *network {
 // machine is a Debian container that runs systemd.
 type machine struct {
 	*namespaces
-	t                       *testing.T
-	network                 *network
-	name, address, mac, dir string
+	t              *testing.T
+	network        *network
+	name, mac, dir string
 }
 
 // addressUnit stands in for the distribution's network configuration.
@@ -145,7 +145,6 @@ func (n *network) machine(name, address string) *machine {
 
 // configureAddress sets the address that the machine gets when it boots.
 func (m *machine) configureAddress(address string) {
-	m.address = address
 	m.write("/etc/systemd/system/address.service", fmt.Sprintf(addressUnit, address))
 }
 

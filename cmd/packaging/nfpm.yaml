@@ -15,8 +15,8 @@ description: |
   host where its VM runs. This package contains the command-line tool, the metadata
   node and the host daemon.
 
-# Only hosts with VMs need these.
-suggests: [qemu-system-x86, qemu-utils, bird2]
+# For VMs, the routed storage network and the health of disks.
+suggests: [qemu-system-x86, qemu-utils, bird2, smartmontools]
 
 contents:
   - src: ${ROOT}/usr
@@ -40,7 +40,7 @@ overrides:
     depends: [passwd]
   rpm:
     depends: [shadow-utils]
-    suggests: [qemu-kvm, qemu-img, bird]
+    suggests: [qemu-kvm, qemu-img, bird, smartmontools]
 
 rpm:
   compression: zstd
