@@ -12,7 +12,7 @@ func TestTaskProgressCoversAllVolumes(t *testing.T) {
 	n.ok("volume", "create", "os", "data", "--size", "16M")
 	n.writeTo("os", 1)
 	n.writeTo("data", 2)
-	n.ok("vm", "create", "web", "--volume", "os", "--volume", "data", "--memory", "64M")
+	n.ok("vm", "create", "web", "--volume", "os", "--disk", "data", "--memory", "64M")
 	n.ok("repo", "add", "nas", n.beside("repo"), "--hosts", "all", "--no-encrypt")
 	n.ok("vm", "backup", "web", "nas")
 	n.ok("vm", "restore", "nas", "web", "copy")
