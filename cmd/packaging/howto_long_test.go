@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
 )
@@ -19,19 +20,19 @@ import (
 func TestLongHowToPages(t *testing.T) {
 	c := newCluster(t, 4)
 	c.install("old")
-	c.step("upgrade one machine", maxPause, c.upgrade)
-	c.step("grow to three", maxPause, c.grow)
-	c.step("add a fourth host", maxPause, c.addHost)
-	c.step("roll back", maxPause, c.rollBack)
-	c.step("upgrade again", maxPause, c.upgrade)
-	c.step("finish the upgrade", maxPause, c.finishUpgrade)
-	c.step("add a disk", maxPause, c.addDisk)
-	c.step("replace a disk", maxPause, c.replaceDisk)
-	c.step("reboot one machine", maxPause, c.rebootOne)
-	c.step("replace a metadata node", maxPause, c.replaceNode)
-	c.step("change an address", maxPause, c.changeAddress)
-	c.step("reboot everything", limit, c.rebootAll)
-	c.step("remove a host", maxPause, c.removeHost)
+	c.step("upgrade one machine", c.upgrade)
+	c.step("grow to three", c.grow)
+	c.step("add a fourth host", c.addHost)
+	c.step("roll back", c.rollBack)
+	c.step("upgrade again", c.upgrade)
+	c.step("finish the upgrade", c.finishUpgrade)
+	c.step("add a disk", c.addDisk)
+	c.step("replace a disk", c.replaceDisk)
+	c.step("reboot one machine", c.rebootOne)
+	c.step("replace a metadata node", c.replaceNode)
+	c.step("change an address", c.changeAddress)
+	c.guests.step("reboot everything", limit, c.rebootAll)
+	c.step("remove a host", c.removeHost)
 	c.verifyData()
 }
 
@@ -39,7 +40,7 @@ func TestLongHowToPages(t *testing.T) {
 func TestLongGrowNewInstallation(t *testing.T) {
 	c := newCluster(t, 3)
 	c.install("new")
-	c.step("grow to three", maxPause, c.grow)
+	c.step("grow to three", c.grow)
 	c.verifyData()
 }
 
@@ -72,9 +73,22 @@ func newCluster(t *testing.T, size int) *cluster {
 	return c
 }
 
+// step runs a procedure that guests must hardly notice. The test has no VMs, so it asks the fencing
+// agents whether they would have frozen any.
+func (c *cluster) step(name string, work func()) {
+	began := time.Now()
+	c.guests.step(name, maxPause, work)
+	for _, m := range c.members {
+		log := m.run(fmt.Sprintf("journalctl --unit cairn-guard --output cat --since @%d", began.Unix()))
+		if strings.Contains(log, "freezing guests") {
+			c.t.Errorf("%s: %s lost the lease of its VMs:\n%s", name, m.name, log)
+		}
+	}
+}
+
 func (c *cluster) awaitHealthy() {
 	c.t.Helper()
-	c.admin.await("cairn status | tee /dev/stderr | sed -n 1p | grep ^healthy")
+	c.admin.await("cairn status --exit-code")
 }
 
 // expectRelease checks that the daemons of all machines run the program of a package.
