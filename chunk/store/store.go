@@ -113,6 +113,8 @@ type Store struct {
 	previous    Runs   // the runs as Open found them, with the last one ended
 	runSeq      uint64 // sequence number of the newer copy of the runs; changes only before serving
 
+	segTable atomic.Pointer[[]*segment] // segs, for use without the lock
+
 	mu                sync.Mutex // guards everything below; never held while calling the disk or a sink
 	run               Runs
 	cond              *sync.Cond    // signaled when a disk operation completes
@@ -254,6 +256,7 @@ func newStore(cfg Config, p super) *Store {
 		s.segs = append(s.segs, g)
 		s.unallocated = append(s.unallocated, g)
 	}
+	s.setSegments(s.segs)
 	s.compact.s = s
 	s.setCapacity()
 	return s

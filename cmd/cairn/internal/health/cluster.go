@@ -139,7 +139,7 @@ func LeftHealth(v Volume) (out []Finding, hopeless bool) {
 		out = append(out, Finding{Severity: Warning, What: fmt.Sprintf("volume %s was recovered from out-of-sync replicas by %s", v.Name, r.Who), Since: r.Time, Means: r.Loss,
 			Next: fmt.Sprintf("check its contents (fsck, or compare with a backup), then clear this finding with `cairn volume trust %s`", v.Name)})
 	}
-	hopeless = v.Allocated > 0 && len(v.Members) > 0 && !slices.ContainsFunc(v.Members, func(m Member) bool { return m.InSync })
+	hopeless = (v.Allocated > 0 || v.Trimmed) && len(v.Members) > 0 && !slices.ContainsFunc(v.Members, func(m Member) bool { return m.InSync })
 	f := Finding{Severity: Critical, What: fmt.Sprintf("volume %s has no in-sync replica: all of its stores were damaged or went out of sync", v.Name), Means: "it cannot be read or written, and cannot resync automatically"}
 	switch {
 	case hopeless:
@@ -251,6 +251,7 @@ type MetaNode struct {
 	Dir       string `json:"dir,omitempty"`
 	WriteMs   uint32 `json:"writeLatencyMs"` // of its Raft log; 0 if unknown or below a millisecond
 
+	Version string     `json:"-"` // as in Daemon
 	Refused []string   `json:"-"` // names or IP addresses that recently failed to authenticate
 	Work    []*pb.Work `json:"-"`
 }
@@ -280,6 +281,8 @@ type Host struct {
 	Keys        map[string]string `json:"keys,omitempty"`       // fingerprints of its encryption keys, by name
 
 	features  []string
+	snapshots int         // attached here
+	Version   string      `json:"-"` // as in Daemon
 	WrongKeys []string    `json:"-"` // names in Keys that are not the cluster's keys
 	Retries   []*pb.Retry `json:"-"` // start-up work that still fails
 
@@ -303,6 +306,10 @@ type Store struct {
 	FillRate    int64   `json:"fillBytesPerSecond"` // the recent rate
 	WatchedMs   int64   `json:"watchedMs"`          // the period over which FillRate was measured
 
+	Disk
+	Drives    []Drive `json:"drives,omitempty"`     // their health; empty without smartctl
+	Successor string  `json:"replacedBy,omitempty"` // the store that receives its replicas
+
 	below bool `json:"-"` // Room is limited by the underlying file system
 }
 
@@ -324,6 +331,8 @@ func ViewHost(h *pb.HostState) Host {
 		if st.Usage != nil {
 			v.Room = st.Usage.RoomBytes
 		}
+		v.Capacity = max(v.Capacity, st.Usage.GetCapacityBytes()) // it may have grown
+		v.Disk, v.Drives, v.Successor = DiskOf(st), ViewDrives(st.Usage), fmt.Sprintf("%x", st.Store.Successor)
 		switch {
 		case !st.Up && (!h.Up || v.State == "" || v.State == "ok"):
 			v.State = "down"
@@ -372,6 +381,7 @@ const (
 // Fresh updates the stores from the host's own reply. The metadata's figures date from the last
 // heartbeat, and a new leader has none before the first heartbeat.
 func (h *Host) Fresh(st *pb.HostStatusReply) {
+	h.snapshots = int(st.GetAttachedSnapshots())
 	h.DiskProblems = viewDiskProblems(st.GetDiskProblems())
 	for _, u := range st.GetStores() {
 		for i := range h.Stores {

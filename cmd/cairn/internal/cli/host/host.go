@@ -6,6 +6,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/drive"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/host"
 	"github.com/cairnstore/cairn/proto/linux"
 )
@@ -30,6 +31,7 @@ func Command(c *command.Cluster) *cobra.Command {
 				log.Info("cannot tune the Go runtime; requests will use more CPU time", "err", err)
 			}
 			startup := command.Starting(log)
+			cfg.Smartctl = drive.Smartctl()
 			h, err := host.Start(cmd.Context(), cfg, log)
 			if err != nil {
 				return err
