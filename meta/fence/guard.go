@@ -10,7 +10,7 @@ type Guard struct {
 	epoch   uint64
 	groups  [2]Group                 // voters, witnesses
 	granted map[string]time.Duration // by grantor: send time of the newest heartbeat that it granted
-	earlier time.Duration            // expiry of the lease inherited from an earlier process
+	earlier time.Duration            // expiry of the lease inherited from an earlier process or group
 	said    time.Duration            // the clock in the last heartbeat
 	over    bool
 }
@@ -28,10 +28,10 @@ func (g *Guard) Beat(now time.Duration) Beat {
 }
 
 // Know adopts a group if it is newer than the known one. which is 0 for the voters and 1 for the
-// witnesses.
+// witnesses. The current lease stays valid, as it would if the news had not arrived.
 func (g *Guard) Know(which int, group Group) {
 	if group.Number > g.groups[which].Number {
-		g.groups[which] = group
+		g.earlier, g.groups[which] = g.Until(), group
 	}
 }
 

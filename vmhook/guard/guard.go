@@ -194,8 +194,9 @@ func (g *Guard) pause() time.Duration {
 	return lookEvery
 }
 
-// keysEvery is the interval for reloading the keys, which the host process maintains.
-const keysEvery = 10 * time.Second
+// keysEvery is the interval for reloading the keys, which the host process maintains. A new
+// grantor's key must be known well within a lease, because a majority may need its grant.
+const keysEvery = fence.Every
 
 func (g *Guard) keepKeys(ctx context.Context) {
 	for linux.Sleep(ctx, keysEvery) == nil {
