@@ -80,7 +80,7 @@ func (c *cluster) step(name string, work func()) {
 	c.guests.step(name, maxPause, work)
 	for _, m := range c.members {
 		log := m.run(fmt.Sprintf("journalctl --unit cairn-guard --output cat --since @%d", began.Unix()))
-		if strings.Contains(log, "freezing guests") {
+		if strings.Contains(log, "too few grantors") {
 			c.t.Errorf("%s: %s lost the lease of its VMs:\n%s", name, m.name, log)
 		}
 	}
@@ -191,10 +191,10 @@ func (c *cluster) addDisk() {
 }
 
 func (c *cluster) replaceDisk() {
-	// Make sure that the disk has replicas that are being written.
+	// A new volume prefers the empty disk, which then has a replica that is being written.
 	c.admin.run("cairn volume create on-disk --size 1G; cairn volume attach on-disk")
 	c.start(c.admin, "on-disk")
-	c.t.Log(c.admin.run("cairn store ls; cairn store show $(cairn store ls | awk '/dev.sdb/ { print $1 }')"))
+	c.admin.await("cairn store show $(cairn store ls | awk '/dev.sdb/ { print $1 }') | grep 'volume on-disk'")
 	c.admin.plugDisk("/dev/sdc", "100G")
 	if out := follow(c.t, "disks.md", "Replace a disk").next(c.admin, "store replace"); !strings.Contains(out, "safe to remove") {
 		c.t.Fatal("the old disk is not reported as safe to remove")
