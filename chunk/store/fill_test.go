@@ -20,7 +20,7 @@ func TestFillBySize(t *testing.T) {
 		{32 << 30, true, 681, 681}, {64 << 30, true, 686, 718}, {512 << 30, true, 689, 779}, {4 << 40, true, 689, 762},
 		{8 << 40, true, 690, 779}, {32 << 40, true, 690, 772}, {16 << 40, false, 690, 704},
 	} {
-		p, err := (&Format{ID: testID, Incarnation: 1, Large: c.large}).super(newHugeDisk(c.size))
+		p, err := (&Format{ID: testID, Incarnation: 1, Large: c.large, Fill: Fill{Percent: MaxFillPercent}}).super(newHugeDisk(c.size))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -218,6 +218,7 @@ func (h *Host) use(ctx context.Context, c *clusterView, d *hostDisk) (err error)
 			h.log.Warn("cannot write the cluster's id to a store", "path", d.cfg.Path, "err", err)
 		}
 	}
+	h.applyFill(d.store)
 	if err := registerStores(ctx, h.meta, h.cfg.Name, []*hostStore{d.store}, h.log); err != nil {
 		return err
 	}
@@ -237,7 +238,7 @@ func (h *Host) create(d *hostDisk, path string) error {
 	if err := h.disks.inventory.Save(); err != nil {
 		return err
 	}
-	if err := mount.Create(cfg, id); err != nil {
+	if err := mount.Create(h.sized(cfg), id); err != nil {
 		return err
 	}
 	h.log.Info("created a store", "store", id.Short(), "path", d.cfg.Path)
@@ -250,7 +251,9 @@ func (h *Host) open(d *hostDisk) error {
 	if d.store != nil {
 		return nil
 	}
-	s, err := mount.Open(d.cfg, d.found.Label.ID)
+	cfg := d.cfg
+	cfg.IndexBytes = h.limitedCache(cfg.IndexBytes, len(h.disks.all()))
+	s, err := mount.Open(cfg, d.found.Label.ID)
 	if err != nil {
 		return err
 	}
@@ -344,6 +347,7 @@ func (h *Host) labelStores(ctx context.Context) {
 			}
 			for _, s := range h.stores {
 				if stopped(s) == "" {
+					h.applyFill(s)
 					err = errors.Join(err, s.SetClusterUUID(c.uuid))
 				}
 			}

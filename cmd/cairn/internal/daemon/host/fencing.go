@@ -51,11 +51,12 @@ func Guard(ctx context.Context, cfg *config.Host, log *slog.Logger, ready func()
 	}
 	defer func() { err = errors.Join(err, asked.Close()) }()
 	keys.OnRefused(asked.Refused)
+	link.PreferSource(cfg.Guard)
 	l, err := link.ListenPatiently(link.Config{Addr: cfg.Guard})
 	if err != nil {
 		return err
 	}
-	gc := guard.Config{Host: cfg.Name, Cluster: cfg.Cluster, Dir: cfg.Dir, Machines: filepath.Join(cfg.Dir, "vm"), Meta: cfg.Meta, Keys: keys, Listener: l, Audit: asked, Log: log}
+	gc := guard.Config{Host: cfg.Name, Cluster: cfg.Cluster, Dir: cfg.Dir, Machines: filepath.Join(cfg.Dir, "vm"), Meta: cfg.MetaAddrs(), Keys: keys, Listener: l, Audit: asked, Log: log}
 	if len(cfg.Bridges) > 0 {
 		gc.OpenGate = func() (guard.Gate, error) { return gate.Open(cfg.Dir) }
 	}

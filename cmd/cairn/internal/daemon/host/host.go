@@ -121,6 +121,7 @@ func Start(ctx context.Context, cfg *config.Host, log *slog.Logger) (h *Host, er
 	if err := config.CheckHostName(cfg.Dir, cfg.Name); err != nil {
 		return h, err
 	}
+	h.limitHeap()
 	h.background(boundHeap)
 	h.openGate()
 	if err := errors.Join(h.openGuard(), h.startNetwork()); err != nil {
@@ -134,7 +135,7 @@ func Start(ctx context.Context, cfg *config.Host, log *slog.Logger) (h *Host, er
 	}
 	h.keys.OnRefused(h.audit.Refused)
 	h.cleanups = append(h.cleanups, h.audit.Close)
-	h.meta = metaclient.New(metaclient.Config{Addrs: cfg.Meta, Who: cfg.Name, Keys: h.keys})
+	h.meta = metaclient.New(metaclient.Config{Addrs: cfg.MetaAddrs(), Who: cfg.Name, Keys: h.keys})
 	h.cleanups = append(h.cleanups, h.meta.Close, h.markStoresAtExit)
 	met := h.connectEarly(ctx)
 	if err := h.loadDisks(); err != nil {
@@ -169,13 +170,14 @@ func Start(ctx context.Context, cfg *config.Host, log *slog.Logger) (h *Host, er
 }
 
 func (h *Host) serveChunks(l net.Listener) error {
-	sc := chunkserver.Config{Cluster: h.cfg.Cluster, Keys: h.keys, Log: h.log}
+	sc := chunkserver.Config{Cluster: h.cfg.Cluster, Keys: h.keys, Log: h.log, AllBytes: h.requestBytes()}
 	for _, s := range h.stores {
 		sc.Stores = append(sc.Stores, s)
 	}
 	h.chunks = chunkserver.New(sc)
 	h.cleanups = append(h.cleanups, h.closeChunks)
 	h.background(h.stepStores) // compaction and other background work
+	h.background(h.keepMemoryShared)
 	go h.served("chunk server", func() error { return h.chunks.Serve(l) })
 	return nil
 }
@@ -346,6 +348,7 @@ func (h *Host) serveControl(ctx context.Context) error {
 	h.background(h.keeper.Run)
 	h.background(h.collectGarbage)
 	h.background(h.watchPeers)
+	h.background(h.saveMetaAddrs)
 	h.background(h.watch)
 	h.background(h.reportIOErrors)
 	h.background(func(ctx context.Context) { h.meta.KeepKey(ctx, h.log) })

@@ -38,6 +38,9 @@ func (h *Host) release(ctx context.Context, id ids.StoreID) error {
 	if only {
 		return status.Errorf(status.Held, "store %s is the only one of host %s: add another with `cairn store add` first, or remove the host", id.Short(), h.cfg.Name)
 	}
+	if _, err := h.cfg.StoresInFile(); err != nil {
+		return err
+	}
 	if d.inUse {
 		h.withdraw(d.store)
 	}
@@ -64,6 +67,7 @@ func (h *Host) release(ctx context.Context, id ids.StoreID) error {
 // serveStore makes a registered store available.
 func (h *Host) serveStore(s *hostStore) {
 	h.inUse.add(s)
+	h.shareMemory()
 	if h.chunks != nil { // the host is already serving
 		h.chunks.Add(s)
 		h.gw.RenewNow()
