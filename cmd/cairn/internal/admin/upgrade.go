@@ -49,6 +49,7 @@ type upgrader struct {
 
 	cluster *health.Cluster // the latest status, without the scratch volume
 	begun   string          // the machine that the scratch volume names; "" if there is none
+	stopped time.Time       // the latest time at which this run or an earlier one may have stopped a host
 }
 
 // Upgrade changes one machine after another, and stops at the first failure.
@@ -56,7 +57,7 @@ func (s ClusterService) Upgrade(ctx context.Context, r Upgrade) (*Upgraded, erro
 	if st, err := os.Stat(r.BackupDir); err != nil || !st.IsDir() {
 		return nil, status.Errorf(status.Invalid, "%s is not a directory: name one for the backup of the metadata with --backup-dir", r.BackupDir)
 	}
-	u, done := &upgrader{Session: s.Session, Upgrade: r}, &Upgraded{Machines: []string{}}
+	u, done := &upgrader{Session: s.Session, Upgrade: r, stopped: time.Now()}, &Upgraded{Machines: []string{}}
 	if err := u.look(ctx); err != nil {
 		return nil, err
 	}

@@ -21,6 +21,11 @@ import (
 // quietWait is how long a wait lasts before its reason is reported.
 const quietWait = 3 * time.Second
 
+// stopSpacing is how long the metadata leader, also that of an earlier release, remembers that a host
+// has stopped. Another host that stops within that time assumes that the whole cluster shuts down,
+// and waits 2 s for its peers while its volumes are already closed.
+const stopSpacing = 5 * time.Second
+
 // change brings a machine to the wanted version and verifies it.
 func (u *upgrader) change(ctx context.Context, m health.Machine) error {
 	var err error
@@ -75,8 +80,13 @@ func (u *upgrader) prepare(ctx context.Context, m health.Machine) error {
 	if err := u.moveLeader(ctx, m); err != nil {
 		return err
 	}
-	if err := u.maintain(ctx, m, 2*u.Timeout); err != nil {
+	if err := u.maintain(ctx, m, 2*u.Timeout+stopSpacing); err != nil {
 		return err
+	}
+	if len(m.Hosts) > 0 && len(m.Hosts) < len(u.cluster.Hosts) {
+		if err := linux.Sleep(ctx, max(0, stopSpacing-time.Since(u.stopped))); err != nil {
+			return err
+		}
 	}
 	if err := u.await(ctx, ready); err != nil {
 		return err
@@ -183,6 +193,7 @@ func (u *upgrader) verify(ctx context.Context, m health.Machine, wrong func(heal
 	if err != nil {
 		return err
 	}
+	u.stopped = time.Now() // the command may have returned before the restart
 	if err := u.maintain(ctx, m, 0); err != nil {
 		return err
 	}
