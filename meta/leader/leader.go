@@ -70,7 +70,7 @@ type Term struct {
 	mu             sync.Mutex               // guards the fields below
 	hosts          map[string]*beat         // by name; registered hosts only
 	quiet          map[string]time.Duration // how long each host's fencing agent was silent at the last poll; omits short silences
-	stopping       map[string]time.Duration // when each host announced its shutdown
+	stopping       map[string]shutdown      // by host
 	growth         map[string]*growth       // by 16-byte store id
 	heat           map[uint64]*volumeHeat
 	heatForgot     time.Duration
@@ -83,7 +83,7 @@ type Term struct {
 func New(cfg Config) *Term {
 	cfg.Lease = cmp.Or(cfg.Lease, LeaseLength)
 	return &Term{cfg: cfg, leases: newLeases(cfg.Since, cfg.Lease, driftOf(cfg.Lease)), hosts: map[string]*beat{},
-		stopping: map[string]time.Duration{}, growth: map[string]*growth{}, heat: map[uint64]*volumeHeat{}, lastUses: map[uint64]*lastUse{}, reported: reported{silent: map[string]int64{}}}
+		stopping: map[string]shutdown{}, growth: map[string]*growth{}, heat: map[uint64]*volumeHeat{}, lastUses: map[uint64]*lastUse{}, reported: reported{silent: map[string]int64{}}}
 }
 
 // Since returns the start of the term, or a time shortly after it.

@@ -243,7 +243,8 @@ func (s *Server) renew(req *pb.RenewRequest) (*pb.RenewReply, error) {
 		return nil, err
 	}
 	if req.Stopping { // a stopping host needs no other reply
-		return &pb.RenewReply{Stopping: t.Stops(req.Host, now)}, nil
+		stopping, err := t.Stops(req.Host, req.Session, now)
+		return &pb.RenewReply{Stopping: stopping}, err
 	}
 	if err := s.verifyTerm(t); err != nil {
 		return nil, err
