@@ -363,6 +363,8 @@ func (g *Gateway) Close(ctx context.Context) error {
 		v.close()
 	}
 	if len(release) > 0 {
+		ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
+		defer cancel()
 		_, err := g.cfg.Meta.Renew(ctx, &pb.RenewRequest{Host: g.cfg.Host, Session: g.session, Release: release})
 		if err != nil {
 			g.log.Warn("cannot release leases; the next attach will wait for them to expire", "err", err)

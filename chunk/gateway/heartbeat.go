@@ -19,6 +19,10 @@ const (
 	renewTimeout  = 2 * time.Second // per renewal; the next one follows at once
 	renewBackoffs = 3               // how often the timeout doubles while renewals time out
 	renewals      = 4               // renewals per lease period, so that reads continue if some are lost
+
+	// releaseTimeout bounds the release of the leases at shutdown. It outlasts an election. Without a
+	// quorum, as when all machines shut down, the leases are left to expire.
+	releaseTimeout = 5 * time.Second
 )
 
 // RenewNow triggers a heartbeat ahead of schedule.

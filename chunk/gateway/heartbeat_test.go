@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -78,5 +79,20 @@ func TestLeaseFollowsFencingAgent(t *testing.T) {
 	v.extend()
 	if end := v.Info().Leased; end > linux.SinceBoot()+time.Hour {
 		t.Errorf("metadata gave an hour, and the volume has a lease until %v, now %v", end, linux.SinceBoot())
+	}
+}
+
+// A host that shuts down after the metadata nodes does not wait for them as long as for its flushes.
+func TestCloseBoundsTheReleaseOfLeases(t *testing.T) {
+	r, bounded := newRig(t, "", state.Format), false
+	r.attach()
+	r.inject(faults{renew: func(ctx context.Context, req *pb.RenewRequest) {
+		if len(req.Release) > 0 {
+			_, bounded = ctx.Deadline()
+		}
+	}})
+	r.must(r.g.Close(t.Context()))
+	if !bounded {
+		t.Error("the leases were not released within a time limit")
 	}
 }

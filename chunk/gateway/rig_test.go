@@ -49,12 +49,13 @@ type process struct {
 
 // faults alter the replies that the gateway receives.
 type faults struct {
-	request func(*wire.Request) status.Kind // sees each request; a result other than OK replaces the store's reply
-	reply   func(*wire.Reply)               // sees each reply of the store before the gateway does
-	command func(*pb.Command) error         // sees each command before it is applied
-	applied func(*pb.Command) error         // and after
-	query   func(*pb.QueryRequest)          // sees each query
-	room    wire.Room                       // free space that the store reports; 0: the real value
+	request func(*wire.Request) status.Kind         // sees each request; a result other than OK replaces the store's reply
+	reply   func(*wire.Reply)                       // sees each reply of the store before the gateway does
+	command func(*pb.Command) error                 // sees each command before it is applied
+	applied func(*pb.Command) error                 // and after
+	query   func(*pb.QueryRequest)                  // sees each query
+	renew   func(context.Context, *pb.RenewRequest) // sees each heartbeat
+	room    wire.Room                               // free space that the store reports; 0: the real value
 }
 
 var rigStore = ids.StoreID{1}
@@ -230,7 +231,10 @@ func (p *process) Query(ctx context.Context, q *pb.QueryRequest) (*pb.QueryReply
 }
 
 // Renew implements Meta.
-func (p *process) Renew(ctx context.Context, _ *pb.RenewRequest) (*pb.RenewReply, error) {
+func (p *process) Renew(ctx context.Context, req *pb.RenewRequest) (*pb.RenewReply, error) {
+	if f := p.injected(); f.renew != nil {
+		f.renew(ctx, req)
+	}
 	rep, err := p.Query(ctx, nil)
 	return &pb.RenewReply{LeaseMs: 1 << 30, Volumes: rep.GetVolumes()}, err
 }
