@@ -280,7 +280,10 @@ demo: deps build
 	$(CAIRN) demo
 
 bench: deps build
-	$(CAIRN) bench --beside insecure,degraded,nbdkit,ceph,mirror,null $(BENCH)
+	$(GO) build -o bin/cairn-floor ./chaos/floor
+	$(CAIRN) bench --beside floor,insecure,degraded,nbdkit,ceph,mirror,null $(BENCH)
+	$(CAIRN) bench span
+	$(CAIRN) bench database
 
 # New simulator seeds, all crash points, every planted bug (except those that the state file lists as
 # found), and then faults against real processes.

@@ -94,8 +94,17 @@ func columns(write func(w io.Writer)) string {
 
 // bench is a benchmark of several servers in progress.
 type bench struct {
-	cfg     Config
-	samples map[string][][]sample // of each job, by side
+	cfg      Config
+	samples  map[string][][]sample // of each job, by side
+	fullCost bool                  // see runAtFullCost
+}
+
+// run runs a job on a side for d, or once over the whole disk if d is zero.
+func (b *bench) run(ctx context.Context, j job, s side, d time.Duration) (sample, error) {
+	if b.fullCost {
+		return runAtFullCost(ctx, j, s, b.cfg.SizeBytes, d)
+	}
+	return runFio(ctx, j, s, b.cfg.SizeBytes, d)
 }
 
 // rounds fills all sides, so that no reads hit holes, and runs every job on each side in turn, so
@@ -116,7 +125,7 @@ func (b *bench) fill(ctx context.Context, sides []side, jobs []job) error {
 	for _, s := range sides {
 		b.cfg.talk("filling %s", s.label())
 		for _, j := range fills {
-			if _, err := runFio(ctx, j, s, b.cfg.SizeBytes, 0); err != nil {
+			if _, err := b.run(ctx, j, s, 0); err != nil {
 				return fmt.Errorf("%s: %w", s.label(), err)
 			}
 		}
@@ -136,7 +145,7 @@ func (b *bench) turns(ctx context.Context, sides []side, jobs []job) error {
 				if err := b.settle(); err != nil {
 					return err
 				}
-				s, err := runFio(ctx, j, sides[k], b.cfg.SizeBytes, b.cfg.Each)
+				s, err := b.run(ctx, j, sides[k], b.cfg.Each)
 				if err != nil {
 					return fmt.Errorf("%s: %w", sides[k].label(), err)
 				}

@@ -19,16 +19,22 @@ import (
 
 // job is one kind of load, the same for every side.
 type job struct {
-	name    string
-	rw      string   // fio's --rw; randrw reads 70 %
-	block   string   // fio's --bs
-	depth   int      // operations in flight, on each disk
-	fsync   bool     // a flush after every write, as a database's log does
-	several bool     // on all of a side's small disks at once
-	env     []string // extra environment for fio
-	target  float64  // minimum ratio of IOPS to the other server's; 0: no target
-	cpu     float64  // maximum ratio of server CPU time per I/O; 0: no target
+	name       string
+	rw         string   // fio's --rw; randrw reads 70 %
+	block      string   // fio's --bs
+	depth      int      // operations in flight, on each disk
+	fsync      bool     // a flush after every write, as a database's log does
+	several    bool     // on all of a side's small disks at once
+	env        []string // extra environment for fio
+	target     float64  // minimum ratio of IOPS to the other server's; 0: no target
+	cpu        float64  // maximum ratio of server CPU time per I/O; 0: no target
+	floor      float64  // minimum ratio of IOPS to the floor's; 0: no target
+	once       bool     // no byte is written twice, which would cost a server with a cache nothing
+	finalFlush bool     // the run ends with a flush, which counts towards its time
 }
+
+func (j job) reads() bool  { return !strings.HasSuffix(j.rw, "write") }
+func (j job) writes() bool { return !strings.HasSuffix(j.rw, "read") }
 
 // severalDisks is the number of small disks that some jobs use. Together they are as large as a
 // side's main disk.
@@ -60,6 +66,10 @@ type sample struct {
 	P99Us       float64
 	ServerCPUUs float64 // per I/O, over all server processes
 	ClientCPUUs float64 // per I/O, fio's own
+	IOs         float64
+
+	// Per I/O, and only from runAtFullCost.
+	HousekeepingCPUUs, DiskKiB float64
 }
 
 // fioReport is the part of fio's JSON that is used.
@@ -92,18 +102,30 @@ func (j job) args(s side, sizeBytes uint64, d time.Duration) []string {
 		first, last, sizeBytes = 1, severalDisks, sizeBytes/severalDisks
 	}
 	args := []string{"--rw=" + j.rw, "--bs=" + j.block, "--iodepth=" + strconv.Itoa(j.depth), "--size=" + strconv.FormatUint(sizeBytes, 10),
-		"--thread", "--norandommap", "--group_reporting", "--output-format=json"}
+		"--thread", "--group_reporting", "--output-format=json"}
 	if j.rw == "randrw" {
 		args = append(args, "--rwmixread=70")
 	}
 	if j.fsync {
 		args = append(args, "--fsync=1")
 	}
+	if j.finalFlush {
+		args = append(args, "--end_fsync=1")
+	}
+	if !j.once {
+		args = append(args, "--norandommap")
+	}
+	if d > 0 && !j.once {
+		args = append(args, "--time_based")
+	}
 	if d > 0 {
-		args = append(args, "--time_based", "--runtime="+strconv.FormatInt(d.Milliseconds(), 10)+"ms")
+		args = append(args, "--runtime="+strconv.FormatInt(d.Milliseconds(), 10)+"ms")
 	}
 	for i := first; i <= last; i++ {
 		args = append(append(args, "--name="+diskName(i)), s.engine(i)...)
+	}
+	if sparse, ok := s.(*sparseSide); ok {
+		args = append(args, sparse.overrides(j)...)
 	}
 	return args
 }
@@ -134,6 +156,7 @@ func runFio(ctx context.Context, j job, s side, sizeBytes uint64, d time.Duratio
 	}
 	return sample{
 		IOPerS:      side.IOPS,
+		IOs:         side.TotalIOs,
 		P99Us:       side.p99() / 1000,
 		ServerCPUUs: float64((after - before).Microseconds()) / side.TotalIOs,
 		ClientCPUUs: float64(own.Microseconds()) / side.TotalIOs,
@@ -176,7 +199,7 @@ func parseFio(out []byte, j job) (fioSide, error) {
 		return fioSide{}, fmt.Errorf("fio (%s) got an I/O error: %w", j.name, syscall.Errno(e))
 	}
 	side, other := r.Jobs[0].Write, r.Jobs[0].Read
-	if strings.HasSuffix(j.rw, "read") || j.rw == "randrw" && other.p99() > side.p99() {
+	if !j.writes() || j.rw == "randrw" && other.p99() > side.p99() {
 		side, other = other, side
 	}
 	if j.rw == "randrw" {

@@ -8,9 +8,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
-	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
@@ -218,16 +216,9 @@ func (b *mergeBench) written() (map[string]uint64, error) {
 		if err != nil {
 			return nil, err
 		}
-		text, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid))
-		if err != nil {
+		if out[host], err = bytesWrittenBy(pid); err != nil {
 			return nil, err
 		}
-		var n uint64
-		_, rest, _ := strings.Cut(string(text), "\nwrite_bytes:")
-		if _, err := fmt.Sscan(rest, &n); err != nil {
-			return nil, fmt.Errorf("cannot read the I/O counters of %s: %w", host, err)
-		}
-		out[host] = n
 	}
 	return out, nil
 }

@@ -74,7 +74,7 @@ func (s *ramSide) engine(int) []string  { return nbdEngine(nbd.UnixURI("v", s.so
 func (s *ramSide) pids() ([]int, error) { return []int{os.Getpid()}, nil }
 
 func (s *ramSide) close() error {
-	ctx, cancel := context.WithTimeout(context.Background(), startMaxWait)
+	ctx, cancel := context.WithTimeout(context.Background(), stopMaxWait)
 	defer cancel()
 	err := s.server.Close(ctx)
 	if serr := <-s.served; !errors.Is(serr, nbdserver.ErrClosed) {

@@ -32,8 +32,10 @@ type side interface {
 	close() error
 }
 
-// startMaxWait bounds the wait for a server's socket.
-const startMaxWait = 10 * time.Second
+const (
+	startMaxWait = 2 * time.Minute // for a server's socket; the floor first writes its logs
+	stopMaxWait  = 10 * time.Second
+)
 
 // exporters is a third-party NBD server, with one process per disk.
 type exporters struct {
@@ -151,7 +153,7 @@ func startProgram(ctx context.Context, name, network, addr string, argv ...strin
 
 // stopProgram stops a server. Having to kill it does not fail the benchmark.
 func stopProgram(p *cluster.Process) error {
-	if err := p.Stop(startMaxWait); !errors.Is(err, status.Timeout) {
+	if err := p.Stop(stopMaxWait); !errors.Is(err, status.Timeout) {
 		return err
 	}
 	return nil

@@ -16,6 +16,10 @@ type Figures struct {
 	P99Us       float64 `json:"p99Us"`
 	ServerCPUUs float64 `json:"serverCpuUsPerIO"` // all server processes
 	ClientCPUUs float64 `json:"clientCpuUsPerIO"` // fio's own
+
+	// Only for writes, and only in the benchmarks that wait for housekeeping after each run.
+	HousekeepingCPUUs float64 `json:"housekeepingCpuUsPerIO,omitempty"` // after the run
+	DiskKiB           float64 `json:"diskKiBPerIO,omitempty"`           // written during and after the run
 }
 
 func (s sample) ioPerS() float64    { return s.IOPerS }
@@ -43,9 +47,11 @@ func figures(ss []sample) Figures {
 	io := pick(ss, sample.ioPerS)
 	return Figures{
 		IOPerS: median(io), IOPerSMin: slices.Min(io), IOPerSMax: slices.Max(io),
-		P99Us:       median(pick(ss, func(s sample) float64 { return s.P99Us })),
-		ServerCPUUs: median(pick(ss, sample.serverCPU)),
-		ClientCPUUs: median(pick(ss, func(s sample) float64 { return s.ClientCPUUs })),
+		P99Us:             median(pick(ss, func(s sample) float64 { return s.P99Us })),
+		ServerCPUUs:       median(pick(ss, sample.serverCPU)),
+		ClientCPUUs:       median(pick(ss, func(s sample) float64 { return s.ClientCPUUs })),
+		HousekeepingCPUUs: median(pick(ss, func(s sample) float64 { return s.HousekeepingCPUUs })),
+		DiskKiB:           median(pick(ss, func(s sample) float64 { return s.DiskKiB })),
 	}
 }
 

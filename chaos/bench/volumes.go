@@ -19,22 +19,22 @@ import (
 
 // jobs are what a round measures, in this order.
 var jobs = []job{
-	{name: "4k random write, depth 32", rw: "randwrite", block: "4k", depth: 32, target: 2},
-	{name: "4k random read, depth 32", rw: "randread", block: "4k", depth: 32, target: 4},
-	{name: "4k random write, depth 1", rw: "randwrite", block: "4k", depth: 1, target: 0.8},
-	{name: "4k write + flush, depth 1", rw: "randwrite", block: "4k", depth: 1, fsync: true, target: 0.8},
-	{name: "4k random read, depth 1", rw: "randread", block: "4k", depth: 1, target: 2.5},
+	{name: "4k random write, depth 32", rw: "randwrite", block: "4k", depth: 32, target: 2, floor: 0.7},
+	{name: "4k random read, depth 32", rw: "randread", block: "4k", depth: 32, target: 4, floor: 0.8},
+	{name: "4k random write, depth 1", rw: "randwrite", block: "4k", depth: 1, target: 0.8, floor: 0.7},
+	{name: "4k write + flush, depth 1", rw: "randwrite", block: "4k", depth: 1, fsync: true, target: 0.8, floor: 0.9},
+	{name: "4k random read, depth 1", rw: "randread", block: "4k", depth: 1, target: 2.5, floor: 0.85},
 	{name: "4k 70 % read, depth 32", rw: "randrw", block: "4k", depth: 32},
 	{name: "4k write, 4 disks, depth 8", rw: "randwrite", block: "4k", depth: 8, several: true},
-	{name: "64k random write, depth 8", rw: "randwrite", block: "64k", depth: 8},
+	{name: "64k random write, depth 8", rw: "randwrite", block: "64k", depth: 8, floor: 0.7, once: true},
 	{name: "64k random read, depth 8", rw: "randread", block: "64k", depth: 8},
-	{name: "1M write, depth 4", rw: "write", block: "1M", depth: 4, target: 1},
-	{name: "1M read, depth 4", rw: "read", block: "1M", depth: 4, target: 5},
+	{name: "1M write, depth 4", rw: "write", block: "1M", depth: 4, target: 1, floor: 0.8, once: true},
+	{name: "1M read, depth 4", rw: "read", block: "1M", depth: 4, target: 5, floor: 1},
 }
 
 // Others lists the optional sides, in addition to a default cluster and qemu-nbd: a cluster without
-// TLS, a degraded cluster, third-party storage, and two sides that show the machine's limits.
-var Others = []string{"insecure", "degraded", "nbdkit", "ceph", "mirror", "null"}
+// TLS, a degraded cluster, third-party storage, and three sides that show the machine's limits.
+var Others = []string{"insecure", "degraded", "nbdkit", "ceph", "mirror", "null", "floor"}
 
 // VolumesConfig configures Run.
 type VolumesConfig struct {
@@ -66,6 +66,10 @@ type JobResult struct {
 	Target    float64       `json:"target,omitempty"` // the smallest good ratio; none when absent
 	Met       bool          `json:"met"`              // true when there is no target
 	Others    []OtherResult `json:"others"`           // in the order of Result.Others
+
+	// Like Ratio and Target, but relative to the floor. Absent if that was not measured.
+	FloorRatio  float64 `json:"floorRatio,omitempty"`
+	FloorTarget float64 `json:"floorTarget,omitempty"`
 }
 
 // OtherResult is one job on one of the others.
@@ -97,13 +101,16 @@ func Run(ctx context.Context, cfg VolumesConfig) error {
 	if err := cfg.defaults("fio", "qemu-nbd"); err != nil {
 		return err
 	}
-	v := &volumes{bench: bench{cfg: cfg.Config}}
+	v := &volumes{bench: bench{cfg: cfg.Config, fullCost: true}}
 	if v.jobs = slices.DeleteFunc(slices.Clone(jobs), func(j job) bool { return !strings.Contains(j.name, cfg.Only) }); len(v.jobs) == 0 {
 		return status.Errorf(status.Invalid, "no workload has %q in its name; try write, read, flush, 4k, 64k, 1M or \"depth 1\"", cfg.Only)
 	}
 	for _, name := range cfg.Beside {
 		if !slices.Contains(Others, name) {
 			return status.Errorf(status.Invalid, "cannot compare cairn with %q; choose from %s", name, strings.Join(Others, ", "))
+		}
+		if _, err := exec.LookPath(floorProgram(cfg.Bin)); name == "floor" && err != nil {
+			return status.Errorf(status.NotFound, "%s is missing: it is not packaged, so run `make bench` in cairn's source tree", floorProgram(cfg.Bin))
 		}
 		if lacks := missing(name); lacks != "" {
 			cfg.talk("skipping %s: it is not installed (`apt-get install %s`)", name, lacks)
@@ -178,6 +185,8 @@ func (v *volumes) start(ctx context.Context, name, dir string) (side, error) {
 		return startExporters(ctx, name, dir, sizes, nbdkitNull)
 	case "mirror":
 		return startMirror(ctx, dir, sizes)
+	case "floor":
+		return startFloor(ctx, floorProgram(v.cfg.Bin), dir, sizes)
 	case "ceph":
 		return startCeph(ctx, dir, sizes)
 	case "insecure":
@@ -234,6 +243,9 @@ func (v *volumes) result() *Result {
 		for _, other := range v.samples[j.name][2:] {
 			x.Others = append(x.Others, OtherResult{figures(other), ratioOf(other, reference, sample.ioPerS)})
 		}
+		if i := slices.Index(v.others, "floor"); i >= 0 {
+			x.FloorRatio, x.FloorTarget = ratioOf(cairn, v.samples[j.name][2+i], sample.ioPerS), j.floor
+		}
 		r.Jobs = append(r.Jobs, x)
 	}
 	r.Kill = KillResult{LongestWriteMs: median(v.stalls), EachMs: v.stalls, WithoutAKillMs: median(v.calm), TargetBelowMs: stallTargetMs, Met: slices.Max(v.stalls) < stallTargetMs}
@@ -244,18 +256,30 @@ func (r *Result) table() string {
 	return fmt.Sprintf("cairn with 3 replicas and TLS against %s, same machine and file system, %d MiB, medians of %d rounds of %g s\n\n",
 		r.Reference, r.SizeBytes>>20, r.Rounds, r.RunS) +
 		columns(func(w io.Writer) {
-			fmt.Fprintf(w, "%-*s\tIOPS\tp99 µs\tCPU µs\tfio µs\tratio\ttarget\t\t\n", nameWidth, "")
+			fmt.Fprintf(w, "%-*s\tIOPS\tp99 µs\tCPU µs\tfio µs\tlater µs\tdisk KiB\tratio\t÷ floor\ttarget\t\t\n", nameWidth, "")
+			row := func(name string, f Figures, ratio float64, verdict string) {
+				fmt.Fprintf(w, "%-*s\t%s\t%.1f\t%.1f\t%.2f\t%s\t\n", nameWidth, name, f, f.HousekeepingCPUUs, f.DiskKiB, ratio, verdict)
+			}
 			for _, j := range r.Jobs {
-				fmt.Fprintf(w, "%-*s\t%s\t%.2f\t%s\t\n", nameWidth, j.Name, j.Cairn, j.Ratio, verdict("≥", j.Target, j.Met))
-				fmt.Fprintf(w, "%-*s\t%s\t\t\t\t\n", nameWidth, "  qemu-nbd", j.Reference)
+				row(j.Name, j.Cairn, j.Ratio, j.verdict())
+				row("  qemu-nbd", j.Reference, 1, "\t\t")
 				for i, o := range j.Others {
-					fmt.Fprintf(w, "%-*s\t%s\t%.2f\t\t\t\n", nameWidth, "  "+cmp.Or(otherLabels[r.Others[i]], r.Others[i]), o.Figures, o.Ratio)
+					row("  "+cmp.Or(otherLabels[r.Others[i]], r.Others[i]), o.Figures, o.Ratio, "\t\t")
 				}
 			}
 		}) +
 		fmt.Sprintf("\nkill -9 of a chunk server, 4k random write at depth 4: longest write %.0f ms (each: %s), %.0f ms without a kill; target < %d ms: %s\n"+
-			"CPU µs: per I/O, over all server processes of a side; fio µs: client CPU per I/O; ratio: IOPS ÷ qemu-nbd's.\n",
+			"CPU µs: per I/O, over all server processes of a side; fio µs: client CPU per I/O; ratio: IOPS ÷ qemu-nbd's.\n"+
+			"later µs: CPU per I/O for housekeeping after the run; disk KiB: written per I/O, including that housekeeping.\n",
 			r.Kill.LongestWriteMs, list(r.Kill.EachMs), r.Kill.WithoutAKillMs, stallTargetMs, met(r.Kill.Met))
+}
+
+// verdict returns three table cells. The target is relative to the floor if that was measured.
+func (j JobResult) verdict() string {
+	if j.FloorRatio == 0 {
+		return "-\t" + verdict("≥", j.Target, j.Met)
+	}
+	return fmt.Sprintf("%.2f\t%s", j.FloorRatio, verdict("≥", j.FloorTarget, j.FloorRatio >= j.FloorTarget))
 }
 
 var otherLabels = map[string]string{"insecure": "cairn without TLS", "degraded": "cairn, degraded", "ceph": "Ceph, 3 replicas",

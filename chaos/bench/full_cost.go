@@ -1,0 +1,125 @@
+// This file measures a run with the costs that a server can defer: the final flush, and the
+// housekeeping that follows.
+
+package bench
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/cairnstore/cairn/proto/linux"
+)
+
+// Servers are idle once they stay below idleCPU and idleBytes for idleWindow, which is longer than
+// the pause after which a store begins to defragment.
+const (
+	idleWindow  = time.Second
+	idleCPU     = idleWindow / 8
+	idleBytes   = 1 << 20
+	idleWindows = 300 // at most
+)
+
+// consumed is what processes have used.
+type consumed struct {
+	cpu     time.Duration
+	written uint64 // bytes, to disks
+}
+
+func (c consumed) since(old consumed) consumed {
+	return consumed{c.cpu - old.cpu, c.written - old.written}
+}
+
+func consumedBy(s side) (c consumed, err error) {
+	pids, err := s.pids()
+	if err != nil {
+		return c, err
+	}
+	for _, pid := range pids {
+		n, err := bytesWrittenBy(pid)
+		if err != nil {
+			return c, err
+		}
+		c.written += n
+	}
+	c.cpu, err = cpuOf(pids)
+	return c, err
+}
+
+// bytesWrittenBy returns the bytes that a process has written to disks.
+func bytesWrittenBy(pid int) (n uint64, err error) {
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid))
+	if err != nil {
+		return 0, err
+	}
+	_, rest, _ := strings.Cut(string(text), "\nwrite_bytes:")
+	if _, err := fmt.Sscan(rest, &n); err != nil {
+		return 0, fmt.Errorf("cannot read the I/O counters of process %d: %w", pid, err)
+	}
+	return n, nil
+}
+
+// awaitIdle waits for the end of a side's housekeeping, and returns its CPU time.
+func awaitIdle(ctx context.Context, s side) (time.Duration, error) {
+	return cpuUntilIdle(func() (consumed, error) {
+		before, err := consumedBy(s)
+		if err != nil {
+			return consumed{}, err
+		}
+		if err := linux.Sleep(ctx, idleWindow); err != nil {
+			return consumed{}, err
+		}
+		after, err := consumedBy(s)
+		return after.since(before), err
+	})
+}
+
+// cpuUntilIdle sums the CPU time of the windows before the first idle one, less what idle servers use.
+func cpuUntilIdle(window func() (consumed, error)) (busy time.Duration, err error) {
+	for n := range idleWindows {
+		c, err := window()
+		if err != nil {
+			return 0, err
+		}
+		if c.cpu < idleCPU && c.written < idleBytes {
+			return max(0, busy-time.Duration(n)*c.cpu), nil
+		}
+		busy += c.cpu
+	}
+	return 0, fmt.Errorf("the servers are still busy %v after the load ended", idleWindows*idleWindow)
+}
+
+// warmUp brings a disk's data into the page cache, which some servers' writes bypass.
+var warmUp = job{name: "warm-up", rw: "read", block: "1M", depth: 4}
+
+// runAtFullCost is runFio with three additions. Reads find their data cached. Writes end with a flush
+// that counts towards their time. Then the side's housekeeping is awaited, so that it is charged to
+// this run and does not slow the next.
+func runAtFullCost(ctx context.Context, j job, s side, sizeBytes uint64, d time.Duration) (x sample, err error) {
+	if j.reads() {
+		if _, err := runFio(ctx, warmUp, s, sizeBytes, 0); err != nil {
+			return x, err
+		}
+	}
+	if !j.writes() {
+		return runFio(ctx, j, s, sizeBytes, d)
+	}
+	before, err := consumedBy(s)
+	if err != nil {
+		return x, err
+	}
+	j.finalFlush = true
+	if x, err = runFio(ctx, j, s, sizeBytes, d); err != nil {
+		return x, err
+	}
+	housekeeping, err := awaitIdle(ctx, s)
+	if err != nil {
+		return x, err
+	}
+	after, err := consumedBy(s)
+	x.HousekeepingCPUUs = float64(housekeeping.Microseconds()) / x.IOs
+	x.DiskKiB = float64(after.since(before).written) / 1024 / x.IOs
+	return x, err
+}
