@@ -301,6 +301,34 @@ func failedLabelCalls(t *testing.T) []string {
 	return sites
 }
 
+// failedGrowthCalls fails each call of an online growth, and returns their sites. After a power loss
+// the store has its data, and the growth can be repeated.
+func failedGrowthCalls(t *testing.T) (sites []string) {
+	for call := 1; ; call++ {
+		d := &tracer{Mem: disk.NewMem(testSize + 2*testSeg), pages: newMemPages()}
+		if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: testSeg}); err != nil {
+			t.Fatal(err)
+		}
+		s := open(t, d, testBoot)
+		mustOK(t, ask(s, put(1, 0, 1, ids.MakeVersion(1, 1), 1)))
+		mustOK(t, ask(s, wire.Request{Kind: wire.Flush, Volume: 1, Epoch: 1}))
+		d.grown, d.fail = true, d.n+call
+		before, _, err := s.Grow(t.Context().Err)
+		if d.failed == "" {
+			return sites
+		}
+		if err == nil && (d.kind == disk.Write || d.kind == disk.Sync) {
+			t.Fatalf("%s failed, and the growth succeeded", d.failed)
+		}
+		s = open(t, d.Crash(1, 0), "next boot")
+		holds(t, s, []uint64{1})
+		if _, after, err := s.Grow(t.Context().Err); err != nil || after != before+2*testSeg {
+			t.Fatalf("after %s failed, the store grows from %d to %d bytes: %v", d.failed, before, after, err)
+		}
+		sites = append(sites, d.failed)
+	}
+}
+
 // Every I/O site fails several times. A failed write, sync, allocation or discard stops the store
 // permanently: it writes, syncs and acknowledges nothing more. Flushed data survives any failure.
 func TestEveryIOFailureIsHandled(t *testing.T) {
@@ -331,7 +359,7 @@ func TestEveryIOFailureIsHandled(t *testing.T) {
 		failed[d.failed]++
 	}
 	failed[failedPeek(t)]++
-	for _, site := range failedLabelCalls(t) {
+	for _, site := range append(failedLabelCalls(t), failedGrowthCalls(t)...) {
 		failed[site]++
 	}
 	all := ioSites(t)

@@ -330,6 +330,7 @@ export interface MetaNode {
   stateVersionInUse: number;
   stateVersionKnown: number;
   term: number;
+  tiebreaker?: boolean;
   writeLatencyMs: number;
 }
 
