@@ -43,6 +43,10 @@ func Create(cfg Config, id ids.StoreID) error {
 		if err != nil {
 			return err
 		}
+		// The edges stay untouched, so that the device is still blank after a crash.
+		if err := disk.SpotCheck(f, edgeBytes, f.Size()/disk.Align*disk.Align-edgeBytes); err != nil {
+			return errors.Join(Refuse(status.IO, "the device has failed a write test: "+err.Error(), "check its connection, or use another disk"), f.Close())
+		}
 		return errors.Join(store.Make(f, form), f.Close())
 	}
 	return status.Errorf(status.Exists, "cannot create a store at %s: it is not empty", cfg.Path)
