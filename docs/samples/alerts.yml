@@ -83,13 +83,22 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Store {{ $labels.store }} on {{ $labels.instance }} has failed or is out of space.
+          disk: &disk '{{ range printf "cairn_disk_info{store=%q}" $labels.store | query }}{{ .Labels.path }}, model {{ or .Labels.model "unknown" }}, serial {{ or .Labels.serial "unknown" }}{{ end }}'
           description: Free space, or replace the disk with `cairn store replace`.
           runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnstorefailed
+      - alert: CairnDiskUnhealthy
+        expr: cairn_disk_ok == 0
+        labels: {severity: warning}
+        annotations:
+          summary: Drive {{ $labels.device }} of store {{ $labels.store }} on {{ $labels.instance }} may fail soon.
+          disk: *disk
+          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairndiskunhealthy
       - alert: CairnStoreChecksumErrors
         expr: increase(cairn_store_checksum_errors_total[1h]) > 0
         labels: {severity: warning}
         annotations:
           summary: Store {{ $labels.store }} on {{ $labels.instance }} has checksum errors.
+          disk: *disk
           description: Corrupt blocks are repaired from other replicas. Replace the disk if the errors recur.
           runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnstorechecksumerrors
       - alert: CairnStoreBadBlocks
@@ -98,6 +107,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Store {{ $labels.store }} on {{ $labels.instance }} has {{ $value }} unreadable blocks.
+          disk: *disk
           description: They are repaired from other replicas while their volumes are attached. Run `cairn status` to list the volumes.
           runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnstorebadblocks
       - alert: CairnStoreNotVerified
@@ -105,6 +115,7 @@ groups:
         labels: {severity: notice}
         annotations:
           summary: Store {{ $labels.store }} on {{ $labels.instance }} has not been scrubbed for three weeks.
+          disk: *disk
           runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnstorenotverified
       - alert: CairnPoolNotice
         expr: max(cairn_pool_used_bytes) / max(cairn_pool_capacity_bytes) > 0.75
@@ -132,6 +143,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Store {{ $labels.store }} on {{ $labels.instance }} has only {{ $value | humanize1024 }}B free.
+          disk: *disk
           description: When it is full, writes to unwritten blocks of its volumes fail with ENOSPC. Add stores or delete data.
           runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnstoreshortofroom
       - alert: CairnPoolFullSoon

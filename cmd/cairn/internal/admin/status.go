@@ -120,7 +120,7 @@ func (s ClusterService) statusFrom(ctx context.Context, heard *hostReports) (*he
 		return nil, err
 	}
 	w.Tasks, w.TasksPaused = tasks.GetTasks(), tasks.GetTasksPaused()
-	w.Work = append(health.WorkOf(w.Meta), health.WorkOfTasks(w.Tasks, time.Now())...)
+	w.Work = append(health.WithoutRemovedStores(health.WorkOf(w.Meta), w.Hosts), health.WorkOfTasks(w.Tasks, time.Now())...)
 	w.Volumes = slices.Grow(w.Volumes, len(rep.Volumes))
 	for i, v := range rep.Volumes {
 		rep.Volumes[i] = nil // there may be a million volumes: do not keep them in memory twice

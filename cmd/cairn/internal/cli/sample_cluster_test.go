@@ -90,6 +90,7 @@ func (m *machines) checkSampleMetrics() {
 	for _, row := range regexp.MustCompile("(?m)^\\| `(vm_[a-z_]+|policy_[a-z_]+|volumes_without_policy)[{`]").FindAllSubmatch(reference, -1) {
 		metrics["cairn_"+string(row[1])] = true
 	}
+	metrics["cairn_disk_ok"] = true // needs smartctl; TestLongDevicesOfARunningHost scrapes it
 	for _, file := range []string{"alerts.yml", "grafana.json"} {
 		b, err := samples.Files.ReadFile(file)
 		if err != nil {

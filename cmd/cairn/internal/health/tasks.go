@@ -2,6 +2,8 @@ package health
 
 import (
 	"fmt"
+	"regexp"
+	"slices"
 	"time"
 
 	"github.com/cairnstore/cairn/proto/ids"
@@ -36,6 +38,24 @@ func WorkOf(nodes []MetaNode) []Work {
 		}
 	}
 	return out
+}
+
+// storeWork matches the description of a drain or rebuild. The nodes name its store only there.
+var storeWork = regexp.MustCompile(`^(?:drain|rebuild) of store ([0-9a-f]{8}) `)
+
+// WithoutRemovedStores drops the running work of stores that no longer exist. The nodes notice a
+// removal only at their next sample.
+func WithoutRemovedStores(all []Work, hosts []Host) []Work {
+	exists := map[string]bool{}
+	for _, h := range hosts {
+		for _, s := range h.Stores {
+			exists[s.ID[:8]] = true
+		}
+	}
+	return slices.DeleteFunc(all, func(w Work) bool {
+		m := storeWork.FindStringSubmatch(w.What)
+		return w.State == "running" && m != nil && !exists[m[1]]
+	})
 }
 
 func viewWork(w *pb.Work) Work {

@@ -81,13 +81,14 @@ func printStatus(w *health.Cluster) error {
 			if s.Retired && s.State == "down" && len(w.CopiesOn(s.ID)) == 0 {
 				continue // retired, empty and removed
 			}
-			hosts = append(hosts, []string{h.Name, health.Seen(h), s.ID[:8], ids.FormatSize(s.Used), ids.FormatSize(s.Live), ids.FormatSize(s.Capacity), s.Is()})
+			hosts = append(hosts, []string{h.Name, health.Seen(h), s.ID[:8], ids.FormatSize(s.Used), ids.FormatSize(s.Live), ids.FormatSize(s.Capacity), s.Is(),
+				units.Dash(s.Path), units.Dash(s.Model), units.Dash(s.Serial)})
 		}
 	}
 	if len(hosts) == 0 {
 		return nil
 	}
-	if err := output.Table([]string{"HOST", "HOST STATE", "STORE", "USED", "STORED", "CAPACITY", "STATE"}, hosts); err != nil {
+	if err := output.Table([]string{"HOST", "HOST STATE", "STORE", "USED", "STORED", "CAPACITY", "STATE", "PATH", "MODEL", "SERIAL"}, hosts); err != nil {
 		return err
 	}
 	if len(w.Volumes) == 0 {

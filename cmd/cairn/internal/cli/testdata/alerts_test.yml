@@ -114,16 +114,23 @@ tests:
     input_series:
       - {series: 'cairn_store_checksum_errors_total{instance="h1", store="s"}', values: '0x10 40269x30'}
       - {series: 'cairn_store_bad_blocks{instance="h1", store="s"}', values: '0x10 40269x80'}
+      - {series: 'cairn_disk_ok{instance="h1", store="s", device="/dev/sdb"}', values: '1x10 0x80'}
+      - {series: 'cairn_disk_info{instance="h1", store="s", path="/dev/sdb", model="M", serial="S1"}', values: '1x90'}
+      - {series: 'cairn_disk_info{instance="h1", store="t", path="/dev/sdc"}', values: '1x90'}
     alert_rule_test:
+      - eval_time: 5m
+        alertname: CairnDiskUnhealthy
+        exp_alerts: [{exp_labels: {severity: warning, instance: h1, store: s, device: /dev/sdb}, exp_annotations: {runbook_url: 'https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairndiskunhealthy',
+          summary: Drive /dev/sdb of store s on h1 may fail soon., disk: '/dev/sdb, model M, serial S1'}}]
       - eval_time: 5m
         alertname: CairnStoreChecksumErrors
         exp_alerts: [{exp_labels: {severity: warning, instance: h1, store: s}, exp_annotations: {runbook_url: 'https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnstorechecksumerrors',
-          summary: Store s on h1 has checksum errors.,
+          summary: Store s on h1 has checksum errors., disk: '/dev/sdb, model M, serial S1',
           description: "Corrupt blocks are repaired from other replicas. Replace the disk if the errors recur."}}]
       - eval_time: 15m
         alertname: CairnStoreBadBlocks
         exp_alerts: [{exp_labels: {severity: warning, instance: h1, store: s}, exp_annotations: {runbook_url: 'https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnstorebadblocks',
-          summary: Store s on h1 has 40269 unreadable blocks.,
+          summary: Store s on h1 has 40269 unreadable blocks., disk: '/dev/sdb, model M, serial S1',
           description: "They are repaired from other replicas while their volumes are attached. Run `cairn status` to list the volumes."}}]
 
   - name: VMs do not run as they should
