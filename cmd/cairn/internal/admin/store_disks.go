@@ -88,10 +88,7 @@ func (s StoreService) locate(ctx context.Context, name, host string) (*pb.StoreS
 	if err != nil {
 		return nil, err
 	}
-	on := []string{host}
-	if host == "" {
-		on = localHosts(ctx, hosts)
-	}
+	on := namedOrLocal(ctx, host, hosts)
 	var found []*pb.StoreState
 	for _, h := range hosts {
 		for _, st := range h.Stores {
@@ -104,6 +101,14 @@ func (s StoreService) locate(ctx context.Context, name, host string) (*pb.StoreS
 		return nil, status.Errorf(status.NotFound, "%s is the path of %s on the host: give the ID from `cairn store ls` instead", name, units.Count(len(found), "store"))
 	}
 	return found[0], nil
+}
+
+// namedOrLocal returns the hosts on which to look for a path.
+func namedOrLocal(ctx context.Context, host string, all []*pb.HostState) []string {
+	if host != "" {
+		return []string{host}
+	}
+	return localHosts(ctx, all)
 }
 
 // GrownStore is the result of growing a store. The sizes are those of its log.

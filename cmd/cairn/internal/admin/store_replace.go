@@ -9,6 +9,9 @@ import (
 	"context"
 	"encoding/hex"
 	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
@@ -39,6 +42,9 @@ type replaceArguments struct{ Old, New string }
 // to it, and removes that store. Repeating it continues an interrupted replacement.
 func (s StoreService) Replace(ctx context.Context, old string, d NewDisk) (*Replacement, error) {
 	found, err := s.locate(ctx, old, d.Host)
+	if status.Of(err) == status.NotFound {
+		return s.replacedAlready(ctx, old, d, err)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -72,6 +78,47 @@ func (s StoreService) Replace(ctx context.Context, old string, d NewDisk) (*Repl
 	done := &Replacement{}
 	return done, s.Tasks().Run(ctx, TaskSpec{Kind: replaceKind, Join: true, Summary: fmt.Sprintf("replace store %x on host %s", st.Id[:4], st.Host),
 		Arguments: replaceArguments{hex.EncodeToString(st.Id), hex.EncodeToString(next.Store)}, Scope: &pb.TaskScope{Stores: [][]byte{st.Id, next.Store}}}, done)
+}
+
+// replacedAlready answers a command that is repeated after its task has finished. It returns unknown
+// unless a task has replaced old with the store that is on d now.
+func (s StoreService) replacedAlready(ctx context.Context, old string, d NewDisk, unknown error) (*Replacement, error) {
+	tasks, err := s.Tasks().List(ctx)
+	if err != nil {
+		return nil, unknown
+	}
+	hosts, err := s.Meta.Hosts(ctx)
+	if err != nil {
+		return nil, err
+	}
+	on := namedOrLocal(ctx, d.Host, hosts)
+	for _, t := range slices.Backward(tasks) {
+		if t.Kind != replaceKind || t.State != pb.TaskState_TASK_STATE_DONE {
+			continue
+		}
+		var r Replacement
+		if t, err = s.Tasks().Get(ctx, t.Id); err != nil || resultOf(t, &r) != nil {
+			continue
+		}
+		here := slices.Contains(on, r.Host)
+		byID := old != "" && strings.HasPrefix(r.Old.ID, strings.ToLower(old)) && (d.Host == "" || here)
+		if !byID && !(here && filepath.Clean(old) == filepath.Clean(r.Old.Path)) {
+			continue
+		}
+		now, err := changeDisks(ctx, s, r.Host, pb.HostControlClient.AddStore, &pb.AddStoreRequest{Path: d.Path, Check: true}) // the host knows its aliases
+		if err != nil || hex.EncodeToString(now.Store) != r.ID {
+			return nil, fmt.Errorf("task %d has replaced store %s with %s; %w", t.Id, r.Old.ID[:8], r.Path, unknown)
+		}
+		if _, err := s.state(ctx, r.Old.ID); status.Of(err) != status.NotFound { // it may be back under another path
+			break
+		}
+		s.Say("task %d has already done this: %s", t.Id, s.removedText(ctx, r.Old))
+		if s.TaskOptions.Detach {
+			return nil, &Detached{t}
+		}
+		return &r, nil
+	}
+	return nil, unknown
 }
 
 // checkReplaceable refuses a replacement that could not proceed, and returns how many bytes must move.

@@ -47,6 +47,14 @@ func TestStoreReplace(t *testing.T) {
 	}
 	n.ok("volume", "purge", "deleted")
 	wantText(t, n.cairn("task", "wait", task), old.Path+" on host host-2 is safe to remove")
+	for _, name := range []string{old.Path, old.ID[:8]} {
+		if d := n.store(n.ok("store", "replace", name, next)); d.Path != next {
+			t.Errorf("repeating the finished command gives %+v", d)
+		}
+	}
+	n.fails("has replaced store", "store", "replace", old.ID, next+"-2")
+	n.fails("there is no store", "store", "replace", old.ID+"0", next)
+	wantText(t, n.cairn("status"), "SERIAL", next)
 	if live := n.store(spare).Live; live > 0 {
 		t.Errorf("%d bytes have moved to another store", live)
 	}
