@@ -84,6 +84,7 @@ type vol struct {
 	live        uint64      // data blocks
 	chunks      map[chunkKey]*chunk
 	order       []*chunk               // sorted by (id, layer)
+	distinct    int64                  // chunk IDs in order
 	last        *chunk                 // most recently looked up
 	generations map[ids.ChunkID]uint64 // for chunks named by frozen requests (Store.generationOf)
 	sealer      wire.Sink              // connection of the last Seal; nil if none since Open
@@ -119,6 +120,9 @@ func (v *vol) chunk(id ids.ChunkID, layer ids.LayerID, create bool) *chunk {
 		c = &chunk{v: v, id: id, layer: layer}
 		v.chunks[k] = c
 		i, _ := slices.BinarySearchFunc(v.order, k, (*chunk).compare)
+		if !v.adjoins(i, id) {
+			v.distinct++
+		}
 		v.order = slices.Insert(v.order, i, c)
 	}
 	if c != nil {
@@ -146,7 +150,12 @@ func (v *vol) forget(match func(*chunk) bool) []*chunk {
 		delete(v.chunks, chunkKey{c.id, c.layer})
 		return true
 	})
-	v.last = nil
+	v.last, v.distinct = nil, 0
+	for i, c := range v.order {
+		if i == 0 || v.order[i-1].id != c.id {
+			v.distinct++
+		}
+	}
 	v.forgetChains()
 	return gone
 }
@@ -167,6 +176,7 @@ type index struct {
 	misses   uint64 // pages fetched
 
 	existing    int64 // pages in any state
+	reserved    int64 // see reservePages
 	maxExisting int64 // see Store.LimitMemory; 0 for no limit
 
 	queue     []*page    // dirty pages, oldest change first

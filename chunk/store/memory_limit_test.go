@@ -23,18 +23,43 @@ func TestMemoryLimitRefusesOnlyNewBlocks(t *testing.T) {
 	}
 	p.checkpoint()
 	p.kill()
-	p.s.LimitMemory(4*pageBytes, pages*directoryEntryBytes)
+	p.s.LimitMemory(4*pageBytes, 2*chunkPages*directoryEntryBytes)
 	p.step(3)
-	if u := p.s.Usage(); u.IndexBytes > 4*pageBytes || u.RoomBytes != pageBlocks*blockBytes || !u.RoomByMemory {
-		t.Fatalf("with one page left: %+v", u)
+	if u := p.s.Usage(); u.IndexBytes > 4*pageBytes || u.DirectoryBytes != chunkPages*directoryEntryBytes {
+		t.Fatalf("with one chunk left: %+v", u)
 	}
 	p.write(2, 0, 1, 2)
+	p.s.Usage() // as the host does every second
 	if r := ask(p.s, put(3, 0, 1, 1, 1)); r.Status != status.NoSpace || p.s.room() != wire.RoomInPlace {
 		t.Fatalf("a new block: %v", r.Err())
+	}
+	if u := p.s.Usage(); u.RoomBytes != 0 || !u.RoomByMemory {
+		t.Fatalf("at the limit: %+v", u)
 	}
 	p.write(2, 0, 1, 3)
 	p.holds(2, 0, 1, 3)
 	mustOK(t, ask(p.s, wire.Request{Kind: wire.Drop, Volume: 1, Chunk: 1}))
 	p.step(3)
+	p.s.Usage()
 	p.write(3, 0, 1, 4)
+}
+
+// A trim is never refused, and creates the pages of a chunk that had only one.
+func TestTrimsStayWithinTheMemoryLimit(t *testing.T) {
+	const limit = 3 * chunkPages * directoryEntryBytes
+	s := open(t, formatMem(t), testBoot)
+	s.LimitMemory(1<<20, limit)
+	var chunks ids.ChunkID
+	for chunks < 10 && s.Usage().RoomBytes > 0 {
+		chunks++
+		mustOK(t, ask(s, put(chunks, 0, 1, 1, 1)))
+	}
+	for c := range chunks {
+		trim := put(c+1, 0, 1, 2, 1)
+		trim.Kind, trim.Count, trim.Data, trim.Sums = wire.Zero, chunkPages*pageBlocks, nil, nil
+		mustOK(t, ask(s, trim))
+	}
+	if used := s.idx.existing * directoryEntryBytes; used != limit {
+		t.Errorf("%d chunks take %d bytes, with a limit of %d", chunks, used, limit)
+	}
 }

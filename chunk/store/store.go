@@ -67,6 +67,7 @@ type Usage struct {
 	LiveBytes     uint64 // live guest data
 	RoomBytes     uint64 // available for new blocks; overwrites need none
 	RoomByMemory  bool   // RoomBytes is what LimitMemory allows
+	TableFull     bool   // volumes that are new to the store are refused
 	State         string // "ok", "no room: why" or "failed: why"
 	Note          string // damage found by the last Open, if any
 
@@ -304,6 +305,8 @@ func (s *Store) Usage() Usage {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	u := Usage{CapacityBytes: s.capacity * blockBytes, LiveBytes: s.live * blockBytes, State: "ok", Note: s.note}
+	u.TableFull = !s.tableMayGrow(headForVolumes)
+	s.reservePages()
 	if s.room() == wire.RoomNew {
 		u.RoomBytes = (s.dataLimit() - s.overwriteReserve() - s.live) * blockBytes
 	}
@@ -311,7 +314,10 @@ func (s *Store) Usage() Usage {
 		u.RoomBytes, u.RoomByMemory = left, true
 	}
 	u.RawBytes, u.UsableBytes = (s.super.blocks()-logStart)*blockBytes, (s.dataLimit()-s.overwriteReserve())*blockBytes
-	u.DirectoryBytes = uint64(s.idx.existing) * directoryEntryBytes
+	if most := uint64(s.idx.maxExisting) * pageBlocks * blockBytes; most > 0 {
+		u.UsableBytes = min(u.UsableBytes, most)
+	}
+	u.DirectoryBytes = uint64(s.idx.charged()) * directoryEntryBytes
 	u.Segments, u.FreeSegments = len(s.segs), len(s.free)+len(s.unallocated)
 	for _, g := range s.segs {
 		if g.state != segFree {

@@ -57,6 +57,9 @@ func TestFullTableRefusesEntriesAndKeepsTheStoreUsable(t *testing.T) {
 	s := open(t, d, testBoot)
 	seal := func(n uint64) wire.Request { return wire.Request{Kind: wire.Seal, Volume: ids.VolumeID(n)} }
 	newcomer := untilRefused(t, s, seal)
+	if !s.Usage().TableFull {
+		t.Error("the full table is not reported")
+	}
 	unlisted := untilRefused(t, s, func(n uint64) wire.Request { return listOfLayers(ids.VolumeID(n), wire.FewLayers) })
 	mustOK(t, ask(s, listOfLayers(1, wire.FewLayers))) // it has this list already
 	merging := listOfLayers(ids.VolumeID(unlisted), wire.FewLayers)
@@ -79,6 +82,9 @@ func TestFullTableRefusesEntriesAndKeepsTheStoreUsable(t *testing.T) {
 	}
 	for id := uint64(2); id < unlisted+2*wire.FewLayers; id++ {
 		mustOK(t, ask(s, wire.Request{Kind: wire.Drop, Volume: ids.VolumeID(id)}))
+	}
+	if s.Usage().TableFull {
+		t.Error("the table is still reported as full")
 	}
 	mustOK(t, ask(s, seal(newcomer)))
 }

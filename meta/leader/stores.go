@@ -161,6 +161,9 @@ func (t *Term) storeViews(kv state.KV, v *pb.Volume, now time.Duration) []StoreV
 		if c := u.GetCapacityBytes(); c > 0 {
 			view.CapacityBytes = c
 		}
+		if u.GetTableFull() && m == nil { // it would refuse this volume
+			view.UsedBytes = max(view.UsedBytes, view.CapacityBytes)
+		}
 		out = append(out, view)
 	}
 	return out

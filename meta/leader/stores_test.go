@@ -44,6 +44,15 @@ func TestPlacementOfRetiredAndFullStores(t *testing.T) {
 	if len(copies) != 2 || copies[0].Host != "h2" || copies[1].Host != "h3" {
 		t.Errorf("copies may go to %+v", copies)
 	}
+
+	tn.hosts["h2"].usage[string(storeID(2))].TableFull = true
+	if s := tn.storeViews(kv, v, 0)[1]; s.UsedBytes < s.CapacityBytes {
+		t.Errorf("a store with a full table has room for another volume: %+v", s)
+	}
+	v.Members = []*pb.Member{{Store: storeID(2), InSync: true}}
+	if s := tn.storeViews(kv, v, 0)[1]; !s.takesCopies() {
+		t.Errorf("a store with a full table has no room for a volume that it has: %+v", s)
+	}
 }
 
 // A store without free space counts as full, not as down, so an allocation fails with no space

@@ -9821,6 +9821,7 @@ type StoreUsage struct {
 	RawBytes       uint64                 `protobuf:"varint,1140,opt,name=raw_bytes,json=rawBytes,proto3" json:"raw_bytes,omitempty"`          // size of the store on its disk; 0 if not reported
 	UsableBytes    uint64                 `protobuf:"varint,1141,opt,name=usable_bytes,json=usableBytes,proto3" json:"usable_bytes,omitempty"` // room_bytes if it were empty
 	RoomMemory     bool                   `protobuf:"varint,1142,opt,name=room_memory,json=roomMemory,proto3" json:"room_memory,omitempty"`    // the host's memory_limit is the limit
+	TableFull      bool                   `protobuf:"varint,1143,opt,name=table_full,json=tableFull,proto3" json:"table_full,omitempty"`       // it takes no further volumes
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -9956,6 +9957,13 @@ func (x *StoreUsage) GetUsableBytes() uint64 {
 func (x *StoreUsage) GetRoomMemory() bool {
 	if x != nil {
 		return x.RoomMemory
+	}
+	return false
+}
+
+func (x *StoreUsage) GetTableFull() bool {
+	if x != nil {
+		return x.TableFull
 	}
 	return false
 }
@@ -12758,7 +12766,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05layer\x18\x02 \x01(\rR\x05layer\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x12'\n" +
-	"\x06chunks\x18\x04 \x03(\v2\x0f.cairn.v1.ChunkR\x06chunks\"\xf7\x03\n" +
+	"\x06chunks\x18\x04 \x03(\v2\x0f.cairn.v1.ChunkR\x06chunks\"\x97\x04\n" +
 	"\n" +
 	"StoreUsage\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12%\n" +
@@ -12780,7 +12788,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\traw_bytes\x18\xf4\b \x01(\x04R\brawBytes\x12\"\n" +
 	"\fusable_bytes\x18\xf5\b \x01(\x04R\vusableBytes\x12 \n" +
 	"\vroom_memory\x18\xf6\b \x01(\bR\n" +
-	"roomMemoryB\r\n" +
+	"roomMemory\x12\x1e\n" +
+	"\n" +
+	"table_full\x18\xf7\b \x01(\bR\ttableFullB\r\n" +
 	"\v_room_bytes\"\x82\x02\n" +
 	"\n" +
 	"StoreState\x12%\n" +

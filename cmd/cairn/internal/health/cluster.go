@@ -314,6 +314,7 @@ type Store struct {
 
 	below       bool   `json:"-"` // Room is limited by the underlying file system
 	memory      bool   `json:"-"` // or by the host's memory_limit
+	tableFull   bool   `json:"-"` // it takes no further volumes
 	raw, usable uint64 `json:"-"` // 0 if not reported
 }
 
@@ -331,7 +332,7 @@ func ViewHost(h *pb.HostState) Host {
 	for _, st := range h.Stores {
 		v := Store{ID: fmt.Sprintf("%x", st.Store.Id), Host: st.Store.Host, Incarnation: st.Store.Incarnation, Class: state.ClassOf(st.Store),
 			Capacity: st.Store.CapacityBytes, Used: st.Usage.GetUsedBytes(), Live: st.Usage.GetLiveBytes(), State: st.Usage.GetState(),
-			below: st.Usage.GetRoomBelow(), Retired: st.Store.Retired, FillRate: int64(st.FillBytesPerSecond), WatchedMs: st.WatchedMs}
+			below: st.Usage.GetRoomBelow(), tableFull: st.Usage.GetTableFull(), Retired: st.Store.Retired, FillRate: int64(st.FillBytesPerSecond), WatchedMs: st.WatchedMs}
 		if st.Usage != nil {
 			v.Room, v.memory, v.raw, v.usable = st.Usage.RoomBytes, st.Usage.RoomMemory, st.Usage.RawBytes, st.Usage.UsableBytes
 		}
@@ -391,7 +392,7 @@ func (h *Host) Fresh(st *pb.HostStatusReply) {
 		for i := range h.Stores {
 			if s := &h.Stores[i]; s.ID == fmt.Sprintf("%x", u.Store) && u.CapacityBytes > 0 {
 				s.Capacity, s.Used, s.Live, s.Room, s.below = u.CapacityBytes, u.UsedBytes, u.LiveBytes, u.RoomBytes, u.RoomBelow
-				s.memory, s.raw, s.usable = u.RoomMemory, u.RawBytes, u.UsableBytes
+				s.memory, s.raw, s.usable, s.tableFull = u.RoomMemory, u.RawBytes, u.UsableBytes, u.TableFull
 			}
 		}
 	}

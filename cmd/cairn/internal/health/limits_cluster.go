@@ -69,9 +69,9 @@ func total(counts map[string]int) (sum int) {
 	return sum
 }
 
-// tableHealth reports the stores that are close to the number of volumes and snapshots that their
-// tables are certain to hold.
-func tableHealth(w *Cluster) []Finding {
+// tableHealth reports the stores whose tables of volumes and snapshots are full, or close to what
+// they are certain to hold.
+func tableHealth(w *Cluster) (out []Finding) {
 	entries := map[string]int{}
 	for _, v := range w.Volumes {
 		for _, m := range v.Members {
@@ -81,14 +81,17 @@ func tableHealth(w *Cluster) []Finding {
 	var names []string
 	for _, h := range w.Hosts {
 		for _, s := range h.Stores {
-			if room := store.TableRoom(s.Capacity); near(entries[s.ID], room) {
+			if room := store.TableRoom(s.Capacity); s.tableFull && s.takesData() {
+				out = append(out, Finding{Severity: Warning, What: fmt.Sprintf("store %.8s on host %s has a full table of volumes and snapshots%s", s.ID, h.Name, s.on()),
+					Means: "only the volumes that it has can use its free space, and `cairn df` does not count that as writable", Next: "delete snapshots or volumes, or add a store"})
+			} else if near(entries[s.ID], room) {
 				names = append(names, fmt.Sprintf("%.8s on %s (%d of %d entries)", s.ID, h.Name, entries[s.ID], room))
 			}
 		}
 	}
 	if len(names) == 0 {
-		return nil
+		return out
 	}
-	return []Finding{{Severity: Notice, What: "stores near the limit of their table of volumes and snapshots: " + units.Some(names),
-		Means: "a store whose table is full refuses the replicas of further volumes", Next: "delete snapshots or volumes, or add stores for new volumes"}}
+	return append(out, Finding{Severity: Notice, What: "stores near the limit of their table of volumes and snapshots: " + units.Some(names),
+		Means: "a store whose table is full refuses the replicas of further volumes", Next: "delete snapshots or volumes, or add stores for new volumes"})
 }

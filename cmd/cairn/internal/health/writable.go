@@ -52,6 +52,9 @@ func SpaceAt(hosts []Host, replicas int, domain string) ReplicaSpace {
 			for _, s := range h.Stores {
 				if h.Drained == drained && s.takesData() {
 					left, _ := s.left()
+					if s.tableFull {
+						left = 0 // the figure must also hold for a new volume
+					}
 					usable[h.domain(domain)] += s.usableBytes()
 					room[h.domain(domain)] += min(left, s.usableBytes())
 				}

@@ -70,3 +70,14 @@ func TestFindingNamesMemoryLimit(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 }
+
+func TestFullTableIsReportedAndNotWritable(t *testing.T) {
+	hosts := hostsWithRoom(800, 800, 800)
+	hosts[1].Stores[0].tableFull = true
+	if got := SpaceAt(hosts, 3, ""); got.Writable != 0 || got.Limit() != "b" {
+		t.Errorf("%+v", got)
+	}
+	if got := tableHealth(&Cluster{Hosts: hosts}); len(got) == 0 || got[0].Severity != Warning || !strings.Contains(got[0].What, "host b") {
+		t.Errorf("%+v", got)
+	}
+}

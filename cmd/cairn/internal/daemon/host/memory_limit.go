@@ -2,10 +2,14 @@ package host
 
 import (
 	"context"
+	"fmt"
 	"runtime/debug"
 	"time"
 
+	"github.com/cairnstore/cairn/chunk/mount"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // This file enforces memory_limit. Each large use of memory has a share:
@@ -21,7 +25,8 @@ const (
 	cacheShare     = 8
 	requestShare   = 16
 
-	maxRequestBytes = 2 << 30 // the servers' default
+	limitPerStore   = 512 << 20 // a quarter of it holds the buffers of the store's index files
+	maxRequestBytes = 2 << 30   // the servers' default
 	shareEvery      = 1200 * time.Millisecond
 )
 
@@ -31,6 +36,18 @@ func (h *Host) limitHeap() {
 		old := debug.SetMemoryLimit(int64(limit - limit/16)) // the runtime overshoots a little
 		h.cleanups = append(h.cleanups, func() error { debug.SetMemoryLimit(old); return nil })
 	}
+	if err := h.checkMemoryFor(len(h.cfg.Stores)); err != nil {
+		h.log.Warn("the host may exceed its memory limit", "err", err)
+	}
+}
+
+// checkMemoryFor returns an error if the limit cannot be kept with so many stores.
+func (h *Host) checkMemoryFor(stores int) error {
+	limit, need := h.cfg.MemoryLimitBytes, uint64(stores)*limitPerStore
+	if limit == 0 || limit >= need {
+		return nil
+	}
+	return mount.Refuse(status.NoSpace, fmt.Sprintf("%d stores need a memory_limit of at least %s, and it is %s", stores, ids.FormatSize(need), ids.FormatSize(limit)), "raise it, and restart the host")
 }
 
 // requestBytes returns the memory for the requests of one server, or 0 for its default.

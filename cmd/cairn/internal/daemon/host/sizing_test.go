@@ -32,7 +32,7 @@ func TestSizingSettings(t *testing.T) {
 	var room uint64
 	for _, st := range h.inUse.all() {
 		u := h.usageOf(st)
-		if u.UsableBytes*100/u.RawBytes < 70 || !st.Usage().RoomByMemory || st.IndexCache() > 64<<20 {
+		if u.CapacityBytes*95/u.RawBytes < 70 || u.UsableBytes != st.Usage().RoomBytes || !st.Usage().RoomByMemory || st.IndexCache() > 64<<20 {
 			t.Errorf("%v, with an index cache of %d", u, st.IndexCache())
 		}
 		room += st.Usage().RoomBytes

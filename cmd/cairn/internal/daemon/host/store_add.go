@@ -151,6 +151,11 @@ func (a *addition) plan() (*hostDisk, error) {
 	case !found.Device && table.Size == "" && a.listed == nil:
 		return nil, mount.Refuse(status.Invalid, "it is not a device", "check the path, or give --size to create a store file")
 	}
+	if a.listed == nil && len(a.Replaces) == 0 { // a replacement is urgent, and its extra store goes again
+		if err := a.h.checkMemoryFor(len(a.h.disks.all()) + 1); err != nil {
+			return nil, err
+		}
+	}
 	return d, mount.Suitable(a.h.sized(d.cfg), found, a.LeastBytes)
 }
 

@@ -143,3 +143,17 @@ func TestAddDoesNotFormatOverAStoreOfTheCluster(t *testing.T) {
 	s.refused(s.add(&pb.AddStoreRequest{Path: b, Erase: true}), status.Conflict, id.Short())
 	s.must(s.add(&pb.AddStoreRequest{Path: b, Erase: true, Replaces: id[:]}))
 }
+
+func TestAddKeepsToTheMemoryLimit(t *testing.T) {
+	s := newSite(t)
+	cfg := s.config("host-1", 1, s.path("a"), s.path("b"))
+	cfg.MemoryLimit = "1G"
+	s.must(config.Write(s.path("host.toml"), cfg))
+	s.fromFile()
+	r := &pb.AddStoreRequest{Path: s.path("c"), SizeBytes: 64 << 20}
+	s.refused(s.add(r), status.NoSpace, "memory_limit of at least 1.5 GiB")
+	s.absent(r.Path)
+	old := s.probe(s.path("a")).Label.ID
+	r.Replaces = old[:]
+	s.must(s.add(r))
+}

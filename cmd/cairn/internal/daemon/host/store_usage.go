@@ -16,7 +16,7 @@ func (h *Host) usageOf(s *hostStore) *pb.StoreUsage {
 	if damaged := s.damaged.Load(); damaged != nil {
 		out.DamagedVolumes = *damaged
 	}
-	out.RawBytes, out.UsableBytes, out.RoomMemory = u.RawBytes, u.UsableBytes, u.RoomByMemory
+	out.RawBytes, out.UsableBytes, out.RoomMemory, out.TableFull = u.RawBytes, u.UsableBytes, u.RoomByMemory, u.TableFull
 	mine := s.Below()
 	if mine == nil {
 		return out
