@@ -4,6 +4,7 @@ package lifecycle
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -42,7 +43,8 @@ type daemon struct {
 	config  map[string]any
 	disks   []string // the paths of its stores, in the order of its configuration
 
-	ownsConfig bool // it is changing its disks, so a start must not rewrite its configuration
+	ownsConfig bool   // a command is changing its configuration, so a start must not rewrite that
+	program    string // not "": an upgrade has installed this one
 
 	process *os.Process // nil: it was stopped
 	started time.Time
@@ -59,13 +61,15 @@ type cluster struct {
 	metas     []*daemon
 	machines  int            // the highest number given to one
 	disks     int            // how many have been made
-	replaced  bool           // a running host has had a disk replaced
+	emptied   bool           // a disk was taken out of a running host
 	names     map[string]int // how many have been given, by kind
 	meta      *client.Client
 }
 
+func (c *cluster) ip(machine int) string { return fmt.Sprintf("127.%d.0.%d", c.subnet, machine) }
+
 func (c *cluster) address(machine, port int) string {
-	return fmt.Sprintf("127.%d.0.%d:%d", c.subnet, machine, port)
+	return fmt.Sprintf("%s:%d", c.ip(machine), port)
 }
 
 func (c *cluster) metaAddresses() (list []string) {
@@ -101,7 +105,7 @@ func (c *cluster) install(ctx context.Context, machines, stores int) error {
 	var addrs []string
 	first := c.machines + 1
 	for range machines {
-		addrs = append(addrs, strings.TrimSuffix(c.address(c.nextMachine(), 0), ":0"))
+		addrs = append(addrs, c.ip(c.nextMachine()))
 	}
 	made := filepath.Join(c.dir, "new")
 	if _, err := c.must(ctx, "config", "new", "--machines", strings.Join(addrs, ","), "--to", made); err != nil {
@@ -176,16 +180,12 @@ func (d *daemon) logFile() string            { return filepath.Join(d.dir, "log"
 func (d *daemon) systemDisk() string         { return filepath.Join(d.dir, "lib") }
 func (d *daemon) stateDir() string           { return filepath.Join(d.systemDisk(), d.kind) }
 
-// configure writes a daemon's configuration with the current addresses. It omits fencing agents,
-// consoles and metrics, which no step uses.
+// configure writes a daemon's configuration with the current addresses.
 func (c *cluster) configure(d *daemon) error {
 	if d.ownsConfig {
 		return nil
 	}
-	for _, key := range []string{"guard", "metrics", "http", "boot_dirs"} {
-		delete(d.config, key)
-	}
-	d.config["dir"], d.config["log_format"] = d.stateDir(), "text"
+	d.config["dir"] = d.stateDir()
 	if d.kind == "meta" {
 		d.config["id"], d.config["api"], d.config["raft"] = d.name, c.address(d.machine, 7100), c.address(d.machine, 7101)
 		peers, _ := d.config["peer"].([]map[string]any) // a node that was added has none
@@ -202,8 +202,17 @@ func (c *cluster) configure(d *daemon) error {
 		d.config["name"], d.config["meta"], d.config["store"] = d.name, c.metaAddresses(), stores
 		d.config["data"], d.config["control"] = c.address(d.machine, 7110), c.address(d.machine, 7111)
 	}
+	return d.writeConfig(d.config)
+}
+
+// writeConfig omits fencing agents, consoles and metrics, which no step uses.
+func (d *daemon) writeConfig(config map[string]any) error {
+	for _, key := range []string{"guard", "metrics", "http", "boot_dirs"} {
+		delete(config, key)
+	}
+	config["log_format"] = "text"
 	var text bytes.Buffer
-	if err := errors.Join(toml.NewEncoder(&text).Encode(d.config), os.MkdirAll(d.dir, 0o700)); err != nil {
+	if err := errors.Join(toml.NewEncoder(&text).Encode(config), os.MkdirAll(d.dir, 0o700)); err != nil {
 		return err
 	}
 	return os.WriteFile(d.configFile(), text.Bytes(), 0o600)
@@ -222,7 +231,7 @@ func (c *cluster) start(daemons ...*daemon) error {
 		if err != nil {
 			return err
 		}
-		cmd := exec.Command(c.program, d.kind, "run", "--config", d.configFile())
+		cmd := exec.Command(cmp.Or(d.program, c.program), d.kind, "run", "--config", d.configFile())
 		cmd.Env, cmd.Stdout, cmd.Stderr = c.environment(), log, log
 		if err := errors.Join(cmd.Start(), log.Close()); err != nil {
 			return err
@@ -338,18 +347,18 @@ func (r result) String() string {
 	return fmt.Sprintf("`cairn %s` ended with status %d: %s", r.line, r.status, strings.TrimSpace(r.err))
 }
 
-// cairn runs a command. started, if not nil, gets its process.
-func (c *cluster) cairn(ctx context.Context, started func(*os.Process), args ...string) (result, error) {
+// cairn runs a command. start, if not nil, starts its process.
+func (c *cluster) cairn(ctx context.Context, start func(*exec.Cmd) error, args ...string) (result, error) {
 	limited, cancel := context.WithTimeout(ctx, commandWait)
 	defer cancel()
 	var out, errs strings.Builder
 	cmd := exec.CommandContext(limited, c.program, args...)
 	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = c.environment(), c.dir, &out, &errs, time.Second
-	if err := cmd.Start(); err != nil {
-		return result{}, err
+	if start == nil {
+		start = (*exec.Cmd).Start
 	}
-	if started != nil {
-		started(cmd.Process)
+	if err := start(cmd); err != nil {
+		return result{}, err
 	}
 	_ = cmd.Wait() // the caller checks the exit status
 	r := result{strings.Join(args, " "), cmd.ProcessState.ExitCode(), out.String(), errs.String()}

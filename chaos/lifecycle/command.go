@@ -27,6 +27,11 @@ type command struct {
 	busy     bool // a guest may use the first volume meanwhile
 	unlisted bool // only the volume's contents tell whether it took effect
 
+	// A command that resumes is run again, whatever became of it, and must then succeed.
+	resumes  bool
+	finished func(context.Context) bool // excuses a refusal: an earlier run has removed the command's subject
+	service  *service                   // if it starts daemons
+
 	before *command // runs first, must be refused, and is not counted as a step
 	hint   string   // of such a command: what its refusal must mention
 
@@ -47,6 +52,9 @@ func (r *round) execute(ctx context.Context, op *operation, c *command, plan *In
 	}
 	if plan != nil && plan.How == crash && r.impaired() {
 		plan = nil // one failure at a time
+	}
+	if c.resumes {
+		return r.executeTwice(ctx, op, c, plan)
 	}
 	if c.before != nil {
 		if err := r.expectRefusal(ctx, c.before); err != nil {
@@ -77,6 +85,51 @@ func (r *round) execute(ctx context.Context, op *operation, c *command, plan *In
 	})
 }
 
+// executeTwice runs a command that resumes. If the plan abandons it, guests use the half-changed
+// cluster before the second run.
+func (r *round) executeTwice(ctx context.Context, op *operation, c *command, plan *Interrupt) error {
+	if plan == nil {
+		plan = &Interrupt{Repeat: true}
+	}
+	if err := c.prepare(ctx); err != nil {
+		return err
+	}
+	res, cut, err := r.interrupted(ctx, *plan, c.service, c.args)
+	r.trace("  %v", res)
+	switch {
+	case err != nil:
+		return err
+	case res.status == 0:
+		r.coverage.add(op, c.volumes, done)
+	case cut:
+		r.coverage.add(op, c.volumes, interrupted)
+	case res.status == 1:
+		r.coverage.add(op, c.volumes, refused)
+	default:
+		return violated(progress, "%v", res)
+	}
+	if !plan.Repeat {
+		if err := r.allGuestsWrite(ctx); err != nil {
+			return err
+		}
+	}
+	err = r.eventually(ctx, func() error {
+		res, _, err = r.interrupted(ctx, Interrupt{}, c.service, c.args)
+		r.trace("  %v", res)
+		if err == nil && res.status != 0 && (c.finished == nil || !c.finished(ctx)) {
+			return violated(refusal, "when it was run again, %v", res)
+		}
+		return final(err)
+	})
+	if err != nil {
+		return err
+	}
+	if err := inOrder(ctx, c.cleanup, r.settle); err != nil {
+		return err
+	}
+	return r.conclude(ctx, c, res.String(), []effect{nil})
+}
+
 // expectRefusal repeats a command until it is refused for the expected reason.
 func (r *round) expectRefusal(ctx context.Context, c *command) error {
 	return r.eventually(ctx, func() error {
@@ -104,7 +157,7 @@ func (r *round) attempt(ctx context.Context, c *command, plan *Interrupt) (res r
 	if plan == nil {
 		res, err = r.cairn(ctx, nil, c.args...)
 	} else {
-		res, cut, err = r.interrupted(ctx, *plan, c.args)
+		res, cut, err = r.interrupted(ctx, *plan, nil, c.args)
 	}
 	writes, guestErr := stopGuest()
 	if err = errors.Join(err, guestErr); err != nil {

@@ -16,6 +16,7 @@ const (
 	maxSnapshots = 3
 	maxBackups   = 4
 	maxEvents    = 6 // in all: a machine event takes as long as fifty commands
+	maxSlow      = 4 // likewise
 )
 
 // A generator draws the steps of one round from a seed, and from the state that they lead to.
@@ -32,6 +33,7 @@ type generator struct {
 	interrupt float64 // the share of commands that is interrupted
 	names     int
 	events    int
+	slow      []*operation // those that were drawn
 	queue     []Step
 }
 
@@ -132,8 +134,14 @@ func (g *generator) nextFor(first, second string) Step {
 	return g.next()
 }
 
-// affords counts a machine event against the round's limit.
+// affords counts a machine event or a slow command against the round's limits.
 func (g *generator) affords(op *operation) bool {
+	if op.slow {
+		if len(g.slow) == maxSlow || slices.Contains(g.slow, op) {
+			return false
+		}
+		g.slow = append(g.slow, op)
+	}
 	if op.beginsEvent() {
 		g.events++
 	}
@@ -180,7 +188,11 @@ func (g *generator) prepare(op *operation, args []string) {
 }
 
 func (g *generator) interruption(op *operation) *Interrupt {
-	if op.plan == nil || !g.chance(g.interrupt) {
+	share := g.interrupt
+	if op.slow {
+		share = 0.9
+	}
+	if op.plan == nil || !g.chance(share) {
 		return nil
 	}
 	how := pick(g.rng, []string{ctrlC, ctrlC, ctrlC, kill, kill, kill, lostReply, lostReply, lostReply, crash})

@@ -52,8 +52,8 @@ func (r *round) joinHost(ctx context.Context, stores int) (*daemon, error) {
 	return d, r.start(d)
 }
 
-func (r *round) newHost(ctx context.Context, stores int) (*daemon, error) {
-	token, err := r.insist(ctx, "host", "token")
+func (r *round) newHost(ctx context.Context, stores int, tokenFlags ...string) (*daemon, error) {
+	token, err := r.insist(ctx, append([]string{"host", "token"}, tokenFlags...)...)
 	if err != nil {
 		return nil, err
 	}
@@ -106,7 +106,7 @@ func readdress(ctx context.Context, r *round, a []string) error {
 // setAddress runs `cairn host set-address` for each running daemon of a machine.
 func (r *round) setAddress(ctx context.Context, daemons []*daemon, machine int) error {
 	for _, d := range daemons {
-		if _, err := r.insist(ctx, "host", "set-address", strings.TrimSuffix(r.address(machine, 0), ":0"), "--config-dir", d.dir); err != nil {
+		if _, err := r.insist(ctx, "host", "set-address", r.ip(machine), "--config-dir", d.dir); err != nil {
 			return err
 		}
 	}

@@ -9,7 +9,9 @@ import (
 	"io"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -24,6 +26,7 @@ import (
 // The binary under test needs no hook, and can be any release.
 type interposer struct {
 	plan    Interrupt
+	link    *serviceLink
 	command chan *os.Process // has the process once it has started
 	calls   atomic.Int64
 	fired   atomic.Bool
@@ -32,9 +35,11 @@ type interposer struct {
 }
 
 // interrupted runs a command, and reports whether it got as far as the planned call. A daemon
-// that was killed is started again.
-func (c *cluster) interrupted(ctx context.Context, plan Interrupt, args []string) (r result, fired bool, err error) {
+// that was killed is started again. s may be nil, and an empty plan never interrupts.
+func (c *cluster) interrupted(ctx context.Context, plan Interrupt, s *service, args []string) (r result, fired bool, err error) {
 	p := &interposer{plan: plan, command: make(chan *os.Process, 1)}
+	p.link, err = s.open()
+	defer p.link.close()
 	relays, cancel := context.WithCancel(ctx)
 	var undo []func() error
 	for _, d := range c.daemons() {
@@ -63,19 +68,42 @@ func (p *interposer) watch(ctx context.Context, c *cluster, args []string, resto
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		r, err = c.cairn(ctx, func(process *os.Process) { p.command <- process }, args...)
+		r, err = c.cairn(ctx, p.start, args...)
 	}()
-	var revived error
+	var failed error
+	lost := false // the answer to the next request
 	for tick := time.Tick(100 * time.Millisecond); ; {
 		select {
 		case <-done:
-			return r, errors.Join(err, revived)
+			return r, errors.Join(err, failed)
+		case line := <-p.link.calls:
+			if !strings.Contains(line, " resumed>") && p.countLocal() {
+				lost = true
+			}
+		case line := <-p.link.requests:
+			failed, lost = errors.Join(failed, p.link.answer(line, p.countLocal() || lost)), false
 		case <-tick:
 			if p.victim.Load() != nil {
-				revived = errors.Join(restore(), p.revive(c))
+				failed = errors.Join(failed, restore(), p.revive(c))
 			}
 		}
 	}
+}
+
+func (p *interposer) start(cmd *exec.Cmd) error {
+	p.link.adapt(cmd, p.plan.Call > 0)
+	err := cmd.Start()
+	p.command <- cmd.Process
+	return err
+}
+
+// countLocal counts a call that is not made to a daemon, and reports whether a reply is to be lost.
+func (p *interposer) countLocal() bool {
+	if p.calls.Add(1) != int64(p.plan.Call) {
+		return false
+	}
+	p.fire(p.link.victim, p.link.victim.process)
+	return p.plan.How == lostReply
 }
 
 func (p *interposer) revive(c *cluster) error {
@@ -94,7 +122,7 @@ func (p *interposer) intercept(ctx context.Context, c *cluster, d *daemon) (rest
 		port = 7100
 	}
 	found, err := filepath.Glob(filepath.Join(keyring.RunDir(), "*-"+c.address(d.machine, port)+".sock"))
-	if err != nil || len(found) != 1 || d.process == nil {
+	if err != nil || len(found) != 1 || d.process == nil || p.plan.Call == 0 {
 		return nil, err
 	}
 	path, real, process := found[0], found[0]+".real", d.process
@@ -115,7 +143,12 @@ func (p *interposer) intercept(ctx context.Context, c *cluster, d *daemon) (rest
 			p.work.Go(func() { p.relay(ctx, conn, real, d, process) })
 		}
 	})
-	return func() error { return errors.Join(l.Close(), os.Rename(real, path)) }, nil
+	return func() error {
+		if d.process != process { // the command has restarted it, and it has a new socket
+			return errors.Join(l.Close(), os.Remove(real))
+		}
+		return errors.Join(l.Close(), os.Rename(real, path))
+	}, nil
 }
 
 // The parts of HTTP/2 (RFC 9113) that tell one call from the next.

@@ -69,6 +69,7 @@ func Run(ctx context.Context, cfg Config) (_ *Report, err error) {
 	run := &run{Config: cfg, dir: dir, total: newCoverage()}
 	help, _ := exec.CommandContext(ctx, cfg.Program, "--help").Output() // the first round reports a program that does not run
 	run.hasProtection = strings.Contains(string(help), "\n  protect ")
+	run.nextRelease = sync.OnceValues(func() (string, error) { return relabel(ctx, cfg.Program, dir) })
 	report := &Report{Seed: cfg.Seed, Began: time.Now(), Failures: []*Failure{}}
 	var jobs sync.WaitGroup
 	for job := range cfg.Jobs {
@@ -93,6 +94,7 @@ type run struct {
 	Config
 	dir           string
 	hasProtection bool
+	nextRelease   func() (program string, err error)
 	looksFor      rule // of the failure that is being shrunk
 
 	mu      sync.Mutex // guards the rest
@@ -174,7 +176,7 @@ func (run *run) play(ctx context.Context, job, number, steps int, script *Script
 		trace = io.MultiWriter(&log, run.Progress)
 	}
 	r := &round{cluster: &cluster{program: run.Program, dir: filepath.Join(run.dir, fmt.Sprint(job)), subnet: job + 1}, patience: run.Patience, looksFor: run.looksFor, coverage: newCoverage(),
-		hasProtection: run.hasProtection}
+		hasProtection: run.hasProtection, nextRelease: run.nextRelease}
 	r.trace = func(format string, args ...any) {
 		fmt.Fprintf(trace, "%s %6.2fs  %s\n", time.Now().UTC().Format("15:04:05.000"), time.Since(began).Seconds(), fmt.Sprintf(format, args...))
 	}

@@ -19,6 +19,7 @@ type operation struct {
 	after    string // an operation without which it is pointless
 
 	protection bool // the released programs lack its command
+	slow       bool // it is drawn at most once in a round, and then mostly interrupted
 
 	// draw returns arguments that make sense now, or nil if there are none.
 	draw func(g *generator) []string
@@ -43,7 +44,7 @@ var operations []*operation
 func init() {
 	operations = slices.Concat(volumeOperations(), settingOperations(), snapshotOperations(), backupOperations(),
 		clusterOperations(), machineEvents(), identityEvents(), metadataEvents())
-	for _, op := range slices.Concat(protectionOperations(), vmOperations(), diskOperations(), upgradeOperations()) {
+	for _, op := range slices.Concat(protectionOperations(), vmOperations(), diskOperations(), upgradeOperations(), joinOperations(), trimOperations()) {
 		op.protection, operations = true, append(operations, op)
 	}
 }

@@ -52,6 +52,7 @@ type round struct {
 	looksFor      rule          // while a failure is shrunk: the rule that it breaks
 	coverage      *coverage
 	hasProtection bool // the program has tasks, policies and snapshots of VMs
+	nextRelease   func() (program string, err error)
 	trace         func(format string, args ...any)
 
 	step   Step // the one under way, without its interruption

@@ -139,7 +139,12 @@ func planVMUndelete(r *round, _ []string) *command {
 		return nil
 	}
 	whole := !slices.ContainsFunc(m.disks, func(id string) bool { return r.usable(id) == nil || r.usable(id).tenant != "" })
-	return &command{args: []string{"vm", "undelete", m.name}, volumes: []string{}, promised: whole, effect: onVM(func(m *vm) { m.deleted = false })}
+	return &command{args: []string{"vm", "undelete", m.name}, volumes: []string{}, promised: whole, effect: func(to *model) {
+		onVM(func(m *vm) { m.deleted = false })(to)
+		for _, id := range m.disks {
+			onVolume(id, func(v *volume) { v.deleted = false })(to)
+		}
+	}}
 }
 
 // onDisks plans the same command for each disk of the VM, and combines them into one with all their

@@ -42,7 +42,6 @@ var notInLifecycle = map[string][]string{
 	"they change who has access, not what is stored":                                    {"user", "login", "logout", "api token", "secure"},
 	"an image is an import and a snapshot, which are drawn":                             {"image import", "image rm"},
 	"they run Argon2id for a second; chunk/backup interrupts them at every operation":   {"repo encrypt", "repo passphrase"},
-	"they write /etc/cairn and start systemd's units; rounds join by a token":           {"host join", "meta join"},
 	"it declares another key file to be the right one, and rounds have only right ones": {"key adopt"},
 }
 
