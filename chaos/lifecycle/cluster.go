@@ -328,9 +328,10 @@ func (c *cluster) close() error {
 	return c.meta.Close()
 }
 
-// environment keeps the user's own clusters and credentials away from the round.
+// environment keeps the user's own clusters and credentials away from the round. GOGC spares
+// short commands a collection, which is a quarter of their start-up time.
 func (c *cluster) environment() []string {
-	return []string{"PATH=" + os.Getenv("PATH"), "GOMAXPROCS=" + os.Getenv("GOMAXPROCS"), "CAIRN_SMARTCTL=", "HOME=" + c.dir, "TMPDIR=" + c.dir, "CAIRN_META=" + strings.Join(c.metaAddresses(), ",")}
+	return []string{"PATH=" + os.Getenv("PATH"), "GOMAXPROCS=" + os.Getenv("GOMAXPROCS"), "GOGC=400", "CAIRN_SMARTCTL=", "HOME=" + c.dir, "TMPDIR=" + c.dir, "CAIRN_META=" + strings.Join(c.metaAddresses(), ",")}
 }
 
 // commandWait bounds one command.

@@ -9,10 +9,16 @@ import (
 
 func TestLongLifecycle(t *testing.T) {
 	testenv.Long(t)
-	status, report, log := lifecycleRun(t, "--seed", "1", "--steps", "20000", "--all-pairs", "--jobs", "6")
+	status, report, log := lifecycleRun(t, "--seed", "1", "--steps", "20000", "--all-pairs", "--jobs", "8")
 	if status != exitOK || report.Steps < 20000 || len(report.MissingPairs) > 0 {
 		t.Errorf("status %d, %s; pairs that did not meet: %q\n%s", status, report.Summary(), report.MissingPairs, log)
 	}
+}
+
+// These scripts have the slow operations, which rounds draw rarely.
+func TestLongLifecycleScripts(t *testing.T) {
+	testenv.Long(t)
+	lifecycleScripts(t, "testdata/lifecycle/long/*.txt")
 }
 
 // The lifecycle test finds the known faults of a release from its seed alone. The rounds are those

@@ -146,8 +146,10 @@ func TestLifecycleRefusesBadInput(t *testing.T) {
 }
 
 // Scripts with which the lifecycle test has found a fault.
-func TestLifecycleScripts(t *testing.T) {
-	scripts, err := filepath.Glob("testdata/lifecycle/*.txt")
+func TestLifecycleScripts(t *testing.T) { lifecycleScripts(t, "testdata/lifecycle/*.txt") }
+
+func lifecycleScripts(t *testing.T, pattern string) {
+	scripts, err := filepath.Glob(pattern)
 	if err != nil || len(scripts) == 0 {
 		t.Fatalf("%d scripts: %v", len(scripts), err)
 	}
