@@ -125,9 +125,12 @@ func (g *generator) next() Step {
 
 // nextFor returns the next step of a round that is to cover a pair of operations. The second is not
 // drawn until the first has succeeded, because it may stand in its way, as a snapshot does for a shrink.
-func (g *generator) nextFor(first, second string) Step {
+// With prepared, the first in turn waits for what the second needs: a shrink, a backup, and then the undo.
+func (g *generator) nextFor(first, second string, prepared bool) Step {
 	chosen := slices.Concat(essential, []string{first, "rm-now"})
-	if g.coverage.count(first).Done > 0 { // without new volumes, removals make room for clones and restores
+	if needed := operationNamed(second).after; prepared && needed != "" && g.coverage.count(needed).Done < 2 {
+		chosen = slices.Concat(essential, []string{needed, "rm-now"})
+	} else if g.coverage.count(first).Done > 0 { // without new volumes, removals make room for clones and restores
 		chosen = append(slices.DeleteFunc(chosen, func(name string) bool { return name == "create" }), second)
 	}
 	g.enabled = withPartners(chosen)

@@ -118,7 +118,7 @@ func (run *run) nextRound() (number, steps int) {
 }
 
 // roundsPerPair is how often coverMissingPairs tries one pair.
-const roundsPerPair = 12
+const roundsPerPair = 24
 
 // coverMissingPairs plays rounds that have little else than the two operations of a missing pair.
 // Some pairs need four particular steps on one volume, which even a long run may not draw.
@@ -184,7 +184,8 @@ func (run *run) play(ctx context.Context, job, number, steps int, script *Script
 	p := &played{number: number, script: Script{Shape: shape}, coverage: r.coverage}
 	next, more := g.next, func() bool { return r.coverage.steps < steps }
 	if pair != nil {
-		next = func() Step { return g.nextFor(pair[0], pair[1]) }
+		prepared := g.chance(0.5) && !operationNamed(pair[0]).makesVolume()
+		next = func() Step { return g.nextFor(pair[0], pair[1], prepared) }
 		more = func() bool { return r.coverage.steps < steps && r.coverage.pairs[pair[0]][pair[1]] == 0 }
 	}
 	if script != nil {
