@@ -15,33 +15,38 @@ import (
 //
 // Only a cluster that the last release created can roll back to it, but that release cannot grow.
 // So the first machine starts with the old package, is upgraded, and grows while that upgrade is
-// unfinished. The rollback then puts all four machines on the old release, from which they are
-// upgraded one by one. The remaining steps use the formats of the new release.
+// unfinished. Returning to the old release then also shows that no procedure wrote a new format.
 func TestLongHowToPages(t *testing.T) {
 	c := newCluster(t, 4)
 	c.install("old")
 	c.step("upgrade one machine", c.upgrade)
-	c.step("grow to three", c.grow)
-	c.step("add a fourth host", c.addHost)
+	c.growAndRepair()
+	c.step("return to the old release", c.rollBack)
+	c.step("upgrade", c.upgrade)
 	c.step("roll back", c.rollBack)
 	c.step("upgrade again", c.upgrade)
 	c.step("finish the upgrade", c.finishUpgrade)
-	c.step("add a disk", c.addDisk)
-	c.step("replace a disk", c.replaceDisk)
-	c.step("reboot one machine", c.rebootOne)
-	c.step("replace a metadata node", c.replaceNode)
-	c.step("change an address", c.changeAddress)
 	c.guests.step("reboot everything", limit, c.rebootAll)
 	c.step("remove a host", c.removeHost)
 	c.verifyData()
 }
 
-// A cluster that this release created grows too.
+// The procedures also work with the formats of this release.
 func TestLongGrowNewInstallation(t *testing.T) {
-	c := newCluster(t, 3)
+	c := newCluster(t, 4)
 	c.install("new")
-	c.step("grow to three", c.grow)
+	c.growAndRepair()
 	c.verifyData()
+}
+
+func (c *cluster) growAndRepair() {
+	c.step("grow to three", c.grow)
+	c.step("add a fourth host", c.addHost)
+	c.step("add a disk", c.addDisk)
+	c.step("replace a disk", c.replaceDisk)
+	c.step("reboot one machine", c.rebootOne)
+	c.step("replace a metadata node", c.replaceNode)
+	c.step("change an address", c.changeAddress)
 }
 
 // cluster has a method for each procedure. Besides the pages' commands, they only install the

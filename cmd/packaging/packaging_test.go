@@ -67,6 +67,21 @@ touch /root/$1`)
 	m.run("! journalctl | grep 'ordering cycle'")
 }
 
+// Containers have no NBD devices, so a tmpfs stands in for a file system on a volume.
+func TestUnitsOutlastMountsInAReboot(t *testing.T) {
+	m := newNetwork(t).machine("host-1", "10.0.0.1")
+	m.run(`dpkg --install new/*.deb; systemctl enable --now cairn-meta cairn-host cairn-device
+		mkdir /manual /listed; mount -t tmpfs -o _netdev volume /manual
+		echo 'volume /listed tmpfs _netdev' >>/etc/fstab`)
+	m.await("systemctl show --property After manual.mount | grep remote-fs-pre.target")
+	reboot(m)
+	got := m.run(`journalctl _PID=1 --output cat |
+		grep -oE '^(Unmounted manual|Mounting listed|(Stopping|Started) cairn-(host|device))' | tail -n 6 | paste -sd ,`)
+	if want := "Unmounted manual,Stopping cairn-device,Stopping cairn-host,Started cairn-host,Started cairn-device,Mounting listed"; got != want {
+		t.Errorf("the order is %s, want %s", got, want)
+	}
+}
+
 // A machine finishes booting without a quorum, and serves once there is one. A fencing agent that
 // is not configured does not count as failed.
 func TestUnitsBootWithoutQuorum(t *testing.T) {
