@@ -114,20 +114,37 @@ func (u *upgrader) checkIOThrough(ctx context.Context, host string) error {
 	return u.detachScratch(ctx)
 }
 
-// openScratch attaches the scratch volume on a host and connects to it. A cluster without
-// authentication serves no other machines, so the result may be nil.
+// openLocally is openScratch for a cluster without authentication, whose hosts serve only their own
+// machine. A host elsewhere just attaches the volume, and the I/O goes through a host on this machine.
+// The result is nil if there is none.
+func (u *upgrader) openLocally(ctx context.Context, host string) (*nbdclient.Client, error) {
+	uri, _, err := u.Volumes().AttachOn(ctx, scratchVolume, host, false, false)
+	if err != nil {
+		return nil, err
+	}
+	hosts, err := u.Meta.Hosts(ctx)
+	if err != nil {
+		return nil, err
+	}
+	here := localHosts(ctx, hosts)
+	if slices.Contains(here, host) {
+		return nbdclient.Dial(ctx, uri, nil)
+	}
+	if here = intersect(here, inService(hosts)); len(here) == 0 {
+		u.Say("warning: %s attaches volumes, but I/O was not tested: without authentication, that needs a host on this machine", host)
+		return nil, nil
+	}
+	u.Say("%s attaches volumes; without authentication, I/O is tested through %s", host, here[0])
+	if err := u.detachScratch(ctx); err != nil {
+		return nil, err
+	}
+	return u.openLocally(ctx, here[0])
+}
+
+// openScratch attaches the scratch volume on a host and connects to it.
 func (u *upgrader) openScratch(ctx context.Context, host string) (*nbdclient.Client, error) {
 	if u.cluster.Open {
-		uri, _, err := u.Volumes().AttachOn(ctx, scratchVolume, host, false, false)
-		if err != nil {
-			return nil, err
-		}
-		dev, err := nbdclient.Dial(ctx, uri, nil)
-		if err != nil {
-			u.Say("warning: %s attaches volumes, but I/O through it cannot be tested from here until you enable authentication (%s)", host, status.Plain(err))
-			return nil, nil
-		}
-		return dev, nil
+		return u.openLocally(ctx, host)
 	}
 	h, err := u.Meta.Host(ctx, host)
 	if err != nil {

@@ -14,7 +14,7 @@ import (
 )
 
 // FinishUpgrade enables the formats and features of the release that the cluster runs, and returns
-// the state version. With force, hosts may still run another release.
+// the state version. With force, it does not insist that every host works with that release.
 func (s ClusterService) FinishUpgrade(ctx context.Context, force bool) (uint32, error) {
 	u := &upgrader{Session: s.Session}
 	if err := u.look(ctx); err != nil {
@@ -36,20 +36,32 @@ func (s ClusterService) FinishUpgrade(ctx context.Context, force bool) (uint32, 
 		s.Say("there is no unfinished upgrade: the cluster uses state version %d", used)
 		return used, nil
 	}
-	for _, h := range u.cluster.Hosts {
-		switch {
-		case !h.Answers: // giving up on a lost host may need the new features
-			s.Say("warning: host %s does not respond: if it returns with an earlier release, upgrade it", h.Name)
-		case h.Version != newest.Version && !force:
-			return 0, status.Errorf(status.Conflict, "host %s runs %s: run `cairn upgrade` first, or add --force to upgrade that host later; nothing was changed",
-				h.Name, cmp.Or(h.Version, "an earlier release"))
-		}
+	if err := u.checkAllUpgraded(newest.Version); err != nil && !force {
+		return 0, err
 	}
 	if err := s.Meta.FinishUpgrade(ctx); err != nil {
 		return 0, err
 	}
 	s.Say("the upgrade is finished: the cluster uses state version %d", newest.Knows)
 	return newest.Knows, nil
+}
+
+// checkAllUpgraded fails unless every host is known to work with a version. One that does not may need
+// the rollback.
+func (u *upgrader) checkAllUpgraded(version string) error {
+	for _, h := range u.cluster.Hosts {
+		switch {
+		case !h.Answers:
+			return status.Errorf(status.Conflict, "host %s does not respond: start it, or add --force if it is lost; nothing was changed", h.Name)
+		case h.Version != version:
+			return status.Errorf(status.Conflict, "host %s runs %s: run `cairn upgrade` first, or add --force to upgrade that host later; nothing was changed",
+				h.Name, cmp.Or(h.Version, "an earlier release"))
+		}
+	}
+	if m := u.machine(u.begun); len(m.Daemons()) > 0 {
+		return status.Errorf(status.Conflict, "an upgrade or a rollback has begun on %s, and has not verified it: run `cairn upgrade` again, or add --force; nothing was changed", m)
+	}
+	return nil
 }
 
 // MayDowngrade reports whether the cluster runs, or can return to, a release that refuses the newest

@@ -176,7 +176,7 @@ func (u *upgrader) execute(ctx context.Context, command func(context.Context, st
 	defer cancel()
 	err := command(ctx, m.Name)
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return status.Errorf(status.Timeout, "%w: it took longer than --timeout %v", err, u.Timeout)
+		return status.Errorf(status.Timeout, "%w: it took longer than --timeout %v, and what it started on other machines may still run", err, u.Timeout)
 	}
 	return err
 }
@@ -216,7 +216,7 @@ func (u *upgrader) undo(ctx context.Context, m health.Machine) string {
 	if err == nil {
 		err = u.verify(ctx, m, func(now health.Machine) string {
 			if u.unchanged(now) == "" {
-				return "it still runs the new version"
+				return "it still runs the version that --exec installed"
 			}
 			return ""
 		})
@@ -227,7 +227,11 @@ func (u *upgrader) undo(ctx context.Context, m health.Machine) string {
 	if err != nil {
 		return fmt.Sprintf("--undo failed too: %s; %s", status.Plain(err), repair)
 	}
-	return "--undo has restored the machine: remove the cause and run the command again, or take the other machines back with `cairn upgrade rollback`"
+	const restored = "--undo has restored the machine: remove the cause and run the command again"
+	if u.Rollback {
+		return restored
+	}
+	return restored + ", or take the other machines back with `cairn upgrade rollback`"
 }
 
 // release ends the work on a machine.

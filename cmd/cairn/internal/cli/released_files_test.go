@@ -61,6 +61,13 @@ func (f fixtureCluster) checkContents() {
 	}
 }
 
+func (f fixtureCluster) refusesFinish(says string) {
+	f.t.Helper()
+	if r := run(f.t, bin(f.t), "upgrade", "finish", "--meta", fixtureMeta); r.status == exitOK || !strings.Contains(r.err, says) {
+		f.t.Fatalf("want a refusal with %q: %+v", says, r)
+	}
+}
+
 // finishUpgrade checks what changes with `cairn upgrade finish`, and that it does not change earlier.
 func (f fixtureCluster) finishUpgrade() {
 	f.t.Helper()
@@ -105,7 +112,11 @@ func TestReleasedFiles(t *testing.T) {
 			f.stop("meta-1", syscall.SIGTERM)
 		}
 		f.start("meta-1")
+		f.refusesFinish("host-1 does not respond")
 		f.start("host-1")
+		f.ok("volume", "create", "cairn-upgrade-check", "--size", "1M", "--tag", "upgrading="+strings.Split(fixtureMeta, ":")[0])
+		f.refusesFinish("has not verified it")
+		f.ok("upgrade", "--exec", "false", "--backup-dir", f.dir) // only the verification is left
 		f.finishUpgrade()
 		t.Setenv("CAIRN_PASSPHRASE", passphrase)
 		f.ok("volume", "restore", f.path("repo"), "small", "restored", "--replicas", "1")

@@ -4,10 +4,6 @@ package cluster
 
 import (
 	"context"
-	"fmt"
-	"os"
-	"os/exec"
-	"regexp"
 	"strings"
 	"time"
 
@@ -16,7 +12,6 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
-	"github.com/cairnstore/cairn/proto/status"
 )
 
 const (
@@ -79,36 +74,12 @@ func eachMachine(c *command.Cluster, rollback bool, cmd *cobra.Command) *cobra.C
 	}
 	f := cmd.Flags()
 	f.StringVar(&line, "exec", "", "shell command that installs the release on {machine} and restarts its daemons")
-	if !rollback {
-		f.StringVar(&undo, "undo", "", "shell command that reinstalls the previous release on a {machine} that fails")
-	}
+	f.StringVar(&undo, "undo", "", "shell command that reverses --exec on a {machine} that fails")
 	f.BoolVar(&r.AllowPause, "allow-pause", false, "also restart machines that the quorum or a volume depends on; I/O waits meanwhile")
 	f.BoolVar(&r.DryRun, "dry-run", false, "list the machines in their order, and change nothing")
 	f.StringVar(&r.BackupDir, "backup-dir", ".", "directory for the backup of the metadata")
 	units.SpanVar(f, &r.Timeout, "timeout", 10*time.Minute, "time limit of each command, and of each wait for the cluster")
 	return command.WithResult(cmd, func(context.Context, []string) (any, error) { return done, nil })
-}
-
-// plainAddress matches addresses that are safe anywhere in a shell command. Hosts report their own.
-var plainAddress = regexp.MustCompile(`^[a-z0-9:][a-z0-9:._%-]*$`)
-
-// shellCommand returns a function that runs line for a machine, or nil if line is empty.
-func shellCommand(line string) func(context.Context, string) error {
-	if line == "" {
-		return nil
-	}
-	return func(ctx context.Context, machine string) error {
-		if !plainAddress.MatchString(machine) {
-			return status.Errorf(status.Conflict, "%q is neither an IP address nor a host name: correct the machine's configuration", machine)
-		}
-		text := strings.ReplaceAll(line, machineWord, machine)
-		cmd := exec.CommandContext(ctx, "/bin/sh", "-c", text)
-		cmd.Stdout, cmd.Stderr = os.Stderr, os.Stderr // standard output is for the result
-		if err := cmd.Run(); err != nil {
-			return fmt.Errorf("`%s` failed: %w", text, err)
-		}
-		return nil
-	}
 }
 
 func finishUpgrade(c *command.Cluster) *cobra.Command {
@@ -124,6 +95,6 @@ releases cannot run the cluster afterwards. Every metadata node must be up and r
 			return err
 		}),
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "finish even if a host still runs another release")
+	cmd.Flags().BoolVar(&force, "force", false, "finish even if a host is down, runs another release, or has not passed its test of I/O")
 	return command.WithResult(cmd, func(context.Context, []string) (any, error) { return map[string]uint32{"stateVersion": version}, nil })
 }
