@@ -42,7 +42,6 @@ var notInLifecycle = map[string][]string{
 	"they change who has access, not what is stored":                                    {"user", "login", "logout", "api token", "secure"},
 	"an image is an import and a snapshot, which are drawn":                             {"image import", "image rm"},
 	"they run Argon2id for a second; chunk/backup interrupts them at every operation":   {"repo encrypt", "repo passphrase"},
-	"they write /etc/cairn and start systemd's units; rounds join by a token":           {"host join", "meta join"},
 	"it declares another key file to be the right one, and rounds have only right ones": {"key adopt"},
 }
 
@@ -147,8 +146,10 @@ func TestLifecycleRefusesBadInput(t *testing.T) {
 }
 
 // Scripts with which the lifecycle test has found a fault.
-func TestLifecycleScripts(t *testing.T) {
-	scripts, err := filepath.Glob("testdata/lifecycle/*.txt")
+func TestLifecycleScripts(t *testing.T) { lifecycleScripts(t, "testdata/lifecycle/*.txt") }
+
+func lifecycleScripts(t *testing.T, pattern string) {
+	scripts, err := filepath.Glob(pattern)
 	if err != nil || len(scripts) == 0 {
 		t.Fatalf("%d scripts: %v", len(scripts), err)
 	}
