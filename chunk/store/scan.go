@@ -146,11 +146,28 @@ func (s *Store) valid(w *window, g *segment, at uint32) (batchHead, []byte, bool
 	return h, b, true
 }
 
+// prefetchHeads is the number of segments whose first blocks are read concurrently. A disk has up to
+// 16,384 segments per TiB, and the host's guests wait while it opens.
+const prefetchHeads = 128
+
+// prefetch starts the reads of findUses for some segments.
+func (s *Store) prefetch(w *window, segs []*segment) {
+	d, ok := w.d.(disk.Prefetcher)
+	for _, g := range segs {
+		if ok && w.data(s.base(g)) > 0 {
+			d.Prefetch(offset(s.base(g)), 2*blockBytes)
+		}
+	}
+}
+
 // findUses examines the first block of every segment. If that is neither empty nor a head, it
 // searches the rest of the segment for batches.
 func (s *Store) findUses(w *window) []use {
 	var uses []use
-	for _, g := range s.segs {
+	for i, g := range s.segs {
+		if i%prefetchHeads == 0 {
+			s.prefetch(w, s.segs[i:min(i+prefetchHeads, len(s.segs))])
+		}
 		w.count = 0
 		b := w.block(s.base(g), s.locate(g, 2))
 		second := w.block(s.locate(g, 1), s.locate(g, 2))
