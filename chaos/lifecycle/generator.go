@@ -134,7 +134,25 @@ func (g *generator) nextFor(first, second string, prepared bool) Step {
 		chosen = append(slices.DeleteFunc(chosen, func(name string) bool { return name == "create" }), second)
 	}
 	g.enabled = withPartners(chosen)
+	if len(g.queue) == 0 && g.chance(0.5) {
+		g.steer(operationNamed(first), operationNamed(second))
+	}
 	return g.next()
+}
+
+// steer looks for a volume that suits the second operation, and queues the one that it needs next.
+func (g *generator) steer(first, second *operation) {
+	op, args := second, second.draw(g)
+	if args == nil {
+		return
+	}
+	if id := args[0]; !slices.Contains(g.coverage.history[id], first.name) {
+		if op, args = first, first.draw(g); args == nil || args[0] != id {
+			return
+		}
+	}
+	g.prepare(op, args)
+	g.queue = append(g.queue, Step{Op: op.name, Args: args})
 }
 
 // affords counts a machine event or a slow command against the round's limits.

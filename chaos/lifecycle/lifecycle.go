@@ -184,7 +184,7 @@ func (run *run) play(ctx context.Context, job, number, steps int, script *Script
 	p := &played{number: number, script: Script{Shape: shape}, coverage: r.coverage}
 	next, more := g.next, func() bool { return r.coverage.steps < steps }
 	if pair != nil {
-		prepared := g.chance(0.5) && !operationNamed(pair[0]).makesVolume()
+		prepared := (g.chance(0.5) || operationNamed(pair[1]).after == "shrink" && g.chance(0.8)) && !operationNamed(pair[0]).makesVolume()
 		next = func() Step { return g.nextFor(pair[0], pair[1], prepared) }
 		more = func() bool { return r.coverage.steps < steps && r.coverage.pairs[pair[0]][pair[1]] == 0 }
 	}
