@@ -69,6 +69,7 @@ func Run(ctx context.Context, cfg Config) (_ *Report, err error) {
 	run := &run{Config: cfg, dir: dir, total: newCoverage()}
 	help, _ := exec.CommandContext(ctx, cfg.Program, "--help").Output() // the first round reports a program that does not run
 	run.hasProtection = strings.Contains(string(help), "\n  protect ")
+	run.nextRelease = sync.OnceValues(func() (string, error) { return relabel(ctx, cfg.Program, dir) })
 	report := &Report{Seed: cfg.Seed, Began: time.Now(), Failures: []*Failure{}}
 	var jobs sync.WaitGroup
 	for job := range cfg.Jobs {
@@ -93,6 +94,7 @@ type run struct {
 	Config
 	dir           string
 	hasProtection bool
+	nextRelease   func() (program string, err error)
 	looksFor      rule // of the failure that is being shrunk
 
 	mu      sync.Mutex // guards the rest
@@ -116,7 +118,7 @@ func (run *run) nextRound() (number, steps int) {
 }
 
 // roundsPerPair is how often coverMissingPairs tries one pair.
-const roundsPerPair = 12
+const roundsPerPair = 24
 
 // coverMissingPairs plays rounds that have little else than the two operations of a missing pair.
 // Some pairs need four particular steps on one volume, which even a long run may not draw.
@@ -174,7 +176,7 @@ func (run *run) play(ctx context.Context, job, number, steps int, script *Script
 		trace = io.MultiWriter(&log, run.Progress)
 	}
 	r := &round{cluster: &cluster{program: run.Program, dir: filepath.Join(run.dir, fmt.Sprint(job)), subnet: job + 1}, patience: run.Patience, looksFor: run.looksFor, coverage: newCoverage(),
-		hasProtection: run.hasProtection}
+		hasProtection: run.hasProtection, nextRelease: run.nextRelease}
 	r.trace = func(format string, args ...any) {
 		fmt.Fprintf(trace, "%s %6.2fs  %s\n", time.Now().UTC().Format("15:04:05.000"), time.Since(began).Seconds(), fmt.Sprintf(format, args...))
 	}
@@ -182,7 +184,8 @@ func (run *run) play(ctx context.Context, job, number, steps int, script *Script
 	p := &played{number: number, script: Script{Shape: shape}, coverage: r.coverage}
 	next, more := g.next, func() bool { return r.coverage.steps < steps }
 	if pair != nil {
-		next = func() Step { return g.nextFor(pair[0], pair[1]) }
+		prepared := (g.chance(0.5) || operationNamed(pair[1]).after == "shrink" && g.chance(0.8)) && !operationNamed(pair[0]).makesVolume()
+		next = func() Step { return g.nextFor(pair[0], pair[1], prepared) }
 		more = func() bool { return r.coverage.steps < steps && r.coverage.pairs[pair[0]][pair[1]] == 0 }
 	}
 	if script != nil {
