@@ -16,6 +16,7 @@ const (
 	maxSnapshots = 3
 	maxBackups   = 4
 	maxEvents    = 6 // in all: a machine event takes as long as fifty commands
+	maxSlow      = 4 // likewise
 )
 
 // A generator draws the steps of one round from a seed, and from the state that they lead to.
@@ -32,6 +33,7 @@ type generator struct {
 	interrupt float64 // the share of commands that is interrupted
 	names     int
 	events    int
+	slow      []*operation // those that were drawn
 	queue     []Step
 }
 
@@ -123,17 +125,44 @@ func (g *generator) next() Step {
 
 // nextFor returns the next step of a round that is to cover a pair of operations. The second is not
 // drawn until the first has succeeded, because it may stand in its way, as a snapshot does for a shrink.
-func (g *generator) nextFor(first, second string) Step {
+// With prepared, the first in turn waits for what the second needs: a shrink, a backup, and then the undo.
+func (g *generator) nextFor(first, second string, prepared bool) Step {
 	chosen := slices.Concat(essential, []string{first, "rm-now"})
-	if g.coverage.count(first).Done > 0 { // without new volumes, removals make room for clones and restores
+	if needed := operationNamed(second).after; prepared && needed != "" && g.coverage.count(needed).Done < 2 {
+		chosen = slices.Concat(essential, []string{needed, "rm-now"})
+	} else if g.coverage.count(first).Done > 0 { // without new volumes, removals make room for clones and restores
 		chosen = append(slices.DeleteFunc(chosen, func(name string) bool { return name == "create" }), second)
 	}
 	g.enabled = withPartners(chosen)
+	if len(g.queue) == 0 && g.chance(0.5) {
+		g.steer(operationNamed(first), operationNamed(second))
+	}
 	return g.next()
 }
 
-// affords counts a machine event against the round's limit.
+// steer looks for a volume that suits the second operation, and queues the one that it needs next.
+func (g *generator) steer(first, second *operation) {
+	op, args := second, second.draw(g)
+	if args == nil {
+		return
+	}
+	if id := args[0]; !slices.Contains(g.coverage.history[id], first.name) {
+		if op, args = first, first.draw(g); args == nil || args[0] != id {
+			return
+		}
+	}
+	g.prepare(op, args)
+	g.queue = append(g.queue, Step{Op: op.name, Args: args})
+}
+
+// affords counts a machine event or a slow command against the round's limits.
 func (g *generator) affords(op *operation) bool {
+	if op.slow {
+		if len(g.slow) == maxSlow || slices.Contains(g.slow, op) {
+			return false
+		}
+		g.slow = append(g.slow, op)
+	}
 	if op.beginsEvent() {
 		g.events++
 	}
@@ -180,7 +209,11 @@ func (g *generator) prepare(op *operation, args []string) {
 }
 
 func (g *generator) interruption(op *operation) *Interrupt {
-	if op.plan == nil || !g.chance(g.interrupt) {
+	share := g.interrupt
+	if op.slow {
+		share = 0.9
+	}
+	if op.plan == nil || !g.chance(share) {
 		return nil
 	}
 	how := pick(g.rng, []string{ctrlC, ctrlC, ctrlC, kill, kill, kill, lostReply, lostReply, lostReply, crash})
