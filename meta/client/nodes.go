@@ -10,6 +10,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cairnstore/cairn/netplane/keyring"
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -77,7 +79,33 @@ func (c *Client) add(ctx context.Context, addr, replace, done string) ([]*pb.Nod
 // itself may stop before it replies, so a node that is missing after an attempt with an unknown
 // outcome counts as removed.
 func (c *Client) RemoveNode(ctx context.Context, name string) ([]*pb.NodeReply, error) {
+	if c.keys != nil && c.keys.Name() == keyring.AnyMeta+name {
+		return c.removeOwn(ctx, name)
+	}
 	return c.remove(ctx, name, false)
+}
+
+// removeOwn removes the node whose key this client uses. The removal ends by revoking that key, so
+// its rejection may take the place of the reply.
+func (c *Client) removeOwn(ctx context.Context, name string) ([]*pb.NodeReply, error) {
+	before, err := c.Members(ctx)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go func() {
+		for linux.Sleep(ctx, roundPause) == nil {
+			if c.keys.ShutOut() {
+				cancel()
+			}
+		}
+	}()
+	nodes, err := c.remove(ctx, name, false)
+	if err != nil && c.keys.ShutOut() {
+		return slices.DeleteFunc(before, func(n *pb.NodeReply) bool { return n.Name == name }), nil
+	}
+	return nodes, err
 }
 
 // RemovePredecessor is RemoveNode for a node whose name has been given to a new one, whose key stays valid.
@@ -86,6 +114,21 @@ func (c *Client) RemovePredecessor(ctx context.Context, name string) ([]*pb.Node
 }
 
 func (c *Client) remove(ctx context.Context, name string, keepKey bool) ([]*pb.NodeReply, error) {
+	rep, err := c.askRemoval(ctx, name, keepKey)
+	if err != nil {
+		return nil, err
+	}
+	err = c.note(ctx, fmt.Sprintf("metadata node %s removed", name))
+	if err == nil && !keepKey && !slices.ContainsFunc(rep.Nodes, func(n *pb.NodeReply) bool { return n.Name == name }) {
+		_, err = c.askRemoval(ctx, name, false) // if the node led, only its successor can revoke its key
+	}
+	if k := status.Of(err); k == status.NotFound || k == status.Permission { // the key is revoked, and may have been this client's
+		err = nil
+	}
+	return rep.Nodes, err
+}
+
+func (c *Client) askRemoval(ctx context.Context, name string, keepKey bool) (*pb.NodesReply, error) {
 	var rep *pb.NodesReply
 	tried := false
 	err := c.ask(ctx, changeWait, func(ctx context.Context, m pb.MetaClient) (_ status.Kind, _, _ string, err error) {
@@ -97,10 +140,7 @@ func (c *Client) remove(ctx context.Context, name string, keepKey bool) ([]*pb.N
 		tried = tried || err != nil || kind == status.Unknown
 		return kind, rep.GetDetail(), rep.GetLeader(), err
 	})
-	if err != nil {
-		return nil, err
-	}
-	return rep.Nodes, c.note(ctx, fmt.Sprintf("metadata node %s removed", name))
+	return rep, err
 }
 
 // note adds an event to the log. The texts about membership changes must not change:

@@ -169,7 +169,7 @@ func (s *Server) spreadTrust(ctx context.Context) error {
 }
 
 // expel revokes the keys of a removed node, unless another node has its name or this node no longer
-// leads. In that case a retry of `cairn meta remove` reaches the new leader.
+// leads. In that case the client repeats its request to the new leader.
 func (s *Server) expel(name string) error {
 	t := s.cfg.Keys.Trust()
 	_, err := s.lead()

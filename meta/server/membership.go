@@ -11,9 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/cairnstore/cairn/meta/fence"
 	"github.com/cairnstore/cairn/meta/state"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -105,11 +103,8 @@ func (s *Server) addNode(ctx context.Context, req *pb.AddNodeRequest) error {
 			return err
 		}
 	}
-	if err := s.settleVoters(ctx); err != nil {
+	if err := s.promote(ctx, p); err != nil {
 		return err
-	}
-	if err := s.await(s.raft.Load().AddVoter(raft.ServerID(p.ID), joinAddr(p), 0, changeTimeout)); err != nil {
-		return s.changeFailed(p.ID, err)
 	}
 	s.log.Info("metadata node added", "node", p.ID, "raft", p.RaftAddr, "api", p.APIAddr)
 	return nil
@@ -231,6 +226,9 @@ func (s *Server) removeNode(ctx context.Context, req *pb.RemoveNodeRequest) erro
 		return err
 	}
 	goes := named(s.servers(), req.Name, "")
+	if goes == nil && !req.KeepKey && s.hasStrayKey(nameOf(req.Name)) {
+		return s.expel(nameOf(req.Name))
+	}
 	if goes == nil {
 		return status.Errorf(status.NotFound, "there is no metadata node %q: `cairn meta ls` lists them", req.Name)
 	}
@@ -240,75 +238,18 @@ func (s *Server) removeNode(ctx context.Context, req *pb.RemoveNodeRequest) erro
 	return s.remove(ctx, *goes)
 }
 
+// hasStrayKey reports whether a name has a valid key but no member: a leader has removed itself, or
+// a join was abandoned.
+func (s *Server) hasStrayKey(name string) bool {
+	return named(s.servers(), name, "") == nil && slices.ContainsFunc(s.cfg.Keys.Trust().GetKeys(), func(id *pb.Identity) bool {
+		return id.Name == state.MetaKind+name && id.RemovedUnixNs == 0
+	})
+}
+
 // remove removes a member and revokes its key.
 func (s *Server) remove(ctx context.Context, goes raft.Server) error {
 	if err := s.dropMember(ctx, goes); err != nil {
 		return err
 	}
 	return s.expel(nameOf(string(goes.ID)))
-}
-
-func (s *Server) dropMember(ctx context.Context, goes raft.Server) error {
-	var left []Peer
-	for _, sv := range voters(s.servers()) {
-		if sv.ID != goes.ID {
-			left = append(left, s.peerOf(sv))
-		}
-	}
-	if err := s.canLose(ctx, left); err != nil {
-		return err
-	}
-	if err := s.settleVoters(ctx); err != nil {
-		return err
-	}
-	s.removing.Lock()
-	err := s.await(s.raft.Load().RemoveServer(goes.ID, 0, changeTimeout))
-	s.removing.Unlock()
-	if err != nil {
-		return s.changeFailed(string(goes.ID), err)
-	}
-	s.log.Info("metadata node removed", "node", goes.ID)
-	return nil
-}
-
-// settleVoters waits until every fencing agent with a lease knows the current voters. After the
-// next single-node change, every old majority then still overlaps every new one (package
-// meta/fence). A new leader also waits, because it does not know whether its predecessor has just
-// changed the voters.
-func (s *Server) settleVoters(ctx context.Context) error {
-	t, err := s.lead()
-	if err != nil {
-		return err
-	}
-	guarded := false
-	if err := s.fsm.read(func(kv state.KV) { guarded = slices.ContainsFunc(state.Hosts(kv), state.Guarded) }); err != nil || !guarded {
-		return err
-	}
-	last := max(t.Since(), time.Duration(s.votersChanged.Load()))
-	if err := s.waitUntil(ctx, last+fence.Over+fence.Every); err != nil {
-		return status.Errorf(status.Unavailable, "the metadata nodes have just changed, and the hosts' fencing agents must learn of it first (%w): retry", err)
-	}
-	s.votersChanged.Store(int64(linux.SinceBoot()))
-	return nil
-}
-
-// canLose verifies that a majority of the remaining nodes responds and runs raft. Responding is not
-// enough, because a node that has lost its data responds too.
-func (s *Server) canLose(ctx context.Context, left []Peer) error {
-	if len(left) == 0 {
-		return status.Errorf(status.Invalid, "the last metadata node cannot be removed: it holds the only copy of the metadata")
-	}
-	up, silent := 0, []string{}
-	for i, r := range s.askAll(ctx, left) {
-		if left[i].ID == s.id || r != nil && runsRaft(r) {
-			up++
-		} else {
-			silent = append(silent, nameOf(left[i].ID))
-		}
-	}
-	if need := len(left)/2 + 1; up < need {
-		return status.Errorf(status.Conflict, "of the %d metadata nodes that would remain, only %d respond and a quorum needs %d (no response from "+
-			"%s): nothing was changed; add a node first", len(left), up, need, strings.Join(silent, ", "))
-	}
-	return nil
 }

@@ -53,6 +53,7 @@ type Server struct {
 	known       atomic.Pointer[[]Peer] // the last known members; nil: the configured peers
 	membersFile membersFile
 	lineage     atomic.Pointer[lineage] // nil: the cluster was never restored
+	changing    chan struct{}           // full while the voters are checked and changed; capacity 1
 	removing    sync.Mutex              // keeps an address update from re-adding a node that has just been removed
 
 	// Status that the node reports before raft runs.
@@ -126,7 +127,7 @@ func begin(cfg Config) (_ *Server, err error) {
 		return nil, err
 	}
 	s := &Server{cfg: cfg, log: cfg.Log.With("node", cfg.ID), addrs: map[raft.ServerID]Peer{}, book: newAddressBook(), done: make(chan struct{}), kick: make(chan struct{}, 1),
-		kickTasks: make(chan struct{}, 1)}
+		kickTasks: make(chan struct{}, 1), changing: make(chan struct{}, 1)}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.quorumFree.Store(math.MaxUint64)
 	for _, p := range cfg.Peers {
