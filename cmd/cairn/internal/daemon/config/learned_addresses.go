@@ -73,8 +73,16 @@ type hostMove struct {
 func (c *Host) moveFile() string { return filepath.Join(c.Dir, "move.json") }
 
 // AnnounceMove records that the host that runs in this directory will restart at another address.
-func (c *Host) AnnounceMove(control string) error {
-	return writeAdvisory(c.moveFile(), hostMove{c.Control, control})
+func (c *Host) AnnounceMove(from, to string) error {
+	return writeAdvisory(c.moveFile(), hostMove{from, to})
+}
+
+// MovingFrom returns the control address of a host that has yet to restart at the configured one, or "".
+func (c *Host) MovingFrom() string {
+	if m := readAdvisory[hostMove](c.moveFile()); m.To == c.Control {
+		return m.From
+	}
+	return ""
 }
 
 // TakeMove reports, once, whether the previous process in this directory was the host at a control

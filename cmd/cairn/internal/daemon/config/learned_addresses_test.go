@@ -19,7 +19,7 @@ func TestLearnedMetaYieldsToANewConfiguration(t *testing.T) {
 
 func TestTakeMoveAcceptsOnlyTheAnnouncedMoveOnce(t *testing.T) {
 	dir := t.TempDir()
-	if err := (&Host{Dir: dir, Control: "a:1"}).AnnounceMove("b:1"); err != nil {
+	if err := (&Host{Dir: dir, Control: "a:1"}).AnnounceMove("a:1", "b:1"); err != nil {
 		t.Fatal(err)
 	}
 	moved, clone := &Host{Dir: dir, Control: "b:1"}, &Host{Dir: dir, Control: "c:1"}

@@ -114,6 +114,11 @@ func checkListen(addrs, freed []string) error {
 	return nil
 }
 
+// inUse reports whether this machine has a listen address, and a process holds it.
+func inUse(addrs string) bool {
+	return errors.Is(checkListen(link.SplitAddrs(addrs), nil), unix.EADDRINUSE)
+}
+
 // accepts reports whether a daemon of this machine listens on an address.
 func accepts(addrs string) bool {
 	conn, err := net.DialTimeout("tcp", link.SplitAddrs(addrs)[0], time.Second)

@@ -9,17 +9,15 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"slices"
 	"strings"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/fence"
 	"github.com/cairnstore/cairn/netplane/keyring"
-	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -98,11 +96,22 @@ func (v *move) plan(address string) (err error) {
 	if v.host != nil && v.host.Network.Topology != "" && v.moves.Apply(v.host.Data) != v.host.Data {
 		return status.Errorf(status.Conflict, "this host's address belongs to the storage network in %s: change it there", v.host.Network.Topology)
 	}
-	var freed []string
+	// An earlier run may have written the address, so that nothing is left to move.
+	targets := append([]string{net.JoinHostPort(address, "0")}, slices.Sorted(maps.Values(v.moves))...)
+	return checkListen(targets, v.ownPorts())
+}
+
+// ownPorts returns the new listen addresses that this machine's daemons may hold already. A daemon
+// that an interrupted run has not restarted holds them if the machine now moves back.
+func (v *move) ownPorts() (addrs []string) {
+	var unbound []string
 	if v.nodeRuns {
-		freed = append(freed, v.node.Move().Former)
+		addrs, unbound = []string{v.node.Move().Former}, v.node.Listens()
 	}
-	return checkListen(slices.Sorted(maps.Values(v.moves)), freed)
+	if v.hostRuns {
+		unbound = append(unbound, v.host.Listens()...)
+	}
+	return append(addrs, v.moved(slices.DeleteFunc(unbound, inUse))...)
 }
 
 // knownNodes returns every address of a metadata node that the machine knew before the move.
@@ -212,7 +221,8 @@ func (v *move) writeFiles() error {
 	}
 	if hasMetadata(v.node.Dir) {
 		record, api := v.node.Move(), v.moves.Apply(v.node.API)
-		if api != v.node.API && len(memberAPIs(v.node)) == 1 {
+		unused := v.nodeRuns && !inUse(v.node.Raft) // an interrupted run has written an address that no host knows
+		if api != v.node.API && len(memberAPIs(v.node)) == 1 && !unused {
 			record.Former = v.node.API
 		} else if api == record.Former {
 			record.Former = ""
@@ -229,13 +239,21 @@ func (v *move) writeFiles() error {
 
 func (v *move) writeHost() error {
 	// A clone's host also holds its directory while it tries to start, but it lacks the address.
-	serves := v.hostRuns && errors.Is(checkListen(link.SplitAddrs(v.host.Control), nil), unix.EADDRINUSE)
-	if to := v.moves.Apply(v.host.Control); serves && to != v.host.Control {
-		if err := v.host.AnnounceMove(to); err != nil {
+	from, to := v.host.Control, v.moves.Apply(v.host.Control)
+	if !inUse(from) {
+		from = v.host.MovingFrom()
+	}
+	if v.hostRuns && from != "" && inUse(from) && to != v.host.Control {
+		if err := v.host.AnnounceMove(from, to); err != nil {
 			return err
 		}
 	}
 	nodes := v.host.MetaAddrs()
+	if v.node != nil { // an interrupted run may have moved the node only in host.toml
+		if i := slices.Index(nodes, config.MovesTo(config.MachineOf(v.host.Control), nil, v.node)[v.node.API]); i >= 0 {
+			nodes[i] = v.node.API
+		}
+	}
 	if len(v.hints)+len(v.members) > 0 {
 		nodes = slices.Clone(v.hints)
 	}

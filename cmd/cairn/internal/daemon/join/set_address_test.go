@@ -3,8 +3,10 @@ package join
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -51,6 +53,57 @@ func TestSetAddressOfOnlyNode(t *testing.T) {
 	must(t, one.node().SaveMove(config.NodeMove{}))
 	one.ctl("try-restart", "cairn-meta")
 	two.ctl("enable", "cairn-host")
+}
+
+// An interrupted move is taken back, or sent to a third address.
+func TestSetAddressChangesCourse(t *testing.T) {
+	t.Parallel()
+	m := boot(t, "127.79.8.1")
+	m.ctl("enable", "cairn-meta", "cairn-host")
+	interrupt := func(address, unit string) {
+		t.Helper()
+		m.failAt = []string{"try-restart " + unit}
+		if err := m.SetAddress(t.Context(), address, nil); !errors.Is(err, errInterrupted) {
+			t.Fatal(err)
+		}
+	}
+	interrupt("127.79.8.2", "cairn-meta")
+	interrupt("127.79.8.3", "cairn-meta")
+	if former := m.node().Move().Former; former != "127.79.8.1:7100" {
+		t.Errorf("the node would also answer at %q, which no host knows", former)
+	}
+	if !m.host().TakeMove("127.79.8.1:7111") {
+		t.Error("the host would wait to see whether it is a clone")
+	}
+	must(t, m.SetAddress(t.Context(), "127.79.8.1", nil))
+	m.wantVoters("meta-1@127.79.8.1")
+}
+
+func TestLongSetAddressMovesBackAfterTheNodeHasMoved(t *testing.T) {
+	testenv.Long(t)
+	m := boot(t, "127.79.9.1")
+	m.ctl("enable", "cairn-meta", "cairn-host")
+	addresses := []string{"127.79.9.1", "127.79.9.2"}
+	m.interrupted(func() error {
+		slices.Reverse(addresses)
+		return m.SetAddress(t.Context(), addresses[0], nil)
+	}, "try-restart cairn-host")
+	m.wantVoters("meta-1@127.79.9.1")
+}
+
+func TestSetAddressAfterOnlyOneFileWasWritten(t *testing.T) {
+	m := install(t, "127.79.10.1")
+	host, node := m.read("host.toml"), m.read("meta.toml")
+	must(t, m.SetAddress(t.Context(), "127.79.10.2", nil), os.WriteFile(m.configFile("meta.toml"), node, 0o600))
+	if must(t, m.SetAddress(t.Context(), "127.79.10.1", nil)); !bytes.Equal(m.read("host.toml"), host) {
+		t.Errorf("host.toml was not moved back:\n%s", m.read("host.toml"))
+	}
+}
+
+// The files have the address from an interrupted run, and the machine has lost it since.
+func TestSetAddressChecksTheConfiguredAddress(t *testing.T) {
+	m := install(t, "192.0.2.1")
+	m.refuses("does not have the address", func() error { return m.SetAddress(t.Context(), "192.0.2.1", nil) })
 }
 
 // writeAndVerify keeps a volume busy until stop is called, which returns the volume's first blocks.
