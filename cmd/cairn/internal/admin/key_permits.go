@@ -38,6 +38,9 @@ func (s HostService) keyPermits(ctx context.Context, r CreateHostToken) (permits
 		switch k := status.Of(err); {
 		case err == nil:
 			permits = append(permits, p)
+			if len(r.Keys) == 0 && name != vault.Default { // the choice rests on what the hosts report
+				s.Say("the token includes key %s: --keys chooses others", name)
+			}
 		case len(r.Keys) > 0:
 			return nil, fmt.Errorf("the token cannot include key %s: %w", name, err)
 		case k != status.Unsupported && k != status.Permission:
@@ -48,13 +51,21 @@ func (s HostService) keyPermits(ctx context.Context, r CreateHostToken) (permits
 }
 
 // usualKeys returns the keys that a returning host had. For a new host, it returns the default key
-// and those that no host is kept from.
+// and those that no host is kept from. Another key of the same name counts only for the default key.
 func usualKeys(rep *pb.QueryReply, host string) (names []string) {
-	if i := slices.IndexFunc(rep.Hosts, func(h *pb.HostState) bool { return h.Host.Name == host }); i >= 0 {
-		return slices.Sorted(maps.Keys(rep.Hosts[i].Host.Wraps))
+	hosts, cluster := rep.Hosts, state.FingerprintsOf(rep)
+	returning := slices.IndexFunc(hosts, func(h *pb.HostState) bool { return h.Host.Name == host })
+	if returning >= 0 {
+		hosts = hosts[returning : returning+1]
 	}
-	for _, name := range slices.Sorted(maps.Keys(state.FingerprintsOf(rep))) {
-		if name == vault.Default || !slices.ContainsFunc(rep.Hosts, func(h *pb.HostState) bool { return h.Host.Wraps[name] == "" }) {
+	for _, name := range slices.Sorted(maps.Keys(cluster)) {
+		lacks := func(h *pb.HostState) bool {
+			if name == vault.Default {
+				return returning >= 0 && h.Host.Wraps[name] == ""
+			}
+			return h.Host.Wraps[name] != cluster[name]
+		}
+		if !slices.ContainsFunc(hosts, lacks) {
 			names = append(names, name)
 		}
 	}

@@ -33,6 +33,9 @@ func (c *control) FetchKey(ctx context.Context, p *pb.KeyPermit) (*pb.FetchKeyRe
 	if err == nil {
 		err = checkPermit(p, files[0], caller)
 	}
+	if err == nil && p.Host == "" {
+		err = c.h.checkJoining(ctx, caller)
+	}
 	if err == nil {
 		note := &pb.Note{What: fmt.Sprintf("encryption key %s sent to %s", p.Key, caller.Name)}
 		_, err = c.h.meta.Do(ctx, &pb.Command{Op: &pb.Command_Note{Note: note}})
@@ -48,6 +51,18 @@ func (h *Host) exportKey(ctx context.Context, name string) ([][]byte, error) {
 		return nil, status.Errorf(status.Unsupported, "hosts give out keys only in a cluster that requires authentication: see `cairn secure`")
 	}
 	return h.vault.Export(name)
+}
+
+// checkJoining refuses a host that has registered. A permit for any host outlives the use and the
+// revocation of its token, and must not serve the hosts from which the key was kept.
+func (h *Host) checkJoining(ctx context.Context, caller keyring.Peer) error {
+	hosts, err := h.meta.Hosts(ctx)
+	for _, known := range hosts {
+		if keyring.HostName(known.Host.Name) == caller.Name {
+			return status.Errorf(status.Permission, "the token gives keys only to new hosts, and %s has joined before", known.Host.Name)
+		}
+	}
+	return err
 }
 
 func checkPermit(p *pb.KeyPermit, file []byte, caller keyring.Peer) error {

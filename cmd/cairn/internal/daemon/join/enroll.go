@@ -48,6 +48,20 @@ func chooseName(given string, t *pb.Ticket, prefix string) (string, error) {
 	return prefix + strings.TrimPrefix(name, prefix), err
 }
 
+// checkRepeated refuses a name or an address that differs from what an earlier run has configured.
+func checkRepeated(name, configured, address, listens string) (err error) {
+	if name != "" && name != configured {
+		return status.Errorf(status.Conflict, "this machine has already used the token as %s, and names are permanent: leave out --name", configured)
+	}
+	if address == "" {
+		return nil
+	}
+	if address, err = config.MachineAddress(address); err != nil || address == config.MachineOf(listens) {
+		return err
+	}
+	return status.Errorf(status.Conflict, "this machine has already used the token with the address %s: leave out --address, or run `cairn host set-address %s` first", config.MachineOf(listens), address)
+}
+
 const leaveLoopback = "run `cairn host set-address ADDRESS` on the cluster's machine, and create a new token"
 
 // chooseAddress checks the given address, or returns the one that reaches the token's cluster.

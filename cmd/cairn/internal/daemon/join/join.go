@@ -46,6 +46,9 @@ func (m *Machine) Join(ctx context.Context, h config.NewHost) error {
 	}
 	var written config.Host
 	if config.Load(m.configFile("host.toml"), &written) == nil && written.JoinToken == h.Token && written.FirstKeys == "" && (written.Known() || exists(m.stagingDir()) || m.enrolled(&written, t)) {
+		if err := cmp.Or(checkRepeated(h.Name, written.Name, h.Address, written.Control), checkRepeatedStore(h.Store, &written)); err != nil {
+			return err
+		}
 		return m.start(ctx, &written)
 	}
 	cfg, err := m.configureHost(ctx, &h, t)
@@ -53,6 +56,15 @@ func (m *Machine) Join(ctx context.Context, h config.NewHost) error {
 		return err
 	}
 	return m.start(ctx, cfg)
+}
+
+// checkRepeatedStore refuses a store that a repeated command would ignore.
+func checkRepeatedStore(store string, written *config.Host) error {
+	path, err := filepath.Abs(store)
+	if store == "" || slices.ContainsFunc(written.Stores, func(s config.Store) bool { return s.Path == path }) {
+		return nil
+	}
+	return cmp.Or(err, status.Errorf(status.Conflict, "this machine has already used the token with another store: leave out --store, and add %s with `cairn store add`", path))
 }
 
 func (m *Machine) configureHost(ctx context.Context, h *config.NewHost, t *pb.Ticket) (_ *config.Host, err error) {
@@ -83,7 +95,7 @@ func (m *Machine) configureHost(ctx context.Context, h *config.NewHost, t *pb.Ti
 	if anyAddress {
 		h.Address = unusedLoopback(h.Address, hosts.Hosts)
 	}
-	fetched, err := m.fetchKeys(ctx, c, t, hosts)
+	fetched, err := m.fetchKeys(ctx, c, t, h.Name, hosts)
 	if err != nil {
 		return nil, err
 	}

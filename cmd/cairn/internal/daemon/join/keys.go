@@ -43,7 +43,7 @@ func (m *Machine) hasKey(name, fingerprint string) bool {
 
 // fetchKeys fetches the keys that a token permits. The token identifies the metadata nodes, whose
 // trust list identifies the hosts; the permit then proves that a key is the one that was meant.
-func (m *Machine) fetchKeys(ctx context.Context, c *client.Client, t *pb.Ticket, hosts *pb.QueryReply) (map[string]fetchedKey, error) {
+func (m *Machine) fetchKeys(ctx context.Context, c *client.Client, t *pb.Ticket, host string, hosts *pb.QueryReply) (map[string]fetchedKey, error) {
 	keys := map[string]fetchedKey{}
 	for _, p := range t.Permits {
 		err := admin.WithKeyHolder(ctx, hosts, p.Key, fetchWait, func(ctx context.Context, h *pb.Host) error {
@@ -58,7 +58,8 @@ func (m *Machine) fetchKeys(ctx context.Context, c *client.Client, t *pb.Ticket,
 			return nil
 		})
 		if err != nil && (ctx.Err() != nil || !m.hasKey(p.Key, state.FingerprintsOf(hosts)[p.Key])) {
-			return nil, fmt.Errorf("cannot fetch the encryption key %s (%w): correct that, or copy the key to %s, and run the command again", p.Key, err, m.keyFile(p.Key))
+			return nil, fmt.Errorf("cannot fetch the encryption key %s (%w): run the command again when a host has it, "+
+				"or with a new token from `cairn host token --for %s`", p.Key, err, host)
 		}
 	}
 	return keys, nil

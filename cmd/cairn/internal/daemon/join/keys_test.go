@@ -68,13 +68,42 @@ func TestJoinFetchesPermittedKeys(t *testing.T) {
 		must(t, err)
 		return rep.Permit
 	}
-	extended, otherKey := permit("", -60), permit("", 3600)
+	extended, otherKey := permit("host-3", -60), permit("host-3", 3600)
 	extended.UntilUnix, otherKey.Key = otherKey.UntilUnix, vault.Default
-	for what, p := range map[string]*pb.KeyPermit{"none": {Key: "acme"}, "expired": permit("", -60), "extended": extended,
-		"of another key": otherKey, "of another host": permit("host-2", 3600)} {
+	for what, p := range map[string]*pb.KeyPermit{"none": {Key: "acme"}, "expired": permit("host-3", -60), "extended": extended,
+		"of another key": otherKey, "for new hosts": permit("", 3600), "of another host": permit("host-2", 3600)} {
 		if rep, err := client.OnHost(ctx, asHost, "host-1", pb.HostControlClient.FetchKey, p); status.Of(err) != status.Permission || len(rep.GetFiles()) > 0 {
 			t.Errorf("permit %s: %v", what, err)
 		}
 	}
 	must(t, client.TellHost(ctx, asHost, "host-2", pb.HostControlClient.FetchKey, permit("host-3", 3600)))
+}
+
+// A join that has used its token but got no key continues with the token that its error names.
+func TestJoinContinuesAfterItsPermitHasExpired(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	one, two, three := boot(t, "127.79.6.1"), boot(t, "127.79.6.2"), boot(t, "127.79.6.3")
+	one.ctl("enable", "cairn-meta", "cairn-host")
+	ticket, err := keyring.ReadTicket(one.hostToken(admin.CreateHostToken{}))
+	must(t, err)
+	rep, err := client.OnHost(ctx, one.root().Meta, "host-1", pb.HostControlClient.PermitKey, &pb.PermitKeyRequest{Key: vault.Default, ValidSeconds: -60})
+	must(t, err)
+	ticket.Permits[0] = rep.Permit
+	h := config.NewHost{Name: "host-2", Address: "127.79.6.2", Size: "256M"}
+	h.Token, err = keyring.WriteTicket(ticket)
+	must(t, err)
+	two.refuses("cairn host token --for host-2", func() error { return two.Join(ctx, h) })
+	three.refuses("used up", func() error {
+		return three.Join(ctx, config.NewHost{Token: h.Token, Name: "host-3", Address: "127.79.6.3", Size: h.Size})
+	})
+	h.Token = one.hostToken(admin.CreateHostToken{Host: "host-2"})
+	if must(t, two.Join(ctx, h)); !bytes.Equal(two.read("volume.key"), one.read("volume.key")) {
+		t.Errorf("the key differs after:\n%s", &two.said)
+	}
+
+	for flag, other := range map[string]config.NewHost{"--name": {Name: "host-9"}, "--address": {Address: "127.79.6.9"}, "--store": {Store: two.configFile("disk")}} {
+		other.Token = h.Token
+		two.refuses(flag, func() error { return two.Join(ctx, other) })
+	}
 }

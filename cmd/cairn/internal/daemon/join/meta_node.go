@@ -46,6 +46,12 @@ func (m *Machine) JoinMeta(ctx context.Context, n config.NewNode, replace string
 			return err
 		}
 	}
+	if err := checkRepeated(n.Name, cfg.ID, n.Address, cfg.API); err != nil {
+		return err
+	}
+	if n.Tiebreaker && !cfg.Tiebreaker {
+		return status.Errorf(status.Conflict, "this machine has already used the token without --tiebreaker: set `tiebreaker = true` in %s, and restart the node", m.configFile("meta.toml"))
+	}
 	if err := m.placeIdentity(m.nodeStagingDir(), cfg.IdentityDir()); err != nil {
 		return err
 	}

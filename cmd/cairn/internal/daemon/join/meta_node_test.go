@@ -1,11 +1,13 @@
 package join
 
 import (
+	"fmt"
 	"path/filepath"
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
+	"github.com/cairnstore/cairn/netplane/keyring"
 )
 
 func TestJoinMeta(t *testing.T) {
@@ -28,6 +30,8 @@ func TestJoinMeta(t *testing.T) {
 	two.refuses("is alive", joins(two, token, "meta-2", "meta-1"))
 	two.interrupted(joins(two, token, "meta-2", ""), "disable", "enable")
 	must(t, joins(two, token, "meta-2", "")(), joins(three, one.metaToken(""), "meta-3", "")())
+	two.refuses("leave out --name", joins(two, token, "meta-9", ""))
+	two.refuses("without --tiebreaker", func() error { return two.JoinMeta(t.Context(), config.NewNode{Token: token, Tiebreaker: true}, "") })
 	if exists(two.configFile("host.toml")) || !exists(two.nodeDir()+asideSuffix) {
 		t.Errorf("the package's cluster was not set aside:\n%s", &two.said)
 	}
@@ -49,4 +53,30 @@ func TestJoinMeta(t *testing.T) {
 		t.Errorf("meta-4 is no tiebreaker: %v", err)
 	}
 	one.ctl("disable", "cairn-host")
+}
+
+// Each node is removed by root on its own machine: a follower, and then the leader. The last join was abandoned.
+func TestRemovedNodesLoseTheirKeys(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	all := map[int]*testMachine{1: boot(t, "127.79.7.1")}
+	all[1].ctl("enable", "cairn-meta", "cairn-host")
+	all[1].ctl("disable", "cairn-host")
+	for n := 2; n <= 4; n++ {
+		address := fmt.Sprint("127.79.7.", n)
+		all[n] = boot(t, address)
+		all[n].NoStart = n == 4
+		must(t, all[n].JoinMeta(ctx, config.NewNode{Token: all[1].metaToken(""), Name: fmt.Sprint("meta-", n), Address: address}, ""))
+	}
+	must(t, all[3].root().MetaNodes().Remove(ctx, "meta-3"))
+	must(t, all[1].root().MetaNodes().Remove(ctx, "meta-1"))
+	must(t, all[2].root().MetaNodes().Remove(ctx, "meta-4"))
+	all[2].wantVoters("meta-2@127.79.7.2")
+	trust, _, err := all[2].root().Security().Trust(ctx)
+	must(t, err)
+	for _, id := range trust.Keys {
+		if stays := id.Name == keyring.AnyMeta+"meta-2" || id.Name == keyring.HostName("host-1"); stays != (id.RemovedUnixNs == 0) {
+			t.Errorf("the key list has %v", id)
+		}
+	}
 }
