@@ -66,6 +66,9 @@ func (l Layout) check() error {
 	for _, m := range l.addresses() {
 		canonical := strings.ToLower(m)
 		if ip, err := netip.ParseAddr(strings.Trim(m, "[]")); err == nil {
+			if len(l.Hosts) > 1 && ip.IsUnspecified() || ip.IsMulticast() {
+				return status.Errorf(status.Invalid, "the other machines cannot reach %s: give the machine's own address", m)
+			}
 			canonical = ip.String()
 		} else if !machineName.MatchString(m) || strings.Trim(m, "0123456789.") == "" {
 			return status.Errorf(status.Invalid, "%q is not the address of a machine: give an IP address or a DNS name, without a port", m)
