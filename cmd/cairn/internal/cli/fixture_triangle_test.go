@@ -21,15 +21,16 @@ import (
 type triangle struct {
 	t       *testing.T
 	dir     string
+	program string         // of the daemons that start next
 	pid     map[int]string // of the process that holds a machine's namespaces
 	daemons map[int][]*exec.Cmd
 }
 
 // newTriangle starts the cluster that `cairn config new` writes for the arguments.
-func newTriangle(t *testing.T, args ...string) *triangle {
+func newTriangle(t *testing.T, program string, args ...string) *triangle {
 	testenv.Root(t)
 	testenv.Programs(t, "unshare", "nsenter", "ip", "nft")
-	tr := &triangle{t: t, dir: dir(t), pid: map[int]string{}, daemons: map[int][]*exec.Cmd{}}
+	tr := &triangle{t: t, dir: dir(t), program: program, pid: map[int]string{}, daemons: map[int][]*exec.Cmd{}}
 	tool(t, bin(t), append([]string{"config", "new", "--to", tr.dir}, args...)...)
 	for n := 1; n <= 3; n++ {
 		tr.create(n)
@@ -86,25 +87,32 @@ func (tr *triangle) shell(n int, format string, args ...any) {
 	tool(tr.t, "nsenter", tr.on(n, "sh", "-ec", fmt.Sprintf(format, args...))...)
 }
 
+type triangleDaemon struct{ command, file string }
+
+var triangleDaemons = []triangleDaemon{{"meta", "meta.toml"}, {"host", "host.toml"}, {"guard", "host.toml"}}
+
 // boot starts the daemons for which a machine has a configuration.
 func (tr *triangle) boot(n int) {
-	for daemon, file := range map[string]string{"meta": "meta.toml", "host": "host.toml", "guard": "host.toml"} {
-		if _, err := os.Stat(tr.path(n, file)); errors.Is(err, os.ErrNotExist) {
-			continue
-		}
-		cmd := exec.Command("nsenter", tr.on(n, "sh", "-c", `exec "$0" $1 run --config /var/lib/$2 2>> /var/lib/log`, bin(tr.t), daemon, file)...)
-		cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-		out, err := cmd.StdoutPipe()
-		if err := errors.Join(err, cmd.Start()); err != nil {
-			tr.t.Fatal(err)
-		}
-		tr.daemons[n] = append(tr.daemons[n], cmd)
-		if daemon == "meta" { // commands on the machine need its credential
-			if _, err := bufio.NewReader(out).ReadString('\n'); err != nil {
-				tr.t.Fatalf("the metadata node of machine %d did not start: %v", n, err)
-			}
+	for _, d := range triangleDaemons {
+		if _, err := os.Stat(tr.path(n, d.file)); !errors.Is(err, os.ErrNotExist) {
+			tr.daemons[n] = append(tr.daemons[n], tr.start(n, d))
 		}
 	}
+}
+
+func (tr *triangle) start(n int, d triangleDaemon) *exec.Cmd {
+	cmd := exec.Command("nsenter", tr.on(n, "sh", "-c", `exec "$0" $1 run --config /var/lib/$2 2>> /var/lib/log`, tr.program, d.command, d.file)...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	out, err := cmd.StdoutPipe()
+	if err := errors.Join(err, cmd.Start()); err != nil {
+		tr.t.Fatal(err)
+	}
+	if d.command == "meta" { // commands on the machine need its credential
+		if _, err := bufio.NewReader(out).ReadString('\n'); err != nil {
+			tr.t.Fatalf("the metadata node of machine %d did not start: %v", n, err)
+		}
+	}
+	return cmd
 }
 
 func (tr *triangle) kill(n int) {
@@ -114,6 +122,16 @@ func (tr *triangle) kill(n int) {
 		}
 	}
 	delete(tr.daemons, n)
+}
+
+// restart restarts a machine's daemons one at a time, as the package does.
+func (tr *triangle) restart(n int) {
+	for i, cmd := range tr.daemons[n] {
+		if err := errors.Join(cmd.Process.Signal(syscall.SIGTERM), cmd.Wait()); err != nil {
+			tr.t.Fatalf("%v: %v", cmd.Args, err)
+		}
+		tr.daemons[n][i] = tr.start(n, triangleDaemons[i])
+	}
 }
 
 // cut silently drops all packets between two machines.

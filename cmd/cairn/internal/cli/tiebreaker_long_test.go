@@ -1,9 +1,12 @@
 package cli
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"os/exec"
 	"regexp"
 	"slices"
 	"strings"
@@ -13,12 +16,13 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 )
 
 const tiebreaker = 3 // the machine's number
 
-func twoHostsAndTiebreaker(t *testing.T) *triangle {
-	tr := newTriangle(t, "--machines", "10.0.0.1,10.0.0.2", "--tiebreaker", "10.0.0.3")
+func twoHostsAndTiebreaker(t *testing.T, program string) *triangle {
+	tr := newTriangle(t, program, "--machines", "10.0.0.1,10.0.0.2", "--tiebreaker", "10.0.0.3")
 	tr.awaitHealthy()
 	return tr
 }
@@ -87,7 +91,7 @@ func TestLongTiebreakerSurvivesEachMachineAndLink(t *testing.T) {
 }
 
 func surviveWithTiebreaker(t *testing.T, failure string) {
-	tr := twoHostsAndTiebreaker(t)
+	tr := twoHostsAndTiebreaker(t, bin(t))
 	loads := map[int]*movingLoad{}
 	for n := 1; n <= 2; n++ {
 		if r := tr.cairn(n, "volume create v%d --size 64M", n); !strings.HasSuffix(r.err, "2 replicas, one per host") {
@@ -146,7 +150,7 @@ func surviveWithTiebreaker(t *testing.T, failure string) {
 // returned, or after an administrator has accepted the loss.
 func TestLongTiebreakerNeverServesAnOutdatedReplica(t *testing.T) {
 	testenv.Long(t)
-	tr := twoHostsAndTiebreaker(t)
+	tr := twoHostsAndTiebreaker(t, bin(t))
 	io := func(n int, volume, command string) {
 		t.Helper()
 		tool(t, "qemu-io", "-f", "raw", tr.attach(n, volume, ""), "-c", command, "-c", "flush")
@@ -184,4 +188,106 @@ func TestLongTiebreakerNeverServesAnOutdatedReplica(t *testing.T) {
 	io(1, "waits", "read -P 2 0 64k")
 	tr.attach(2, "recovered", "--hand-over --force")
 	io(2, "recovered", "read -P 1 0 64k")
+}
+
+// upgrade runs `cairn upgrade` on a machine, and calls install for each machine that it changes.
+func (tr *triangle) upgrade(on int, install func(n int)) (said string) {
+	asked, ask, err := os.Pipe()
+	answered, answer, err2 := os.Pipe()
+	var log strings.Builder
+	cmd := exec.CommandContext(tr.t.Context(), "nsenter", tr.on(on, bin(tr.t), "upgrade", "--meta", fmt.Sprintf("10.0.0.%d:7100", on),
+		"--timeout", "1m", "--backup-dir", "/var/lib", "--exec", installCurrent)...)
+	cmd.Stderr, cmd.ExtraFiles = &log, []*os.File{ask, answered}
+	if err := errors.Join(err, err2, cmd.Start(), ask.Close()); err != nil {
+		tr.t.Fatal(err)
+	}
+	for lines := bufio.NewScanner(asked); lines.Scan(); {
+		var n int
+		if _, err := fmt.Sscanf(lines.Text(), "current 10.0.0.%d", &n); err != nil {
+			tr.t.Fatal(err)
+		}
+		install(n)
+		fmt.Fprintln(answer, 0)
+	}
+	if err := errors.Join(cmd.Wait(), asked.Close(), answered.Close(), answer.Close()); err != nil {
+		tr.t.Fatalf("cairn upgrade: %v:\n%s", err, &log)
+	}
+	return log.String()
+}
+
+// The leadership goes to the other host. The tiebreaker might hand it back just before the restart.
+func TestLongTiebreakerUpgrade(t *testing.T) {
+	testenv.Long(t)
+	tr := twoHostsAndTiebreaker(t, relabeled(t))
+	var loads []*movingLoad
+	for n := 1; n <= 2; n++ {
+		tr.ok(n, "volume create v%d --size 64M", n)
+		loads = append(loads, startMovingLoad(t, tr.attach(n, fmt.Sprint("v", n), "")))
+	}
+	leader := tr.awaitLeader(1, 1, 2)
+	tr.program = bin(t)
+	var order []int
+	said := tr.upgrade(leader, func(n int) {
+		if now := tr.awaitLeader(n, 1, 2, tiebreaker); now == n || now == tiebreaker {
+			t.Errorf("machine %d restarts while machine %d leads", n, now)
+		}
+		order = append(order, n)
+		tr.restart(n)
+	})
+	if len(order) != 3 || order[2] != leader || !strings.Contains(said, fmt.Sprint("leadership to meta-", 3-leader)) {
+		t.Errorf("machine %d led, and the order was %v:\n%s", leader, order, said)
+	}
+	tr.awaitHealthy()
+	for _, l := range loads {
+		l.awaitProgress(t)
+		stopErr := l.stop()
+		_, err := l.ReadAll(t.Context())
+		if err := errors.Join(stopErr, err, check.Linearizable(t.Context(), l.History())); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// A VM fails over when its machine, which also leads, is cut off from both others.
+func TestLongTiebreakerVMFailover(t *testing.T) {
+	testenv.Long(t)
+	needQEMU(t)
+	tr := twoHostsAndTiebreaker(t, bin(t))
+	runsOn := func(n int) (vm admin.VM) {
+		t.Helper()
+		tr.await(tiebreaker, "vm show web -o json", func(out string) bool {
+			if out != "" {
+				vm = decodeJSON[admin.VM](t, out)
+			}
+			return vm.State == "running" && vm.Step == "" && vm.Host == fmt.Sprint("host-", n) && vm.Pid > 0
+		})
+		if p, err := os.FindProcess(int(vm.Pid)); err == nil {
+			t.Cleanup(func() { _ = p.Kill() }) // it may have ended
+		}
+		return vm
+	}
+	from := tr.awaitLeader(1, 1, 2)
+	to := 3 - from
+	tr.ok(from, "volume create v --size 64M")
+	tool(t, "qemu-io", "-f", "raw", tr.attach(from, "v", ""), "-c", "write -P 7 1M 64k", "-c", "flush")
+	tr.ok(from, "volume detach v")
+	tr.ok(from, "vm create web --volume v --memory 64M")
+	tr.ok(from, "vm start web --host host-%d", from)
+	first := runsOn(from)
+
+	tr.cut(from, to)
+	tr.cut(from, tiebreaker)
+	second := runsOn(to)
+	if stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", first.Pid)); err == nil && isAlive(first.Pid) && !strings.Contains(string(stat), ") T ") {
+		t.Errorf("the old guest is not frozen: %s", stat)
+	}
+	tool(t, "qemu-io", "-f", "raw", tr.attach(to, "v", ""), "-c", "read -P 7 1M 64k")
+
+	tr.reconnect()
+	until(t, "the old QEMU ended", func() bool { return !isAlive(first.Pid) })
+	tr.awaitHealthy()
+	if now := runsOn(to); now.Pid != second.Pid {
+		t.Errorf("the VM was restarted again: %+v", now)
+	}
+	tr.ok(to, "vm stop web --force")
 }
