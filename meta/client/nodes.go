@@ -92,6 +92,7 @@ func (c *Client) removeOwn(ctx context.Context, name string) ([]*pb.NodeReply, e
 	if err != nil {
 		return nil, err
 	}
+	c.learnMembers(before) // it may know only the node that goes
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go func() {
