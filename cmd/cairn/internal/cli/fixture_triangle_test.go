@@ -74,6 +74,8 @@ func (tr *triangle) create(n int) {
 	}
 	tr.pid[n] = fmt.Sprint(holder.Process.Pid)
 	tr.shell(n, `sed -i 's:/etc/cairn:/var/lib:; s:"500G":"4G"\nthin = true:' /var/lib/*.toml`)
+	// The machines see each other's processes, and a fencing agent knows its guests by their directory.
+	tr.shell(n, `sed -i 's:/var/lib/cairn/host:&%d:' /var/lib/*.toml`, n)
 	tr.shell(n, "nft 'add table ip cuts; add chain ip cuts in { type filter hook input priority 0; }'")
 }
 
