@@ -282,6 +282,9 @@ func (c *Client) ask(ctx context.Context, timeout time.Duration, try call) error
 			c.relearn(ctx, m, w.missed)
 			return status.New(kind, detail)
 		}
+		if err := c.learnLeaderKey(ctx, m, leader); err != nil {
+			return err
+		}
 	}
 }
 
