@@ -158,3 +158,32 @@ func TestArmedAttachmentSurvivesHostRestart(t *testing.T) {
 		t.Errorf("after a write there the volume is on %q, %v", v.Holder, err)
 	}
 }
+
+// The guest of a migration keeps its disk if the source is detached before the guest uses it on the
+// target, and the leader no longer knows of the arming.
+func TestArmedAttachmentSurvivesElectionAndDetachOfTheSource(t *testing.T) {
+	c := startCluster(t)
+	startVolume(t, c)
+	uri, err := c.Cairn(t.Context(), "volume", "attach", volumeName, "--host", "host-2", "--armed")
+	if err != nil {
+		t.Fatal(err)
+	}
+	target, err := client.Dial(t.Context(), strings.TrimSpace(uri), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer target.Close()
+	leader, err := c.MetaLeader()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := c.Kill(leader); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := c.Cairn(t.Context(), "volume", "detach", volumeName, "--host", "host-1"); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := target.WriteAt(bytes.Repeat([]byte{7}, 4096), 0); err != nil {
+		t.Fatal(err)
+	}
+}

@@ -158,6 +158,11 @@ func (c *control) DetachVolume(ctx context.Context, r *pb.DetachVolumeRequest) (
 	if c.h.gw.Disarm(r.Volume) {
 		return reply(nil), nil
 	}
+	if !r.Force {
+		if passed, err := c.h.passToArmedHost(ctx, r.Volume); passed {
+			return reply(err), nil
+		}
+	}
 	return reply(c.h.gw.Detach(ctx, r.Volume, r.Force)), nil
 }
 

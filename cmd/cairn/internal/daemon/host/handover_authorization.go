@@ -2,8 +2,12 @@ package host
 
 import (
 	"context"
+	"slices"
 	"strings"
+	"time"
 
+	"github.com/cairnstore/cairn/chunk/gateway"
+	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -29,12 +33,37 @@ func (c *control) checkHandover(ctx context.Context, volume, host string) error 
 	return err
 }
 
+// handoverTargets returns the hosts whose authorization for a volume is cached.
+func (h *Host) handoverTargets(volume string) (hosts []string) {
+	for key := range h.authorizedHandovers.Range {
+		if host, ok := strings.CutPrefix(key.(string), volume+"\x00"); ok {
+			hosts = append(hosts, host)
+		}
+	}
+	return hosts
+}
+
 // forgetHandovers drops the cached authorizations of a volume that has left this host.
 func (h *Host) forgetHandovers(volume string) {
-	h.authorizedHandovers.Range(func(key, _ any) bool {
-		if strings.HasPrefix(key.(string), volume+"\x00") {
-			h.authorizedHandovers.Delete(key)
+	for _, host := range h.handoverTargets(volume) {
+		h.authorizedHandovers.Delete(volume + "\x00" + host)
+	}
+}
+
+// targetWait bounds the question to a host whether a volume is still armed there.
+const targetWait = 5 * time.Second
+
+// passToArmedHost hands a volume that is to be detached over to the host where it is armed, and
+// reports whether it did. A migration's source is detached even if the guest has not yet used its
+// disk on the target. The cached authorization ends with that, and the leader's may have ended before.
+func (h *Host) passToArmedHost(ctx context.Context, volume string) (bool, error) {
+	for _, host := range h.handoverTargets(volume) {
+		asking, cancel := context.WithTimeout(ctx, targetWait)
+		st, err := metaclient.OnHost(asking, h.meta, host, pb.HostControlClient.HostStatus, &pb.HostStatusRequest{})
+		cancel()
+		if err == nil && slices.Contains(st.Armed, volume) {
+			return true, h.gw.HandOver(ctx, []string{volume}, gateway.Target{Host: host, Session: st.Session})
 		}
-		return true
-	})
+	}
+	return false, nil
 }
