@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 )
 
@@ -103,17 +104,17 @@ func (w *Cluster) Behind(m Machine, applied uint64) string {
 			return n.Name + " has not caught up with the metadata leader"
 		}
 	}
-	inService := map[string]bool{}
+	works := map[string]bool{} // a retired store that works is resynced too, and volumes may depend on it
 	for _, h := range m.Hosts {
 		for _, s := range h.Stores {
-			if inService[s.ID] = !s.Retired; !s.Retired && s.State != "ok" && !s.noRoom() {
+			if works[s.ID] = s.State == "ok" || s.noRoom(); !s.Retired && !works[s.ID] {
 				return fmt.Sprintf("store %.8s on %s is not in service: %s", s.ID, h.Name, s.State)
 			}
 		}
 	}
 	for _, v := range w.Volumes {
 		for _, r := range v.Members {
-			if !r.InSync && inService[r.Store] {
+			if !r.InSync && works[r.Store] {
 				return fmt.Sprintf("replicas on %s are out of sync", r.Host)
 			}
 		}
@@ -133,7 +134,7 @@ func (w *Cluster) Needs(m Machine) string {
 			retired[s.ID] = s.Retired
 		}
 	}
-	var names []string
+	var lost, waiting []string
 	for _, v := range w.Volumes {
 		hosts, missing, here := map[string]bool{}, map[string]bool{}, false // a host has at most one replica of a chunk
 		for _, r := range v.Members {
@@ -142,12 +143,19 @@ func (w *Cluster) Needs(m Machine) string {
 				missing[r.Host] = true
 			}
 		}
-		if here && len(missing) >= min(int(v.Replicas), len(hosts)) {
-			names = append(names, v.Name)
+		switch replicas := min(int(v.Replicas), len(hosts)); {
+		case !here:
+		case len(missing) >= replicas:
+			lost = append(lost, v.Name)
+		case replicas-len(missing) < volume.MinInSync(replicas):
+			waiting = append(waiting, v.Name)
 		}
 	}
-	if len(names) > 0 {
-		return "these volumes have no other replica: " + units.Some(names)
+	switch {
+	case len(lost) > 0:
+		return "these volumes have no other replica: " + units.Some(lost)
+	case len(waiting) > 0:
+		return "these volumes have too few replicas to accept writes: " + units.Some(waiting)
 	}
 	return ""
 }
