@@ -187,3 +187,15 @@ func TestArmedAttachmentSurvivesElectionAndDetachOfTheSource(t *testing.T) {
 		t.Fatal(err)
 	}
 }
+
+// A detach that names no host does not report success if the volume has only moved to its armed target.
+func TestDetachReportsAMoveToTheArmedHost(t *testing.T) {
+	c := startCluster(t)
+	startVolume(t, c)
+	if _, err := c.Cairn(t.Context(), "volume", "attach", volumeName, "--host", "host-2", "--armed"); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := c.Cairn(t.Context(), "volume", "detach", volumeName); err == nil || !strings.Contains(err.Error(), "has moved to host host-2") {
+		t.Errorf("the detach returned %v", err)
+	}
+}

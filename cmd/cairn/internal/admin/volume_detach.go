@@ -58,6 +58,9 @@ func (s VolumeService) Detach(ctx context.Context, name string, force bool) erro
 	}
 	for {
 		err := s.EndEpoch(ctx, v, force)
+		if err == nil && !force {
+			return s.checkNotPassedOn(ctx, v)
+		}
 		if k := status.Of(err); k != status.NotFound && k != status.Fenced {
 			return err
 		}
@@ -75,6 +78,23 @@ func (s VolumeService) Detach(ctx context.Context, name string, force bool) erro
 		}
 		v = now // its host has restarted, or its client has moved to another gateway
 	}
+}
+
+// checkNotPassedOn returns an error if v's host has not detached it, but handed it to the host where
+// it is armed. The detach has succeeded as far as is known if that cannot be found out.
+func (s VolumeService) checkNotPassedOn(ctx context.Context, v *pb.Volume) error {
+	ctx, cancel := context.WithTimeout(ctx, probeWait)
+	defer cancel()
+	now, err := s.Meta.Volume(ctx, fmt.Sprintf("id:%d", v.Id))
+	if err != nil || now.HolderHost == "" || now.HolderHost == v.HolderHost {
+		return nil
+	}
+	st, err := metaclient.OnHost(ctx, s.Meta, now.HolderHost, pb.HostControlClient.HostStatus, &pb.HostStatusRequest{})
+	if err != nil || !slices.Contains(st.Armed, v.Name) {
+		return nil
+	}
+	return status.Errorf(status.Held, "volume %s has moved to host %s, where it was armed for a migration: if no guest needs it there, wait until it "+
+		"serves, and detach it again", v.Name, now.HolderHost)
 }
 
 // EndEpoch detaches v from the host that holds it. It returns status.NotFound if that host
