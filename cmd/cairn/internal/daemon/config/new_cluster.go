@@ -63,13 +63,14 @@ func (l Layout) check() error {
 		return status.Errorf(status.Invalid, "a tiebreaker is for two hosts, but --machines lists %d: list only the two, or omit --tiebreaker", len(l.Hosts))
 	}
 	seen := map[string]bool{}
+	byLoopback := map[bool]string{} // an IP address of each kind
 	for _, m := range l.addresses() {
 		canonical := strings.ToLower(m)
 		if ip, err := netip.ParseAddr(strings.Trim(m, "[]")); err == nil {
 			if len(l.Hosts) > 1 && ip.IsUnspecified() || ip.IsMulticast() {
 				return status.Errorf(status.Invalid, "the other machines cannot reach %s: give the machine's own address", m)
 			}
-			canonical = ip.String()
+			canonical, byLoopback[ip.IsLoopback()] = ip.String(), m
 		} else if !machineName.MatchString(m) || strings.Trim(m, "0123456789.") == "" {
 			return status.Errorf(status.Invalid, "%q is not the address of a machine: give an IP address or a DNS name, without a port", m)
 		}
@@ -77,6 +78,9 @@ func (l Layout) check() error {
 			return status.Errorf(status.Invalid, "%s is listed twice: each machine needs its own address", m)
 		}
 		seen[canonical] = true
+	}
+	if len(byLoopback) > 1 {
+		return status.Errorf(status.Invalid, "%s cannot reach %s, which is a loopback address: give that machine's network address", byLoopback[false], byLoopback[true])
 	}
 	return nil
 }
