@@ -101,7 +101,9 @@ func checkListen(addrs, freed []string) error {
 		l, err := net.Listen("tcp", a)
 		switch {
 		case err == nil:
-			err = l.Close()
+			if err = l.Close(); isBroadcast(l.Addr().(*net.TCPAddr)) {
+				return status.Errorf(status.Invalid, "%s is a broadcast address, to which no machine can connect: give this machine's own address", config.MachineOf(a))
+			}
 		case errors.Is(err, unix.EADDRNOTAVAIL):
 			return status.Errorf(status.Conflict, "this machine does not have the address %s: add it to a network interface first", config.MachineOf(a))
 		case errors.Is(err, unix.EADDRINUSE) && slices.Contains(freed, a):
@@ -112,6 +114,19 @@ func checkListen(addrs, freed []string) error {
 		}
 	}
 	return nil
+}
+
+// isBroadcast reports whether an address on which Linux has allowed a listener is a broadcast address.
+// Only the routing table knows, and it refuses a TCP connection to one before anything is sent.
+func isBroadcast(bound *net.TCPAddr) bool {
+	if bound.IP.To4() == nil || bound.IP.IsUnspecified() {
+		return false
+	}
+	conn, err := net.DialTimeout("tcp", net.JoinHostPort(bound.IP.String(), "0"), 100*time.Millisecond)
+	if err == nil {
+		_ = conn.Close() // nothing was sent
+	}
+	return errors.Is(err, unix.ENETUNREACH)
 }
 
 // inUse reports whether this machine has a listen address, and a process holds it.

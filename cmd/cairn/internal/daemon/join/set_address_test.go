@@ -25,6 +25,7 @@ func TestSetAddressOfStoppedMachine(t *testing.T) {
 	for _, bad := range []string{"", "0.0.0.0", "127.79.3.2:7100", "127.79.3.256", "127.79.3.2/8", `a"b`} {
 		m.refuses("not the address of a machine", func() error { return m.SetAddress(t.Context(), bad, nil) })
 	}
+	m.refuses("broadcast address", func() error { return m.SetAddress(t.Context(), "127.255.255.255", nil) })
 	m.refuses("--nodes", func() error { return m.SetAddress(t.Context(), "127.79.3.2", []string{"no-port"}) })
 	before := string(m.read("host.toml")) + string(m.read("meta.toml"))
 	must(t, os.Chmod(m.configFile("host.toml"), 0o640), m.SetAddress(t.Context(), "127.79.3.2", nil))
