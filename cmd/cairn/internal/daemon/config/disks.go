@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 
 	"github.com/cairnstore/cairn/chunk/mount"
+	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -78,6 +79,9 @@ func sameDisk(path string, earlier []Store) error {
 func roomFor(s Store, left map[uint64]uint64) error {
 	size := cmp.Or(s.SizeBytes, DefaultStoreSize)
 	err := mount.CanCreate(s.Path, size, s.Thin)
+	if err == nil {
+		_, err = store.PlannedCapacity(int64(size), true, store.Fill{}) // it may be too small
+	}
 	if !s.Thin && status.Of(err) != status.Unsupported {
 		dir, disk, free := diskOf(s.Path)
 		if _, ok := left[disk]; ok {

@@ -23,6 +23,7 @@ import (
 	"github.com/BurntSushi/toml"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -46,7 +47,7 @@ func (m *Machine) Join(ctx context.Context, h config.NewHost) error {
 	}
 	var written config.Host
 	if config.Load(m.configFile("host.toml"), &written) == nil && written.JoinToken == h.Token && written.FirstKeys == "" && (written.Known() || exists(m.stagingDir()) || m.enrolled(&written, t)) {
-		if err := cmp.Or(checkRepeated(h.Name, written.Name, h.Address, written.Control), checkRepeatedStore(h.Store, &written)); err != nil {
+		if err := cmp.Or(checkRepeated(h.Name, written.Name, h.Address, written.Control), checkRepeatedStore(h.Store, &written), checkRepeatedSettings(&h, &written)); err != nil {
 			return err
 		}
 		return m.start(ctx, &written)
@@ -65,6 +66,29 @@ func checkRepeatedStore(store string, written *config.Host) error {
 		return nil
 	}
 	return cmp.Or(err, status.Errorf(status.Conflict, "this machine has already used the token with another store: leave out --store, and add %s with `cairn store add`", path))
+}
+
+// checkRepeatedSettings refuses a size or a label that a repeated command would ignore.
+func checkRepeatedSettings(h *config.NewHost, written *config.Host) error {
+	for key, value := range h.Labels {
+		if written.Labels[key] != value {
+			return status.Errorf(status.Conflict, "this machine has already used the token without the label %s=%s: leave out --label, set it in host.toml, and restart the host", key, value)
+		}
+	}
+	if h.Size == "" {
+		return nil
+	}
+	size, err := units.ParseSize(h.Size)
+	if err != nil {
+		return status.Errorf(status.Invalid, "--size: %w", err)
+	}
+	if slices.ContainsFunc(written.Stores, func(s config.Store) bool {
+		has, err := units.ParseSize(s.Size)
+		return err == nil && has == size
+	}) {
+		return nil
+	}
+	return status.Errorf(status.Conflict, "this machine has already used the token with another size: leave out --size; `cairn store grow` enlarges a store")
 }
 
 func (m *Machine) configureHost(ctx context.Context, h *config.NewHost, t *pb.Ticket) (_ *config.Host, err error) {

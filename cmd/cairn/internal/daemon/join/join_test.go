@@ -147,6 +147,18 @@ func TestJoin(t *testing.T) {
 			must(t, m.Join(t.Context(), h))
 			m.wantHost(c, "host-3", 1)
 		})
+		t.Run("refuses a store that is too small, and flags that a repeat would ignore", func(t *testing.T) {
+			m, h := install(t, "127.79.0.6"), options(t, 6)
+			join := func(size, rack string) func() error {
+				h.Size, h.Labels = size, map[string]string{"rack": rack}
+				return func() error { return m.Join(t.Context(), h) }
+			}
+			m.refuses("cannot hold a store", join("500K", "r1"))
+			must(t, join("1G", "r1")())
+			must(t, join("1024M", "r1")())
+			m.refuses("leave out --size", join("2G", "r1"))
+			m.refuses("leave out --label", join("1G", "r2"))
+		})
 		t.Run("refuses a machine with volumes", func(t *testing.T) {
 			m := install(t, "127.79.0.4")
 			m.run(func(own *client.Client) {
