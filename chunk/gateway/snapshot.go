@@ -105,13 +105,14 @@ func (g *Gateway) Freeze(ctx context.Context, name string, hold time.Duration) (
 	prepared := v.prepared
 	v.prepared = nil
 	h.ev = &volume.Freeze{Volume: prepared, Until: linux.SinceBoot() + min(hold, maxHold)}
-	if prepared != nil {
+	// Concurrent snapshots are given the same prepared layer, and only one can switch to it.
+	ready := prepared != nil && ids.LayerID(prepared.Top) > v.engine.Top() && len(v.freezes) == 0
+	if ready {
 		v.freezes[h.ev] = h.news
-		v.held = h
 	}
 	v.mu.Unlock()
-	if prepared == nil {
-		return nil, status.Errorf(status.Conflict, "volume %s has no prepared freeze, or another freeze is in progress", name)
+	if !ready {
+		return nil, status.Errorf(status.Conflict, "another snapshot of volume %s was being taken at the same time, or the volume has moved: try again", name)
 	}
 	v.step(h.ev)
 	n, err := v.awaitFreeze(ctx, h)
@@ -122,7 +123,10 @@ func (g *Gateway) Freeze(ctx context.Context, name string, hold time.Duration) (
 		return nil, status.Errorf(status.Unavailable, "cannot snapshot volume %s: %s", name, n.Why)
 	}
 	c := &Frozen{Volume: v.id, Layer: n.Layer, Size: n.Size, Marks: n.Marks}
-	if !alone {
+	if !alone { // ReleaseFreeze waits for a report, so it must find only a freeze that has one left
+		v.mu.Lock()
+		v.held = h
+		v.mu.Unlock()
 		return c, nil
 	}
 	r, err := v.releaseFreeze(ctx, h)
