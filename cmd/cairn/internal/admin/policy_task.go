@@ -64,14 +64,9 @@ func (w *policyRun) Report(op *pb.ReportRun) (*pb.ProtectionPolicy, *pb.Protecti
 // Snapshot implements policy.Worker.
 func (w *policyRun) Snapshot() (volumes []uint64, err error) {
 	if w.args.VM != "" {
-		volumes, err = w.snapshotVM()
-	} else {
-		volumes, err = []uint64{w.args.VolumeID}, w.snapshotVolume()
+		return w.snapshotVM()
 	}
-	if status.Of(err) == status.Conflict { // another snapshot, or a move of the volume, was under way
-		err = Postpone(err)
-	}
-	return volumes, err
+	return []uint64{w.args.VolumeID}, w.snapshotVolume()
 }
 
 func (w *policyRun) snapshotVolume() error {

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -17,6 +18,7 @@ import (
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/together"
@@ -43,6 +45,7 @@ type groupMember struct {
 	cut          *pb.Cut
 	last         bool // its writes are held after those of the others
 	prepared     bool
+	contested    bool   // another snapshot may be holding its writes
 	frozen       string // the VM that uses the volume, if its file systems were frozen
 }
 
@@ -65,10 +68,28 @@ func (s SnapshotService) Create(ctx context.Context, name string, volumes []stri
 // and then names all cuts in one metadata command. Before state version 7 the owner is not recorded,
 // and holds are refused.
 func (s SnapshotService) CreateOwned(ctx context.Context, name string, volumes []string, owner string, holds ...string) (*Taken, error) {
-	return s.take(ctx, groupSnapshot{volumes: volumes, op: &pb.NameSnapshots{Name: cmp.Or(name, defaultSnapshotName()), Owner: owner, Holds: holds},
-		commit: func(op *pb.NameSnapshots, _ []string) error {
-			return s.Do(ctx, &pb.Command{Op: &pb.Command_NameSnapshots{NameSnapshots: op}})
-		}})
+	name = cmp.Or(name, defaultSnapshotName())
+	return retrySnapshot(ctx, func() (*Taken, error) {
+		return s.take(ctx, groupSnapshot{volumes: volumes, op: &pb.NameSnapshots{Name: name, Owner: owner, Holds: holds},
+			commit: func(op *pb.NameSnapshots, _ []string) error {
+				return s.Do(ctx, &pb.Command{Op: &pb.Command_NameSnapshots{NameSnapshots: op}})
+			}})
+	})
+}
+
+// retrySnapshot repeats a snapshot that has collided with another one, or with a change of its
+// subject. The pauses are random, so that two groups that have aborted each other do not meet again.
+// If the collisions persist, a task waits.
+func retrySnapshot[T any](ctx context.Context, take func() (T, error)) (T, error) {
+	for try := 1; ; try++ {
+		taken, err := take()
+		if !errors.Is(err, status.Conflict) {
+			return taken, err
+		}
+		if try == maxConflictRetries || linux.Sleep(ctx, time.Duration(try)*retryDelay/2+rand.N(retryDelay)) != nil {
+			return taken, Postpone(err)
+		}
+	}
 }
 
 func defaultSnapshotName() string { return time.Now().UTC().Format("s-20060102-150405") }
@@ -180,6 +201,7 @@ func (s SnapshotService) cutGroup(ctx context.Context, group []*groupMember, own
 	}
 	err = holdInOrder(group, func(m *groupMember) error {
 		rep, err := metaclient.AskHost(ctx, addr[m.host], m.conn, pb.HostControlClient.HoldCut, &pb.CutRequest{Volume: m.volume, HoldMs: hold})
+		m.contested = status.Of(err) == status.Conflict
 		if err == nil {
 			m.cut = &pb.Cut{VolumeId: rep.VolumeId, Layer: rep.Layer, SizeBytes: rep.SizeBytes, Marks: rep.Marks}
 			note(rep.HeldUs)
@@ -191,6 +213,9 @@ func (s SnapshotService) cutGroup(ctx context.Context, group []*groupMember, own
 		return began, cut, longest, err
 	}
 	return began, cut, longest, errors.Join(err, together.Do(group, func(m *groupMember) error {
+		if m.contested {
+			return nil
+		}
 		rep, err := metaclient.AskHost(ctx, addr[m.host], m.conn, pb.HostControlClient.ReleaseCut, &pb.CutRequest{Volume: m.volume})
 		if err != nil || m.cut == nil {
 			return err

@@ -9,12 +9,10 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -41,12 +39,7 @@ func (s VMService) Snapshot(ctx context.Context, r SnapshotVM) (*pb.VMSnapshot, 
 	if err := state.CheckName("snapshot", r.Name); err != nil {
 		return nil, err
 	}
-	for try := 1; ; try++ {
-		snap, err := s.snapshotOnce(ctx, r)
-		if !errors.Is(err, status.Conflict) || try == maxConflictRetries || linux.Sleep(ctx, time.Duration(try)*retryDelay) != nil {
-			return snap, err
-		}
-	}
+	return retrySnapshot(ctx, func() (*pb.VMSnapshot, error) { return s.snapshotOnce(ctx, r) })
 }
 
 func (s VMService) snapshotOnce(ctx context.Context, r SnapshotVM) (*pb.VMSnapshot, error) {
