@@ -40,9 +40,10 @@ type backupQuery struct {
 	Cluster *string `json:"cluster,omitempty"`
 }
 
-// checkBackupName refuses a name that would lead out of the repository's own objects.
+// checkBackupName refuses a name that would lead out of the repository's own objects. It also refuses
+// an empty ID, as from an unset variable, which would select the latest backup.
 func checkBackupName(name string) error {
-	if volume, id := ids.ParseName(name); strings.Contains(name, "/") || strings.HasPrefix(volume, ".") || strings.HasPrefix(id, ".") {
+	if volume, id := ids.ParseName(name); strings.Contains(name, "/") || strings.HasPrefix(volume, ".") || strings.HasPrefix(id, ".") || strings.HasSuffix(name, "@") {
 		return status.Errorf(status.Invalid, "%q is not a valid backup name: write VOLUME or VOLUME@BACKUP", name)
 	}
 	return nil

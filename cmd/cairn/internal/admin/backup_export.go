@@ -13,6 +13,9 @@ import (
 // Export writes the backup VOLUME@ID, or the newest backup of VOLUME, to a new raw image file. The
 // file gets its final name only when it is complete.
 func (r RepoRef) Export(ctx context.Context, name, path string) error {
+	if path == "-" { // standard output, to `volume export`
+		return status.Errorf(status.Invalid, "a backup cannot be exported to standard output: specify a new file")
+	}
 	b, err := r.choose(ctx, name)
 	if err != nil {
 		return err

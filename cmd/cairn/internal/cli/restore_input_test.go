@@ -41,3 +41,17 @@ func TestBadRestoreOrImportIsRefusedWithoutATask(t *testing.T) {
 		t.Errorf("a refused restore has a task:\n%s", n.ok("task", "ls"))
 	}
 }
+
+func TestAnEmptyBackupIDAndStandardOutputAreRefused(t *testing.T) {
+	t.Parallel()
+	n := startUp(t, dir(t), "--hosts", "1", "--meta-nodes", "1")
+	n.ok("volume", "create", "db", "--size", "16M")
+	n.ok("repo", "add", "nas", n.beside("repo"), "--hosts", "all", "--no-encrypt")
+	for _, repo := range []string{"nas", n.beside("plain")} {
+		n.ok("backup", "create", "db", repo)
+		n.refuses("not a valid backup name", "backup", "restore", repo, "db@", "new")
+		n.refuses("not a valid backup name", "backup", "export", repo, "db@", n.beside("db.raw"))
+		n.refuses("not a valid backup name", "backup", "verify", repo, "db@")
+		n.refuses("standard output", "backup", "export", repo, "db", "-")
+	}
+}
