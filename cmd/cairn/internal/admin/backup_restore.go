@@ -200,6 +200,11 @@ func (s BackupService) copyBackup(ctx context.Context, repo *backup.Repo, x *bac
 	if r.Save == nil {
 		var there io.ReaderAt
 		if again {
+			// dev detects only the loss of its own writes, so those of the interrupted restore must be
+			// durable before they are trusted. Any that are lost before this flush read back wrong.
+			if err := dev.Flush(); err != nil {
+				return err
+			}
 			there = dev
 		}
 		return repo.Restore(ctx, x, there, to, bar.Add)
