@@ -61,7 +61,15 @@ func (s StoreService) Add(ctx context.Context, d NewDisk) (*StoreDisk, error) {
 		is = "was already"
 	}
 	s.Say("store %s %s in use on host %s: %s", added.ID[:8], is, d.Host, added.Label())
+	s.warnOfDisk(rep)
 	return added, nil
+}
+
+// warnOfDisk passes on a host's warning about a disk that it has accepted.
+func (s StoreService) warnOfDisk(rep *pb.AddStoreReply) {
+	if rep.Detail != "" {
+		s.Say("warning: %s", rep.Detail)
+	}
 }
 
 // changeDisks makes a call that older hosts do not know.

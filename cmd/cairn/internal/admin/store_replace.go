@@ -69,6 +69,7 @@ func (s StoreService) Replace(ctx context.Context, old string, d NewDisk) (*Repl
 	if next, err = changeDisks(ctx, s, st.Host, pb.HostControlClient.AddStore, req); err != nil {
 		return nil, err
 	}
+	s.warnOfDisk(next)
 	if err := s.awaitUp(ctx, next.Store); err != nil {
 		return nil, err
 	}

@@ -1,4 +1,4 @@
-// This file creates a host's directory.
+// This file creates a host's directory, and knows which names in it are taken.
 
 package config
 
@@ -6,6 +6,8 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"regexp"
+	"strings"
 )
 
 // MakeDir creates the host's directory and its missing parents. If the NBD socket is meant for other
@@ -30,4 +32,29 @@ func (c *Host) MakeDir() error {
 		}
 	}
 	return nil
+}
+
+// ownName matches the entries of a host's directory that the host or its fencing agent may create,
+// replace or delete, including temporary files and rotated logs.
+var ownName = regexp.MustCompile(`^(lock|name|gate|identity|devices|network|vm|(pages|seen)-\d+|clone-of-.*|.*\.(json|log|sock))(\.new|\.1)?$`)
+
+// Reserves reports whether the host needs a path in its directory for itself, now or later.
+func (c *Host) Reserves(path string) bool {
+	rel, err := filepath.Rel(resolved(c.Dir), resolved(path))
+	first, _, _ := strings.Cut(rel, "/")
+	return err == nil && ownName.MatchString(first)
+}
+
+// resolved returns an absolute path without symbolic links, as far as it exists.
+func resolved(path string) string {
+	if abs, err := filepath.Abs(path); err == nil {
+		path = abs
+	}
+	if real, err := filepath.EvalSymlinks(path); err == nil {
+		return real
+	}
+	if dir := filepath.Dir(path); dir != path {
+		return filepath.Join(resolved(dir), filepath.Base(path))
+	}
+	return path
 }

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"unicode"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/drive"
@@ -86,9 +88,26 @@ func (a *addition) run(ctx context.Context) (*pb.AddStoreReply, error) {
 	return added(d, false), nil
 }
 
+// added returns the reply for a store that is in use. Its detail, if any, is a warning.
 func added(d *hostDisk, existed bool) *pb.AddStoreReply {
 	id := d.store.ID()
-	return &pb.AddStoreReply{Store: id[:], Disk: d.store.disk(), Existed: existed}
+	rep := &pb.AddStoreReply{Store: id[:], Disk: d.store.disk(), Existed: existed}
+	if inMemory(d.cfg.Path) {
+		rep.Detail = d.cfg.Path + " is on a file system in memory, so a reboot destroys the store: unless this is a test, " +
+			"move it to a disk with `cairn store replace " + id.Short() + " PATH`"
+	}
+	return rep
+}
+
+// inMemory reports whether path is a file on tmpfs or ramfs. A device's node is on one too, and does
+// not count.
+func inMemory(path string) bool {
+	var fs unix.Statfs_t
+	st, err := os.Stat(path)
+	if err != nil || !st.Mode().IsRegular() || unix.Statfs(path, &fs) != nil {
+		return false
+	}
+	return uint32(fs.Type) == unix.TMPFS_MAGIC || uint32(fs.Type) == unix.RAMFS_MAGIC
 }
 
 // unregistered reports whether a disk holds the store that an interrupted request has created.
@@ -130,6 +149,9 @@ func (a *addition) noteReplaced(d *hostDisk) {
 func (a *addition) plan() (*hostDisk, error) {
 	if a.listed == nil && !filepath.IsAbs(a.Path) || strings.ContainsFunc(a.Path, unicode.IsControl) {
 		return nil, mount.Refuse(status.Invalid, "it is not a plain absolute path", "give one such as /dev/disk/by-id/NAME")
+	}
+	if a.listed == nil && a.h.cfg.Reserves(a.Path) {
+		return nil, mount.Refuse(status.Invalid, "the host needs that name in its directory for its own files", "use a name such as store-2, or another directory")
 	}
 	found, err := mount.Probe(a.Path)
 	if err != nil {

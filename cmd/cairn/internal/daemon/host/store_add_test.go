@@ -3,10 +3,14 @@ package host
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
@@ -156,4 +160,41 @@ func TestAddKeepsToTheMemoryLimit(t *testing.T) {
 	old := s.probe(s.path("a")).Label.ID
 	r.Replaces = old[:]
 	s.must(s.add(r))
+}
+
+func TestAddRefusesTheHostsOwnFiles(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	dir := s.fromFile(s.path("a")).cfg.Dir
+	s.must(errors.Join(os.Symlink(dir, s.path("alias")), os.MkdirAll(filepath.Join(dir, "vm"), 0o700)))
+	for _, name := range []string{"move.json", "armed.json.new", "pages-9", "seen-9", "scrub-9.json", "audit.log.1", "clone-of-x", "devices", "vm/store"} {
+		for _, path := range []string{filepath.Join(dir, name), s.path("alias", name)} {
+			s.refused(s.add(&pb.AddStoreRequest{Path: path, SizeBytes: 64 << 20, Thin: true}), status.Invalid, "for its own files")
+			s.absent(path)
+		}
+	}
+	for _, path := range []string{filepath.Join(dir, "store-2"), s.path("pages-9")} {
+		s.must(s.add(&pb.AddStoreRequest{Path: path, SizeBytes: 64 << 20, Thin: true}))
+	}
+}
+
+func TestAddWarnsOfAFileInMemory(t *testing.T) {
+	t.Parallel()
+	memory, err := os.MkdirTemp("/dev/shm", "cairn-test-")
+	if err != nil {
+		t.Skip("there is no tmpfs:", err)
+	}
+	t.Cleanup(func() { _ = os.RemoveAll(memory) })
+	s := newSite(t)
+	s.fromFile(s.path("a"))
+	for _, dir := range []string{memory, s.dir} {
+		var fs unix.Statfs_t
+		s.must(unix.Statfs(dir, &fs))
+		said := ""
+		stores := (&admin.Session{Meta: s.admin, Say: func(format string, args ...any) { said += fmt.Sprintf(format, args...) }}).Stores()
+		_, err := stores.Add(t.Context(), admin.NewDisk{Host: "host-1", Path: filepath.Join(dir, "b"), SizeBytes: 32 << 20, Thin: true})
+		if s.must(err); strings.Contains(said, "warning: ") != (fs.Type == unix.TMPFS_MAGIC) {
+			t.Errorf("on a file system of type %#x: %s", fs.Type, said)
+		}
+	}
 }
