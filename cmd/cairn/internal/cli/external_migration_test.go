@@ -43,3 +43,16 @@ func TestDetachFromOneHostDuringMigration(t *testing.T) {
 	n.ok("volume", "detach", "v", "--host", "host-1")
 	on("")
 }
+
+func TestSecondDetachAfterAHandoverToTheArmedHost(t *testing.T) {
+	t.Parallel()
+	n := startUp(t, dir(t), "--meta-nodes", "1")
+	n.ok("volume", "create", "v", "--size", "64M")
+	n.ok("volume", "attach", "v", "--host", "host-1")
+	n.ok("volume", "attach", "v", "--host", "host-2", "--armed")
+	n.refuses("has moved to host host-2", "volume", "detach", "v")
+	n.ok("volume", "detach", "v")
+	if vs := decodeJSON[[]health.Volume](t, n.ok("volume", "ls", "v", "-o", "json")); vs[0].Holder != "" {
+		t.Errorf("v is still attached on %s", vs[0].Holder)
+	}
+}

@@ -6,6 +6,7 @@ package host
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/gateway"
@@ -57,6 +58,26 @@ func (h *Host) serveArmed(name string, a armedVolume) {
 			h.log.Warn("cannot record the end of an armed attachment; after a restart it may be armed again for a few minutes", "volume", name, "err", err)
 		}
 	})
+}
+
+// disarm ends a volume's armed attachment, if it has one, for a detach. done is false if the detach
+// must go on: a volume stays armed for a moment after it has been handed over to this host.
+func (h *Host) disarm(ctx context.Context, name string, force bool) (done bool, err error) {
+	if !slices.Contains(h.gw.Armed(), name) {
+		return false, nil
+	}
+	v, err := h.meta.Volume(ctx, name)
+	if err != nil && status.Of(err) != status.NotFound {
+		return true, err
+	}
+	if err != nil || v.HolderHost != h.cfg.Name || v.Borrowed || v.Maintenance {
+		return h.gw.Disarm(name), nil
+	}
+	if _, err := h.gw.FetchArmed(ctx, name); err != nil && !force { // only a volume that has arrived can be detached
+		return true, err
+	}
+	h.gw.Disarm(name)
+	return false, nil
 }
 
 // fetchArmed takes an armed volume over from its current holder.

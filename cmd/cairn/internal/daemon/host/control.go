@@ -155,8 +155,8 @@ func (c *control) DetachVolume(ctx context.Context, r *pb.DetachVolumeRequest) (
 	if ids.IsSnapshot(r.Volume) {
 		return reply(c.h.gw.Hide(r.Volume)), nil
 	}
-	if c.h.gw.Disarm(r.Volume) {
-		return reply(nil), nil
+	if done, err := c.h.disarm(ctx, r.Volume, r.Force); done {
+		return reply(err), nil
 	}
 	if !r.Force {
 		if passed, err := c.h.passToArmedHost(ctx, r.Volume); passed {
