@@ -37,6 +37,8 @@ func isS3(location string) bool { return strings.HasPrefix(location, "s3://") }
 func parseLocation(repo string) (string, error) {
 	scheme, rest, isURL := strings.Cut(repo, "://")
 	switch {
+	case repo == "":
+		return "", status.Errorf(status.Invalid, "the location of the backup repository is empty: specify a directory or s3://BUCKET[/PREFIX]")
 	case isURL && strings.EqualFold(scheme, "s3"):
 		return "s3://" + rest, nil
 	case isURL && strings.EqualFold(scheme, "file") && strings.HasPrefix(rest, "/"):

@@ -4,6 +4,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // A location that is not a local directory is never created as one.
@@ -25,6 +27,14 @@ func TestRepositoryLocations(t *testing.T) {
 	for repo, want := range map[string]string{"S3://disks/x": "s3://disks/x", "file://" + here: here, "./a:b": "./a:b", "a:b": "a:b"} {
 		if b, err := openBucket(repo, true); err != nil || b.String() != want {
 			t.Errorf("%s is %v, %v", repo, b, err)
+		}
+	}
+}
+
+func TestAnEmptyRepositoryIsRefused(t *testing.T) {
+	for _, create := range []bool{false, true} {
+		if _, err := openBucket("", create); status.Of(err) != status.Invalid || !strings.Contains(err.Error(), "is empty") {
+			t.Errorf("create %v: %v", create, err)
 		}
 	}
 }
