@@ -89,6 +89,9 @@ func growStore(path string, size int64) (before, after int64, err error) {
 		return 0, 0, command.Usagef("give the new size of the file with --size")
 	}
 	if err := store.Growable(d, max(size, d.Size())); err != nil {
+		if status.Of(err) == status.Invalid && !d.Device() && size < d.Size() {
+			err = status.Errorf(status.Invalid, "%s has %s, and a store cannot shrink: replace it with a smaller one instead", path, ids.FormatSize(uint64(d.Size())))
+		}
 		return 0, 0, err
 	}
 	if !d.Device() && size > d.Size() {
