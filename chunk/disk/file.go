@@ -117,7 +117,9 @@ func create(k kernel, path string, size int64) (*File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create store file: %w", err)
 	}
-	err = k.truncate(f, size)
+	if err = k.truncate(f, size); errors.Is(err, unix.EFBIG) {
+		return nil, errors.Join(errFileTooLarge, k.close(f), k.remove(path))
+	}
 	if err == nil {
 		err = k.fsync(f)
 	}
@@ -254,11 +256,15 @@ func (d *File) Extend(size int64, reserve bool) error {
 		}
 		if errors.Is(err, unix.ENOSPC) {
 			return status.Errorf(status.NoSpace, "the file system has too little free space for %d more bytes: free some space, or add a store", size-d.Size())
+		} else if errors.Is(err, unix.EFBIG) {
+			return errFileTooLarge
 		} else if err != nil {
 			return status.Errorf(status.IO, "reserve %d bytes for the store: %w", size-d.Size(), err)
 		}
 	}
-	if err := d.k.truncate(d.f, size); err != nil {
+	if err := d.k.truncate(d.f, size); errors.Is(err, unix.EFBIG) {
+		return errFileTooLarge
+	} else if err != nil {
 		return status.Errorf(status.IO, "extend the store file to %d bytes: %w", size, err)
 	}
 	if err := d.k.fsync(d.f); err != nil {
@@ -267,6 +273,10 @@ func (d *File) Extend(size int64, reserve bool) error {
 	d.size.Store(size)
 	return nil
 }
+
+// errFileTooLarge explains EFBIG.
+var errFileTooLarge = status.Errorf(status.TooBig, "the file system does not allow a file of that size (on ext4, it must be below 16 TiB): "+
+	"use a smaller size and add more stores, or use XFS or a block device")
 
 // Close waits for submitted operations and closes the file.
 func (d *File) Close() error {
