@@ -104,6 +104,8 @@ func checkListen(addrs, freed []string) error {
 			if err = l.Close(); isBroadcast(l.Addr().(*net.TCPAddr)) {
 				return status.Errorf(status.Invalid, "%s is a broadcast address, to which no machine can connect: give this machine's own address", config.MachineOf(a))
 			}
+		case errors.As(err, new(*net.DNSError)):
+			return status.Errorf(status.Conflict, "this machine cannot resolve the name %s (%w): correct it, add it to DNS or /etc/hosts, or give an IP address", config.MachineOf(a), err)
 		case errors.Is(err, unix.EADDRNOTAVAIL):
 			return status.Errorf(status.Conflict, "this machine does not have the address %s: add it to a network interface first", config.MachineOf(a))
 		case errors.Is(err, unix.EADDRINUSE) && slices.Contains(freed, a):

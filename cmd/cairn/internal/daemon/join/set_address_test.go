@@ -26,6 +26,7 @@ func TestSetAddressOfStoppedMachine(t *testing.T) {
 		m.refuses("not the address of a machine", func() error { return m.SetAddress(t.Context(), bad, nil) })
 	}
 	m.refuses("broadcast address", func() error { return m.SetAddress(t.Context(), "127.255.255.255", nil) })
+	m.refuses("cannot resolve", func() error { return m.SetAddress(t.Context(), strings.Repeat("x", 64), nil) }) // too long for a DNS query
 	m.refuses("--nodes", func() error { return m.SetAddress(t.Context(), "127.79.3.2", []string{"no-port"}) })
 	before := string(m.read("host.toml")) + string(m.read("meta.toml"))
 	must(t, os.Chmod(m.configFile("host.toml"), 0o640), m.SetAddress(t.Context(), "127.79.3.2", nil))
