@@ -67,7 +67,7 @@ func (l Layout) check() error {
 	for _, m := range l.addresses() {
 		canonical := strings.ToLower(m)
 		if ip, err := netip.ParseAddr(strings.Trim(m, "[]")); err == nil {
-			if len(l.Hosts) > 1 && ip.IsUnspecified() || ip.IsMulticast() {
+			if len(l.Hosts) > 1 && ip.IsUnspecified() || ip.IsMulticast() || ip.Unmap() == netip.AddrFrom4([4]byte{255, 255, 255, 255}) {
 				return status.Errorf(status.Invalid, "the other machines cannot reach %s: give the machine's own address", m)
 			}
 			canonical, byLoopback[ip.IsLoopback()] = ip.String(), m

@@ -54,6 +54,7 @@ func TestBadLayoutWritesNothing(t *testing.T) {
 		`"10.0.0.256" is not`:  {"c", []string{"10.0.0.256"}, ""},
 		`"" is not`:            {"c", []string{"a", "b", ""}, ""},
 		"cannot reach 0.0.0.0": {"c", []string{"a", "b"}, "0.0.0.0"},
+		"255.255.255.255":      {"c", []string{"255.255.255.255"}, ""},
 		"reach 127.0.0.1":      {"c", []string{"10.0.0.1", "10.0.0.2"}, "127.0.0.1"},
 		"too long":             {"c", []string{"a", strings.Repeat("b", 300)}, ""},
 	} {
