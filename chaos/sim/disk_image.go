@@ -18,9 +18,17 @@ import (
 const (
 	maxImages       = 4
 	markEvery       = 2 * time.Second // interval of store marks in heartbeats; short enough that a short run has some
-	indexBytes      = 64 << 10
 	checkpointBytes = 512 << 10
 )
+
+// indexBytes returns the size of the stores' index caches. In every seventh seed they hold two pages,
+// so that most requests are parked or deferred.
+func (w *world) indexBytes() int64 {
+	if w.cfg.Seed%7 == 3 {
+		return 2 * store.TaggedPageBytes
+	}
+	return 64 << 10
+}
 
 // image is an earlier state of a host: its disk and its index pages.
 type image struct {
@@ -123,6 +131,9 @@ type savedPages struct {
 	at    uint64
 	batch []store.SavedPage // being saved
 	done  func(error)
+
+	fetches []func() // each ends a fetch, unless it has ended
+	atOnce  bool
 }
 
 type savedPage struct {
@@ -176,6 +187,39 @@ func (p *savedPages) Get(key []byte) ([]byte, error) {
 		return nil, errors.New("no such page")
 	}
 	return vs[len(vs)-1].page, nil
+}
+
+// Fetch implements store.Pages.
+func (p *savedPages) Fetch(key []byte, done func([]byte, error)) {
+	p.n.w.reached["index page fetched"]++
+	life, ended := p.n.life, false
+	end := func() {
+		if p.n.life == life && !ended {
+			ended = true
+			done(p.Get(key))
+		}
+	}
+	if p.atOnce || p.n.disk.now {
+		end()
+		return
+	}
+	p.fetches = append(p.fetches, end)
+	p.n.w.after(p.n.w.span(20*time.Microsecond, 5*time.Millisecond), end)
+}
+
+// immediately calls f when no fetch is in flight. The fetches that f causes take no time.
+func (p *savedPages) immediately(f func()) {
+	p.atOnce = true
+	p.endFetches()
+	f()
+	p.atOnce = false
+}
+
+func (p *savedPages) endFetches() {
+	for _, end := range p.fetches {
+		end()
+	}
+	p.fetches = nil
 }
 
 // Load implements store.Pages.

@@ -90,7 +90,7 @@ func (n *node) open() (*store.Store, error) {
 	n.disk.now = true
 	defer func() { n.disk.now = false }()
 	return store.Open(store.Config{Disk: n.disk, BootID: fmt.Sprintf("boot-%d-%d", n.index, n.boot), Cluster: cluster, Run: n.w.rng.Uint64() | 1,
-		Pages: n.pages, IndexBytes: indexBytes, CheckpointBytes: checkpointBytes})
+		Pages: n.pages, IndexBytes: n.w.indexBytes(), CheckpointBytes: checkpointBytes})
 }
 
 // start opens the store and registers it, as a host process does. The store serves once the
@@ -285,13 +285,17 @@ func (n *node) ask(a *attachment, q *wire.Request) *wire.Reply {
 		switch {
 		case p.link != nil && p.link.n == n && p.link.conn != nil:
 			c := p.link.conn
-			c.tap = &got
-			n.store.Submit([]*wire.Request{q}, c)
-			c.tap = nil
+			n.pages.immediately(func() {
+				c.tap = &got
+				n.store.Submit([]*wire.Request{q}, c)
+				c.tap = nil
+			})
 		case p.local != nil && p.local.n == n:
-			p.local.tap = &got
-			n.store.Submit([]*wire.Request{q}, p.local)
-			p.local.tap = nil
+			n.pages.immediately(func() {
+				p.local.tap = &got
+				n.store.Submit([]*wire.Request{q}, p.local)
+				p.local.tap = nil
+			})
 		}
 	}
 	if len(got) != 1 {

@@ -291,9 +291,8 @@ func (s *Store) wrote(g *group, err error) {
 			out.reply(a.c, a.rep)
 		}
 		for _, r := range g.waiting {
-			if err := s.lookup(s.vols[r.vol], r, &out); err != nil {
-				s.fail(err, &out)
-				out.fail(r.c, wire.Read, r.id, err)
+			if s.lookupAgain(r, &out) == errMiss {
+				s.await(func(out *outbox) error { return s.lookupAgain(r, out) })
 			}
 		}
 		if len(s.spares) < keptSpares {

@@ -90,9 +90,14 @@ type swarm struct {
 	acked   map[blockID]ids.Version // highest acknowledged write
 	durable map[blockID]ids.Version // highest write acknowledged before a completed flush was sent
 	zero    map[ids.Version]bool
+
+	chunks, blocks int       // the range that requests address
+	pages          *memPages // nil keeps the index in memory
+	deferred       bool      // a write has not waited for its page
 }
 
-const swarmBlocks = 60
+// trimmedChunks is the number of chunks that get trims. Writes to the others can be deferred.
+const trimmedChunks = 2
 
 func (w *swarm) Replies(rs []*wire.Reply) {
 	for _, r := range rs {
@@ -143,16 +148,16 @@ func (w *swarm) send() {
 	var qs []*wire.Request
 	for range 1 + w.rng.IntN(8) {
 		w.id++
-		c, b := ids.ChunkID(1+w.rng.IntN(2)), ids.Block(w.rng.IntN(swarmBlocks))
-		n := 1 + w.rng.IntN(min(12, swarmBlocks-int(b)))
+		c, b := ids.ChunkID(1+w.rng.IntN(w.chunks)), ids.Block(w.rng.IntN(w.blocks))
+		n := 1 + w.rng.IntN(min(12, w.blocks-int(b)))
 		f := &flight{q: wire.Request{ID: w.id, Volume: 1, Epoch: 1, Chunk: c, Block: b, Count: uint32(n)}}
-		switch q := &f.q; w.rng.IntN(8) {
-		case 0:
+		switch q, k := &f.q, w.rng.IntN(8); {
+		case k == 0 && c <= trimmedChunks:
 			q.Kind, q.Version = wire.Zero, w.version()
 			w.zero[q.Version] = true
-		case 1:
+		case k == 1:
 			q.Kind, f.acked = wire.Flush, clone(w.acked)
-		case 2, 3:
+		case k == 2, k == 3:
 			q.Kind, q.Flags, f.least = wire.Read, wire.FlagEntries, clone(w.acked)
 			q.Into = make([]byte, n*blockBytes)
 		default:
@@ -189,7 +194,12 @@ func (w *swarm) version() ids.Version {
 // Many requests are in flight on a disk that completes in any order, through many generations of
 // segments. No reply is lost, reads see acknowledged writes, a kill keeps acknowledged writes, and
 // a power loss keeps flushed ones.
-func TestConcurrentRequestsOnSlowDisk(t *testing.T) {
+func TestConcurrentRequestsOnSlowDisk(t *testing.T) { swarms(t, false) }
+
+// The same holds if index pages are evicted, and are fetched in any order.
+func TestConcurrentRequestsWithSlowIndex(t *testing.T) { swarms(t, true) }
+
+func swarms(t *testing.T, paged bool) {
 	seeds := uint64(40)
 	if testing.Short() {
 		seeds = 10
@@ -200,7 +210,10 @@ func TestConcurrentRequestsOnSlowDisk(t *testing.T) {
 			t.Fatal(err)
 		}
 		w := &swarm{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 3)), acked: map[blockID]ids.Version{},
-			durable: map[blockID]ids.Version{}, zero: map[ids.Version]bool{}}
+			durable: map[blockID]ids.Version{}, zero: map[ids.Version]bool{}, chunks: 2, blocks: 60}
+		if paged {
+			w.chunks, w.blocks, w.pages = 12, 10, newMemPages()
+		}
 		for opening := range 4 {
 			w.run(d, opening)
 			keep, boot := 100, opening
@@ -209,8 +222,13 @@ func TestConcurrentRequestsOnSlowDisk(t *testing.T) {
 				keep, boot = w.rng.IntN(101), opening+1
 				least = w.durable
 			}
-			d = d.Crash(seed, keep)
+			if d = d.Crash(seed, keep); paged {
+				w.pages = w.pages.crash(seed, keep, false)
+			}
 			w.afterwards(d, boot, least)
+		}
+		if paged && !w.deferred {
+			t.Errorf("seed %d: no write was deferred", seed)
 		}
 	}
 }
@@ -226,6 +244,9 @@ func (w *swarm) run(m *disk.Mem, n int) {
 	if w.rng.IntN(2) == 0 {
 		s.now = nil
 	}
+	if w.pages != nil {
+		s.cfg.Pages = latePages{w.pages, &w.d.pending}
+	}
 	w.s, w.flying = s, map[uint64]*flight{}
 	now := time.Duration(0)
 	for range 150 {
@@ -235,6 +256,7 @@ func (w *swarm) run(m *disk.Mem, n int) {
 		for range w.rng.IntN(6) {
 			w.d.complete(w.rng)
 		}
+		w.deferred = w.deferred || s.idx.deferred > 0
 		if w.rng.IntN(4) == 0 {
 			now += 400 * time.Millisecond
 			s.Step(now)
@@ -248,10 +270,20 @@ func (w *swarm) run(m *disk.Mem, n int) {
 	if len(w.flying) > 0 {
 		w.t.Fatalf("seed %d: %d requests were never answered", w.seed, len(w.flying))
 	}
+	if s.idx.pinned > 0 || len(s.parked) > 0 || s.waitingBytes > 0 {
+		w.t.Fatalf("seed %d: %d pins, %d queues and %d waiting bytes are left", w.seed, s.idx.pinned, len(s.parked), s.waitingBytes)
+	}
+	if why := figures(s); why != "" {
+		w.t.Fatalf("seed %d: %s", w.seed, why)
+	}
 }
 
 func (w *swarm) open(m *disk.Mem, n int) *Store {
-	s, err := Open(Config{Disk: m, BootID: bootName(n)})
+	cfg := Config{Disk: m, BootID: bootName(n)}
+	if w.pages != nil {
+		cfg.Pages, cfg.IndexBytes, cfg.CheckpointBytes = unlockedPages{w.pages, w.t}, 2*pageBytes, 256<<10
+	}
+	s, err := Open(cfg)
 	if err != nil {
 		w.t.Fatalf("seed %d: %v", w.seed, err)
 	}
@@ -265,8 +297,8 @@ func (w *swarm) open(m *disk.Mem, n int) *Store {
 func (w *swarm) afterwards(m *disk.Mem, boot int, least map[blockID]ids.Version) {
 	s := w.open(m, boot)
 	found := map[blockID]ids.Version{}
-	for c := ids.ChunkID(1); c <= 2; c++ {
-		r := mustOK(w.t, ask(s, wire.Request{Kind: wire.Read, Flags: wire.FlagEntries, Volume: 1, Epoch: 1, Chunk: c, Count: swarmBlocks}))
+	for c := ids.ChunkID(1); c <= ids.ChunkID(w.chunks); c++ {
+		r := mustOK(w.t, ask(s, wire.Request{Kind: wire.Read, Flags: wire.FlagEntries, Volume: 1, Epoch: 1, Chunk: c, Count: uint32(w.blocks)}))
 		for i, e := range r.Entries {
 			k := blockID{c, e.Block}
 			w.check(k, e, r.Data[i*blockBytes:(i+1)*blockBytes], least)

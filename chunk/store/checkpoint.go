@@ -165,16 +165,40 @@ func (s *Store) keepRoots(r root) {
 // credit.
 func (s *Store) savePages(out *outbox) {
 	x := &s.idx
-	if x.pages == nil || x.busy || x.broken != nil || s.closed || s.failed != nil || len(x.queue)+len(x.deletions) == 0 {
+	if x.pages == nil || x.broken != nil || s.closed || s.failed != nil || len(x.queue)+len(x.deletions) == 0 {
 		return
 	}
 	if !x.over() && !(s.ckpt.on && (s.ckpt.credit > 0 || s.ckpt.hurry) && (x.pagesOut < s.ckpt.pages || x.deletionsOut < s.ckpt.deletions)) {
+		return
+	}
+	if !s.batchResident() || x.busy {
 		return
 	}
 	batch := x.take(saveBatch)
 	s.ckpt.credit -= len(batch)
 	at := x.at
 	out.saves = append(out.saves, func() { x.pages.Save(at, batch, s.savedPages) })
+}
+
+// batchResident reports whether the next batch has no stubs, and fetches their pages otherwise. That
+// overlaps with saving the previous batch.
+func (s *Store) batchResident() bool {
+	x := &s.idx
+	if x.deferred == 0 {
+		return true
+	}
+	if x.gathering {
+		return false
+	}
+	ready := true
+	for _, p := range x.queue[:min(len(x.queue), saveBatch)] {
+		ready = ready && p.stub == nil
+		x.wantStub(p)
+	}
+	if x.gathering = x.miss() != nil; x.gathering {
+		s.await(func(*outbox) error { x.gathering = false; return nil })
+	}
+	return ready
 }
 
 // savedPages completes a batch.
@@ -186,7 +210,7 @@ func (s *Store) savedPages(err error) {
 		s.ckpt.on = false
 	}
 	if s.failed == nil && !s.closed {
-		s.idx.trim(s.idx.round())
+		s.idx.trim(2 * trimSteps)
 		if err := s.endCheckpoint(); err != nil {
 			s.fail(err, &out)
 		}
@@ -222,7 +246,7 @@ func (s *Store) restore(c *recovery) error {
 			return nil
 		}
 		s.vols, s.listed = map[ids.VolumeID]*vol{}, listedLayers{}
-		s.idx = index{limit: s.idx.limit, pages: s.idx.pages, mark: s.idx.mark, blocks: s.idx.blocks}
+		s.resetIndex()
 		s.live = 0
 		for _, g := range s.segs {
 			g.live, g.marks, g.markRecords = 0, 0, 0
@@ -254,22 +278,19 @@ func (s *Store) load(r root) error {
 		if err := p.decode(sp.Key, sp.Page, x.blocks); err != nil {
 			return err
 		}
-		p.c.place(k.n)
-		p.c.pages[k.n] = p
-		x.existing++
-		v.high = max(v.high, p.top)
+		i, twice := p.c.find(k.n)
+		if twice {
+			return errPage
+		}
+		x.add(i, p)
+		v.high, v.tagged = max(v.high, p.top), v.tagged || p.tags != nil
 		count++
 		sum += p.hash
 		s.countPage(p, &lastMark)
-		if p.slots != nil {
-			x.addResident(p)
-		}
 		if newer {
 			x.changed(p)
-		}
-		if x.over() && !p.queue && p.slots != nil { // evict it immediately
+		} else if x.over() {
 			x.evict(p)
-			x.ring = x.ring[:len(x.ring)-1]
 		}
 		return nil
 	})
@@ -287,23 +308,20 @@ func (s *Store) load(r root) error {
 // countPage adds a loaded page to the usage counters. The original number of records behind its
 // marks is unknown, so neighbouring marks in the same batch count as one record.
 func (s *Store) countPage(p *page, lastMark *uint64) {
-	n := uint32(1)
-	if p.slots != nil {
-		n = pageBlocks
+	step := uint32(1)
+	if p.uniform() {
+		step = pageBlocks
 	}
-	for i := range n {
+	for i := uint32(0); i < pageBlocks; i += step {
 		e := p.at(i)
 		if e.loc == 0 {
 			continue
 		}
-		if e.kind != kindData && e.loc != *lastMark {
+		if s.count(e, step); e.kind == kindData {
+			s.countLive(p.c, 1)
+		} else if e.loc != *lastMark {
 			*lastMark = e.loc
 			s.segOf(e.loc).markRecords++
-		}
-		if n == 1 {
-			s.segOf(e.loc).marks += pageBlocks
-		} else {
-			s.count(p.c, e, 1)
 		}
 	}
 }

@@ -203,8 +203,9 @@ func TestLostIndexPageStopsStore(t *testing.T) {
 		p.write(2, ids.Block(i*128), 1, uint64(i))
 		p.step(1)
 	}
-	key := string(p.s.vols[1].chunk(1, 0, false).pages[0].key())
-	if n := len(p.pages.keys[key]); n != 2 || !p.s.vols[1].chunk(1, 0, false).pages[0].evicted {
+	c := p.s.vols[1].chunk(1, 0, false)
+	key := string((&page{c: c}).key())
+	if n := len(p.pages.keys[key]); n != 2 || !p.s.idx.evictedAt(c, 0) {
 		t.Fatalf("the page has %d versions, or is in memory", n)
 	}
 	p.pages.keys[key] = p.pages.keys[key][:1]
@@ -318,7 +319,7 @@ func TestIndexBackpressureWhenSaveFails(t *testing.T) {
 			waits++
 		}
 	}
-	if held := int64(len(p.s.idx.ring)) * pageBytes; waits < 50 || held > unsavedLimits*limit+65*pageBytes {
+	if held := entryMemory(p.s); waits < 50 || held > unsavedLimits*limit+65*pageBytes {
 		t.Fatalf("%d changes wait, %d bytes of pages are in memory", waits, held)
 	}
 	mustOK(t, ask(p.s, readOf(1, 0, 1, 0)))
@@ -332,7 +333,7 @@ func TestIndexBackpressureWhenSaveFails(t *testing.T) {
 	for i := range 200 {
 		p.holds(1, ids.Block(i*128), 1, uint64(1000+i))
 	}
-	if held := int64(len(p.s.idx.ring)) * pageBytes; held > limit+limit/4+65*pageBytes {
+	if held := entryMemory(p.s); held > limit+limit/4+65*pageBytes {
 		t.Fatalf("%d bytes of pages are in memory", held)
 	}
 	if r := write(0, 5); r == nil || r.Status != status.OK {
@@ -343,6 +344,16 @@ func TestIndexBackpressureWhenSaveFails(t *testing.T) {
 	for i := range 200 {
 		p.holds(1, ids.Block(i*128), 1, uint64(1000+i))
 	}
+}
+
+// entryMemory returns the bytes of the entries that are in memory, or will be for deferred changes.
+func entryMemory(s *Store) (n int64) {
+	for _, p := range s.idx.table {
+		if p.slots != nil || p.stub != nil && len(p.stub.changes) > 0 {
+			n += pageBytes
+		}
+	}
+	return n
 }
 
 // Requests continue while a batch of pages is being saved. A page that changes meanwhile is saved

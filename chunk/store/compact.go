@@ -193,28 +193,46 @@ func (c *compaction) windowRead(buf []byte, err error) {
 	var out outbox
 	s := c.s
 	s.mu.Lock()
-	c.reading = false
-	switch {
-	case s.failed != nil || s.closed:
-		c.end()
-	case err != nil:
-		c.victim.stuck = true
-		c.end()
-	default:
-		if err := c.copy(buf); err == errNoRoom {
-			c.blocked = true // its content is more fragmented than estimated
-			c.end()
-		} else if err != nil {
-			s.fail(err, &out)
+	want := func() {
+		if err == nil {
+			c.want(buf)
 		}
 	}
+	s.withPages(want, func(*outbox) error { return c.finishWindow(buf, err) }, &out)
 	s.proceed(&out)
 	s.cond.Broadcast()
 	s.unlock(&out)
 }
 
-// copy processes the batches of a window. If the last one is incomplete, it starts the next window.
-func (c *compaction) copy(buf []byte) error {
+// want names the index pages of a window's records.
+func (c *compaction) want(buf []byte) {
+	_, _ = c.eachRecord(buf, func(r *record, _ uint64, _ uint32, _ []byte) error { // copy reports a batch that does not decode
+		if r.kind <= kindPoison {
+			c.s.idx.want(c.s.chunkOf(ids.VolumeID(r.volume), ids.ChunkID(r.chunk), ids.LayerID(r.layer)), ids.Block(r.block), r.count)
+		}
+		return nil
+	})
+}
+
+func (c *compaction) finishWindow(buf []byte, readErr error) error {
+	c.reading = false
+	switch {
+	case c.s.stopped():
+	case readErr != nil:
+		c.victim.stuck = true
+	default:
+		if err := c.copy(buf); err != errNoRoom {
+			return err
+		}
+		c.blocked = true // its content is more fragmented than estimated
+	}
+	c.end()
+	return nil
+}
+
+// eachRecord calls f, with the arguments of copyRecord, for the records of a window's batches. It returns
+// the number of blocks that it has covered. If the last batch is incomplete, it starts the next window.
+func (c *compaction) eachRecord(buf []byte, f func(r *record, at uint64, data uint32, blocks []byte) error) (uint32, error) {
 	s, g := c.s, c.victim
 	pos := uint32(0)
 	blocks := uint32(len(buf) / blockBytes)
@@ -229,12 +247,22 @@ func (c *compaction) copy(buf []byte) error {
 			break
 		}
 		err := eachRecord(b, &h, func(r *record, data uint32) error {
-			return c.copyRecord(r, h.at, data, b[blockBytes:])
+			return f(r, h.at, data, b[blockBytes:])
 		})
 		if err != nil {
-			return err
+			return 0, err
 		}
 		pos += 1 + uint32(h.blocks)
+	}
+	return pos, nil
+}
+
+// copy appends the live blocks of a window.
+func (c *compaction) copy(buf []byte) error {
+	s, g := c.s, c.victim
+	pos, err := c.eachRecord(buf, c.copyRecord)
+	if err != nil {
+		return err
 	}
 	c.at += pos
 	c.staged = s.lsn

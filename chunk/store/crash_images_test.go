@@ -585,8 +585,8 @@ func figures(s *Store) string {
 	for _, v := range s.vols {
 		mine := uint64(0)
 		for _, c := range v.order {
-			for n := range c.pages {
-				p, err := s.idx.page(c, uint32(n), false)
+			for _, at := range c.pages {
+				p, err := s.idx.page(c, uint32(at.n), false)
 				if err != nil {
 					return err.Error()
 				}
@@ -614,6 +614,13 @@ func figures(s *Store) string {
 		if g.live != live[i] || g.marks != uint64(marks[i]) || (live[i]+marks[i] > 0 && (g.state == segFree || g.state == segLeaving)) {
 			return fmt.Sprintf("segment %d in state %d has %d live blocks and %d marks, not %d and %d", i, g.state, live[i], marks[i], g.live, g.marks)
 		}
+	}
+	held := int64(0)
+	for _, p := range s.idx.table {
+		held += p.size()
+	}
+	if held != s.idx.held || s.idx.evicted != 0 || s.idx.deferred != 0 {
+		return fmt.Sprintf("the pages take %d bytes, not %d; %d count as evicted, and %d blocks as deferred", held, s.idx.held, s.idx.evicted, s.idx.deferred)
 	}
 	if total != s.live {
 		return fmt.Sprintf("%d live blocks, not %d", total, s.live)

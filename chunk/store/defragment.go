@@ -40,6 +40,7 @@ type defragmenter struct {
 	budget    int      // blocks that may be read before the next tick
 	c         *chunk   // the chunk being processed
 	at        uint32   // its next block to examine
+	fetching  bool     // seek is waiting for index pages
 	first     ids.Block
 	scattered // the window's blocks
 }
@@ -88,7 +89,7 @@ func (t *defragmenter) active(s *Store) bool {
 
 // may reports whether the next window may be read now.
 func (t *defragmenter) may(s *Store) bool {
-	return !t.reading && t.budget > 0 && s.stagedBytes() <= maxStaged/4 && t.active(s)
+	return !t.reading && !t.fetching && t.budget > 0 && s.stagedBytes() <= maxStaged/4 && t.active(s)
 }
 
 // seek finds the next window worth defragmenting and reads it.
@@ -103,13 +104,16 @@ func (t *defragmenter) seek(s *Store, out *outbox) error {
 			t.list = t.list[1:]
 			t.c.ragged = false // later writes list it again
 		}
-		if t.at >= uint32(len(t.c.pages)*pageBlocks) || !t.c.isHeld(s) {
+		if t.at = uint32(t.c.next(ids.Block(t.at))) / size * size; t.at >= uint32(t.c.end()) || !t.c.isHeld(s) {
 			t.c = nil
 			continue
 		}
-		if t.c.pages[t.at/pageBlocks] == nil && t.at%pageBlocks == 0 {
-			t.at += max(size, pageBlocks)
-			continue
+		t.fetching = !s.resident(func() { t.want(s, ids.Block(t.at), size) }, func(out *outbox) error {
+			t.fetching = false
+			return t.seek(s, out)
+		})
+		if t.fetching {
+			return nil
 		}
 		t.budget -= int(size)
 		t.first = ids.Block(t.at)
@@ -131,6 +135,13 @@ func (t *defragmenter) seek(s *Store, out *outbox) error {
 		}
 	}
 	return nil
+}
+
+// want names the index pages of a window.
+func (t *defragmenter) want(s *Store, first ids.Block, n uint32) {
+	if t.c.isHeld(s) {
+		s.idx.want(t.c, first, n)
+	}
 }
 
 // isHeld reports whether the store still holds c.
@@ -162,16 +173,16 @@ func (t *defragmenter) windowRead(s *Store) {
 	good := !t.failed.Load() && t.verify()
 	var out outbox
 	s.mu.Lock()
-	t.finish(s)
-	if good && s.failed == nil && !s.closed && t.c.isHeld(s) && s.roomFor(2*defragWindow, reserveWrites) {
-		err := t.copy(s)
-		if err == nil {
-			err = t.seek(s, &out)
+	s.withPages(func() { t.want(s, t.first, uint32(len(t.ents))) }, func(out *outbox) error {
+		t.finish(s)
+		if !good || s.stopped() || !t.c.isHeld(s) || !s.roomFor(2*defragWindow, reserveWrites) {
+			return nil
 		}
-		if err != nil {
-			s.fail(err, &out)
+		if err := t.copy(s); err != nil {
+			return err
 		}
-	}
+		return t.seek(s, out)
+	}, &out)
 	s.proceed(&out)
 	s.cond.Broadcast()
 	s.unlock(&out)

@@ -22,9 +22,11 @@ type Pages interface {
 	// possibly before Save returns. A nil error means that the batch is durable. Save is called
 	// without the store's lock.
 	Save(at uint64, batch []SavedPage, done func(error))
-	// Get returns the newest version of a page. It is called with the store's lock held, once for
-	// each page that is not in memory.
+	// Get returns the newest version of a page. It may be called with the store's lock held.
 	Get(key []byte) ([]byte, error)
+	// Fetch starts a Get, and does not block. It calls done exactly once, from any goroutine, possibly
+	// before it returns. Fetch is called without the store's lock, and at most MaxFetches are in flight.
+	Fetch(key []byte, done func(page []byte, err error))
 	// Load calls f for every key with its newest version ≤ at, or nil if there is none or it is
 	// deleted. newer reports that a version > at also exists. Keys with neither are skipped. The
 	// page is valid only until f returns. Load returns the highest stored version.
@@ -60,8 +62,6 @@ const (
 	entryBytes  = 8 + 4 + 4 + 1
 	uniformSize = pageFixed + entryBytes + 4
 	fullSize    = pageFixed + pageBlocks*entryBytes + 4
-	pageBytes   = pageBlocks * entryBytes // size of a page in memory
-	tagsBytes   = pageBlocks * tagBytes   // size of its tags, if any
 
 	// SavedPageBytes is the maximum size of an encoded page without tags, and TaggedPageBytes of
 	// one with tags.
@@ -98,8 +98,7 @@ func parseKey(b []byte) (k pageKey, ok bool) {
 
 // encode returns the page for Pages.
 func (p *page) encode(key []byte) []byte {
-	s := p.slots
-	if s == nil {
+	if p.uniform() {
 		b := le.AppendUint64(append(make([]byte, 0, uniformSize), formUniform), uint64(p.top))
 		b = le.AppendUint64(b, uint64(p.one.version))
 		b = le.AppendUint32(b, uint32(p.one.loc))
@@ -107,7 +106,7 @@ func (p *page) encode(key []byte) []byte {
 		b = append(b, byte(p.one.packedKind()))
 		return le.AppendUint32(b, pageSum(key, b))
 	}
-	form, size := byte(formFull), fullSize
+	s, form, size := p.expanded(), byte(formFull), fullSize
 	if p.tags != nil {
 		form, size = formTags, TaggedPageBytes
 	}
@@ -159,10 +158,10 @@ func (p *page) decode(key, b []byte, blocks uint64) error {
 	if form == formUniform && len(b) == entryBytes+4 {
 		k := packedKind(b[16])
 		e := entry{version: ids.Version(le.Uint64(b)), loc: k.loc(le.Uint32(b[8:])), sum: le.Uint32(b[12:]), kind: k.kind()}
-		if !good(e.loc, e.kind) || e.kind == kindData {
+		if !good(e.loc, e.kind) || e.kind == kindData || e.sum != 0 {
 			return errPage
 		}
-		p.one, p.slots, p.tags, p.top = e, nil, nil, top
+		p.one, p.slots, p.extents, p.tags, p.top = e, nil, nil, nil, top
 		return nil
 	}
 	if !(form == formFull && len(b) == pageBytes+4 || form == formTags && len(b) == pageBytes+tagsBytes+4) {
@@ -187,7 +186,8 @@ func (p *page) decode(key, b []byte, blocks uint64) error {
 			return errPage
 		}
 	}
-	p.slots, p.tags, p.top = s, nil, top
+	p.slots, p.extents, p.tags, p.top = s, nil, nil, top
+	p.compress()
 	if form == formTags {
 		p.tags = new([pageBlocks]wire.Tag)
 		for i := range p.tags {

@@ -229,7 +229,7 @@ func TestMergeAbortsOnSeal(t *testing.T) {
 	settle()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if c := s.vols[1].chunk(1, 1, false); c != nil && !c.empty() || s.reading != 0 {
+	if c := s.vols[1].chunk(1, 1, false); c != nil && !s.idx.empty(c) || s.reading != 0 {
 		t.Fatalf("the ended merge went on; %d being read", s.reading)
 	}
 }

@@ -12,9 +12,9 @@ import (
 // sampledPages bounds the index pages that one measurement examines while it holds the store's lock.
 const sampledPages = 4096
 
-// sizes returns the data blocks of a layer, those of its child, and an estimate of how many of the
+// layerSizes returns the data blocks of a layer, those of its child, and an estimate of how many of the
 // former the child hides with data or tombstones. v may be nil.
-func (v *vol) sizes(layer, child ids.LayerID) []uint64 {
+func (x *index) layerSizes(v *vol, layer, child ids.LayerID) []uint64 {
 	out := make([]uint64, 3)
 	if v == nil {
 		return out
@@ -38,20 +38,21 @@ func (v *vol) sizes(layer, child ids.LayerID) []uint64 {
 	stride, n := (pages+sampledPages-1)/sampledPages|1, 0 // odd, so that it meets every position in a chunk
 	for _, pair := range shared {
 		for ; n < sharedPages(pair); n += stride {
-			out[2] += uint64(stride * hiddenBlocks(pair[0].pages[n], pair[1].pages[n]))
+			out[2] += uint64(stride * x.hiddenBlocks(pair, uint32(n)))
 		}
 		n -= sharedPages(pair)
 	}
 	return out
 }
 
-func sharedPages(pair [2]*chunk) int { return min(len(pair[0].pages), len(pair[1].pages)) }
+func sharedPages(pair [2]*chunk) int { return int(min(pair[0].end(), pair[1].end()) / pageBlocks) }
 
-// hiddenBlocks counts the blocks for which both pages have an entry, without fetching them.
-func hiddenBlocks(lower, upper *page) int {
-	if lower == nil || upper == nil || lower.slots == nil && !lower.evicted { // a uniform page has no data
+// hiddenBlocks counts the blocks of page n for which both layers have an entry, without fetching it.
+func (x *index) hiddenBlocks(pair [2]*chunk, n uint32) int {
+	i, ok := pair[0].find(n)
+	if !ok || x.uniformAt(pair[0], i) { // it has no data
 		return 0
 	}
-	l, u := lower.filled(), upper.filled()
+	l, u := x.nonHoles(pair[0], n), x.nonHoles(pair[1], n)
 	return bits.OnesCount64(l[0]&u[0]) + bits.OnesCount64(l[1]&u[1])
 }

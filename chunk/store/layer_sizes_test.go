@@ -22,17 +22,19 @@ func TestLayerSizesCountOverwritesAndTrims(t *testing.T) {
 // The child trims the first eighth of each chunk of a 64 GiB layer.
 func TestLayerSizesSampleALargeLayer(t *testing.T) {
 	const chunks, pages = 1024, 128
-	data, trimmed := &page{slots: &slots{}}, &page{one: entry{kind: kindZero}}
-	for i := range data.slots.kind {
-		data.slots.kind[i] = packedKind(kindData)
-	}
-	v := &vol{chunks: map[chunkKey]*chunk{}}
+	x, v := &index{}, &vol{chunks: map[chunkKey]*chunk{}}
 	for id := range ids.ChunkID(chunks) {
 		lower, upper := v.chunk(id+1, 0, true), v.chunk(id+1, 1, true)
-		lower.pages, lower.live = slices.Repeat([]*page{data}, pages), pages*pageBlocks
-		upper.pages = append(slices.Repeat([]*page{trimmed}, pages/8), make([]*page, pages-pages/8)...)
+		for n := range pages {
+			lower.pages, lower.live = append(lower.pages, summary{n: uint16(n), form: evictedFull}), lower.live+pageBlocks
+			trimmed := &page{c: upper, n: uint32(n)}
+			if n < pages/8 {
+				trimmed.one.kind = kindZero
+			}
+			x.add(n, trimmed)
+		}
 	}
-	if got := v.sizes(0, 1); got[2] < got[0]*12/100 || got[2] > got[0]*13/100 {
+	if got := x.layerSizes(v, 0, 1); got[2] < got[0]*12/100 || got[2] > got[0]*13/100 {
 		t.Errorf("%d of %d blocks are hidden", got[2], got[0])
 	}
 }

@@ -317,7 +317,7 @@ func TestLayersAgainstTheModel(t *testing.T) {
 		cfg := func() Config {
 			c := Config{Disk: d, BootID: testBoot}
 			if seed%2 == 1 {
-				c.Pages, c.IndexBytes, c.CheckpointBytes = pages, 2*pageBytes, 256<<10
+				c.Pages, c.IndexBytes, c.CheckpointBytes = unlockedPages{pages, t}, 2*pageBytes, 256<<10
 			}
 			return c
 		}

@@ -111,14 +111,14 @@ func (v *vol) forgetChains() {
 	v.chains, v.chainsUpTo = nil, 0
 }
 
-// pageChanged discards what is remembered of a page whose entries have changed.
-func (v *vol) pageChanged(p *page) {
-	if v.chains == nil || p.c.layer > v.chainsUpTo {
+// pageChanged discards what is remembered of page n of ch, whose entries have changed.
+func (v *vol) pageChanged(ch *chunk, n uint32) {
+	if v.chains == nil || ch.layer > v.chainsUpTo {
 		return
 	}
 	for _, c := range v.chains {
-		if p.c.layer <= c.layers[0] {
-			delete(c.pages, pageRef{p.c.id, p.n})
+		if ch.layer <= c.layers[0] {
+			delete(c.pages, pageRef{ch.id, n})
 		}
 	}
 }
@@ -175,7 +175,7 @@ func (s *Store) resolvePage(v *vol, c *longChain, ref pageRef) *resolvedPage {
 			break
 		}
 		if ch := layers[len(layers)-1]; ch.layer == layer {
-			for w, has := range ch.blocks(ref.n) {
+			for w, has := range s.idx.nonHoles(ch, ref.n) {
 				for news := has &^ found[w]; news != 0; news &= news - 1 {
 					p.depth[64*w+bits.TrailingZeros64(news)] = uint16(d + 1)
 				}
@@ -191,7 +191,11 @@ func (s *Store) resolvePage(v *vol, c *longChain, ref pageRef) *resolvedPage {
 
 // fetchEntries fills in the entries that a page has from the layer at this depth.
 func (s *Store) fetchEntries(v *vol, p *resolvedPage, depth uint16) error {
-	from, err := s.idx.page(v.chunk(p.ref.chunk, p.of.layers[depth-1], false), p.ref.n, false)
+	ch := v.chunk(p.ref.chunk, p.of.layers[depth-1], false)
+	if s.idx.want(ch, ids.Block(p.ref.n*pageBlocks), 1); s.idx.miss() != nil {
+		return errMiss
+	}
+	from, err := s.idx.page(ch, p.ref.n, false)
 	if err != nil {
 		return err
 	}
@@ -208,26 +212,4 @@ func (s *Store) fetchEntries(v *vol, p *resolvedPage, depth uint16) error {
 		}
 	}
 	return nil
-}
-
-// blockSet has one bit for each block of a page.
-type blockSet [pageBlocks / 64]uint64
-
-var allBlocks = blockSet{^uint64(0), ^uint64(0)}
-
-// blocks returns the blocks of page n that are not holes.
-func (c *chunk) blocks(n uint32) blockSet {
-	if n >= uint32(len(c.pages)) || c.pages[n] == nil {
-		return blockSet{}
-	}
-	return c.pages[n].filled()
-}
-
-// has reports whether a block is not a hole. It fetches no evicted page.
-func (c *chunk) has(b ids.Block) bool {
-	n, i := uint32(b)/pageBlocks, uint32(b)%pageBlocks
-	if n < uint32(len(c.pages)) && c.pages[n] != nil && !c.pages[n].evicted {
-		return c.pages[n].at(i).kind != kindHole
-	}
-	return c.blocks(n)[i/64]>>(i%64)&1 != 0
 }

@@ -36,7 +36,7 @@ func TestDeepChainsAgainstTheModel(t *testing.T) {
 		reopen := func() *Store {
 			c := Config{Disk: d, BootID: testBoot}
 			if seed == 1 {
-				c.Pages, c.IndexBytes, c.CheckpointBytes = pages, 8*pageBytes, 256<<10
+				c.Pages, c.IndexBytes, c.CheckpointBytes = unlockedPages{pages, t}, 8*pageBytes, 256<<10
 			}
 			s, err := Open(c)
 			if err != nil || s.Usage().Note != "" {

@@ -7,11 +7,11 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// This file bounds the memory of the index. The entries of a page can be evicted, but its page struct
-// stays. These structs, the directory, grow with the data, so only refusing data bounds them.
+// This file bounds the memory of the index. The entries of a page can be evicted, but its summary
+// stays. These summaries, the directory, grow with the data, so only refusing data bounds them.
 
-// directoryEntryBytes is the memory for a page struct, the pointer to it and its share of a chunk.
-const directoryEntryBytes = 90
+// directoryEntryBytes is the memory for a page's summary, its details and its share of a chunk.
+const directoryEntryBytes = 40
 
 var errMemoryFull = status.Errorf(status.NoSpace, "the store's index has used up its memory: raise the host's memory_limit, or delete volumes or snapshots")
 

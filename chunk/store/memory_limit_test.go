@@ -9,9 +9,18 @@ import (
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
-func TestDirectoryEntrySize(t *testing.T) {
-	if size := unsafe.Sizeof(page{}) + unsafe.Sizeof(&page{}); size > directoryEntryBytes {
-		t.Errorf("a page takes %d bytes: update directoryEntryBytes and the sizing page", size)
+// The sizes that are accounted are at least the real ones.
+func TestIndexSizes(t *testing.T) {
+	for what, c := range map[string]struct{ size, accounted uintptr }{
+		"directoryEntryBytes": {unsafe.Sizeof(summary{}) + unsafe.Sizeof(blockSet{}), directoryEntryBytes},
+		"pageStructBytes":     {unsafe.Sizeof(page{}) + unsafe.Sizeof(&page{}), pageStructBytes},
+		"extentsBytes":        {unsafe.Sizeof(extents{}), extentsBytes},
+		"stubBytes":           {unsafe.Sizeof(stub{}), stubBytes},
+		"changeBytes":         {unsafe.Sizeof(pageChange{}), changeBytes},
+	} {
+		if c.size > c.accounted {
+			t.Errorf("%s is %d, but the size is %d: update it and the sizing page", what, c.accounted, c.size)
+		}
 	}
 }
 

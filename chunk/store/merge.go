@@ -44,6 +44,7 @@ type merge struct {
 	staged    uint64    // LSN of the last copy; the next window waits for it
 	blocks    []ids.Block
 	scattered      // the data of blocks
+	fetching  bool // gather is waiting for index pages
 	over      bool // already answered; a pending read is discarded
 }
 
@@ -67,7 +68,7 @@ func (s *Store) merge(c *caller, v *vol, q *wire.Request, out *outbox) error {
 		}
 	}
 	from := v.chunk(q.Chunk, source, false)
-	if from == nil || from.empty() && !slices.ContainsFunc(s.merges, func(m *merge) bool { return m.into == from }) {
+	if from == nil || s.idx.empty(from) && !slices.ContainsFunc(s.merges, func(m *merge) bool { return m.into == from }) {
 		s.durably(c, rep, out)
 		return nil
 	}
@@ -80,22 +81,29 @@ func (s *Store) merge(c *caller, v *vol, q *wire.Request, out *outbox) error {
 	return nil
 }
 
-// empty reports whether every block of c is known to be a hole without loading pages. Evicted pages
-// count as non-empty.
-func (c *chunk) empty() bool {
-	for _, p := range c.pages {
-		if p != nil && (p.slots != nil || p.evicted || p.one.kind != kindHole) {
-			return false
-		}
+// wantForMerge names the pages of the source, and those of the target that cover the same blocks.
+func (s *Store) wantForMerge(m *merge) {
+	if m.over { // its layers may be gone
+		return
 	}
-	return true
+	for i := range m.from.pages {
+		s.idx.wantAt(m.from, i)
+		s.idx.want(m.into, ids.Block(m.from.pages[i].n)*pageBlocks, 1)
+	}
 }
 
 // stepMerges advances the first queued merge as far as it can.
 func (s *Store) stepMerges(out *outbox) error {
-	for len(s.merges) > 0 && !s.closed {
+	for len(s.merges) > 0 && !s.stopped() {
 		m := s.merges[0]
-		if m.reading || s.written < m.staged || !s.roomFor(mergeWindow, reserveWrites) || s.stagedBytes() > maxStaged/4 {
+		if m.reading || m.fetching || s.written < m.staged || !s.roomFor(mergeWindow, reserveWrites) || s.stagedBytes() > maxStaged/4 {
+			return nil
+		}
+		m.fetching = !s.resident(func() { s.wantForMerge(m) }, func(out *outbox) error {
+			m.fetching = false
+			return s.stepMerges(out)
+		})
+		if m.fetching {
 			return nil
 		}
 		done, err := s.gather(m)
@@ -130,24 +138,18 @@ func (s *Store) stepMerges(out *outbox) error {
 // gather collects the next window. done reports that it reached the end of the chunk.
 func (s *Store) gather(m *merge) (done bool, err error) {
 	m.blocks, m.ents, m.tags = m.blocks[:0], m.ents[:0], m.tags[:0]
-	end := ids.Block(len(m.from.pages) * pageBlocks)
+	end := m.from.end()
 	for scanned := 0; m.at < end && len(m.blocks) < mergeWindow && scanned < mergeScan; scanned++ {
-		if m.at%pageBlocks == 0 && m.from.pages[m.at/pageBlocks] == nil {
-			m.at += pageBlocks
+		if next := m.from.next(m.at); next > m.at {
+			m.at = next
 			continue
 		}
 		e, err := s.idx.get(m.from, m.at)
 		if err != nil {
 			return false, err
 		}
-		wanted := e.kind != kindHole
-		if wanted {
-			if wanted, err = s.unshadowed(m, m.at); err != nil {
-				return false, err
-			}
-		}
 		switch {
-		case !wanted:
+		case e.kind == kindHole || !s.unshadowed(m, m.at):
 			m.at++
 		case e.kind == kindData && s.unwritten(e.loc) != nil:
 			m.staged = s.lsn // just repaired, and not yet written
@@ -179,12 +181,8 @@ func (s *Store) gather(m *merge) (done bool, err error) {
 
 // unshadowed reports whether the source layer's entry of a block is the one that a read through
 // both layers finds.
-func (s *Store) unshadowed(m *merge, b ids.Block) (bool, error) {
-	if m.kind == wire.MergeDown {
-		return true, nil
-	}
-	e, err := s.idx.get(m.into, b)
-	return e.kind == kindHole, err
+func (s *Store) unshadowed(m *merge, b ids.Block) bool {
+	return m.kind == wire.MergeDown || !s.idx.has(m.into, b)
 }
 
 // sameMarks counts the unshadowed blocks from m.at on with the mark e.
@@ -194,11 +192,7 @@ func (s *Store) sameMarks(m *merge, e entry, end ids.Block) (n uint32, err error
 		if err != nil {
 			return 0, err
 		}
-		ok, err := s.unshadowed(m, b)
-		if err != nil {
-			return 0, err
-		}
-		if !ok || o.kind != e.kind || o.version != e.version {
+		if o.kind != e.kind || o.version != e.version || !s.unshadowed(m, b) {
 			break
 		}
 		n++
@@ -211,19 +205,20 @@ func (s *Store) mergeWindowRead(m *merge) {
 	sums, bad := m.verify()
 	var out outbox
 	s.mu.Lock()
-	m.finish(s)
-	switch {
-	case m.over || s.failed != nil || s.closed:
-	case bad >= 0 || m.failed.Load():
-		rep := &wire.Reply{Kind: m.kind, ID: m.id, Status: status.Corrupt, Block: m.blocks[max(bad, 0)]}
-		rep.Detail = status.Errorf(status.Corrupt, "layer %d cannot be merged: its block %d cannot be read", m.from.layer, rep.Block).Error()
-		s.removeMerge(m)
-		out.reply(m.c, rep)
-	default:
-		if err := s.copyMerge(m, sums); err != nil {
-			s.fail(err, &out)
+	s.withPages(func() { s.wantForMerge(m) }, func(out *outbox) error {
+		m.finish(s)
+		switch {
+		case m.over || s.stopped():
+		case bad >= 0 || m.failed.Load():
+			rep := &wire.Reply{Kind: m.kind, ID: m.id, Status: status.Corrupt, Block: m.blocks[max(bad, 0)]}
+			rep.Detail = status.Errorf(status.Corrupt, "layer %d cannot be merged: its block %d cannot be read", m.from.layer, rep.Block).Error()
+			s.removeMerge(m)
+			out.reply(m.c, rep)
+		default:
+			return s.copyMerge(m, sums)
 		}
-	}
+		return nil
+	}, &out)
 	s.proceed(&out)
 	s.cond.Broadcast()
 	s.unlock(&out)
@@ -250,7 +245,7 @@ func (s *Store) copyMerge(m *merge, sums []uint32) error {
 		if err != nil || e.version != m.ents[i].version || e.kind != kindData || e.sum != m.ents[i].sum {
 			return false, err
 		}
-		return s.unshadowed(m, m.blocks[i])
+		return s.unshadowed(m, m.blocks[i]), nil
 	}
 	for i := 0; i < len(m.blocks); {
 		n := 0
@@ -284,17 +279,15 @@ func (s *Store) copyMerge(m *merge, sums []uint32) error {
 // emptyLayer resets the source layer's blocks of the chunk to holes. These records follow the copies in
 // the log.
 func (s *Store) emptyLayer(m *merge) error {
-	for n := 0; n < len(m.from.pages); {
-		k := 0
-		for n+k < len(m.from.pages) && m.from.pages[n+k] != nil {
+	for pages := m.from.pages; len(pages) > 0; {
+		k := 1
+		for k < len(pages) && pages[k].n == pages[k-1].n+1 {
 			k++
 		}
-		if k > 0 {
-			if err := s.appendRun(m.from, run{kind: kindHole, block: ids.Block(n * pageBlocks), n: uint32(k * pageBlocks)}); err != nil {
-				return err
-			}
+		if err := s.appendRun(m.from, run{kind: kindHole, block: ids.Block(pages[0].n) * pageBlocks, n: uint32(k * pageBlocks)}); err != nil {
+			return err
 		}
-		n += max(k, 1)
+		pages = pages[k:]
 	}
 	return nil
 }

@@ -208,7 +208,7 @@ func TestRandomRequestsAgainstTheModel(t *testing.T) {
 		cfg := func(d disk.Disk) Config {
 			c := Config{Disk: d, BootID: testBoot}
 			if seed%2 == 1 {
-				c.Pages, c.IndexBytes, c.CheckpointBytes = pages, 2*pageBytes, 1<<20
+				c.Pages, c.IndexBytes, c.CheckpointBytes = unlockedPages{pages, t}, 2*pageBytes, 1<<20
 			}
 			return c
 		}

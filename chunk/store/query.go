@@ -19,7 +19,7 @@ func (s *Store) query(c *caller, v *vol, q *wire.Request, out *outbox) error {
 		rep.Incarnation = s.incarnation
 	}
 	if q.Kind == wire.Stat && q.Flags&wire.FlagEntries != 0 {
-		rep.Digests = v.sizes(q.Layer, ids.LayerID(q.Block))
+		rep.Digests = s.idx.layerSizes(v, q.Layer, ids.LayerID(q.Block))
 	} else if q.Kind == wire.Stat && q.Chunk != 0 {
 		rep.Digests = []uint64{v.dataBlocks(q.Chunk)}
 	}
@@ -48,10 +48,11 @@ func (s *Store) query(c *caller, v *vol, q *wire.Request, out *outbox) error {
 // eachEntry calls f for each entry of c in blocks [from, to) whose version is above than, until f
 // returns false. Blocks that were reset to holes are skipped.
 func (s *Store) eachEntry(c *chunk, from, to ids.Block, than ids.Version, f func(wire.Entry) bool) (bool, error) {
-	for n := uint32(from) / pageBlocks; n < uint32(len(c.pages)) && n*pageBlocks < uint32(to); n++ {
-		if c.pages[n] == nil || c.pages[n].top <= than {
+	for at, end := c.span(from, uint32(to-from)); at < end; at++ {
+		if s.idx.topAt(c, at) <= than {
 			continue
 		}
+		n, evicted := uint32(c.pages[at].n), s.idx.evictedAt(c, at)
 		p, err := s.idx.page(c, n, false)
 		if err != nil {
 			return false, err
@@ -65,10 +66,26 @@ func (s *Store) eachEntry(c *chunk, from, to ids.Block, than ids.Version, f func
 				return false, nil
 			}
 		}
-		s.idx.trim(trimSteps)
+		if evicted { // it was not pinned, and many more may follow
+			s.idx.trim(trimSteps)
+		}
 	}
 	return true, nil
 }
+
+// wantEntries names the pages that eachEntry reads, and returns their number.
+func (s *Store) wantEntries(c *chunk, from, to ids.Block, than ids.Version) (pages int) {
+	for at, end := c.span(from, uint32(to-from)); at < end && s.idx.mayMiss(); at++ {
+		if s.idx.topAt(c, at) > than {
+			s.idx.wantAt(c, at)
+			pages++
+		}
+	}
+	return pages
+}
+
+// newerPages is the number of pages after which a reply to Newer ends, if some are evicted.
+const newerPages = 1024
 
 // newer lists the entries above a version, ordered by chunk, layer and block.
 func (s *Store) newer(v *vol, q *wire.Request, rep *wire.Reply) error {
@@ -79,12 +96,25 @@ func (s *Store) newer(v *vol, q *wire.Request, rep *wire.Reply) error {
 	start := chunkKey{q.Chunk, q.Layer}
 	order := v.unlabelled()
 	i, _ := slices.BinarySearchFunc(order, start, (*chunk).compare)
-	for _, c := range order[i:] {
-		from := ids.Block(0)
-		if c.id == q.Chunk && c.layer == q.Layer {
-			from = q.Block
+	from := func(c *chunk) ids.Block {
+		if c.compare(start) == 0 {
+			return min(q.Block, maxChunkBlocks)
 		}
-		more, err := s.eachEntry(c, from, maxChunkBlocks, q.Version, func(e wire.Entry) bool {
+		return 0
+	}
+	end := i
+	for pages := 0; end < len(order) && pages < newerPages; end++ {
+		pages += s.wantEntries(order[end], from(order[end]), maxChunkBlocks, q.Version)
+	}
+	if err := s.idx.miss(); err != nil {
+		return err
+	}
+	for ; i < len(order); i++ {
+		if i >= end && len(rep.Entries) > 0 {
+			rep.Flags |= wire.FlagMore
+			return nil
+		}
+		more, err := s.eachEntry(order[i], from(order[i]), maxChunkBlocks, q.Version, func(e wire.Entry) bool {
 			if len(rep.Entries) == limit {
 				rep.Flags |= wire.FlagMore
 				return false
@@ -108,10 +138,15 @@ func (v *vol) layers(id ids.ChunkID) []*chunk {
 
 // list returns a chunk's entries in a range of blocks, layer by layer.
 func (s *Store) list(v *vol, q *wire.Request, rep *wire.Reply) error {
-	for _, c := range v.layers(q.Chunk) {
-		if c.layer < q.Layer {
-			continue
-		}
+	layers := v.layers(q.Chunk)
+	layers = layers[sort.Search(len(layers), func(i int) bool { return layers[i].layer >= q.Layer }):]
+	for _, c := range layers {
+		s.wantEntries(c, q.Block, q.Block+ids.Block(q.Count), 0)
+	}
+	if err := s.idx.miss(); err != nil {
+		return err
+	}
+	for _, c := range layers {
 		fits, err := s.eachEntry(c, q.Block, q.Block+ids.Block(q.Count), 0, func(e wire.Entry) bool {
 			rep.Entries = append(rep.Entries, e)
 			return len(rep.Entries) <= wire.MaxEntries
@@ -145,6 +180,12 @@ func (s *Store) digests(v *vol, q *wire.Request) ([]uint64, error) {
 	out := make([]uint64, (q.Count+wire.DigestBlocks-1)/wire.DigestBlocks)
 	if v == nil {
 		return out, nil
+	}
+	for _, c := range v.layers(q.Chunk) {
+		s.wantEntries(c, 0, ids.Block(q.Count), 0)
+	}
+	if err := s.idx.miss(); err != nil {
+		return nil, err
 	}
 	for _, c := range v.layers(q.Chunk) {
 		_, err := s.eachEntry(c, 0, ids.Block(q.Count), 0, func(e wire.Entry) bool {

@@ -63,7 +63,22 @@ func (s *Store) read(c *caller, v *vol, q *wire.Request, out *outbox) error {
 	return s.lookup(v, r, out)
 }
 
-// lookup fills in the entries of a read, or makes it wait for an unwritten group.
+// lookupAgain continues a read that has waited for a group. It returns errMiss or nil.
+func (s *Store) lookupAgain(r *read, out *outbox) error {
+	err := s.failed
+	if err == nil {
+		err = s.lookup(s.vols[r.vol], r, out)
+	}
+	if err == nil || err == errMiss {
+		return err
+	}
+	s.fail(err, out)
+	out.fail(r.c, wire.Read, r.id, err)
+	return nil
+}
+
+// lookup fills in the entries of a read, or makes it wait for an unwritten group. It returns errMiss
+// if it needs an evicted page.
 func (s *Store) lookup(v *vol, r *read, out *outbox) error {
 	clear(r.ents)
 	var long *longChain
@@ -134,6 +149,9 @@ func (s *Store) resolve(v *vol, r *read) error {
 	}
 	if r.depth == nil {
 		if ch := v.chunk(r.chunk, r.layer, false); ch != nil {
+			if s.idx.want(ch, r.block, uint32(len(r.ents))); s.idx.miss() != nil {
+				return errMiss
+			}
 			return s.entries(ch, r.block, r.ents)
 		}
 		return nil
@@ -169,8 +187,11 @@ func (s *Store) resolve(v *vol, r *read) error {
 func (s *Store) fill(ch *chunk, r *read, depth uint16) (found int, err error) {
 	for i := range r.ents {
 		b := r.block + ids.Block(i)
-		if r.ents[i].kind != kindHole || !ch.has(b) {
+		if r.ents[i].kind != kindHole || !s.idx.has(ch, b) {
 			continue
+		}
+		if s.idx.want(ch, b, 1); s.idx.miss() != nil {
+			return found, errMiss
 		}
 		if r.ents[i], err = s.idx.get(ch, b); err != nil {
 			return found, err

@@ -23,8 +23,8 @@ type rewrite struct {
 	gap     gap
 	data    []byte // [first, end)
 	chunks  []*chunk
-	page    int // next page of chunks[0]
-	starved int // steps without free space
+	page    uint32 // number of the next page of chunks[0]
+	starved int    // steps without free space
 }
 
 const (
@@ -76,11 +76,13 @@ func (r *rewrite) step(s *Store) error {
 	}
 	for n := rewritePages; n > 0 && len(r.chunks) > 0; n-- {
 		ch := r.chunks[0]
-		if r.page >= len(ch.pages) {
+		i, _ := ch.find(r.page)
+		if i == len(ch.pages) {
 			r.chunks, r.page = r.chunks[1:], 0
 			continue
 		}
-		ok, err := r.rewritePage(s, ch, uint32(r.page))
+		r.page = uint32(ch.pages[i].n)
+		ok, err := r.rewritePage(s, ch, r.page)
 		if err != nil {
 			return err
 		}
@@ -115,9 +117,6 @@ func (r *rewrite) wait(s *Store) error {
 // rewritePage appends the entries of a page that point into the range. It returns false if there is
 // no space now.
 func (r *rewrite) rewritePage(s *Store, ch *chunk, n uint32) (bool, error) {
-	if ch.pages[n] == nil {
-		return true, nil
-	}
 	p, err := s.idx.page(ch, n, false)
 	if err != nil || p == nil {
 		return err == nil, err

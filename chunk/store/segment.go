@@ -62,93 +62,121 @@ func (s *Store) locate(g *segment, at uint32) uint64 { return s.base(g) + uint64
 
 func offset[N int | uint32 | uint64](block N) int64 { return int64(block) * blockBytes }
 
-// count adds (d = 1) or removes (d = -1) one entry in the counters of its segment, chunk and volume.
-func (s *Store) count(c *chunk, e entry, d int32) {
+// count adds n entries like e, which are all in one segment, to that segment's counters.
+func (s *Store) count(e entry, n uint32) {
+	if g := s.segOf(e.loc); e.kind == kindData {
+		g.live += n
+	} else {
+		g.marks += uint64(n)
+	}
+}
+
+// uncount removes an entry from its segment's counters.
+func (s *Store) uncount(e entry) {
 	if e.loc == 0 {
 		return
 	}
 	g := s.segOf(e.loc)
 	if e.kind == kindData {
-		g.live = uint32(int32(g.live) + d)
-		c.live = uint32(int32(c.live) + d)
-		c.v.live = uint64(int64(c.v.live) + int64(d))
-		s.live = uint64(int64(s.live) + int64(d))
+		g.live--
 	} else {
-		g.marks = uint64(int64(g.marks) + int64(d))
+		g.marks--
 	}
-	if d < 0 {
-		s.compact.deaths++
-	}
-	if d < 0 && g.live == 0 && g.marks == 0 && g.state == segClosed {
+	s.compact.deaths++
+	if g.live == 0 && g.marks == 0 && g.state == segClosed {
 		s.dead = append(s.dead, g)
+	}
+}
+
+// countLive adds n, which may be negative, to the data blocks of a chunk, its volume and the store.
+func (s *Store) countLive(c *chunk, n int32) {
+	c.live += uint32(n)
+	c.v.live += uint64(n)
+	s.live += uint64(n)
+}
+
+// uncountBlocks removes n entries of a page from all counters.
+func (s *Store) uncountBlocks(p *page, first, n uint32) {
+	for i := first; i < first+n; i++ {
+		e := p.at(i)
+		if s.uncount(e); e.kind == kindData {
+			s.countLive(p.c, -1)
+		}
 	}
 }
 
 // index points the index at a record's blocks. Data blocks are at loc, loc+1, …. For the other
 // kinds, loc is the batch.
 func (s *Store) index(c *chunk, r *record, loc uint64) error {
-	e := entry{version: ids.Version(r.version), loc: loc, kind: r.kind}
-	c.v.high = max(c.v.high, e.version)
-	if e.kind == kindPoison {
-		s.scrub.poisoned(c, ids.Block(r.block), r.count, e)
+	c.v.high = max(c.v.high, ids.Version(r.version))
+	if r.kind == kindPoison {
+		s.scrub.poisoned(c, ids.Block(r.block), r.count, entry{version: ids.Version(r.version), loc: loc, kind: r.kind})
 	}
 	for i := uint32(0); i < r.count; {
-		b := r.block + i
-		p, err := s.idx.page(c, b/pageBlocks, true)
-		if err != nil {
+		w := r.changeAt(i, loc)
+		if err := s.indexPage(c, (r.block+i)/pageBlocks, &w); err != nil {
 			return err
 		}
-		c.v.pageChanged(p)
-		first := b % pageBlocks
-		m := min(pageBlocks-first, r.count-i)
-		for j := first; j < first+m; j++ {
-			s.count(c, p.at(j), -1)
-		}
-		if m == pageBlocks && e.kind != kindData {
-			s.idx.fill(p, e)
-			s.segOf(e.loc).marks += uint64(m)
-			i += m
-			continue
-		}
-		for j := range m {
-			at := e
-			if e.kind == kindData {
-				at.loc, at.sum = e.loc+uint64(i+j), r.sum(i+j)
-			}
-			s.count(c, at, 1)
-			s.idx.set(p, first+j, at)
-		}
-		s.idx.setTags(p, first, m, r, i)
-		i += m
+		i += w.n
 	}
+	return nil
+}
+
+// indexPage applies a change to page n of c, or defers it.
+func (s *Store) indexPage(c *chunk, n uint32, w *pageChange) error {
+	c.v.pageChanged(c, n)
+	if i, ok := c.find(n); ok && w.kind == kindData && s.idx.defers(c, i) {
+		s.countLive(c, s.idx.deferChange(c, i, w))
+		s.count(w.entry, w.n)
+		return nil
+	}
+	p, err := s.idx.page(c, n, true)
+	if err != nil {
+		return err
+	}
+	s.uncountBlocks(p, w.first, w.n)
+	if s.count(w.entry, w.n); w.kind == kindData {
+		s.countLive(c, int32(w.n))
+	}
+	s.idx.apply(p, w)
 	return nil
 }
 
 // forget removes dropped chunks from the index, at most pages pages per call.
 func (s *Store) forget(pages int) error {
-	for pages > 0 && len(s.leaving) > 0 {
+	for pages > 0 && len(s.leaving) > 0 && !s.forgetting {
 		c := s.leaving[0]
-		for len(c.pages) > 0 && pages > 0 {
-			n := len(c.pages) - 1
-			if c.pages[n] != nil {
-				p, err := s.idx.page(c, uint32(n), false)
-				if err != nil {
-					return err
-				}
-				for i := range uint32(pageBlocks) {
-					s.count(c, p.at(i), -1)
-				}
-				s.idx.drop(p)
-				pages--
+		n := min(pages, len(c.pages))
+		want := func() {
+			for i := len(c.pages) - n; i < len(c.pages); i++ {
+				s.idx.wantAt(c, i)
 			}
-			c.pages = c.pages[:n]
 		}
-		if len(c.pages) == 0 {
+		if s.forgetting = !s.resident(want, s.resumeForget(pages)); s.forgetting {
+			return nil
+		}
+		for range n {
+			p, err := s.idx.page(c, uint32(c.pages[len(c.pages)-1].n), false)
+			if err != nil {
+				return err
+			}
+			s.uncountBlocks(p, 0, pageBlocks)
+			s.idx.drop(p)
+		}
+		if pages -= n; len(c.pages) == 0 {
 			s.leaving = s.leaving[1:]
 		}
-		s.idx.trim(trimSteps)
 	}
 	return nil
+}
+
+func (s *Store) resumeForget(pages int) func(*outbox) error {
+	return func(*outbox) error {
+		if s.forgetting = false; s.stopped() {
+			return nil
+		}
+		return s.forget(pages)
+	}
 }
 
 // roomFor reports whether appending n data blocks leaves reserve segments free. If fewer are free,

@@ -10,9 +10,9 @@ func TestSegmentWithTombstonesOf16TiBIsNotFreed(t *testing.T) {
 	s := newStore(Config{}, super{segBlocks: minSegBlocks, segments: minSegments})
 	g := s.segs[0]
 	g.state, g.marks = segClosed, math.MaxUint32
-	for _, d := range []int32{1, 1, -1} {
-		s.count(nil, entry{loc: s.base(g), kind: kindZero}, d)
-	}
+	e := entry{loc: s.base(g), kind: kindZero}
+	s.count(e, 2)
+	s.uncount(e)
 	if len(s.dead) > 0 || !g.movable() {
 		t.Errorf("the segment counts as empty, with %d tombstones", g.marks)
 	}

@@ -170,8 +170,9 @@ type Store struct {
 	syncs   []syncWait
 	habit   flushPredictor
 
-	waiting      []*held // writes waiting for space or for the disk
-	waitingBytes int64   // ≤ maxWaiting
+	waiting      []*held                    // writes waiting for space or for the disk
+	waitingBytes int64                      // of waiting and parked requests; ≤ maxWaiting
+	parked       map[ids.VolumeID][]*parked // requests waiting for index pages, oldest first
 
 	dead       []*segment // segments that may have no live content
 	pinned     []*segment // freed segments waiting to be discarded
@@ -181,6 +182,7 @@ type Store struct {
 	untried    int        // leading entries of unallocated that an earlier opening may have allocated
 	allocating bool       // a restock is in flight
 	leaving    []*chunk   // dropped, but still counted in the index
+	forgetting bool       // forget is waiting for index pages
 	merges     []*merge   // ≤ maxMerges; the first is in progress
 	reading    int        // scattered reads in flight
 	compact    compaction
@@ -251,7 +253,8 @@ func newStore(cfg Config, p super) *Store {
 	s := &Store{cfg: cfg, disk: cfg.Disk, super: p, vols: map[ids.VolumeID]*vol{}, drops: map[dropKey]uint64{}, back: map[dropKey]bool{}}
 	s.cond = sync.NewCond(&s.mu)
 	s.now, _ = cfg.Disk.(disk.Immediate)
-	s.idx = index{limit: cfg.IndexBytes, pages: cfg.Pages, mark: p.mark(), blocks: p.blocks()}
+	s.parked = map[ids.VolumeID][]*parked{}
+	s.resetIndex()
 	s.batch.used = batchRoom
 	for n := range p.segments {
 		g := &segment{n: n}
@@ -262,6 +265,15 @@ func newStore(cfg Config, p super) *Store {
 	s.compact.s = s
 	s.setCapacity()
 	return s
+}
+
+func (s *Store) resetIndex() {
+	s.idx = index{limit: s.cfg.IndexBytes, pages: s.cfg.Pages, mark: s.super.mark(), blocks: s.super.blocks()}
+	s.idx.fetching = map[*page][]*pageWait{}
+	s.idx.replaced = func(e entry) {
+		s.uncount(e)
+		s.compact.idle = false
+	}
 }
 
 // Open opens the store on cfg.Disk and recovers it from any kind of shutdown.
@@ -290,6 +302,9 @@ func Open(cfg Config) (*Store, error) {
 	if err := s.recover(); err != nil {
 		return nil, err
 	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.idx.serving = true
 	return s, nil
 }
 
@@ -328,7 +343,7 @@ func (s *Store) Usage() Usage {
 		}
 	}
 	u.LogBytes, u.CopiedBytes, u.ChecksumErrors = uint64(s.logged), s.copied*blockBytes, s.badSums.Load()
-	u.IndexBytes, u.IndexMisses = uint64(s.idx.held()), s.idx.misses
+	u.IndexBytes, u.IndexMisses = uint64(s.idx.held), s.idx.misses
 	u.ReplayedBytes, u.CheckpointLag = uint64(s.replayed), uint64(max(s.checkpointLag(), 0))
 	if s.starved {
 		u.State = NoRoom + ": the file system under the store is full"
@@ -384,13 +399,14 @@ func (s *Store) Step(now time.Duration) {
 func (s *Store) Resting() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.leaving) == 0 && len(s.pinned) == 0 && len(s.waiting) == 0 && !s.ckpt.on && !s.scrub.Running
+	return len(s.leaving) == 0 && len(s.pinned) == 0 && len(s.waiting) == 0 && s.idx.deferred == 0 && !s.ckpt.on && !s.scrub.Running
 }
 
 func (s *Store) step(now time.Duration, out *outbox) error {
 	if err := s.forget(2000); err != nil {
 		return err
 	}
+	s.fetchDeferred()
 	s.probe = true
 	pinned := s.pinned
 	s.pinned = nil
@@ -433,7 +449,7 @@ func (s *Store) Close() error {
 	s.unlock(&out)
 
 	s.mu.Lock()
-	for s.failed == nil && (s.compact.reading || s.scrub.busy) || s.discards > 0 || s.idx.busy || s.reading > 0 || s.raise.busy {
+	for s.failed == nil && (s.compact.reading || s.scrub.busy) || s.discards > 0 || s.idx.busy || len(s.idx.fetching) > 0 || s.reading > 0 || s.raise.busy {
 		s.cond.Wait()
 	}
 	defer s.mu.Unlock()
@@ -466,6 +482,17 @@ func (s *Store) syncForClose(out *outbox) {
 }
 
 var errShutdown = status.Errorf(status.Shutdown, "the store is closing")
+
+// stopped reports whether the store takes no more requests.
+func (s *Store) stopped() bool { return s.failed != nil || s.closed }
+
+// refusal returns why the store takes no more requests, or nil if it does.
+func (s *Store) refusal() error {
+	if s.failed == nil && s.closed {
+		return errShutdown
+	}
+	return s.failed
+}
 
 var _ interface {
 	Submit([]*wire.Request, wire.Sink)

@@ -14,7 +14,8 @@ import (
 //
 //  1. check validates the request and the checksums of its data, before the lock is taken.
 //  2. handle applies fencing and the version rule with the lock held. It stages an append
-//     (append.go) or looks up a read (read.go).
+//     (append.go) or looks up a read (read.go). If that needs an evicted index page, the request
+//     is parked and handled again later (parked_requests.go).
 //  3. proceed queues the disk operations that are due.
 //  4. unlock releases the lock and runs the outbox: disk operations, cached reads, replies.
 
@@ -47,6 +48,9 @@ func (o *outbox) fail(c *caller, k wire.Kind, id uint64, err error) {
 
 // unlock releases the lock and performs the work in the outbox.
 func (s *Store) unlock(out *outbox) {
+	must(len(s.idx.missed) == 0, "work that missed an index page was not parked")
+	fetches := s.idx.unsent
+	s.idx.unsent = nil
 	s.lastRoom.Store(uint32(s.room()))
 	s.mu.Unlock()
 	for _, op := range out.ops {
@@ -61,6 +65,9 @@ func (s *Store) unlock(out *outbox) {
 	}
 	for _, save := range out.saves {
 		save()
+	}
+	for _, p := range fetches {
+		s.fetch(p)
 	}
 	out.deliver(s)
 }
@@ -146,7 +153,7 @@ func (s *Store) retry(out *outbox) error {
 			continue
 		}
 		s.waitingBytes -= w.bytes()
-		if err := s.handle(w.c, &w.q, out); err != nil {
+		if err := s.serve(w.c, &w.q, out); err != nil {
 			out.fail(w.c, w.q.Kind, w.q.ID, err)
 			s.waiting = append(kept, s.waiting[i+1:]...)
 			return err
@@ -176,12 +183,10 @@ func (s *Store) Submit(reqs []*wire.Request, sink wire.Sink) {
 			switch {
 			case bad[i] != nil:
 				out.fail(c, q.Kind, q.ID, bad[i])
-			case s.failed != nil:
-				out.fail(c, q.Kind, q.ID, s.failed)
-			case s.closed:
-				out.fail(c, q.Kind, q.ID, errShutdown)
+			case s.stopped():
+				out.fail(c, q.Kind, q.ID, s.refusal())
 			default:
-				if err := s.handle(c, q, &out); err != nil {
+				if err := s.serve(c, q, &out); err != nil {
 					s.fail(err, &out)
 					out.fail(c, q.Kind, q.ID, s.failed)
 				}
@@ -284,7 +289,8 @@ func checkInstall(q *wire.Request) error {
 	return nil
 }
 
-// handle performs one validated request. An error stops the store.
+// handle performs one validated request. With errMiss it can be repeated. Any other error stops the
+// store.
 func (s *Store) handle(c *caller, q *wire.Request, out *outbox) error {
 	if q.Kind == wire.Ping {
 		out.reply(c, &wire.Reply{Kind: q.Kind, ID: q.ID})
@@ -314,6 +320,9 @@ func (s *Store) handle(c *caller, q *wire.Request, out *outbox) error {
 		}
 	}
 	if appends(q.Kind) {
+		if err := s.wantForChange(q); err != nil {
+			return err
+		}
 		switch err := s.admits(q); err {
 		case nil:
 		case errWait:
@@ -402,15 +411,22 @@ func (h *held) bytes() int64 {
 
 // hold queues a copy of a request until there is space for it.
 func (s *Store) hold(c *caller, q *wire.Request, out *outbox) {
+	if h := s.keep(c, q, out); h != nil {
+		s.waiting = append(s.waiting, h)
+	}
+}
+
+// keep returns a copy of a request that has to wait. If too many do, it fails the request and returns nil.
+func (s *Store) keep(c *caller, q *wire.Request, out *outbox) *held {
 	h := &held{c, *q}
 	if s.waitingBytes+h.bytes() > maxWaiting {
 		out.fail(c, q.Kind, q.ID, status.Errorf(status.NoSpace, "%d MiB of writes are already waiting for the disk or for space", maxWaiting>>20))
-		return
+		return nil
 	}
 	h.q.Data, h.q.Into = slices.Clone(q.Data), nil
 	h.q.Sums, h.q.Tags, h.q.Entries = slices.Clone(q.Sums), slices.Clone(q.Tags), slices.Clone(q.Entries)
 	s.waitingBytes += h.bytes()
-	s.waiting = append(s.waiting, h)
+	return h
 }
 
 // errWait means that a change must wait, and errFull that it does not fit at all.
@@ -460,7 +476,7 @@ func (s *Store) fresh(q *wire.Request) uint64 {
 	n := uint64(0)
 	count := func(layer ids.LayerID, b ids.Block) {
 		if c := s.chunkOf(q.Volume, q.Chunk, layer); c != nil {
-			if e, err := s.idx.get(c, b); err == nil && e.kind == kindData {
+			if data, err := s.idx.isData(c, b); err == nil && data {
 				return // a lookup error is reported when the change is applied
 			}
 		}
@@ -533,21 +549,20 @@ func (s *Store) stageRuns(v *vol, q *wire.Request, k kind) error {
 func (s *Store) sameOutcome(c *chunk, b ids.Block, n uint32, ver ids.Version) (run uint32, wins bool, err error) {
 	for run < n {
 		at := uint32(b) + run
+		m := min(pageBlocks-at%pageBlocks, n-run)
+		if i, exists := c.find(at / pageBlocks); !exists || s.idx.topAt(c, i) <= ver {
+			if run > 0 && !wins {
+				return run, wins, nil
+			}
+			wins, run = true, run+m
+			continue
+		}
 		p, err := s.idx.page(c, at/pageBlocks, false)
 		if err != nil {
 			return 0, false, err
 		}
-		m := min(pageBlocks-at%pageBlocks, n-run)
-		if p == nil || p.top <= ver || p.slots == nil {
-			ok := p == nil || p.top <= ver || p.one.version <= ver
-			if run > 0 && ok != wins {
-				return run, wins, nil
-			}
-			wins, run = ok, run+m
-			continue
-		}
 		for j := range m {
-			ok := p.slots.version[at%pageBlocks+j] <= ver
+			ok := p.at(at%pageBlocks+j).version <= ver
 			if run > 0 && ok != wins {
 				return run, wins, nil
 			}

@@ -186,8 +186,8 @@ func TestMemoryOfTags(t *testing.T) {
 		t.Errorf("the index takes %d bytes, and %d with a tag", plain, got)
 	}
 	mustOK(t, ask(s, wire.Request{Kind: wire.Zero, Volume: 1, Chunk: 1, Count: pageBlocks, Version: 7}))
-	if s.idx.withTags != 0 {
-		t.Errorf("%d pages still have tags", s.idx.withTags)
+	if got := s.Usage().IndexBytes; got != pageStructBytes {
+		t.Errorf("a trimmed page takes %d bytes", got)
 	}
 }
 
@@ -201,7 +201,7 @@ func TestTagsCostNothingForUnencryptedVolumes(t *testing.T) {
 	}{
 		{"an entry", unsafe.Sizeof(entry{}), 24},
 		{"a read", unsafe.Sizeof(read{}), 288},
-		{"a page", unsafe.Sizeof(page{}), 80},
+		{"the summary of a page", unsafe.Sizeof(summary{}), 16},
 		{"its slots", unsafe.Sizeof(slots{}), pageBytes},
 	} {
 		if c.size > c.most {

@@ -1,0 +1,147 @@
+package store
+
+import (
+	"slices"
+
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/wire"
+)
+
+// This file lets a write proceed without its evicted index page. A write whose version is at least
+// the page's top wins against every entry. If the page has only data and holes, its summary also
+// says which blocks are new, so the counts of live data stay exact. The change is kept in a stub,
+// and is applied when the page is fetched: for a read, to be saved, or on a tick.
+//
+// Until then, the segments that hold the replaced blocks still count them as live. That delays their
+// reuse, but never frees a segment too early.
+
+const (
+	// maxPageChanges limits the changes of one stub. A page that is written more often is worth fetching.
+	maxPageChanges = 8
+	// At most 1/deferredPart of the capacity is deferred, which is what compaction may overlook.
+	deferredPart = 64
+	// deferredPerTick is the number of stubs whose pages are fetched on each tick.
+	deferredPerTick = 256
+
+	stubBytes   = 64
+	changeBytes = 128
+)
+
+// stub stands for the entries of an evicted page that is being fetched or has deferred changes.
+type stub struct {
+	top     ids.Version // of the saved page
+	filled  blockSet    // see page.filled; includes the changes
+	plain   bool
+	changes []pageChange // data only, oldest first
+}
+
+// size returns the memory that a stub is charged. With changes that includes its page, which has to be
+// fetched and may then be impossible to save.
+func (t *stub) size() int64 {
+	n := stubBytes
+	if len(t.changes) > 0 {
+		n += pageBytes
+	}
+	for i := range t.changes {
+		n += changeBytes + len(t.changes[i].sums) + len(t.changes[i].tags)
+	}
+	return int64(n)
+}
+
+// deferrals tracks the index's deferred changes.
+type deferrals struct {
+	deferred uint64      // blocks in all deferred changes
+	stubs    []*page     // the pages that have them, oldest first; may include some that were fetched since
+	replaced func(entry) // called for each entry that a deferred change replaces
+}
+
+// defers reports whether a change of data blocks in the page at position i of c would be deferred.
+func (x *index) defers(c *chunk, i int) bool {
+	if !x.serving || !x.evictedAt(c, i) {
+		return false
+	}
+	_, plain := x.filledAt(c, i)
+	return plain
+}
+
+// wantForWrite names the pages without which a Write cannot or should not be staged.
+func (s *Store) wantForWrite(c *chunk, q *wire.Request) {
+	x := &s.idx
+	tooMany := x.deferred+uint64(q.Count) > s.capacity/deferredPart
+	for i, j := c.span(q.Block, q.Count); i < j; i++ {
+		if !x.evictedAt(c, i) {
+			continue
+		}
+		crowded := c.pages[i].form == inMemory && len(x.unpack(c, i).stub.changes) >= maxPageChanges
+		if tooMany || crowded || !x.defers(c, i) || x.topAt(c, i) > q.Version {
+			x.wantAt(c, i)
+		}
+	}
+}
+
+// deferChange keeps w in the stub of the page at position i of c. It returns the number of new blocks.
+func (x *index) deferChange(c *chunk, i int, w *pageChange) (added int32) {
+	p := x.unpack(c, i)
+	t := p.stub
+	for j := w.first; j < w.first+w.n; j++ {
+		if !t.filled.has(j) {
+			t.filled[j/64] |= 1 << (j % 64)
+			added++
+		}
+	}
+	if len(t.changes) == 0 {
+		x.stubs = append(x.stubs, p)
+	}
+	x.held -= p.size()
+	t.changes = append(t.changes, pageChange{w.entry, w.first, w.n, slices.Clone(w.sums), slices.Clone(w.tags)})
+	x.held += p.size()
+	x.deferred += uint64(w.n)
+	p.top = max(p.top, w.version)
+	x.changed(p)
+	return added
+}
+
+// applyDeferred applies the changes of a page that has just been fetched.
+func (x *index) applyDeferred(p *page, changes []pageChange) {
+	for i := range changes {
+		w := &changes[i]
+		for j := range w.n {
+			x.replaced(p.at(w.first + j))
+		}
+		p.apply(w)
+		x.deferred -= uint64(w.n)
+	}
+	for len(x.stubs) > 0 && x.stubs[0].stub == nil {
+		x.stubs[0] = nil
+		x.stubs = x.stubs[1:]
+	}
+}
+
+// fetchDeferred starts fetching the pages with the oldest deferred changes.
+func (s *Store) fetchDeferred() {
+	x := &s.idx
+	for _, p := range x.stubs[:min(len(x.stubs), deferredPerTick)] {
+		if _, fetching := x.fetching[p]; !fetching {
+			x.wantStub(p)
+		}
+	}
+	if x.miss() != nil {
+		s.await(func(*outbox) error { return nil })
+	}
+}
+
+// wantStub names p if it is a stub.
+func (x *index) wantStub(p *page) {
+	if p.stub != nil {
+		x.want(p.c, ids.Block(p.n*pageBlocks), 1)
+	}
+}
+
+// isData reports whether a block is data. It needs the block's page only if a write would.
+func (x *index) isData(c *chunk, b ids.Block) (bool, error) {
+	if i, ok := c.find(uint32(b) / pageBlocks); ok && x.defers(c, i) {
+		return x.has(c, b), nil
+	}
+	e, err := x.get(c, b)
+	return e.kind == kindData, err
+}

@@ -1,0 +1,285 @@
+package store
+
+import (
+	"bytes"
+	"runtime/debug"
+	"testing"
+
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/proto/wire"
+)
+
+// unlockedPages fails the test if the store fetches a page with its lock held, other than in Open.
+type unlockedPages struct {
+	*memPages
+	t testing.TB
+}
+
+func (p unlockedPages) Get(key []byte) ([]byte, error) {
+	if stack := debug.Stack(); !bytes.Contains(stack, []byte("store.Open(")) && !bytes.Contains(stack, []byte("store.figures(")) {
+		p.t.Errorf("a page was fetched with the lock held:\n%s", stack)
+	}
+	return p.memPages.Get(key)
+}
+
+// latePages completes a fetch when the test calls its function in pending.
+type latePages struct {
+	*memPages
+	pending *[]func()
+}
+
+func (p latePages) Fetch(key []byte, done func([]byte, error)) {
+	*p.pending = append(*p.pending, func() { done(p.Get(key)) })
+}
+
+// evictedStore is a store with a cache of 8 pages, of which none is in memory at first. Chunks 1 to 3
+// have the blocks 0 to 9.
+type evictedStore struct {
+	*paged
+	pending []func()
+	box     *inbox
+	id      uint64
+}
+
+func newEvicted(t *testing.T) *evictedStore {
+	e := &evictedStore{paged: newPaged(t, 1<<60, 8*pageBytes), box: newInbox()}
+	for c := range ids.ChunkID(3) {
+		e.write(c+1, 0, 10, 100*uint64(c+1))
+	}
+	e.evictAll()
+	e.s.cfg.Pages, e.s.idx.pages = latePages{e.pages, &e.pending}, unlockedPages{e.pages, t}
+	return e
+}
+
+func (e *evictedStore) evictAll() {
+	e.checkpoint()
+	e.s.LimitMemory(1, 1<<30)
+	e.s.LimitMemory(uint64(e.index), 1<<30)
+	if n := len(e.s.idx.table); n > 0 {
+		e.t.Fatalf("%d pages are in memory", n)
+	}
+}
+
+// send submits a request, and returns a function that returns its reply so far.
+func (e *evictedStore) send(q wire.Request) func() *wire.Reply {
+	e.id++
+	q.ID = e.id
+	e.s.Submit([]*wire.Request{&q}, e.box)
+	clear(q.Data)
+	return func() *wire.Reply { return e.box.got[q.ID] }
+}
+
+// deliver completes all fetches.
+func (e *evictedStore) deliver() {
+	for len(e.pending) > 0 {
+		f := e.pending[0]
+		e.pending = e.pending[1:]
+		f()
+	}
+}
+
+// settle completes all fetches, and later ones at once.
+func (e *evictedStore) settle() {
+	e.deliver()
+	e.s.cfg.Pages = e.pages
+}
+
+func TestMissBlocksNoOtherRequest(t *testing.T) {
+	e := newEvicted(t)
+	first, second := e.send(readOf(1, 3, 1, 0)), e.send(readOf(1, 4, 1, 0))
+	if first() != nil || len(e.pending) != 1 {
+		t.Fatalf("two reads of an evicted page started %d fetches, and the first got %v", len(e.pending), first())
+	}
+	e.write(4, 0, 1, 7)
+	e.holds(4, 0, 1, 7)
+	mustOK(t, ask(e.s, wire.Request{Kind: wire.Flush, Volume: 1}))
+	e.deliver()
+	if !bytes.Equal(first().Data, blockOf(103)) || !bytes.Equal(second().Data, blockOf(104)) {
+		t.Error("the reads have the wrong data")
+	}
+}
+
+func TestWriteDoesNotFetchItsPage(t *testing.T) {
+	e := newEvicted(t)
+	e.write(1, 8, 4, 500) // two of the blocks are new
+	e.write(1, 11, 1, encrypted|600)
+	if u := e.s.Usage(); len(e.pending) > 0 || u.LiveBytes != 32*blockBytes {
+		t.Fatalf("%d fetches, and %d live blocks", len(e.pending), u.LiveBytes/blockBytes)
+	}
+	check := func(p *paged) {
+		p.holds(1, 0, 8, 100)
+		p.holds(1, 8, 3, 500)
+		if r := mustOK(t, ask(p.s, readOf(1, 11, 1, 0))); r.Entries[0].Tag != tagFor(encrypted|600) {
+			t.Error("the block has lost its tag")
+		}
+	}
+	killed := *e.paged
+	killed.kill()
+	check(&killed)
+
+	if e.s.Resting() {
+		t.Error("the store rests with deferred changes")
+	}
+	e.step(1)
+	e.settle()
+	if e.s.idx.deferred > 0 || figures(e.s) != "" {
+		t.Fatalf("after a tick, %d blocks are deferred; %s", e.s.idx.deferred, figures(e.s))
+	}
+	check(e.paged)
+}
+
+// A checkpoint includes the deferred changes, because the log before it is not replayed.
+func TestCheckpointIncludesDeferredWrites(t *testing.T) {
+	e := newEvicted(t)
+	e.write(1, 0, 1, 500)
+	e.write(4, 0, 1, 7) // in a later batch
+	e.s.ckpt.loggedBefore -= lateCheckpointBytes
+	before := e.s.roots[0]
+	if e.s.Checkpoint(); e.s.roots[0] != before {
+		t.Fatal("the checkpoint has not waited for the page")
+	}
+	if e.settle(); e.s.roots[0] == before {
+		t.Fatal("no checkpoint is made")
+	}
+	e.kill()
+	e.holds(1, 0, 1, 500)
+	e.holds(1, 1, 9, 101)
+}
+
+func TestDelayedWriteLosesAgainstEvictedPage(t *testing.T) {
+	e := newEvicted(t)
+	late := e.send(put(3, 9, 2, ids.MakeVersion(1, 1), 900))
+	if late() != nil {
+		t.Fatal("it has not waited for the page")
+	}
+	e.settle()
+	mustOK(t, late())
+	e.holds(3, 9, 1, 309)
+	e.holds(3, 10, 1, 901)
+}
+
+func TestDelayedWriteLosesAgainstDeferredWrite(t *testing.T) {
+	e := newEvicted(t)
+	e.ctr += 10
+	e.write(1, 0, 1, 500)
+	late := e.send(put(1, 0, 1, ids.MakeVersion(1, e.ctr-1), 900))
+	e.settle()
+	mustOK(t, late())
+	e.holds(1, 0, 1, 500)
+}
+
+// The summary of a page with tombstones does not say which blocks are data.
+func TestWriteOverEvictedTombstoneIsCounted(t *testing.T) {
+	e := newEvicted(t)
+	e.settle()
+	mustOK(t, ask(e.s, wire.Request{Kind: wire.Zero, Volume: 1, Chunk: 1, Count: 5, Version: ids.MakeVersion(1, e.ctr)}))
+	e.evictAll()
+	e.write(1, 4, 2, 500)
+	if n := e.s.Usage().LiveBytes / blockBytes; n != 26 || figures(e.s) != "" {
+		t.Errorf("%d live blocks; %s", n, figures(e.s))
+	}
+}
+
+func TestDeferredWritesAreBounded(t *testing.T) {
+	e := newEvicted(t)
+	for range maxPageChanges {
+		e.write(1, 0, 1, 1)
+	}
+	most := int(e.s.capacity / deferredPart)
+	for what, q := range map[string]wire.Request{"a page": put(1, 0, 1, ids.MakeVersion(2, 1), 1), "the store": put(2, 0, most, ids.MakeVersion(2, 1), 1)} {
+		if e.send(q)() != nil {
+			t.Errorf("a write was deferred beyond the limit of %s", what)
+		}
+	}
+}
+
+// A request that is not a guest's I/O runs after the parked requests of its volume.
+func TestParkedRequestsKeepTheirOrder(t *testing.T) {
+	e := newEvicted(t)
+	list := e.send(wire.Request{Kind: wire.List, Volume: 1, Chunk: 1, Count: pageBlocks})
+	digest := e.send(wire.Request{Kind: wire.Digest, Volume: 1, Chunk: 2, Count: pageBlocks, Limit: ids.MakeVersion(2, 1)})
+	drop := e.send(wire.Request{Kind: wire.Drop, Volume: 1})
+	if other := e.send(wire.Request{Kind: wire.Seal, Volume: 2, Epoch: 1}); other() == nil || drop() != nil {
+		t.Fatalf("another volume's seal got %v, and the drop %v", other(), drop())
+	}
+	e.deliver()
+	if len(mustOK(t, list()).Entries) != 10 || mustOK(t, digest()).Digests[0] == 0 {
+		t.Errorf("the drop has overtaken the list %v or the digest %v", list(), digest())
+	}
+	if mustOK(t, drop()); e.s.Usage().LiveBytes != 0 {
+		t.Error("the volume's blocks are still counted")
+	}
+}
+
+// Newer has the same entries, although it ends its replies early to bound what it fetches.
+func TestNewerFetchesInParts(t *testing.T) {
+	e := newEvicted(t)
+	e.settle()
+	const chunks = 3 * newerPages / chunkPages
+	for c := range ids.ChunkID(chunks) {
+		for n := range ids.Block(chunkPages) {
+			mustOK(t, ask(e.s, wire.Request{Kind: wire.Zero, Volume: 1, Chunk: 10 + c, Block: n * pageBlocks, Count: 1, Version: ids.MakeVersion(2, 1)}))
+		}
+		e.step(1)
+	}
+	e.evictAll()
+	q, entries, replies := wire.Request{Kind: wire.Newer, Volume: 1, Version: ids.MakeVersion(2, 0)}, 0, 0
+	for more := true; more; replies++ {
+		r := mustOK(t, ask(e.s, q))
+		if entries, more = entries+len(r.Entries), r.Flags&wire.FlagMore != 0; more {
+			last := r.Entries[len(r.Entries)-1]
+			q.Chunk, q.Block = last.Chunk, last.Block+1
+		}
+	}
+	if entries != chunks*chunkPages || replies < 3 {
+		t.Errorf("%d entries in %d replies", entries, replies)
+	}
+}
+
+// Beyond MaxFetches, a request is not parked but fetches with the lock held. The fetch in flight for the
+// same page must not undo later changes.
+func TestFetchesAreBounded(t *testing.T) {
+	e := newEvicted(t)
+	e.s.idx.pages = e.pages
+	for range MaxFetches {
+		e.send(readOf(1, 0, 1, 0))
+	}
+	if len(e.box.got) > 0 {
+		t.Fatal("a read was not parked")
+	}
+	e.holds(1, 0, 10, 100)
+	e.write(1, 0, 1, 500)
+	e.deliver()
+	if e.holds(1, 0, 1, 500); len(e.box.got) != MaxFetches || e.s.idx.pinned > 0 {
+		t.Errorf("%d reads were answered, and %d pins are left", len(e.box.got), e.s.idx.pinned)
+	}
+}
+
+func TestFailedFetchAnswersParkedRequests(t *testing.T) {
+	e := newEvicted(t)
+	read, stat := e.send(readOf(1, 0, 1, 0)), e.send(wire.Request{Kind: wire.Stat, Volume: 1})
+	clear(e.pages.keys)
+	e.deliver()
+	if read().Status != status.IO || stat().Status != status.IO {
+		t.Errorf("the read got %v, and the request behind it %v", read().Err(), stat().Err())
+	}
+}
+
+func TestCloseWaitsForFetches(t *testing.T) {
+	e := newEvicted(t)
+	read := e.send(readOf(1, 0, 1, 0))
+	closed := make(chan error)
+	go func() { closed <- e.s.Close() }()
+	for ask(e.s, wire.Request{Kind: wire.Ping}).Status == status.OK { // until Close has begun
+	}
+	select {
+	case err := <-closed:
+		t.Fatalf("Close has returned %v", err)
+	default:
+	}
+	e.deliver()
+	if err := <-closed; err != nil || read().Status != status.Shutdown {
+		t.Errorf("Close returned %v, and the read got %v", err, read().Err())
+	}
+}

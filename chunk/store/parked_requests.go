@@ -1,0 +1,115 @@
+package store
+
+import (
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/wire"
+)
+
+// This file parks requests that wait for index pages. A guest's reads, writes, trims and flushes may
+// overtake them, as they overtake writes that wait for space. Every other request takes its turn after
+// the volume's parked requests. A writer relies on that order: a merge must not change what an earlier
+// digest or list shows.
+
+// parked is a request in the queue of its volume.
+type parked struct {
+	*held
+	started, done bool
+}
+
+func overtakes(k wire.Kind) bool {
+	return k == wire.Read || k == wire.Write || k == wire.Zero || k == wire.Flush || k == wire.Ping
+}
+
+// serve handles a validated request, or parks it. An error stops the store, and the request is then
+// not answered.
+func (s *Store) serve(c *caller, q *wire.Request, out *outbox) error {
+	if !overtakes(q.Kind) && len(s.parked[q.Volume]) > 0 {
+		if h := s.keep(c, q, out); h != nil {
+			s.parked[q.Volume] = append(s.parked[q.Volume], &parked{held: h})
+		}
+		return nil
+	}
+	err := s.handle(c, q, out)
+	if err != errMiss {
+		return err
+	}
+	h := s.keep(c, q, out)
+	if h == nil {
+		s.await(func(*outbox) error { return nil })
+		return nil
+	}
+	p := &parked{held: h, started: true}
+	s.parked[q.Volume] = append(s.parked[q.Volume], p)
+	s.awaitParked(p)
+	return nil
+}
+
+// awaitParked handles p again once the pages that it has missed are there.
+func (s *Store) awaitParked(p *parked) {
+	s.await(func(out *outbox) error {
+		if s.runParked(p, out); !p.done {
+			return errMiss
+		}
+		s.advanceParked(p.q.Volume, out)
+		return nil
+	})
+}
+
+// runParked handles p, and marks it as done unless it misses pages.
+func (s *Store) runParked(p *parked, out *outbox) {
+	s.waitingBytes -= p.bytes()
+	err := s.refusal()
+	if err == nil {
+		if err = s.handle(p.c, &p.q, out); err == errMiss {
+			s.waitingBytes += p.bytes()
+			return
+		} else if err != nil {
+			s.fail(err, out)
+		}
+	}
+	if p.done = true; err != nil {
+		out.fail(p.c, p.q.Kind, p.q.ID, err)
+	}
+}
+
+// advanceParked starts the requests of a volume whose turn has come.
+func (s *Store) advanceParked(id ids.VolumeID, out *outbox) {
+	queue := s.parked[id]
+	for ; len(queue) > 0; queue = queue[1:] {
+		p := queue[0]
+		if !p.started {
+			p.started = true
+			if s.runParked(p, out); !p.done {
+				s.awaitParked(p)
+			}
+		}
+		if !p.done {
+			s.parked[id] = queue
+			return
+		}
+		queue[0] = nil
+	}
+	delete(s.parked, id)
+}
+
+// wantForChange names the pages that a Write, Zero or Install needs, and returns errMiss if one is
+// evicted.
+func (s *Store) wantForChange(q *wire.Request) error {
+	if !s.idx.mayMiss() {
+		return nil
+	}
+	switch c := s.chunkOf(q.Volume, q.Chunk, q.Layer); {
+	case q.Kind == wire.Install:
+		for i := range q.Entries {
+			e := &q.Entries[i]
+			if i == 0 || e.Layer != q.Entries[i-1].Layer || e.Block/pageBlocks != q.Entries[i-1].Block/pageBlocks {
+				s.idx.want(s.chunkOf(q.Volume, q.Chunk, e.Layer), e.Block, 1)
+			}
+		}
+	case q.Kind == wire.Zero:
+		s.idx.want(c, q.Block, q.Count)
+	case q.Kind == wire.Write && c != nil:
+		s.wantForWrite(c, q)
+	}
+	return s.idx.miss()
+}
