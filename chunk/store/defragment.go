@@ -11,10 +11,12 @@ import (
 // turns a sequential read into many small ones. While the store is nearly idle, such ranges are
 // rewritten in order:
 //
-//  1. wrote lists each chunk that receives short writes. Every block that guests write earns
-//     credit to move one block, so defragmentation never writes more than the guests did.
+//  1. noteRead lists a chunk when a guest's large read finds it scattered. Data that is only read at
+//     random, and replicas that are not read, gain nothing and stay as they are. Every block that
+//     guests write earns credit to move one block, so defragmentation never writes more than they did.
 //  2. seek runs on ticks once the store has been quiet for a while. It finds the next window
-//     of a listed chunk whose blocks are stored in short runs.
+//     of a listed chunk whose blocks are stored in short runs. A guest's flush waits for the copies
+//     before it, so a store that has any requests moves only one small window per tick.
 //  3. The window is read, and each block is verified against its checksum.
 //  4. copy appends the blocks that are still unchanged, in address order and with their
 //     versions. Their old locations become dead, and eventually whole segments do.
@@ -25,16 +27,18 @@ import (
 
 const (
 	defragWindow  = 256  // blocks rewritten at once, at most half a segment
+	gentleWindow  = 64   // the same, and the blocks read per tick, unless the store is idle
 	defragRun     = 16   // a shorter average run is worth defragmenting
 	quietTicks    = 5    // quiet ticks before it starts
 	quietRequests = 32   // maximum data requests in a quiet tick
-	defragPerTick = 4096 // blocks read per tick
+	defragPerTick = 4096 // blocks read per tick while the store is idle
 )
 
 type defragmenter struct {
-	list      []*chunk // chunks with short writes, each once; see chunk.ragged
+	list      []*chunk // scattered chunks that were read, each once; see chunk.ragged
 	requests  int      // data requests since the last tick
 	quiet     int      // consecutive quiet ticks
+	idle      int      // consecutive ticks without a request
 	credit    int64    // blocks that may be moved, ≤ the capacity
 	moved     uint64   // blocks moved since the store was opened
 	budget    int      // blocks that may be read before the next tick
@@ -48,18 +52,44 @@ type defragmenter struct {
 // noteRequest counts a data request. A large request counts as several, so that a sequential stream
 // does not look quiet.
 func (t *defragmenter) noteRequest(q *wire.Request) {
+	t.budget = 0 // until the next tick
 	if t.requests++; q.Kind != wire.Zero {
 		t.requests += int(q.Count) / defragRun
 	}
 }
 
-// wrote records n blocks of new data in a chunk.
-func (t *defragmenter) wrote(s *Store, c *chunk, n uint32) {
+// wrote records n blocks of new data.
+func (t *defragmenter) wrote(s *Store, n uint32) {
 	t.credit = min(t.credit+int64(n), int64(s.capacity))
-	if n < defragRun*4 && !c.ragged {
+}
+
+// noteRead lists the chunk of a read that needs many disk reads. Resyncs and backups read data only
+// once, and do not count.
+func (t *defragmenter) noteRead(v *vol, r *read) {
+	if len(r.ents) < defragRun || r.flags&(wire.FlagRaw|wire.FlagFrozen) != 0 {
+		return
+	}
+	breaks, layer := 0, r.layer
+	for i := 1; i < len(r.ents); i++ {
+		if a, b := &r.ents[i-1], &r.ents[i]; a.kind == kindData && b.kind == kindData && b.loc != a.loc+1 && r.layerOf(i-1) == r.layerOf(i) {
+			breaks, layer = breaks+1, r.layerOf(i)
+		}
+	}
+	if breaks*defragRun <= len(r.ents) {
+		return
+	}
+	if c := v.chunk(r.chunk, layer, false); !c.ragged {
 		c.ragged = true
 		t.list = append(t.list, c)
 	}
+}
+
+// window returns the number of blocks to move at once.
+func (t *defragmenter) window(s *Store) uint32 {
+	if t.idle < quietTicks {
+		return min(gentleWindow, s.super.segBlocks/2)
+	}
+	return min(defragWindow, s.super.segBlocks/2)
 }
 
 // tick runs on each clock tick.
@@ -67,7 +97,12 @@ func (t *defragmenter) tick(s *Store, out *outbox) error {
 	if t.quiet++; t.requests > quietRequests {
 		t.quiet = 0
 	}
-	t.requests, t.budget = 0, defragPerTick
+	if t.idle++; t.requests > 0 {
+		t.idle = 0
+	}
+	if t.requests, t.budget = 0, defragPerTick; t.idle < quietTicks {
+		t.budget = int(t.window(s))
+	}
 	if t.quiet == quietTicks {
 		slices.SortFunc(t.list, func(a, b *chunk) int {
 			if a.v.id != b.v.id {
@@ -94,7 +129,7 @@ func (t *defragmenter) may(s *Store) bool {
 
 // seek finds the next window worth defragmenting and reads it.
 func (t *defragmenter) seek(s *Store, out *outbox) error {
-	size := min(uint32(defragWindow), s.super.segBlocks/2)
+	size := t.window(s)
 	for t.may(s) {
 		if t.c == nil {
 			if len(t.list) == 0 {
@@ -102,7 +137,7 @@ func (t *defragmenter) seek(s *Store, out *outbox) error {
 			}
 			t.c, t.at = t.list[0], 0
 			t.list = t.list[1:]
-			t.c.ragged = false // later writes list it again
+			t.c.ragged = false // later reads may list it again
 		}
 		if t.at = uint32(t.c.next(ids.Block(t.at))) / size * size; t.at >= uint32(t.c.end()) || !t.c.isHeld(s) {
 			t.c = nil

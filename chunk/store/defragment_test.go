@@ -31,7 +31,15 @@ func raggedStore(t *testing.T, d disk.Disk) (s *Store, values []uint64) {
 			s.Step(0)
 		}
 	}
+	readInOrder(s)
 	return s, values
+}
+
+// readInOrder reads the chunk in large requests. Some tests have a corrupt block in it.
+func readInOrder(s *Store) {
+	for b := ids.Block(0); b < raggedBlocks; b += pageBlocks {
+		ask(s, readOf(1, b, pageBlocks, 0))
+	}
 }
 
 // runs counts the contiguous runs in which the blocks are stored.
@@ -61,10 +69,7 @@ func holds(t *testing.T, s *Store, values []uint64) {
 // Randomly overwritten blocks are stored in order once the store has been idle, at the cost of at
 // most one copy of what was written. Nothing is moved while the store is busy.
 func TestDefragmentOrdersBlocksWhenIdle(t *testing.T) {
-	d := disk.NewMem(logStart*blockBytes + 200*testSeg)
-	if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: testSeg}); err != nil {
-		t.Fatal(err)
-	}
+	d := largeMem(t)
 	s, values := raggedStore(t, d)
 	ragged := s.runs(t)
 	if ragged < raggedBlocks/3 {
@@ -105,13 +110,59 @@ func TestDefragmentOrdersBlocksWhenIdle(t *testing.T) {
 	holds(t, s, values)
 }
 
+func largeMem(t *testing.T) *disk.Mem {
+	d := disk.NewMem(logStart*blockBytes + 200*testSeg)
+	if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: testSeg}); err != nil {
+		t.Fatal(err)
+	}
+	return d
+}
+
+// Small reads, resyncs and backups gain nothing from blocks that are in order.
+func TestDefragmentMovesOnlyWhatGuestsReadInOrder(t *testing.T) {
+	s := open(t, largeMem(t), testBoot)
+	for n := range ids.Block(raggedBlocks) {
+		mustOK(t, ask(s, put(1, n*7%raggedBlocks, 1, ids.MakeVersion(1, 1), 1)))
+		mustOK(t, ask(s, readOf(1, 0, defragRun-1, 0)))
+	}
+	for _, flag := range []uint16{wire.FlagRaw, wire.FlagFrozen} {
+		q := readOf(1, 0, pageBlocks, 0)
+		q.Flags |= flag
+		mustOK(t, ask(s, q))
+	}
+	if steps(s, 50); s.defrag.moved > 0 {
+		t.Fatalf("%d blocks were moved", s.defrag.moved)
+	}
+	readInOrder(s)
+	if steps(s, 50); s.defrag.moved == 0 {
+		t.Error("nothing was moved after a guest has read it in order")
+	}
+}
+
+// Beside a light guest, each tick moves one small window, with few reads in flight.
+func TestDefragmentIsGentleBesideAGuest(t *testing.T) {
+	d := &lateReads{Mem: largeMem(t)}
+	s, _ := raggedStore(t, struct{ disk.Disk }{d})
+	d.late = true
+	for i := range 3 * quietTicks {
+		mustOK(t, ask(s, put(2, 0, 1, ids.MakeVersion(2, uint64(i+1)), 1)))
+		before := s.defrag.moved
+		if s.Step(0); len(d.held) > scatteredReads+1 { // one may be compaction's
+			t.Fatalf("%d reads are in flight", len(d.held))
+		}
+		if d.release(); s.defrag.moved-before > gentleWindow {
+			t.Fatalf("%d blocks were moved in one tick", s.defrag.moved-before)
+		}
+	}
+	if s.defrag.moved == 0 {
+		t.Error("nothing was moved")
+	}
+}
+
 // A block that is overwritten, trimmed or dropped while its window is being read keeps that change,
 // and a corrupt block does not get a valid checksum.
 func TestDefragmentKeepsConcurrentChanges(t *testing.T) {
-	mem := disk.NewMem(logStart*blockBytes + 200*testSeg)
-	if err := Make(mem, Format{ID: testID, Incarnation: 1, SegmentBytes: testSeg}); err != nil {
-		t.Fatal(err)
-	}
+	mem := largeMem(t)
 	s, values := raggedStore(t, mem)
 	mem.Flip(offset(s.find(1, 300))+9, 1)
 	if err := s.Close(); err != nil {
@@ -125,6 +176,7 @@ func TestDefragmentKeepsConcurrentChanges(t *testing.T) {
 			mustOK(t, ask(s, put(1, b, 1, ids.MakeVersion(1, values[b]), values[b])))
 		}
 	}
+	readInOrder(s)
 	credit := uint64(3 * raggedBlocks / 2)
 	d.late = true
 	changed := uint64(0)
@@ -154,6 +206,7 @@ func TestDefragmentKeepsConcurrentChanges(t *testing.T) {
 	values[300] += 50000
 	mustOK(t, ask(s, put(1, 300, 1, ids.MakeVersion(1, values[300]), values[300])))
 	holds(t, s, values)
+	readInOrder(s)
 	d.late = true
 	for i := range 100 {
 		s.Step(time.Duration(i) * time.Hour)
@@ -192,10 +245,7 @@ func (d *lateReads) release() {
 // A window with a corrupt block is not moved. The block would otherwise have a wrong checksum in
 // the newest part of the log, which the next Open would mistake for a torn tail.
 func TestDefragmentSkipsCorruptBlock(t *testing.T) {
-	d := &lateReads{Mem: disk.NewMem(logStart*blockBytes + 200*testSeg)}
-	if err := Make(d.Mem, Format{ID: testID, Incarnation: 1, SegmentBytes: testSeg}); err != nil {
-		t.Fatal(err)
-	}
+	d := &lateReads{Mem: largeMem(t)}
 	s, values := raggedStore(t, struct{ disk.Disk }{d})
 	const bad = 300
 	d.late = true

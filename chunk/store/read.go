@@ -138,6 +138,7 @@ func (s *Store) lookup(v *vol, r *read, out *outbox) error {
 			s.segOf(e.loc).pins.Add(1)
 		}
 	}
+	s.defrag.noteRead(v, r)
 	out.reads = append(out.reads, r)
 	return nil
 }

@@ -11,24 +11,29 @@ type scattered struct {
 	ents    []entry // only data entries are read
 	tags    tags    // one per entry
 	buf     []byte  // one block per entry
-	left    atomic.Int32
 	failed  atomic.Bool
 	reading bool
 }
+
+// scatteredReads limits the disk reads in flight, so that guests' reads do not queue behind them.
+const scatteredReads = 8
 
 // read issues one disk read per contiguous run, and calls then after the last one.
 func (w *scattered) read(s *Store, out *outbox, then func()) {
 	if need := len(w.ents) * blockBytes; cap(w.buf) < need {
 		w.buf = make([]byte, need)
 	}
-	n := len(out.ops)
+	var ops []*disk.Op
+	var ended atomic.Int32
 	eachRun(w.ents, w.buf, func(off int64, b []byte) bool {
-		out.ops = append(out.ops, &disk.Op{Kind: disk.Read, Off: off, Bufs: [][]byte{b}, Done: func(err error) {
+		ops = append(ops, &disk.Op{Kind: disk.Read, Off: off, Bufs: [][]byte{b}, Done: func(err error) {
 			if err != nil {
 				w.failed.Store(true)
 			}
-			if w.left.Add(-1) == 0 {
+			if n := int(ended.Add(1)); n == len(ops) {
 				then()
+			} else if next := n + scatteredReads - 1; next < len(ops) {
+				s.disk.Submit(ops[next])
 			}
 		}})
 		return true
@@ -37,7 +42,7 @@ func (w *scattered) read(s *Store, out *outbox, then func()) {
 	s.reading++
 	w.pin(s, 1)
 	w.failed.Store(false)
-	w.left.Store(int32(len(out.ops) - n))
+	out.ops = append(out.ops, ops[:min(len(ops), scatteredReads)]...)
 }
 
 // finish unpins the segments after the read. The caller must hold s.mu.

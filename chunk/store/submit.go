@@ -536,7 +536,7 @@ func (s *Store) stageRuns(v *vol, q *wire.Request, k kind) error {
 				return err
 			}
 			if k == kindData {
-				s.defrag.wrote(s, c, n)
+				s.defrag.wrote(s, n)
 			}
 		}
 		i += n
