@@ -190,7 +190,7 @@ func (p *savedPages) Get(key []byte) ([]byte, error) {
 }
 
 // Fetch implements store.Pages.
-func (p *savedPages) Fetch(key []byte, done func([]byte, error)) {
+func (p *savedPages) Fetch(key []byte, _ bool, done func([]byte, error)) {
 	p.n.w.reached["index page fetched"]++
 	life, ended := p.n.life, false
 	end := func() {

@@ -9,7 +9,6 @@ import (
 	"math"
 	"os"
 	"path/filepath"
-	"runtime"
 	"sync"
 	"sync/atomic"
 
@@ -49,14 +48,14 @@ type Pages struct {
 	keep     atomic.Uint64 // the argument of the last Keep
 	wg       sync.WaitGroup
 	saves    chan save
-	fetches  chan fetch
+	fetcher
 
 	using    sync.RWMutex // read-locked to use db, write-locked to replace it
 	db       *badger.DB   // nil if it could not be reopened; openErr has the reason
 	openErr  error
 	compacts bool // compactors are running
 
-	mu     sync.Mutex // guards closed, and sends on saves and fetches
+	mu     sync.Mutex // guards closed, and sends on saves and on the fetcher's queues
 	closed bool
 }
 
@@ -66,16 +65,6 @@ type save struct {
 	batch []store.SavedPage
 	done  func(error)
 }
-
-// fetch is a page queued for the reader goroutines.
-type fetch struct {
-	key  []byte
-	done func([]byte, error)
-}
-
-// readers returns the number of goroutines that fetch pages. Badger maps its tables, and a goroutine keeps
-// its processor during a page fault, so half of the processors are left to other work.
-func readers() int { return min(max(runtime.GOMAXPROCS(0)/2, 1), 16) }
 
 var _ store.Pages = (*Pages)(nil)
 
@@ -101,20 +90,14 @@ func OpenPages(dir string) (*Pages, error) {
 			return nil, fmt.Errorf("mark the directory of index pages: %w", err)
 		}
 	}
-	p := &Pages{dir: dir, reserve: freeReserve, saves: make(chan save, 1), fetches: make(chan fetch, store.MaxFetches)}
+	p := &Pages{dir: dir, reserve: freeReserve, saves: make(chan save, 1)}
 	p.using.Lock()
 	p.wg.Go(func() {
 		p.openOrWipe()
 		p.using.Unlock()
 		p.work()
 	})
-	for range readers() {
-		p.wg.Go(func() {
-			for f := range p.fetches {
-				f.done(p.Get(f.key))
-			}
-		})
-	}
+	p.startReaders()
 	return p, nil
 }
 
@@ -292,19 +275,6 @@ func (p *Pages) Get(key []byte) ([]byte, error) {
 	return it.ValueCopy(nil)
 }
 
-// Fetch queues a Get for the reader goroutines. It does not block, because the store bounds its fetches.
-func (p *Pages) Fetch(key []byte, done func([]byte, error)) {
-	p.mu.Lock()
-	closed := p.closed
-	if !closed {
-		p.fetches <- fetch{key, done}
-	}
-	p.mu.Unlock()
-	if closed {
-		done(nil, errClosed)
-	}
-}
-
 // Load calls f for every page as of a version.
 func (p *Pages) Load(at uint64, f func(s store.SavedPage, newer bool) error) (top uint64, err error) {
 	p.using.RLock()
@@ -362,7 +332,8 @@ func (p *Pages) Close() error {
 	p.mu.Lock()
 	if !p.closed {
 		close(p.saves)
-		close(p.fetches)
+		close(p.urgent)
+		close(p.bulk)
 	}
 	p.closed = true
 	p.mu.Unlock()

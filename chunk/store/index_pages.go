@@ -24,9 +24,10 @@ type Pages interface {
 	Save(at uint64, batch []SavedPage, done func(error))
 	// Get returns the newest version of a page. It may be called with the store's lock held.
 	Get(key []byte) ([]byte, error)
-	// Fetch starts a Get, and does not block. It calls done exactly once, from any goroutine, possibly
-	// before it returns. Fetch is called without the store's lock, and at most MaxFetches are in flight.
-	Fetch(key []byte, done func(page []byte, err error))
+	// Fetch starts a Get, and does not wait for a disk. It calls done exactly once, from any goroutine,
+	// possibly before it returns. urgent means that a guest is probably waiting. Fetch is called without
+	// the store's lock, and at most MaxFetches are in flight.
+	Fetch(key []byte, urgent bool, done func(page []byte, err error))
 	// Load calls f for every key with its newest version ≤ at, or nil if there is none or it is
 	// deleted. newer reports that a version > at also exists. Keys with neither are skipped. The
 	// page is valid only until f returns. Load returns the highest stored version.

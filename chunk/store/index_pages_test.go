@@ -112,7 +112,7 @@ func (m *memPages) Get(key []byte) ([]byte, error) {
 	return vs[len(vs)-1].page, nil
 }
 
-func (m *memPages) Fetch(key []byte, done func([]byte, error)) { done(m.Get(key)) }
+func (m *memPages) Fetch(key []byte, _ bool, done func([]byte, error)) { done(m.Get(key)) }
 
 func (m *memPages) Load(at uint64, f func(p SavedPage, newer bool) error) (top uint64, err error) {
 	m.mu.Lock()

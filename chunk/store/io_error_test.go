@@ -203,7 +203,7 @@ func (p tracedPages) Get(key []byte) ([]byte, error) {
 	return p.d.pages.Get(key)
 }
 
-func (p tracedPages) Fetch(key []byte, done func([]byte, error)) { done(p.Get(key)) }
+func (p tracedPages) Fetch(key []byte, _ bool, done func([]byte, error)) { done(p.Get(key)) }
 
 func (p tracedPages) Load(at uint64, f func(p SavedPage, newer bool) error) (uint64, error) {
 	if err := p.call(); err != nil {

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"runtime"
 	"testing"
 	"unsafe"
 
@@ -71,4 +72,29 @@ func TestTrimsStayWithinTheMemoryLimit(t *testing.T) {
 	if used := s.idx.existing * directoryEntryBytes; used != limit {
 		t.Errorf("%d chunks take %d bytes, with a limit of %d", chunks, used, limit)
 	}
+}
+
+// The directory takes no more heap than is accounted, even if every page needs its details.
+func TestDirectoryHeap(t *testing.T) {
+	const chunks = 512
+	heap := func() int64 {
+		var stats runtime.MemStats
+		runtime.GC()
+		runtime.GC() // the first one only ages the contents of pools
+		runtime.ReadMemStats(&stats)
+		return int64(stats.HeapAlloc)
+	}
+	p := newPaged(t, 1<<60, pageBytes)
+	for c := range ids.ChunkID(chunks) {
+		mustOK(t, ask(p.s, wire.Request{Kind: wire.Zero, Volume: 1, Chunk: c + 1, Count: chunkPages * pageBlocks, Version: 1, Durable: ids.Version(c + 1)}))
+	}
+	p.checkpoint()
+	p.d, p.pages = p.d.Crash(1, 100), p.pages.crash(1, 100, false)
+	p.open(testBoot)
+	with := heap()
+	p.s.vols, p.s.idx = nil, index{}
+	if n := (with - heap()) / (chunks * chunkPages); n > directoryEntryBytes || n < 32 {
+		t.Errorf("a page takes %d bytes", n)
+	}
+	runtime.KeepAlive(p)
 }

@@ -96,6 +96,7 @@ func (x *index) deferChange(c *chunk, i int, w *pageChange) (added int32) {
 	t.changes = append(t.changes, pageChange{w.entry, w.first, w.n, slices.Clone(w.sums), slices.Clone(w.tags)})
 	x.held += p.size()
 	x.deferred += uint64(w.n)
+	c.v.tagged = c.v.tagged || w.tags != nil
 	p.top = max(p.top, w.version)
 	x.changed(p)
 	return added
@@ -125,9 +126,7 @@ func (s *Store) fetchDeferred() {
 			x.wantStub(p)
 		}
 	}
-	if x.miss() != nil {
-		s.await(func(*outbox) error { return nil })
-	}
+	s.awaitNothing()
 }
 
 // wantStub names p if it is a stub.

@@ -15,11 +15,15 @@ import (
 //     by then, it keeps its pins and waits again, so it ends however small the cache is.
 //
 // A page that is used without being named is fetched with the lock held (index.page). Recovery does
-// that, because nothing else runs. So does rare work: surveys, and the handling of damaged blocks.
+// that, because nothing else runs. So does rare work: surveys, the handling of damaged blocks, and
+// scans of more than MaxFetches/2 evicted pages.
 
 // MaxFetches limits the pins of all parked work, and so the fetches in flight. Further pages are
 // fetched with the lock held, which slows down the arrival of more work.
 const MaxFetches = 8192
+
+// urgentFetches is the most that a guest's requests usually miss at once. Scans and housekeeping miss more.
+const urgentFetches = 32
 
 // errMiss means that work has to wait for index pages. The caller must pass it to await before it
 // releases the lock.
@@ -56,6 +60,9 @@ func (x *index) want(c *chunk, b ids.Block, n uint32) {
 
 // wantAt names the page at position i of c.
 func (x *index) wantAt(c *chunk, i int) {
+	if s := c.pages[i]; s.form == inMemory {
+		x.table[s.ref].used = true
+	}
 	if !x.serving || !x.evictedAt(c, i) || x.pinned >= MaxFetches {
 		return
 	}
@@ -81,6 +88,13 @@ func (x *index) miss() error {
 // await calls again, with the lock held, once the missed pages have arrived. It also does so if the
 // store has failed or is closing by then. An error other than errMiss stops the store.
 func (s *Store) await(again func(*outbox) error) { s.idx.park(&pageWait{again: again}) }
+
+// awaitNothing lets the missed pages arrive, if there are any, although no work needs them.
+func (s *Store) awaitNothing() {
+	if s.idx.miss() != nil {
+		s.await(func(*outbox) error { return nil })
+	}
+}
 
 func (x *index) park(w *pageWait) {
 	for _, p := range x.missed {
@@ -123,8 +137,8 @@ func (s *Store) withPages(want func(), then func(*outbox) error, out *outbox) {
 }
 
 // fetch starts a fetch. The caller does not hold the lock.
-func (s *Store) fetch(p *page) {
-	s.cfg.Pages.Fetch(p.key(), func(b []byte, err error) { s.fetched(p, b, err) })
+func (s *Store) fetch(p *page, urgent bool) {
+	s.cfg.Pages.Fetch(p.key(), urgent, func(b []byte, err error) { s.fetched(p, b, err) })
 }
 
 // fetched completes a fetch, and resumes the work that needs no other page.

@@ -29,7 +29,7 @@ type latePages struct {
 	pending *[]func()
 }
 
-func (p latePages) Fetch(key []byte, done func([]byte, error)) {
+func (p latePages) Fetch(key []byte, _ bool, done func([]byte, error)) {
 	*p.pending = append(*p.pending, func() { done(p.Get(key)) })
 }
 
@@ -212,28 +212,92 @@ func TestParkedRequestsKeepTheirOrder(t *testing.T) {
 	}
 }
 
-// Newer has the same entries, although it ends its replies early to bound what it fetches.
+// A writer does not wait for the replies to these announcements before it sends what depends on them.
+func TestNothingOvertakesARequestThatHasNotStarted(t *testing.T) {
+	for name, announcement := range map[string]wire.Request{
+		"layers":   layersOf(1, [2]ids.LayerID{0}, [2]ids.LayerID{1}),
+		"backfill": {Kind: wire.Digest, Flags: wire.FlagBackfill, Volume: 1, Chunk: 2, Count: pageBlocks, Limit: 1},
+	} {
+		e := newEvicted(t)
+		e.send(readOf(1, 0, 1, 0))
+		e.send(announcement)
+		write, flush := e.send(put(4, 0, 1, ids.MakeVersion(2, 1), 7)), e.send(wire.Request{Kind: wire.Flush, Volume: 1})
+		if write() != nil || flush() != nil {
+			t.Errorf("%s: the write got %v, and the flush %v", name, write(), flush())
+		}
+		e.deliver()
+		mustOK(t, write())
+		mustOK(t, flush())
+	}
+}
+
+// trimPages trims the first block of each page of a chunk.
+func (e *evictedStore) trimPages(c ids.ChunkID, l ids.LayerID) {
+	for n := range ids.Block(chunkPages) {
+		mustOK(e.t, ask(e.s, wire.Request{Kind: wire.Zero, Volume: 1, Chunk: c, Layer: l, Block: n * pageBlocks, Count: 1, Version: ids.MakeVersion(2, 1)}))
+	}
+	e.step(1)
+}
+
+// Newer ends a reply early instead of fetching pages that it may not reach.
 func TestNewerFetchesInParts(t *testing.T) {
 	e := newEvicted(t)
 	e.settle()
-	const chunks = 3 * newerPages / chunkPages
+	const chunks = 5
 	for c := range ids.ChunkID(chunks) {
-		for n := range ids.Block(chunkPages) {
-			mustOK(t, ask(e.s, wire.Request{Kind: wire.Zero, Volume: 1, Chunk: 10 + c, Block: n * pageBlocks, Count: 1, Version: ids.MakeVersion(2, 1)}))
-		}
-		e.step(1)
+		e.trimPages(10+c, 0)
 	}
 	e.evictAll()
-	q, entries, replies := wire.Request{Kind: wire.Newer, Volume: 1, Version: ids.MakeVersion(2, 0)}, 0, 0
-	for more := true; more; replies++ {
+	q, entries := wire.Request{Kind: wire.Newer, Volume: 1, Version: ids.MakeVersion(2, 0), Count: 1024}, 0
+	for more := true; more; {
+		before := e.s.idx.misses
 		r := mustOK(t, ask(e.s, q))
+		if n := e.s.idx.misses - before; n > 2*chunkPages {
+			t.Errorf("one reply has fetched %d pages", n)
+		}
 		if entries, more = entries+len(r.Entries), r.Flags&wire.FlagMore != 0; more {
 			last := r.Entries[len(r.Entries)-1]
 			q.Chunk, q.Block = last.Chunk, last.Block+1
 		}
 	}
-	if entries != chunks*chunkPages || replies < 3 {
-		t.Errorf("%d entries in %d replies", entries, replies)
+	if entries != chunks*chunkPages {
+		t.Errorf("%d entries", entries)
+	}
+}
+
+func TestScanLeavesPinsToGuests(t *testing.T) {
+	e := newEvicted(t)
+	e.settle()
+	for l := range ids.LayerID(MaxFetches/chunkPages/2 + 1) {
+		e.trimPages(9, l)
+	}
+	e.evictAll()
+	e.s.cfg.Pages, e.s.idx.pages = latePages{e.pages, &e.pending}, e.pages
+	digest := e.send(wire.Request{Kind: wire.Digest, Volume: 1, Chunk: 9, Count: chunkPages * pageBlocks, Limit: 2})
+	if e.s.idx.pinned > MaxFetches/2 {
+		t.Errorf("a digest holds %d pins", e.s.idx.pinned)
+	}
+	e.deliver()
+	mustOK(t, digest())
+}
+
+func TestReadIsParkedHoweverManyWritesWait(t *testing.T) {
+	e := newEvicted(t)
+	e.s.waitingBytes = maxWaiting
+	read := e.send(readOf(1, 0, 1, 0))
+	e.deliver()
+	mustOK(t, read())
+}
+
+// A read looks for tags only in a volume that is known to have some.
+func TestDeferredTagIsFoundThroughLongChain(t *testing.T) {
+	e := newEvicted(t)
+	e.write(1, 0, 1, encrypted|600)
+	e.s.idx.pages, e.s.idx.pinned = e.pages, MaxFetches // the page is fetched in the middle of the lookup
+	q := readOf(1, 0, 1, 0)
+	q.Layer, q.Chain = 9, []ids.LayerID{8, 7, 6, 5, 4, 3, 2, 1, 0}
+	if r := mustOK(t, ask(e.s, q)); r.Entries[0].Tag != tagFor(encrypted|600) {
+		t.Error("the block has lost its tag")
 	}
 }
 

@@ -6,11 +6,12 @@ import (
 )
 
 // This file parks requests that wait for index pages. A guest's reads, writes, trims and flushes may
-// overtake them, as they overtake writes that wait for space. Every other request takes its turn after
-// the volume's parked requests. A writer relies on that order: a merge must not change what an earlier
-// digest or list shows.
+// overtake a request that has started, as they overtake writes that wait for space. Every other request
+// starts when the volume's earlier ones have ended, and nothing overtakes it until then. A writer relies
+// on that order: a merge must not change what an earlier digest shows, and a flush covers an earlier
+// list of layers.
 
-// parked is a request in the queue of its volume.
+// parked is a request in the queue of its volume. Those that have not started are at its end.
 type parked struct {
 	*held
 	started, done bool
@@ -23,24 +24,21 @@ func overtakes(k wire.Kind) bool {
 // serve handles a validated request, or parks it. An error stops the store, and the request is then
 // not answered.
 func (s *Store) serve(c *caller, q *wire.Request, out *outbox) error {
-	if !overtakes(q.Kind) && len(s.parked[q.Volume]) > 0 {
-		if h := s.keep(c, q, out); h != nil {
-			s.parked[q.Volume] = append(s.parked[q.Volume], &parked{held: h})
+	queue := s.parked[q.Volume]
+	starts := len(queue) == 0 || overtakes(q.Kind) && queue[len(queue)-1].started
+	if starts {
+		if err := s.handle(c, q, out); err != errMiss {
+			return err
 		}
+	}
+	if len(q.Data) > 0 && s.refuseWaiting(c, q, out) { // the others are small, and the server bounds their number
+		s.awaitNothing()
 		return nil
 	}
-	err := s.handle(c, q, out)
-	if err != errMiss {
-		return err
+	p := &parked{held: s.keep(c, q), started: starts}
+	if s.parked[q.Volume] = append(queue, p); starts {
+		s.awaitParked(p)
 	}
-	h := s.keep(c, q, out)
-	if h == nil {
-		s.await(func(*outbox) error { return nil })
-		return nil
-	}
-	p := &parked{held: h, started: true}
-	s.parked[q.Volume] = append(s.parked[q.Volume], p)
-	s.awaitParked(p)
 	return nil
 }
 
@@ -74,22 +72,24 @@ func (s *Store) runParked(p *parked, out *outbox) {
 
 // advanceParked starts the requests of a volume whose turn has come.
 func (s *Store) advanceParked(id ids.VolumeID, out *outbox) {
-	queue := s.parked[id]
-	for ; len(queue) > 0; queue = queue[1:] {
-		p := queue[0]
-		if !p.started {
+	all := s.parked[id]
+	queue, blocked := all[:0], false
+	for _, p := range all {
+		blocked = blocked || !p.started && !overtakes(p.q.Kind) && len(queue) > 0
+		if !p.started && !blocked {
 			p.started = true
 			if s.runParked(p, out); !p.done {
 				s.awaitParked(p)
 			}
 		}
 		if !p.done {
-			s.parked[id] = queue
-			return
+			queue = append(queue, p)
 		}
-		queue[0] = nil
 	}
-	delete(s.parked, id)
+	clear(all[len(queue):])
+	if s.parked[id] = queue; len(queue) == 0 {
+		delete(s.parked, id)
+	}
 }
 
 // wantForChange names the pages that a Write, Zero or Install needs, and returns errMiss if one is

@@ -73,19 +73,20 @@ func (s *Store) eachEntry(c *chunk, from, to ids.Block, than ids.Version, f func
 	return true, nil
 }
 
-// wantEntries names the pages that eachEntry reads, and returns their number.
-func (s *Store) wantEntries(c *chunk, from, to ids.Block, than ids.Version) (pages int) {
-	for at, end := c.span(from, uint32(to-from)); at < end && s.idx.mayMiss(); at++ {
-		if s.idx.topAt(c, at) > than {
-			s.idx.wantAt(c, at)
-			pages++
+// wantEntries names the pages that eachEntry reads, but leaves half of the pins to guests. It returns
+// the most entries that they can have.
+func (s *Store) wantEntries(c *chunk, from, to ids.Block, than ids.Version) (most int) {
+	x := &s.idx
+	for at, end := c.span(from, uint32(to-from)); at < end && x.mayMiss(); at++ {
+		if x.topAt(c, at) <= than {
+			continue
+		}
+		if most += pageBlocks; x.pinned < MaxFetches/2 {
+			x.wantAt(c, at)
 		}
 	}
-	return pages
+	return most
 }
-
-// newerPages is the number of pages after which a reply to Newer ends, if some are evicted.
-const newerPages = 1024
 
 // newer lists the entries above a version, ordered by chunk, layer and block.
 func (s *Store) newer(v *vol, q *wire.Request, rep *wire.Reply) error {
@@ -102,17 +103,19 @@ func (s *Store) newer(v *vol, q *wire.Request, rep *wire.Reply) error {
 		}
 		return 0
 	}
-	end := i
-	for pages := 0; end < len(order) && pages < newerPages; end++ {
-		pages += s.wantEntries(order[end], from(order[end]), maxChunkBlocks, q.Version)
-	}
-	if err := s.idx.miss(); err != nil {
-		return err
-	}
-	for ; i < len(order); i++ {
-		if i >= end && len(rep.Entries) > 0 {
-			rep.Flags |= wire.FlagMore
-			return nil
+	// If pages are evicted, the reply ends after the chunks that could fill it, so that few are fetched in vain.
+	for wanted := i; i < len(order); i++ {
+		if i == wanted && s.idx.mayMiss() {
+			if len(rep.Entries) > 0 {
+				rep.Flags |= wire.FlagMore
+				return nil
+			}
+			for most := 0; wanted < len(order) && most < limit; wanted++ {
+				most += s.wantEntries(order[wanted], from(order[wanted]), maxChunkBlocks, q.Version)
+			}
+			if err := s.idx.miss(); err != nil {
+				return err
+			}
 		}
 		more, err := s.eachEntry(order[i], from(order[i]), maxChunkBlocks, q.Version, func(e wire.Entry) bool {
 			if len(rep.Entries) == limit {

@@ -466,8 +466,8 @@ func (s *Store) Close() error {
 	return s.failed
 }
 
-// syncForClose waits until everything staged is durable, or the store has failed, and until no write
-// or sync is in flight. The caller holds the lock.
+// syncForClose waits until everything staged is durable, or the store has failed, and until no write,
+// sync or fetch is in flight. The caller holds the lock.
 func (s *Store) syncForClose(out *outbox) {
 	staged := s.lsn
 	if s.failed == nil && s.durable < staged {
@@ -476,7 +476,7 @@ func (s *Store) syncForClose(out *outbox) {
 	}
 	s.unlock(out)
 	s.mu.Lock()
-	for s.failed == nil && s.durable < staged || s.writing != nil || s.syncing {
+	for s.failed == nil && s.durable < staged || s.writing != nil || s.syncing || len(s.idx.fetching) > 0 {
 		s.cond.Wait()
 	}
 }

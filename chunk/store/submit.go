@@ -67,7 +67,7 @@ func (s *Store) unlock(out *outbox) {
 		save()
 	}
 	for _, p := range fetches {
-		s.fetch(p)
+		s.fetch(p, len(fetches) <= urgentFetches)
 	}
 	out.deliver(s)
 }
@@ -411,18 +411,23 @@ func (h *held) bytes() int64 {
 
 // hold queues a copy of a request until there is space for it.
 func (s *Store) hold(c *caller, q *wire.Request, out *outbox) {
-	if h := s.keep(c, q, out); h != nil {
-		s.waiting = append(s.waiting, h)
+	if !s.refuseWaiting(c, q, out) {
+		s.waiting = append(s.waiting, s.keep(c, q))
 	}
 }
 
-// keep returns a copy of a request that has to wait. If too many do, it fails the request and returns nil.
-func (s *Store) keep(c *caller, q *wire.Request, out *outbox) *held {
-	h := &held{c, *q}
-	if s.waitingBytes+h.bytes() > maxWaiting {
-		out.fail(c, q.Kind, q.ID, status.Errorf(status.NoSpace, "%d MiB of writes are already waiting for the disk or for space", maxWaiting>>20))
-		return nil
+// refuseWaiting fails a request that has to wait if too many do, and reports whether it has.
+func (s *Store) refuseWaiting(c *caller, q *wire.Request, out *outbox) bool {
+	if s.waitingBytes+(&held{c, *q}).bytes() <= maxWaiting {
+		return false
 	}
+	out.fail(c, q.Kind, q.ID, status.Errorf(status.NoSpace, "%d MiB of writes are already waiting for the disk or for space", maxWaiting>>20))
+	return true
+}
+
+// keep returns a copy of a request that has to wait.
+func (s *Store) keep(c *caller, q *wire.Request) *held {
+	h := &held{c, *q}
 	h.q.Data, h.q.Into = slices.Clone(q.Data), nil
 	h.q.Sums, h.q.Tags, h.q.Entries = slices.Clone(q.Sums), slices.Clone(q.Tags), slices.Clone(q.Entries)
 	s.waitingBytes += h.bytes()
