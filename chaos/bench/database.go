@@ -105,11 +105,14 @@ func (d *database) measure(ctx context.Context) (*DatabaseResult, error) {
 func (d *database) light(ctx context.Context) (Commits, error) { return d.commit(ctx, lightInterval) }
 func (d *database) busy(ctx context.Context) (Commits, error)  { return d.commit(ctx, 0) }
 
-// afterRandomWrites runs while the stores defragment and compact the neighbour's data.
+// afterRandomWrites runs while the stores defragment and compact the neighbour's data. They defragment
+// only what has been read in order.
 func (d *database) afterRandomWrites(ctx context.Context) (Commits, error) {
 	scatter := job{name: "random writes", rw: "randwrite", block: "4k", depth: 32, finalFlush: true}
-	if _, err := runFio(ctx, scatter, d, d.cfg.SizeBytes, d.cfg.Each); err != nil {
-		return Commits{}, err
+	for _, j := range []job{scatter, warmUp} {
+		if _, err := runFio(ctx, j, d, d.cfg.SizeBytes, d.cfg.Each); err != nil {
+			return Commits{}, err
+		}
 	}
 	return d.light(ctx)
 }

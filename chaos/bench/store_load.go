@@ -50,6 +50,10 @@ func (b *storeBench) makeStore(name string, size, segmentBytes int64) (*openStor
 
 // runStore opens a store; indexBytes 0 is its default.
 func runStore(path string, indexBytes int64) (*openStore, error) {
+	return runStoreWithTicks(path, indexBytes, stepEvery)
+}
+
+func runStoreWithTicks(path string, indexBytes int64, every time.Duration) (*openStore, error) {
 	d, err := disk.Open(path)
 	if err != nil {
 		return nil, err
@@ -68,7 +72,7 @@ func runStore(path string, indexBytes int64) (*openStore, error) {
 	stop, done := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(done)
-		t := time.NewTicker(stepEvery)
+		t := time.NewTicker(every)
 		defer t.Stop()
 		for start := time.Now(); ; {
 			select {
