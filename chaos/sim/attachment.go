@@ -27,6 +27,7 @@ type attachment struct {
 	served     bool                                       // the engine has reached the Serving state
 	lease      time.Duration                              // expiry of the read lease, by the gateway's clock
 	rekeying   bool                                       // the encryption header is being changed
+	doomed     bool                                       // an interrupted rekey is about to end the epoch
 	ring       *cipher.Ring                               // the checker's keys for an encrypted volume
 	clearBelow ids.Version                                // the volume began unencrypted: writes below this version may be sent as plaintext
 

@@ -178,11 +178,12 @@ type shape struct {
 	sealed          bool          // the volume is encrypted
 
 	// No seed draws these; only tests set them.
-	quota     bool          // the volume's tenant has a physical quota
-	tasks     bool          // the run has tasks; it cannot have VMs or corruption too
-	snapshots int           // at a time; 0: fewSnapshots
-	fewLayers bool          // one host limits the volume to wire.FewLayers layers
-	think     time.Duration // mean pause between a client's operations, of which one is in flight; 0: drawn
+	quota      bool          // the volume's tenant has a physical quota
+	tasks      bool          // the run has tasks; it cannot have VMs or corruption too
+	snapshots  int           // at a time; 0: fewSnapshots
+	largeDisks bool          // twice the usual size
+	fewLayers  bool          // one host limits the volume to wire.FewLayers layers
+	think      time.Duration // mean pause between a client's operations, of which one is in flight; 0: drawn
 }
 
 func (s shape) String() string {

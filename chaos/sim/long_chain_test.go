@@ -15,7 +15,7 @@ import (
 func longChain(seed uint64, fewLayers bool) Config {
 	const steps = 800
 	s := shape{hosts: 3, replicas: 3, local: seed%2 == 0, busy: 10, flushes: 9, zeros: 10, grace: time.Hour, sealed: seed%3 == 2,
-		snapshots: 90, fewLayers: fewLayers, think: 150 * ms}
+		snapshots: 90, fewLayers: fewLayers, think: 150 * ms, largeDisks: true} // the snapshots of some seeds fill the usual disks
 	r := rand.New(rand.NewPCG(seed, 3))
 	plan := drawFaults(r, s, steps)
 	plan = slices.DeleteFunc(plan, func(f Fault) bool { return f.Kind == FullDisk }) // the snapshots leave no room for a ballast

@@ -104,6 +104,7 @@ func (r *rekey) WriteHeader(off uint64, b []byte) error {
 		if !r.ends {
 			return status.New(status.NoSpace, "no space for the header")
 		}
+		a.doomed = true
 		a.g.later(time.Duration(a.g.w.secrets.rng.IntN(2000))*time.Microsecond, func() { a.step(&volume.Detach{Force: true}) })
 	}
 	err := r.simHeader.WriteHeader(off, b)

@@ -121,7 +121,9 @@ func Run(cfg Config) *Result {
 	r := &Result{Config: cfg, Shape: shape, Faults: w.faults.plan, Hash: w.hash, Stats: w.stats, Failure: w.failed, Trace: w.traces, reached: w.reached}
 	w.endProcesses()
 	for _, n := range w.nodes {
-		mems.Put(n.disk.mem)
+		if !w.shape.largeDisks {
+			mems.Put(n.disk.mem)
+		}
 	}
 	return r
 }
@@ -218,6 +220,9 @@ func (w *world) healthy() bool {
 		return false
 	}
 	a := w.operator.serving()
+	if a != nil && w.faults.healed && (a.rekeying || a.doomed || a.e.Info().InFlight > 0) { // a rekey has its own writes and faults
+		return false
+	}
 	return a != nil && a.allInSync() && w.load.idle() && w.tail.idle() && w.meta.idle() && w.settled(a) && (w.vms == nil || w.vms.well)
 }
 

@@ -68,7 +68,11 @@ func newNode(w *world, i int) *node {
 func (n *node) format() {
 	n.formats++
 	n.forgot = map[copyKey]bool{}
-	if n.disk.mem == nil {
+	switch {
+	case n.disk.mem != nil:
+	case n.w.shape.largeDisks:
+		n.disk.mem = disk.NewMem(2 * diskBytes)
+	default:
 		n.disk.mem = mems.Get().(*disk.Mem)
 	}
 	n.disk.mem.Clear()
