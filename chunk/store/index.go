@@ -309,7 +309,9 @@ func (x *index) take(n int) []SavedPage {
 	x.batch, x.deleting = x.batch[:0], nil
 	if m := min(n, len(x.deletions)); m > 0 {
 		x.deleting, x.deletions = x.deletions[:m:m], x.deletions[m:]
-		x.deletionsOut += uint64(m)
+		if x.deletionsOut += uint64(m); len(x.deletions) == 0 {
+			x.deletions = nil // an empty slice would keep all the keys
+		}
 		for _, g := range x.deleting {
 			if g.counted {
 				x.sum -= g.hash
