@@ -118,7 +118,7 @@ func create(k kernel, path string, size int64) (*File, error) {
 		return nil, fmt.Errorf("create store file: %w", err)
 	}
 	if err = k.truncate(f, size); errors.Is(err, unix.EFBIG) {
-		return nil, errors.Join(errFileTooLarge, k.close(f), k.remove(path))
+		err = errFileTooLarge
 	}
 	if err == nil {
 		err = k.fsync(f)
