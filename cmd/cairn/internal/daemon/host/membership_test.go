@@ -40,7 +40,7 @@ func TestACloneTakesNothingFromARunningHost(t *testing.T) {
 	twin := s.config("host-1", 3, s.path("m3", "disk"))
 	_, err := s.tryHost(twin)
 	s.refused(err, status.Conflict, "host-1 was already running at "+cfg.Control)
-	eventually(t, "the copy is refused", func() bool { return strings.Contains(s.problems("host-2"), "in use on host host-1") })
+	eventually(t, "the copy is refused", func() bool { return strings.Contains(s.problems("host-2"), "in use on host host-1 at the same time") })
 	if hs, err := s.admin.Host(t.Context(), "host-1"); err != nil || hs.Host.DataAddr != cfg.Data || len(hs.Stores) != 1 {
 		t.Fatalf("the original is now %v: %v", hs, err)
 	}

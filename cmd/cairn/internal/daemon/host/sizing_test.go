@@ -23,7 +23,7 @@ func TestSizingSettings(t *testing.T) {
 		}
 	}
 	cfg.Sizing = config.Sizing{FillPercent: 85, MemoryLimit: "1G"}
-	cfg.Stores[0].Size, cfg.Stores[1].Size = "1T", "3T"
+	cfg.Stores[0].Size, cfg.Stores[1].Size = "3T", "9T"
 	s.must(cfg.Check())
 	h := s.host(cfg)
 	s.labelled(s.path("a"))
