@@ -132,7 +132,7 @@ func (c *Client) dial(ctx context.Context, addr string) (net.Conn, error) {
 			return conn, nil
 		}
 	}
-	return link.Dialer{}.Dial(ctx, addr)
+	return link.DialControl(ctx, addr)
 }
 
 // walk is the order in which one call tries the nodes: the last known leader, then a hinted leader,

@@ -68,7 +68,7 @@ func JoinHere(ctx context.Context, keys *keyring.Ring, addr string) (rep *pb.Joi
 }
 
 func joinAt(ctx context.Context, keys *keyring.Ring, t *pb.Ticket, addr, name string, timeout time.Duration) (rep *pb.JoinReply, err error) {
-	conn, err := grpc.NewClient("passthrough:///"+addr, grpc.WithNoProxy(), grpc.WithContextDialer(link.Dialer{}.Dial), grpc.WithTransportCredentials(keys.TicketCredentials(t)))
+	conn, err := grpc.NewClient("passthrough:///"+addr, grpc.WithNoProxy(), grpc.WithContextDialer(link.DialControl), grpc.WithTransportCredentials(keys.TicketCredentials(t)))
 	if err != nil {
 		return nil, status.Errorf(status.Invalid, "%q is not a valid metadata node address: %w", addr, err)
 	}

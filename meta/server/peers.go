@@ -42,7 +42,7 @@ func (s *Server) dialTo(addr, name string) (*grpc.ClientConn, error) {
 	if c := d.conns[[2]string{addr, name}]; c != nil {
 		return c, nil
 	}
-	c, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(s.cfg.Keys.Credentials(name)), grpc.WithContextDialer(link.Dialer{}.Dial),
+	c, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(s.cfg.Keys.Credentials(name)), grpc.WithContextDialer(link.DialControl),
 		grpc.WithConnectParams(grpc.ConnectParams{MinConnectTimeout: time.Second,
 			Backoff: backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second}}))
 	if err != nil {

@@ -48,6 +48,18 @@ type Dialer struct {
 	DSCP      int           // class of service, 0 to 63
 	Paths     *Paths        // probed state of the paths; nil: none
 	Prefer    uint64        // spreads dialers with different values over equally good paths
+
+	mss int // for connections without Paths; 0: the kernel's default
+}
+
+// controlMSS keeps packets within 1,280 bytes, which every path carries.
+const controlMSS = 1200
+
+// DialControl opens a connection for remote procedure calls. Both of its ends send only small
+// packets. Linux does not apply tcp_mtu_probing to the first packets of an accepted connection, so a
+// path that drops jumbo frames would stall a large reply, and the dialling side would see no fault.
+func DialControl(ctx context.Context, addr string) (net.Conn, error) {
+	return Dialer{mss: controlMSS}.Dial(ctx, addr)
 }
 
 // candidate is one path to a peer that a dial can try.
@@ -128,7 +140,7 @@ func (d Dialer) candidates(addr string) []candidate {
 	}
 	var out []candidate
 	for _, a := range SplitAddrs(addr) {
-		out = append(out, candidate{addr: a, local: d.LocalAddr})
+		out = append(out, candidate{addr: a, local: d.LocalAddr, mss: d.mss})
 	}
 	return out
 }

@@ -187,7 +187,7 @@ func (p *peers) conn(m *pb.GrantorRef) (*grpc.ClientConn, error) {
 	if c := p.conns[m.Addr]; c != nil {
 		return c.conn, nil
 	}
-	conn, err := grpc.NewClient("passthrough:///"+m.Addr, grpc.WithTransportCredentials(p.g.cfg.Keys.Credentials(m.Name)), grpc.WithContextDialer(link.Dialer{}.Dial),
+	conn, err := grpc.NewClient("passthrough:///"+m.Addr, grpc.WithTransportCredentials(p.g.cfg.Keys.Credentials(m.Name)), grpc.WithContextDialer(link.DialControl),
 		grpc.WithConnectParams(grpc.ConnectParams{MinConnectTimeout: time.Second, Backoff: backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: fence.Every}}))
 	if err != nil {
 		return nil, err
