@@ -106,7 +106,7 @@ func (g *Gateway) show(ctx context.Context, name string, l *Loan) (*Volume, erro
 		return nil, status.Errorf(status.TooBig, "host %s already has %d snapshots attached, which is the limit; detach one with `cairn volume detach VOLUME@SNAPSHOT`", g.cfg.Host, n)
 	}
 	base, snapshot := ids.ParseName(name)
-	may := &granted{reads: g.views.grants(name)}
+	may := &granted{view: true, reads: g.views.grants(name)}
 	of, states, err := g.snapshotState(ctx, base, snapshot, may)
 	if err == nil && g.cfg.Keys.Trust().GetMode() == keyring.Require && len(may.all()) == 0 {
 		err = status.Errorf(status.Permission, "snapshot %s has not been attached on host %s; attach it with `cairn volume attach %s`", name, g.cfg.Host, name)

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"slices"
 	"sync"
 
@@ -18,6 +19,7 @@ type granted struct {
 	mu      sync.Mutex // guards all fields
 	write   *pb.Grant
 	reads   []*pb.Grant
+	view    bool // the grants are those of a snapshot's view
 	through bool // the volume has origins
 }
 
@@ -40,13 +42,30 @@ func (x *granted) mayWrite(g *pb.Grant) {
 	}
 }
 
-// mayRead stores the read grants from a query reply that lists the volume's origins.
+// mayRead stores the read grants from a query reply that lists the volume's origins. It keeps only
+// those that are needed, because a store refuses the connection if one grant is no longer valid, and
+// a handshake has room for few.
 func (x *granted) mayRead(rep *pb.QueryReply) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if x.through = len(rep.GetOrigins()) > 0; len(rep.GetGrants()) > 0 {
-		x.reads = rep.Grants
+	x.through = len(rep.GetOrigins()) > 0
+	switch {
+	case !x.needsReads():
+		x.reads = nil
+	case len(rep.GetGrants()) > 0:
+		x.reads = highestLayers(rep.Grants)
 	}
+}
+
+// needsReads reports whether the volume reads layers that its write grant does not cover.
+func (x *granted) needsReads() bool { return x.view || x.through }
+
+// highestLayers returns one read grant for each volume: the one that includes the others.
+func highestLayers(grants []*pb.Grant) []*pb.Grant {
+	sorted := slices.SortedFunc(slices.Values(grants), func(a, b *pb.Grant) int {
+		return cmp.Or(cmp.Compare(a.VolumeId, b.VolumeId), cmp.Compare(b.Layer, a.Layer))
+	})
+	return slices.CompactFunc(sorted, func(a, b *pb.Grant) bool { return a.VolumeId == b.VolumeId })
 }
 
 // lacks reports whether a volume needs a new write grant, which comes with its lease, and new read
@@ -58,8 +77,8 @@ func (v *Volume) lacks() (write, reads bool) {
 	}
 	v.grants.mu.Lock()
 	defer v.grants.mu.Unlock()
-	return v.snapshot == "" && (v.grants.write == nil || keys.Fades(v.grants.write)),
-		(v.snapshot != "" || v.grants.through) && (len(v.grants.reads) == 0 || slices.ContainsFunc(v.grants.reads, keys.Fades))
+	return !v.grants.view && (v.grants.write == nil || keys.Fades(v.grants.write)),
+		v.grants.needsReads() && (len(v.grants.reads) == 0 || slices.ContainsFunc(v.grants.reads, keys.Fades))
 }
 
 // regrant refreshes the read grants of volumes in the background. It handles one volume at a time,
