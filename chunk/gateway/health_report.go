@@ -34,7 +34,7 @@ func (g *Gateway) troubles(now time.Duration) (out []*pb.VolumeTrouble) {
 		}
 		report := t != nil && now-v.troubled.since >= troubleAfter
 		if v.troubled.reported.Store(report); report {
-			t.VolumeId = uint64(v.id)
+			t.VolumeId, t.Epoch = uint64(v.id), uint32(v.epoch)
 			out = append(out, t)
 		}
 	}

@@ -81,7 +81,7 @@ func (t *Term) Assessor(kv state.KV, now time.Duration) (*Assessor, error) {
 func (a *Assessor) Health(kv state.KV, v *pb.Volume) *pb.VolumeHealth {
 	var trouble *pb.VolumeTrouble
 	attached := v.HolderSession != "" && !v.Maintenance // a repair session serves no client
-	if b := a.hosts[v.HolderHost].beat; attached && b != nil {
+	if b := a.hosts[v.HolderHost].beat; attached && b != nil && !outdated(b.troubles[v.Id], v) {
 		trouble = b.troubles[v.Id]
 	}
 	own := a.replication(kv, v, trouble.GetUnreachable())
@@ -132,6 +132,10 @@ func (a *Assessor) Health(kv state.KV, v *pb.Volume) *pb.VolumeHealth {
 	}
 	return found[max(0, slices.IndexFunc(found, func(h *pb.VolumeHealth) bool { return !h.Expected }))]
 }
+
+// outdated reports whether a host's report is about an earlier attachment of the volume. A host
+// keeps listing a fenced attachment, also when the volume has come back to it.
+func outdated(t *pb.VolumeTrouble, v *pb.Volume) bool { return t.GetEpoch() != 0 && t.Epoch < v.Epoch }
 
 // unserved returns the reason why a volume's holder does not serve it, or "" if it does.
 func (a *Assessor) unserved(v *pb.Volume, trouble *pb.VolumeTrouble) string {

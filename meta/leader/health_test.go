@@ -284,6 +284,19 @@ func TestTroubleOfAnEarlierAttachmentIsIgnored(t *testing.T) {
 	r.expect("healthy")
 }
 
+// A volume comes back to a host that still lists the attachment that was fenced there.
+func TestTroubleOfAnEarlierEpochOnTheSameHostIsIgnored(t *testing.T) {
+	r := newHealthRig(t)
+	r.create(&pb.CreateVolume{Replicas: 3}, "abc")
+	r.report(&pb.VolumeTrouble{NotServing: "fenced", Epoch: r.v().Epoch})
+	r.pass()
+	r.expect("unavailable")
+	r.do(&pb.Command{Op: &pb.Command_Attach{Attach: &pb.Attach{Volume: "v", Host: "a", Session: "gateway", AboveEpoch: r.v().Epoch}}})
+	r.expect("healthy")
+	r.pass()
+	r.expect("healthy")
+}
+
 func TestNewLeaderDoesNotGuessHealth(t *testing.T) {
 	r := newHealthRig(t)
 	r.create(&pb.CreateVolume{Replicas: 3}, "abc")

@@ -49,7 +49,7 @@ func (t *Term) Renew(req *pb.RenewRequest, now time.Duration) (*pb.RenewReply, e
 			held[v.Id] = true
 		}
 		for _, trouble := range req.Troubles { // a report about an earlier attachment must not count for the next one
-			if state.VolumeByID(kv, trouble.VolumeId).GetHolderHost() == req.Host {
+			if v := state.VolumeByID(kv, trouble.VolumeId); v.GetHolderHost() == req.Host && !outdated(trouble, v) {
 				troubles[trouble.VolumeId] = trouble
 			}
 		}

@@ -10218,6 +10218,7 @@ type VolumeTrouble struct {
 	VolumeId      uint64                 `protobuf:"varint,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
 	NotServing    string                 `protobuf:"bytes,2,opt,name=not_serving,json=notServing,proto3" json:"not_serving,omitempty"` // why requests wait or fail; empty if they do not
 	Unreachable   [][]byte               `protobuf:"bytes,3,rep,name=unreachable,proto3" json:"unreachable,omitempty"`                 // in-sync stores that the gateway does not reach
+	Epoch         uint32                 `protobuf:"varint,4,opt,name=epoch,proto3" json:"epoch,omitempty"`                            // of the attachment that has the problem; 0: the current one
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10271,6 +10272,13 @@ func (x *VolumeTrouble) GetUnreachable() [][]byte {
 		return x.Unreachable
 	}
 	return nil
+}
+
+func (x *VolumeTrouble) GetEpoch() uint32 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
 }
 
 type RenewRequest struct {
@@ -12815,12 +12823,13 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05Lease\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x1d\n" +
-	"\tungranted\x18\xe6\x01 \x01(\bR\tungranted\"o\n" +
+	"\tungranted\x18\xe6\x01 \x01(\bR\tungranted\"\x85\x01\n" +
 	"\rVolumeTrouble\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x1f\n" +
 	"\vnot_serving\x18\x02 \x01(\tR\n" +
 	"notServing\x12 \n" +
-	"\vunreachable\x18\x03 \x03(\fR\vunreachable\"\xda\x03\n" +
+	"\vunreachable\x18\x03 \x03(\fR\vunreachable\x12\x14\n" +
+	"\x05epoch\x18\x04 \x01(\rR\x05epoch\"\xda\x03\n" +
 	"\fRenewRequest\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x18\n" +
 	"\asession\x18\x02 \x01(\tR\asession\x12'\n" +

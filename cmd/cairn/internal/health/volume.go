@@ -178,7 +178,7 @@ func (w *Volume) Merge(v *pb.Volume, st *pb.HostStatusReply) {
 		}
 	}
 	for _, a := range st.Attachments {
-		if a.VolumeId != v.Id || st.Host != v.HolderHost {
+		if a.VolumeId != v.Id || st.Host != v.HolderHost || a.Epoch < v.Epoch { // a host keeps listing a fenced attachment
 			continue
 		}
 		w.URI, w.StallUs, w.gatewayState, w.full, w.fullOn = a.Uri, a.MaxWriteStallUs, a.State, a.FullWrites, a.FullOn

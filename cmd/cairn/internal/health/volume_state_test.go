@@ -83,3 +83,13 @@ func TestMaintenanceCoversTheMetadataNodeOfItsMachine(t *testing.T) {
 		}
 	}
 }
+
+func TestFencedAttachmentDoesNotCountForALaterEpoch(t *testing.T) {
+	status := &pb.HostStatusReply{Host: "a", Attachments: []*pb.AttachmentStatus{{VolumeId: 1, Epoch: 17, State: "ended: fenced"}}}
+	for epoch, want := range map[uint32]string{17: state.Unavailable, 27: state.Healthy} {
+		w := Volume{Health: state.Healthy}
+		if w.Merge(&pb.Volume{Id: 1, Epoch: epoch, HolderHost: "a"}, status); w.Health != want {
+			t.Errorf("in epoch %d the volume is %s", epoch, w.HealthText())
+		}
+	}
+}
