@@ -51,8 +51,9 @@ type Config struct {
 	// Keys holds the credential of a machine or user. Without one, the client reaches this user's
 	// nodes on this machine through their local sockets, and other nodes unencrypted.
 	Keys *keyring.Ring
-	// GiveUp is how long a request waits without any leader before it fails with Unavailable and
-	// names the missing nodes. If it is 0, the request is retried until its context ends.
+	// GiveUp is how long a request waits without any leader before it fails and names the missing
+	// nodes. The error's kind is Timeout, and errors.Is also matches it with Unavailable. If it is 0,
+	// the request is retried until its context ends.
 	GiveUp time.Duration
 	// Task makes the client act as an attempt of a task, which needs the key of the task's host. All
 	// its requests, also those to hosts, have that task's rights, and fail with Fenced once the

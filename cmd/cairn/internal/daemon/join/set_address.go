@@ -118,6 +118,9 @@ func (v *move) ownPorts() (addrs []string) {
 func (v *move) knownNodes() (addrs []string) {
 	if v.node != nil {
 		addrs = config.Union([]string{v.node.API}, memberAPIs(v.node))
+		if former := v.node.Move().Former; former != "" { // an interrupted run has not restarted the node
+			addrs = config.Union(addrs, []string{former})
+		}
 	}
 	if v.host != nil {
 		addrs = config.Union(addrs, v.host.MetaAddrs())
@@ -153,7 +156,7 @@ func (v *move) connect() error {
 func (v *move) checkCluster(ctx context.Context, address string) (err error) {
 	asking, cancel := context.WithTimeout(ctx, askWait)
 	defer cancel()
-	if v.members, err = v.meta.Members(asking); status.Of(err) == status.Unavailable {
+	if v.members, err = v.meta.Members(asking); errors.Is(err, status.Unavailable) {
 		return ctx.Err() // the old address may be gone, which this move repairs
 	} else if err != nil {
 		return err

@@ -81,6 +81,18 @@ func TestSetAddressChangesCourse(t *testing.T) {
 	m.wantVoters("meta-1@127.79.8.1")
 }
 
+// The machine has lost the address at which its only metadata node listens.
+func TestSetAddressWithoutAReachableNode(t *testing.T) {
+	t.Parallel()
+	m := boot(t, "127.79.11.1")
+	m.ctl("enable", "cairn-meta", "cairn-host")
+	m.ctl("disable", "cairn-meta")
+	m.failAt = []string{"try-restart cairn-meta"}
+	if err := m.SetAddress(t.Context(), "127.79.11.2", nil); !errors.Is(err, errInterrupted) || m.node().API != "127.79.11.2:7100" {
+		t.Errorf("the move stopped before it restarted the node at %s: %v", m.node().API, err)
+	}
+}
+
 func TestLongSetAddressMovesBackAfterTheNodeHasMoved(t *testing.T) {
 	testenv.Long(t)
 	m := boot(t, "127.79.9.1")
