@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/drive"
@@ -182,7 +183,7 @@ func TestAddWarnsOfAFileInMemory(t *testing.T) {
 	t.Parallel()
 	memory, err := os.MkdirTemp("/dev/shm", "cairn-test-")
 	if err != nil {
-		t.Skip("there is no tmpfs:", err)
+		testenv.Missing(t, "there is no tmpfs: %v", err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(memory) })
 	s := newSite(t)
