@@ -93,8 +93,12 @@ func (n *node) open() (*store.Store, error) {
 	n.life++
 	n.disk.now = true
 	defer func() { n.disk.now = false }()
-	return store.Open(store.Config{Disk: n.disk, BootID: fmt.Sprintf("boot-%d-%d", n.index, n.boot), Cluster: cluster, Run: n.w.rng.Uint64() | 1,
-		Pages: n.pages, IndexBytes: n.w.indexBytes(), CheckpointBytes: checkpointBytes})
+	s, err := store.Open(store.Config{Disk: n.disk, BootID: fmt.Sprintf("boot-%d-%d", n.index, n.boot), Cluster: cluster, Run: n.w.rng.Uint64() | 1,
+		Pages: n.pages, IndexBytes: n.w.indexBytes(), CheckpointBytes: checkpointBytes, SummaryPages: 1})
+	if err == nil && n.index%2 == 0 { // the others have checkpoints without summaries
+		s.UpgradeFinished()
+	}
+	return s, err
 }
 
 // start opens the store and registers it, as a host process does. The store serves once the

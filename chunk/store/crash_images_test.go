@@ -162,12 +162,14 @@ func newCamera(t testing.TB, name string, seed uint64, shots, loaded *atomic.Int
 	c.pages = newMemPages()
 	c.pages.hook = c.shoot
 	// One page of memory forces constant eviction. The checkpoint interval varies.
-	c.cfg = Config{Disk: c.d, BootID: testBoot, Pages: c.pages, IndexBytes: pageBytes, CheckpointBytes: 1 + int64(seed%3)*(200<<10)}
+	c.cfg = Config{Disk: c.d, BootID: testBoot, Pages: c.pages, IndexBytes: pageBytes, CheckpointBytes: 1 + int64(seed%3)*(200<<10), SummaryPages: 1}
 	s, err := Open(c.cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.s = s
+	if c.s = s; seed%4 != 0 {
+		s.UpgradeFinished()
+	}
 	return c
 }
 
@@ -465,10 +467,16 @@ func (h *hooked) rewrite(to *disk.Mem) [][2]int64 {
 	return h.writes
 }
 
+// fromSummaries counts the images that were opened without reading their pages.
+var fromSummaries atomic.Int64
+
 func (c *camera) open(d *disk.Mem, pages *memPages, boot, what string) *Store {
 	cfg := c.cfg
 	cfg.Disk, cfg.Pages, cfg.BootID = d, pages, boot
 	s, err := Open(cfg)
+	if err == nil && pages.lied && s.idx.loadedAt > 0 && figures(s) != "" && pages.distrusted {
+		s, err = Open(cfg) // the store has stopped at a page that Open did not read
+	}
 	if err != nil {
 		c.fail("%s: %v", what, err)
 	}
@@ -477,6 +485,9 @@ func (c *camera) open(d *disk.Mem, pages *memPages, boot, what string) *Store {
 	}
 	if len(s.roots) > 0 {
 		c.loaded.Add(1)
+	}
+	if s.idx.loadedAt > 0 {
+		fromSummaries.Add(1)
 	}
 	if why := figures(s); why != "" {
 		c.fail("%s: %s", what, why)
@@ -580,6 +591,9 @@ func (c *camera) goOn(s *Store, d *disk.Mem, pages *memPages, boot string, want 
 
 // figures recomputes the store's segment counters.
 func figures(s *Store) string {
+	if err := s.forgetAll(); err != nil {
+		return err.Error()
+	}
 	live, marks := make([]uint32, len(s.segs)), make([]uint32, len(s.segs))
 	total := uint64(0)
 	for _, v := range s.vols {
@@ -682,8 +696,8 @@ func TestCrashImages(t *testing.T) {
 			})
 		}
 	})
-	t.Logf("%d images of %d workloads, %d openings from a checkpoint", shots.Load(), len(names), loaded.Load())
-	if shots.Load() < least || loaded.Load() < shots.Load()/10 {
+	t.Logf("%d images of %d workloads, %d openings from a checkpoint, %d from its summaries", shots.Load(), len(names), loaded.Load(), fromSummaries.Load())
+	if shots.Load() < least || loaded.Load() < shots.Load()/10 || fromSummaries.Load() < shots.Load()/100 {
 		t.Fatalf("that are less than %d, or hardly any from a checkpoint", least)
 	}
 }

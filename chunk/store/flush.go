@@ -266,12 +266,13 @@ func (s *Store) generationOf(v *vol, c ids.ChunkID) uint64 {
 // create an orphaned replica that is never collected.
 func (s *Store) readmit(v *vol, q *wire.Request) (bool, error) {
 	k := dropKey{q.Volume, q.Chunk}
-	if v == nil || q.Chunk == 0 || s.drops[dropKey{q.Volume, 0}] > 0 ||
-		slices.ContainsFunc(s.leaving, func(c *chunk) bool { return c.v.id == q.Volume && c.id == q.Chunk }) {
+	switch {
+	case v == nil || q.Chunk == 0 || s.drops[dropKey{q.Volume, 0}] > 0:
 		return false, nil
-	}
-	if s.back[k] {
+	case s.back[k]: // what is leaving can only be a dropped layer
 		return true, nil
+	case slices.ContainsFunc(s.leaving, func(c *chunk) bool { return c.v.id == q.Volume && c.id == q.Chunk }):
+		return false, nil
 	}
 	for c := range v.chunks {
 		if c.id == q.Chunk {

@@ -125,7 +125,7 @@ func (s *Store) index(c *chunk, r *record, loc uint64) error {
 // indexPage applies a change to page n of c, or defers it.
 func (s *Store) indexPage(c *chunk, n uint32, w *pageChange) error {
 	c.v.pageChanged(c, n)
-	if i, ok := c.find(n); ok && w.kind == kindData && s.idx.defers(c, i) {
+	if i, ok := c.find(n); ok && w.kind == kindData && s.idx.defers(c, i) && (s.idx.serving || s.mayDefer(c, i, w.n)) {
 		s.countLive(c, s.idx.deferChange(c, i, w))
 		s.count(w.entry, w.n)
 		return nil
