@@ -156,7 +156,7 @@ func (s *Store) endCheckpoint() error {
 		return err
 	}
 	s.roots = append([]root{r}, s.roots...)
-	s.syncs = append(s.syncs, syncWait{lsn: s.lsn, then: func(*outbox) { s.keepRoots(r) }})
+	s.whenDurable(func(*outbox) { s.keepRoots(r) })
 	return nil
 }
 

@@ -220,7 +220,7 @@ func (s *Store) releaseDead() error {
 		gone = append(gone, g)
 	}
 	if len(gone) > 0 {
-		s.syncs = append(s.syncs, syncWait{lsn: s.lsn, then: func(out *outbox) { s.discardMarked(gone, out) }})
+		s.whenDurable(func(out *outbox) { s.discardMarked(gone, out) })
 	}
 	return nil
 }
@@ -233,7 +233,7 @@ func (s *Store) discardMarked(gone []*segment, out *outbox) {
 		s.fail(err, out)
 		return
 	}
-	s.syncs = append(s.syncs, syncWait{lsn: s.lsn, then: func(out *outbox) { s.discard(gone, out) }})
+	s.whenDurable(func(out *outbox) { s.discard(gone, out) })
 }
 
 // discard releases the space of freed segments. Those with reads in flight wait for the next step.

@@ -45,6 +45,7 @@ type Config struct {
 	IndexBytes int64  // memory limit for index pages if Pages is set; 0 selects 64 MiB
 	Pages      Pages  // if nil, the whole index stays in memory and there are no checkpoints
 	Run        uint64 // random name for a new run; 0 if this opening is not registered in the metadata
+	Clock      Clock  // if nil, writes take no turns, and background work does not rest
 
 	// SyncFailed, if set, is called when a sync of the log fails, before any request sees the
 	// error. The disk may have lost the end of the log, and only an external record can tell the
@@ -191,6 +192,11 @@ type Store struct {
 	scrub      scrubber
 	raise      formatUpgrade
 	defrag     defragmenter
+
+	time       timing
+	turns      turns
+	committing deadline // see guestsCommit
+	merging    pacer
 }
 
 // DefaultIndexBytes holds the index of 15 GiB of data.
@@ -397,6 +403,7 @@ func (s *Store) Step(now time.Duration) {
 	var out outbox
 	s.mu.Lock()
 	if s.failed == nil && !s.closed {
+		s.readClock()
 		if err := s.step(now, &out); err != nil {
 			s.fail(err, &out)
 		}

@@ -98,7 +98,7 @@ func sameSink(a, b *caller) bool {
 // proceed runs at the end of each critical section. It retries waiting writes, trims the index and
 // queues disk operations.
 func (s *Store) proceed(out *outbox) {
-	if s.failed == nil {
+	if s.readClock(); s.failed == nil {
 		if err := s.settleDebts(out); err != nil {
 			s.fail(err, out)
 		}
@@ -179,6 +179,7 @@ func (s *Store) Submit(reqs []*wire.Request, sink wire.Sink) {
 			bad[i] = s.check(q)
 		}
 		s.mu.Lock()
+		s.readClock()
 		for i, q := range part {
 			switch {
 			case bad[i] != nil:
@@ -399,7 +400,7 @@ func (s *Store) vol(id ids.VolumeID) *vol {
 	return v
 }
 
-// held is a write that is waiting for space or for the disk.
+// held is a write that is waiting for space, for the disk or for its turn.
 type held struct {
 	c *caller
 	q wire.Request
@@ -470,7 +471,7 @@ func (s *Store) admits(q *wire.Request) error {
 	changes := q.Kind == wire.Write || q.Kind == wire.Zero || q.Kind == wire.Install
 	if room := s.roomFor(blocks, reserve); !room && blocks > 0 && !s.spaceMayFree() {
 		return errStarved
-	} else if !room || s.stagedBytes() > maxStaged || changes && s.idx.full() {
+	} else if !room || s.stagedBytes() > maxStaged || changes && s.idx.full() || s.awaitsTurn(q) {
 		return errWait
 	}
 	return nil
@@ -520,7 +521,7 @@ func (s *Store) change(c *caller, q *wire.Request, out *outbox) error {
 	}
 	s.compact.idle = false // the change may have made blocks dead
 	s.defrag.noteRequest(q)
-	s.afterAppends(c, &wire.Reply{Kind: q.Kind, ID: q.ID}, out)
+	s.afterAppends(c, &wire.Reply{Kind: q.Kind, ID: q.ID, Flags: s.noteWrite(v, q)}, out)
 	return nil
 }
 
