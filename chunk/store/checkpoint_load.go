@@ -16,7 +16,7 @@ func (s *Store) restore(c *recovery) error {
 		return nil
 	}
 	for i, r := range c.roots {
-		quick := (c.sameBoot || c.closed) && r.count >= uint64(s.cfg.SummaryPages)
+		quick := i == 0 && (c.sameBoot || c.closed) && r.count >= uint64(s.cfg.SummaryPages)
 		if quick && s.tryLoad(s.loadSummaries, r) || s.tryLoad(s.load, r) {
 			c.from, s.roots = r.from, slices.Clone(c.roots[i:])
 			return nil

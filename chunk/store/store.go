@@ -309,7 +309,10 @@ func Open(cfg Config) (*Store, error) {
 		}
 	}
 	s := newStore(cfg, *p)
-	if err = s.recover(); err != nil && s.idx.damaged && s.idx.loadedAt > 0 && s.headed == 0 {
+	if err = s.recover(); err != nil && s.idx.damaged && s.idx.loadedAt > 0 {
+		if s.headed > 0 {
+			_ = s.Close() // waits for what is in flight, and returns err again
+		}
 		s = newStore(cfg, *p) // this time every page is validated first
 		err = s.recover()
 	}
