@@ -99,7 +99,7 @@ func (s *Store) stepMerges(out *outbox) error {
 		if m.reading || m.fetching || s.written < m.staged || !s.roomFor(mergeWindow, reserveWrites) || s.stagedBytes() > maxStaged/4 {
 			return nil
 		}
-		paced := s.guestsCommit()
+		paced := s.guestsCommit() && s.upgraded.Load() // an older writer takes a slow merge for a stall
 		if paced && !s.merging.ready(s) {
 			return nil
 		}
