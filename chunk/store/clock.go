@@ -14,9 +14,7 @@ type Clock interface {
 
 // timing is the store's view of its Clock.
 type timing struct {
-	// now changes only between requests, so that one which has been admitted is not refused when it is
-	// checked again.
-	now   time.Duration
+	now   time.Duration // as of the last readClock
 	alarm time.Duration // of the earliest timer; 0 if none is set
 }
 

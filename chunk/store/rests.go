@@ -58,8 +58,10 @@ func (p *pacer) copied(s *Store) {
 
 // resumeHousekeeping continues the work that proceed does not.
 func (s *Store) resumeHousekeeping(out *outbox) error {
-	if err := s.scrub.advance(s, out); err != nil {
-		return err
+	if s.scrub.rewrite == nil { // a rewrite counts its steps as ticks
+		if err := s.scrub.advance(s, out); err != nil {
+			return err
+		}
 	}
 	return s.compact.step(out, false)
 }

@@ -133,13 +133,13 @@ func (s *Store) settleDebts(out *outbox) error {
 }
 
 // retry handles the waiting requests that fit now, in order. Requests that need only a smaller
-// reserve may overtake guest writes.
+// reserve may overtake guest writes, and any request may overtake one that awaits its turn.
 func (s *Store) retry(out *outbox) error {
 	var kept []*held
 	var writesWait bool
 	for i, w := range s.waiting {
 		data := len(w.q.Data) > 0
-		if data && writesWait {
+		if data && (writesWait || s.awaitsTurn(&w.q)) {
 			kept = append(kept, w)
 			continue
 		}
@@ -153,7 +153,12 @@ func (s *Store) retry(out *outbox) error {
 			continue
 		}
 		s.waitingBytes -= w.bytes()
-		if err := s.serve(w.c, &w.q, out); err != nil {
+		waiting := len(s.waiting)
+		s.turns.granted = true
+		err := s.serve(w.c, &w.q, out)
+		s.turns.granted = false
+		must(len(s.waiting) <= waiting, "an admitted request was made to wait again")
+		if err != nil {
 			out.fail(w.c, w.q.Kind, w.q.ID, err)
 			s.waiting = append(kept, s.waiting[i+1:]...)
 			return err
@@ -324,7 +329,11 @@ func (s *Store) handle(c *caller, q *wire.Request, out *outbox) error {
 		if err := s.wantForChange(q); err != nil {
 			return err
 		}
-		switch err := s.admits(q); err {
+		err := s.admits(q)
+		if err == nil && !s.turns.granted && s.awaitsTurn(q) {
+			err = errWait
+		}
+		switch err {
 		case nil:
 		case errWait:
 			s.hold(c, q, out)
@@ -471,7 +480,7 @@ func (s *Store) admits(q *wire.Request) error {
 	changes := q.Kind == wire.Write || q.Kind == wire.Zero || q.Kind == wire.Install
 	if room := s.roomFor(blocks, reserve); !room && blocks > 0 && !s.spaceMayFree() {
 		return errStarved
-	} else if !room || s.stagedBytes() > maxStaged || changes && s.idx.full() || s.awaitsTurn(q) {
+	} else if !room || s.stagedBytes() > maxStaged || changes && s.idx.full() {
 		return errWait
 	}
 	return nil

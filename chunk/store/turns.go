@@ -27,13 +27,18 @@ const (
 	// it has waited longer than it had paused before.
 	busyCommits = 4
 	busyFor     = 500 * time.Millisecond
+	// A volume that has written nothing for silentPeriods may write at once. Its writer takes a store
+	// that does not reply for stalled.
+	silentPeriods = 3
 )
 
 // turns is the store's state of turn-taking.
 type turns struct {
-	until      deadline // some volume is a busy database
-	portion    int      // bytes of the open portion
-	portionEnd uint64   // LSN that ends the previous portion
+	busy               *workload // the volume that was last found to be a busy database
+	until, othersUntil deadline  // how long it counts as one, and how long another volume does
+	granted            bool      // the request being handled has waited, and its turn has come
+	portion            int       // bytes of the open portion
+	portionEnd         uint64    // LSN that ends the previous portion
 }
 
 // workload is what is known of how a volume writes.
@@ -56,8 +61,14 @@ func (w *workload) bytesIn(now time.Duration) int {
 
 // yields reports whether a volume's writes have to respect turns. v may be nil.
 func (s *Store) yields(v *vol) bool {
-	now := s.time.now
-	return s.turns.until.ahead(now, busyFor) && v != nil && !(v.load.busyUntil.ahead(now, busyFor) && v.load.unflushed <= smallBytes)
+	if v == nil {
+		return false
+	}
+	now, until := s.time.now, s.turns.until
+	if s.turns.busy == &v.load {
+		until = s.turns.othersUntil
+	}
+	return until.ahead(now, busyFor) && !(v.load.busyUntil.ahead(now, busyFor) && v.load.unflushed <= smallBytes)
 }
 
 // isBulk reports whether a request has to wait for the turn of bulk writes.
@@ -67,14 +78,18 @@ func (s *Store) isBulk(v *vol, q *wire.Request) bool {
 
 // awaitsTurn reports whether a request has to wait. It is then retried in time.
 func (s *Store) awaitsTurn(q *wire.Request) bool {
-	if !s.turns.until.ahead(s.time.now, busyFor) || !s.isBulk(s.vols[q.Volume], q) || s.waitingBytes > maxWaiting/2 { // more would soon be rejected
+	if !s.turns.until.ahead(s.time.now, busyFor) || s.waitingBytes > maxWaiting/2 { // more would soon be rejected
 		return false
 	}
-	if into := s.time.now % turnPeriod; into >= bulkTurn {
-		s.wakeAt(s.time.now - into + turnPeriod)
-		return true
+	if v := s.vols[q.Volume]; !s.isBulk(v, q) || s.time.now/turnPeriod-v.load.period > silentPeriods {
+		return false
 	}
-	return s.durable < s.turns.portionEnd
+	into := s.time.now % turnPeriod
+	if into < bulkTurn && s.durable >= s.turns.portionEnd {
+		return false
+	}
+	s.wakeAt(s.time.now - into + turnPeriod)
+	return true
 }
 
 // noteWrite counts a request that has just been staged, and returns the flags of its reply.
@@ -82,10 +97,11 @@ func (s *Store) noteWrite(v *vol, q *wire.Request) (flags uint16) {
 	if s.cfg.Clock == nil || len(q.Data) == 0 {
 		return 0
 	}
-	if s.yields(v) {
+	t, bulk := &s.turns, s.isBulk(v, q)
+	if bulk || t.granted && s.yields(v) {
 		flags = wire.FlagYielding
 	}
-	if t := &s.turns; s.isBulk(v, q) {
+	if bulk {
 		if t.portion += len(q.Data); t.portion >= portionBytes {
 			t.portion, t.portionEnd = 0, s.lsn
 			s.whenDurable(func(*outbox) {})
@@ -134,5 +150,9 @@ func (s *Store) committed(w *workload, began time.Duration) {
 
 func (s *Store) markBusy(w *workload) {
 	w.busyUntil = deadline(s.time.now + busyFor)
-	s.turns.until = w.busyUntil
+	t := &s.turns
+	if t.busy != w {
+		t.busy, t.othersUntil = w, t.until
+	}
+	t.until = w.busyUntil
 }

@@ -227,3 +227,93 @@ func TestHousekeepingSparesCommits(t *testing.T) {
 		}
 	}
 }
+
+// besideDatabase returns a store with a busy database, early in the database's turn.
+func besideDatabase(t *testing.T, upgraded bool) *timedStore {
+	w := newTimed(t)
+	w.s.upgraded.Store(upgraded)
+	for v := range ids.VolumeID(8) {
+		w.write(10+v, 0, 1, func(*wire.Reply) {})
+	}
+	w.database(0)
+	w.run(turnPeriod + bulkTurn + time.Millisecond - w.now%turnPeriod)
+	return w
+}
+
+func TestWritesSurviveHalfOfMaxWaiting(t *testing.T) {
+	w, answered := besideDatabase(t, true), 0
+	const writes = 64
+	for i := range writes {
+		w.write(10+ids.VolumeID(i%4), 0, 256, func(*wire.Reply) { answered++ })
+	}
+	if w.run(3 * time.Second); answered != writes || w.s.waitingBytes != 0 {
+		t.Errorf("%d of %d writes were answered; %d wait, and count as %d MiB", answered, writes, len(w.s.waiting), w.s.waitingBytes>>20)
+	}
+}
+
+// A writer excludes a replica that sends no reply for a second, whatever the reply's flags will be.
+func TestTurnsDoNotLookLikeAStall(t *testing.T) {
+	for _, upgraded := range []bool{false, true} {
+		w := besideDatabase(t, upgraded)
+		for i := range 62 {
+			w.write(10+ids.VolumeID(i%4), 0, 256, func(*wire.Reply) {})
+		}
+		began, took := w.now, time.Duration(0)
+		w.write(17, 0, 128, func(*wire.Reply) { took = w.now - began })
+		w.run(2 * time.Second)
+		if took == 0 || took >= time.Second/2 {
+			t.Errorf("the only write of a volume waited %v", took)
+		}
+	}
+}
+
+func TestLoneVolumeDoesNotYieldToItself(t *testing.T) {
+	rounds := map[bool]int{}
+	for _, upgraded := range []bool{false, true} {
+		w := newTimed(t)
+		w.s.upgraded.Store(upgraded)
+		var step func(n int)
+		step = func(n int) { // 8 commits of 4 KiB, then 16 writes of 1 MiB and a flush
+			next := func(*wire.Reply) { step((n + 1) % 24) }
+			flush := func(*wire.Reply) { w.send(wire.Request{Kind: wire.Flush, Volume: 1}, next) }
+			switch {
+			case n < 8:
+				w.write(1, 0, 1, flush)
+			case n < 23:
+				w.write(1, 256, 256, next)
+			default:
+				rounds[upgraded]++
+				w.write(1, 256, 256, flush)
+			}
+		}
+		step(0)
+		w.run(time.Second)
+	}
+	if rounds[true]*10 < rounds[false]*8 {
+		t.Errorf("alone on its store, a volume completes %d rounds with turns and %d without", rounds[true], rounds[false])
+	}
+}
+
+// The writer of an older release does not probe, and takes a second without a reply for a stall.
+func TestMergeIsNotPacedDuringAnUpgrade(t *testing.T) {
+	took := map[bool]time.Duration{}
+	for _, commits := range []bool{false, true} {
+		w := newTimed(t)
+		w.s.upgraded.Store(false)
+		for i := range ids.Block(32) {
+			w.write(1, i*256, 256, func(*wire.Reply) {})
+			w.run(6 * time.Millisecond)
+		}
+		if commits {
+			w.database(500 * time.Millisecond)
+		}
+		w.run(50 * time.Millisecond)
+		began := w.now
+		w.send(layersOf(1, [2]ids.LayerID{0, 1}, [2]ids.LayerID{1}), func(*wire.Reply) {})
+		w.send(wire.Request{Kind: wire.Merge, Volume: 1, Chunk: 1}, func(*wire.Reply) { took[commits] = w.now - began })
+		w.run(3 * time.Second)
+	}
+	if took[true] == 0 || took[true] >= time.Second {
+		t.Errorf("a merge of 32 MiB takes %v beside two commits a second, and %v alone", took[true], took[false])
+	}
+}
