@@ -44,6 +44,9 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 	if vm := cmd.GetPutVm().GetVm(); isWholeVMCommand(cmd) || vm.GetId() != 0 || vm.GetStaleSeed() != nil {
 		return wholeVMFormat
 	}
+	if UsesVhostUser(cmd.GetPutVm().GetVm()) {
+		return transportsFormat
+	}
 	if isPolicyCommand(cmd) {
 		return policyFormat
 	}
