@@ -37,6 +37,8 @@ var fuzzed = map[string]string{
 	"nbd FuzzRequest":              "NBD requests",
 	"nbd/kernel FuzzParse":         "netlink messages of the kernel's NBD driver",
 	"nbd/server FuzzConnection":    "an NBD connection, handshake and transmission",
+	"nbd/vhost FuzzMessages":       "vhost-user messages and their file descriptors",
+	"nbd/vhost FuzzRing":           "a guest's virtqueue, its requests and its in-flight record",
 	"netplane/bird FuzzAnswers":    "BIRD's replies",
 	"netplane/keyring FuzzRecords": "encrypted records of a data connection",
 	"vmhook/dhcp FuzzAnswer":       "DHCP requests from guests",

@@ -204,6 +204,26 @@ func TestLongVhostHoldsFailedWrites(t *testing.T) {
 	m.counts(m.count())
 }
 
+// QoS limits a vhost-user-blk disk, and its VM can be paused while the disk is slow to drain.
+func TestLongVhostPausesWhileThrottled(t *testing.T) {
+	m := startVhostGuest(t)
+	m.plug("slow", "vhost-user", "vdc")
+	m.cairn("volume", "set", "slow", "--iops", "1")
+	m.sh("(for i in $(seq 0 2 120); do dd if=/dev/zero of=/dev/vdc bs=4k seek=$i count=1 conv=fsync 2>/dev/null || echo failed >> /tmp/err & done; wait; : > /tmp/done) &")
+	m.await("requests wait for the limit", func() bool {
+		var stats struct{ InFlight int }
+		return m.c.Query(m.ctx, &stats, "volume", "stats", "slow") == nil && stats.InFlight > 30
+	})
+	m.cairn("vm", "pause", vmName)
+	if v, err := m.show(); err != nil || v.State != "paused" {
+		t.Errorf("the VM is %+v, %v", v, err)
+	}
+	m.cairn("volume", "set", "slow", "--iops", "0")
+	m.cairn("vm", "resume", vmName)
+	m.sh("until [ -e /tmp/done ]; do usleep 50000; done")
+	m.counts(m.count())
+}
+
 // The BIOS boots from a vhost-user-blk disk, also after a reset, and UEFI works with shared memory.
 func TestLongVhostFirmware(t *testing.T) {
 	testenv.Long(t)

@@ -33,17 +33,18 @@ type DeviceConfig struct {
 	Serial      string // the guest sees at most 20 bytes
 	Client      string // names the guest in messages
 	MemoryBytes uint64 // the most guest memory that the front end may share
-	// OnSilent, if not nil, is called on its own goroutine when a front end has accepted a
-	// connection and then sends nothing. See Status.Silent.
+	// OnSilent, if not nil, is called on its own goroutine when a new connection stays silent.
+	// See Status.Silent.
 	OnSilent func()
 }
 
 // Status is the current state of a device.
 type Status struct {
 	Connection uint64 // numbers the connections from 1; 0: not connected
-	// Silent means that the front end has sent nothing on this connection. If QEMU 7.2 loses its
-	// back end while the device is stopped, it ignores all later connects and disconnects. It then
-	// uses a new connection only when it next stops or starts the device, and without a handshake.
+	// Silent means that the front end has neither begun a handshake nor started a virtqueue on this
+	// connection. If QEMU 7.2 loses its back end while the device is stopped, it ignores all later
+	// connects and disconnects. It then configures a new connection only when it next starts the
+	// device, and without a handshake.
 	Silent   bool
 	NoResize bool // the device runs without the channel on which a new size is announced
 	Draining bool // the front end waits for the requests in the volume, to stop the device

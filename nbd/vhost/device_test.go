@@ -246,7 +246,9 @@ func TestSilentFrontEnd(t *testing.T) {
 	r.await("the device ends", func() bool { return isClosed(old.done) })
 	r.add(0, virtio.Flush, 0)
 	silent := make(chan struct{})
-	must(t, r.m.Use(r.dial(func() { close(silent) })))
+	conn := r.dial(func() { close(silent) })
+	must(t, r.m.Use(conn))
+	must(t, send(conn, encode(setVringCall, 0, words(0)), r.q.Call)) // the guest has unmasked an interrupt
 	r.await("the silence is reported", func() bool { return isClosed(silent) })
 	if next, err := r.m.Stop(); err != nil || next[0] != -1 || r.dev.Status().Drained {
 		t.Errorf("a virtqueue that has not run stops at %v, %v: %+v", next, err, r.dev.Status())

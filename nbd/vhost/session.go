@@ -23,6 +23,7 @@ type session struct {
 	conn       *net.UnixConn
 	channel    heldFD // for requests to the front end
 	hasChannel bool
+	noticed    bool // the opposite of Status.Silent
 	vrings     [queuesMax]vring
 	broken     atomic.Bool // a virtqueue is bad, so no more requests are taken
 	disconnect func()      // idempotent, and safe on any goroutine
@@ -67,6 +68,7 @@ func (s *session) handle(m *message) error {
 	case setOwner, resetOwner, setProtocolFeatures:
 		return nil
 	case getFeatures:
+		s.noticed = true
 		if s.d.volume().ReadOnly() {
 			return m.reply(s.conn, u64(features|featureReadOnly))
 		}

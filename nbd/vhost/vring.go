@@ -122,6 +122,7 @@ func (s *session) start(i int) error {
 	}
 	first := !s.running()
 	if first { // the whole device starts
+		s.noticed = true
 		s.broken.Store(false)
 		s.d.update(func() { s.d.trouble = nil })
 		for k := range s.vrings {
@@ -173,7 +174,7 @@ func (s *session) report(draining bool) {
 	}
 	s.d.update(func() {
 		if st := &s.d.status; s.d.session == s {
-			st.Silent, st.NoResize, st.Draining, st.Drained = false, running && !s.hasChannel, draining, !running && !left
+			st.Silent, st.NoResize, st.Draining, st.Drained = !s.noticed, running && !s.hasChannel, draining, !running && !left
 		}
 	})
 }
