@@ -41,11 +41,8 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 	if isTaskCommand(cmd) || cmd.Task != nil || cmd.GetAttach().GetTask() != nil {
 		return TaskFormat
 	}
-	if vm := cmd.GetPutVm().GetVm(); isWholeVMCommand(cmd) || vm.GetId() != 0 || vm.GetStaleSeed() != nil {
+	if vm := cmd.GetPutVm().GetVm(); isWholeVMCommand(cmd) || vm.GetId() != 0 || vm.GetStaleSeed() != nil || UsesVhostUser(vm) {
 		return wholeVMFormat
-	}
-	if UsesVhostUser(cmd.GetPutVm().GetVm()) {
-		return transportsFormat
 	}
 	if isPolicyCommand(cmd) {
 		return policyFormat

@@ -16,9 +16,6 @@ const (
 	TransportVhostUser = "vhost-user"
 )
 
-// transportsFormat is the first state version in which a VM has transports.
-const transportsFormat = 7
-
 // WithoutVhostUser says why a host that lacks FeatureVhostUser cannot run a VM.
 const WithoutVhostUser = "runs a version of cairn that cannot serve the VM's vhost-user-blk disks: upgrade it"
 

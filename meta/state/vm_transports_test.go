@@ -16,11 +16,11 @@ func vhostVM(name string) *pb.VM {
 
 func TestTransportsNeedFinishedUpgrade(t *testing.T) {
 	c := newYard(t, 1)
-	c.raise(transportsFormat - 1)
+	c.raise(wholeVMFormat - 1)
 	if err := CheckFormat(c.kv, putVM(vhostVM("m"), true)); status.Of(err) != status.Unsupported || !strings.Contains(err.Error(), "cairn upgrade finish") {
 		t.Errorf("before the upgrade is finished: %v", err)
 	}
-	c.raise(transportsFormat)
+	c.raise(wholeVMFormat)
 	if err := CheckFormat(c.kv, putVM(vhostVM("m"), true)); err != nil {
 		t.Error(err)
 	}
