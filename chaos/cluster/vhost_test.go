@@ -15,6 +15,7 @@ func startVhostGuest(t *testing.T, more ...string) *mobile {
 	t.Helper()
 	testenv.Long(t)
 	img := guestImage(t)
+	img.Append += " init_on_alloc=0" // clearing a page before a read would mark it as dirty without the back end
 	return startMobile(t, startCluster(t), img, append(more, "--transport", "vhost-user")...)
 }
 
@@ -45,11 +46,13 @@ func (m *mobile) sees(mib int) {
 }
 
 // reread makes the guest read files of random data into its page cache again and again, and then compare
-// them. It so notices a wrong read, and a page that a live migration has missed.
+// them. The order changes, so that a page gets new contents. The guest so notices a wrong read, and a page
+// that a live migration has missed.
 func (m *mobile) reread() {
 	m.t.Helper()
-	m.sh("for f in 1 2 3 4; do dd if=/dev/urandom of=/tmp/r$f bs=64k count=16 && cp /tmp/r$f /a/r$f; done; sync")
-	m.sh("(while :; do echo 1 > /proc/sys/vm/drop_caches; cat /a/r? > /dev/null; for f in 1 2 3 4; do cmp /tmp/r$f /a/r$f >&2; done; done) >/dev/null 2>>/tmp/err &")
+	m.sh("for f in 1 2 3 4; do dd if=/dev/urandom of=/tmp/r$f bs=64k count=4 && cp /tmp/r$f /a/r$f; done; sync")
+	m.sh("(cd /a; set r1 r2 r3 r4; while :; do echo 1 > /proc/sys/vm/drop_caches; cat $*; usleep 100000; for f; do cmp /tmp/$f $f >&2; done; " +
+		"set $2 $3 $4 $1; done) >/dev/null 2>>/tmp/err &")
 }
 
 func TestLongVhostDevice(t *testing.T) {
