@@ -247,6 +247,7 @@ func (r *rig) answers(n int) (all []virtio.Answer) {
 		must(r.t, err)
 		all = append(all, more...)
 	}
+	r.vol.with(func() {}) // the race detector does not see the order that shared memory gives
 	return all
 }
 
