@@ -142,6 +142,9 @@ func (a *apply) raiseFormat(to uint32) {
 		if now < keysFormat && to >= keysFormat {
 			a.doubtAllKeys()
 		}
+		if now < TransportsFormat && to >= TransportsFormat {
+			a.dropEarlyTransports()
+		}
 		a.kv.Set(formatKey, put64(uint64(to)))
 		a.event("state version %d is in use: metadata nodes that support only version %d can no longer start", to, now)
 	}

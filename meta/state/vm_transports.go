@@ -16,6 +16,9 @@ const (
 	TransportVhostUser = "vhost-user"
 )
 
+// TransportsFormat is the first state version in which VMs have transports.
+const TransportsFormat = wholeVMFormat
+
 // WithoutVhostUser says why a host that lacks FeatureVhostUser cannot run a VM.
 const WithoutVhostUser = "runs a version of cairn that cannot serve the VM's vhost-user-blk disks: upgrade it"
 
@@ -44,7 +47,10 @@ func SetTransport(vm *pb.VM, volume, transport string) {
 
 // checkTransports validates a VM's transports. It drops those of volumes that the VM no longer has,
 // which an older client leaves behind.
-func checkTransports(vm *pb.VM) error {
+func (a *apply) checkTransports(vm *pb.VM) error {
+	if FormatOf(a.kv) < TransportsFormat { // an older leader has accepted a field that it does not know
+		return nil
+	}
 	for _, volume := range slices.Sorted(maps.Keys(vm.Transports)) {
 		switch transport := vm.Transports[volume]; {
 		case !slices.Contains(VolumesOf(vm), volume):
@@ -56,6 +62,16 @@ func checkTransports(vm *pb.VM) error {
 		}
 	}
 	return nil
+}
+
+// dropEarlyTransports removes the transports that an older leader has stored without authorizing them.
+func (a *apply) dropEarlyTransports() {
+	for _, vm := range VMs(a.kv) {
+		if UsesVhostUser(vm) {
+			vm.Transports = nil
+			put(a.kv, key(tVM, vm.Name), vm)
+		}
+	}
 }
 
 // transports refuses a tenant's first vhost-user-blk disk. Such a disk exposes the host process to

@@ -80,8 +80,23 @@ func TestTenantsFirstVhostDiskNeedsAdministrator(t *testing.T) {
 	if err := Narrow(c.kv, "acme", putVM(vms["acme.b"], true)); status.Of(err) != status.Permission || !strings.Contains(err.Error(), "vhost-user-blk") {
 		t.Errorf("the first: %v", err)
 	}
+	if err := (scope{kv: c.kv, tenant: "acme"}).reinstate(vms["acme.b"], nil, nil, nil); status.Of(err) != status.Permission {
+		t.Errorf("the first, by a rollback or an undelete: %v", err)
+	}
 	c.ok(putVM(vms["acme.a"], true))
 	if err := Narrow(c.kv, "acme", putVM(vms["acme.b"], true)); err != nil {
 		t.Errorf("the second: %v", err)
+	}
+}
+
+// An older leader lets any transports into the log, and the nodes must agree on the outcome.
+func TestTransportsOfAnOlderLeaderAreStoredAndDropped(t *testing.T) {
+	c := newYard(t, 1)
+	c.raise(TransportsFormat - 1)
+	vm := vhostVM("m")
+	vm.Transports["m"] = "iscsi"
+	c.ok(putVM(vm, true))
+	if c.raise(TransportsFormat); UsesVhostUser(VMByName(c.kv, "m")) {
+		t.Error("a transport that nobody has authorized takes effect")
 	}
 }

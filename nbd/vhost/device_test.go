@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/cairnstore/cairn/chaos/virtio"
 	"github.com/cairnstore/cairn/chunk/volume"
@@ -172,6 +173,29 @@ func TestStopLeavesHeldRequests(t *testing.T) {
 	if _, err := r.m.Stop(); err != nil || !r.dev.Status().Drained {
 		t.Errorf("%+v, %v", r.dev.Status(), err)
 	}
+}
+
+// A held request is not retried while its queue waits for another one to stop.
+func TestStopEndsRetries(t *testing.T) {
+	r := start(t, virtio.Config{})
+	r.vol.with(func() { r.vol.keep = true })
+	r.add(0, virtio.Write, 0, r.data(0, 512))
+	r.add(1, virtio.Write, 4096, r.data(0, 512))
+	ops := r.awaitKept(2)
+	stopped := make(chan error)
+	go func() { _, err := r.m.Stop(); stopped <- err }()
+	r.await("it drains", func() bool { return r.dev.Status().Draining })
+	r.vol.with(func() { r.vol.fail, r.vol.kept = status.NoSpace, nil })
+	r.vol.perform(ops[0])
+	time.Sleep(10 * retryMin)
+	r.vol.with(func() {
+		if len(r.vol.kept) > 0 {
+			t.Error("the request was submitted again")
+		}
+	})
+	r.vol.perform(ops[1])
+	r.vol.release()
+	must(t, <-stopped)
 }
 
 // The log has every page that the device changes, and no page that it only reads.

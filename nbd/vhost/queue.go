@@ -32,6 +32,8 @@ import (
 const (
 	retryMin = 10 * time.Millisecond // doubles up to retryMax
 	retryMax = 4 * time.Second
+
+	keptSegments = 64 // a longer list is not kept for the next request
 )
 
 // queue is a running virtqueue. Fields with no other stated owner belong to the worker, which is one
@@ -145,7 +147,7 @@ func (q *queue) step() (busy bool) {
 		q.finish(d, connected)
 	}
 	if connected {
-		if in.retry {
+		if in.retry && !in.stop {
 			q.waiting, q.held = append(q.held, q.waiting...), nil
 		}
 		q.publish() // before take: see the crash points in inflight.go
@@ -351,7 +353,10 @@ func (q *queue) publish() {
 	q.logRing()
 	for _, head := range q.answered {
 		q.inflight.clear(head)
-		q.requests[head].taken = false
+		r := &q.requests[head]
+		if r.taken = false; cap(r.chain.segments) > keptSegments {
+			r.chain.segments = nil
+		}
 	}
 	q.inflight.clearedTo(q.ring.published)
 	q.answered = q.answered[:0]

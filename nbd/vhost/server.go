@@ -7,7 +7,7 @@
 //
 // Both the guest and QEMU are untrusted. A bad message ends the connection, and a bad virtqueue
 // stops the device until the guest resets it. Only a device's own goroutines touch its memory and
-// descriptors, so neither can block another device or a volume.
+// descriptors, so neither can make another device or a volume wait for them.
 //
 // Sources: docs/interop/vhost-user.rst of QEMU, and the virtio specification, version 1.2.
 package vhost

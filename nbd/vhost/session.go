@@ -138,7 +138,7 @@ func (s *session) announce() error {
 }
 
 // setTable replaces the memory table. All regions must be in one file, and it must be the same file
-// for the life of the device. That bounds the pages that a front end can make this process allocate.
+// for the life of the device.
 func (s *session) setTable(m *message) error {
 	if n := le.Uint32(m.body); n != uint32(len(m.fds)) {
 		return invalid("a memory table of %d regions has %d file descriptors", n, len(m.fds))

@@ -429,7 +429,8 @@ func (a *Agent) Pause(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	if err := e.m.Pause(ctx); !errors.Is(err, status.Timeout) || e.status().State != "paused" {
+	blocked := e.draining() // then QEMU does not even see the request
+	if err := e.m.Pause(ctx); blocked || !errors.Is(err, status.Timeout) || e.status().State != "paused" {
 		return err
 	}
 	return nil // the vCPUs have stopped, and QEMU is waiting for a vhost-user-blk disk

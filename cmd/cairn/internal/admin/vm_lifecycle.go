@@ -132,7 +132,7 @@ const (
 // given transport; "" stands for NBD.
 func (s VMService) Create(ctx context.Context, vm *pb.VM, from VMFrom, transport string) (*pb.VM, error) {
 	transport = cmp.Or(transport, state.TransportNBD)
-	if err := state.CheckTransport(transport); err != nil {
+	if err := s.checkTransport(ctx, transport); err != nil {
 		return nil, err
 	}
 	vm.Cpus, vm.MemoryBytes = max(1, vm.Cpus), cmp.Or(vm.MemoryBytes, DefaultVMMemory)

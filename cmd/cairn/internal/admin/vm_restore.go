@@ -317,7 +317,7 @@ func (s VMService) restoredDefinition(ctx context.Context, p *vmRestore) (*pb.VM
 		vm.Transports = nil
 		s.Say("the disks of VM %s use NBD, because the backup is in a tenant's repository; `cairn vm disk set` changes that", vm.Name)
 	}
-	vm.Needs.Tenant = valueOr(p.Tenant, vm.Needs.Tenant)
+	moveToTenant(vm, p.Tenant)
 	if err := cmp.Or(state.RenameVolumes(vm, p.names), s.checkTenantsExist(ctx, p)); err != nil {
 		return nil, err
 	}

@@ -125,7 +125,7 @@ func (s VMService) changeVM(ctx context.Context, name string, change func(vm *pb
 // AddDisk adds a volume to a VM, and hot-plugs it if the VM is running. With a role, the volume
 // becomes a device of a stopped VM instead. Without a transport, a new disk uses NBD.
 func (s VMService) AddDisk(ctx context.Context, name, volume, role, transport string) error {
-	if err := state.CheckTransport(cmp.Or(transport, state.TransportNBD)); err != nil {
+	if err := s.checkTransport(ctx, cmp.Or(transport, state.TransportNBD)); err != nil {
 		return err
 	}
 	if role != "" && transport == state.TransportVhostUser {
@@ -152,6 +152,19 @@ func (s VMService) AddDisk(ctx context.Context, name, volume, role, transport st
 	})
 }
 
+// checkTransport refuses a transport that the cluster does not have. An older leader would store it.
+func (s VMService) checkTransport(ctx context.Context, transport string) error {
+	if err := state.CheckTransport(transport); err != nil || transport == state.TransportNBD {
+		return err
+	}
+	for _, n := range s.Meta.Nodes(ctx) {
+		if n.Leader && n.Format < state.TransportsFormat {
+			return status.Errorf(status.Unsupported, "this cluster has no vhost-user-blk disks yet: upgrade every machine, then run `cairn upgrade finish`")
+		}
+	}
+	return nil
+}
+
 // checkSharedMemory refuses to hot-plug a vhost-user-blk disk into a VM that cannot take one.
 func (s VMService) checkSharedMemory(ctx context.Context, name, volume string) error {
 	vm, err := s.Get(ctx, name)
@@ -168,7 +181,7 @@ func (s VMService) checkSharedMemory(ctx context.Context, name, volume string) e
 
 // SetDisk sets the transport of one of a VM's disks. A running VM gets it at its next start.
 func (s VMService) SetDisk(ctx context.Context, name, volume, transport string) error {
-	if err := state.CheckTransport(transport); err != nil {
+	if err := s.checkTransport(ctx, transport); err != nil {
 		return err
 	}
 	volume, err := s.Meta.ResolveVolume(ctx, volume)
