@@ -29,6 +29,7 @@ var fuzzed = map[string]string{
 	"chunk/store FuzzOpen":         "whole disks: heads, tables, roots, recovery and inspection",
 	"chunk/store FuzzPage":         "saved index pages",
 	"chunk/store FuzzRequests":     "requests to a store, and its state after reopening",
+	"chunk/store FuzzSummaries":    "summaries of the saved index pages",
 	"chunk/store FuzzSuper":        "superblocks",
 	"chunk/stream FuzzReader":      "streams of frames",
 	"meta/server FuzzRaftFrame":    "framing of Raft messages",
