@@ -128,9 +128,11 @@ func TestStoppedServerIsSilent(t *testing.T) {
 type peer struct {
 	t  *testing.T
 	nc net.Conn
+	in *bufio.Reader // reads nc
 }
 
-// listenByHand returns an address and the connections made to it.
+// listenByHand returns an address and the connections on which a client has spoken. On a busy machine
+// the dialer makes a second one, which it discards.
 func listenByHand(t *testing.T) (string, <-chan *peer) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -148,7 +150,12 @@ func listenByHand(t *testing.T) (string, <-chan *peer) {
 				return
 			}
 			all = append(all, nc)
-			accepted <- &peer{t, nc}
+			go func() {
+				p := &peer{t, nc, bufio.NewReader(nc)}
+				if _, err := p.in.Peek(1); err == nil {
+					accepted <- p
+				}
+			}()
 		}
 	}()
 	t.Cleanup(func() {
@@ -181,7 +188,7 @@ func next(t *testing.T, peers <-chan *peer) *peer {
 func (p *peer) read() *wire.Request {
 	p.t.Helper()
 	head := make([]byte, wire.HeaderBytes)
-	if _, err := io.ReadFull(p.nc, head); err != nil {
+	if _, err := io.ReadFull(p.in, head); err != nil {
 		p.t.Fatal(err)
 	}
 	h, err := wire.ParseHeader(head)
@@ -189,7 +196,7 @@ func (p *peer) read() *wire.Request {
 		p.t.Fatal(err)
 	}
 	rest := make([]byte, h.BodyLen+h.DataLen)
-	if _, err := io.ReadFull(p.nc, rest); err != nil {
+	if _, err := io.ReadFull(p.in, rest); err != nil {
 		p.t.Fatal(err)
 	}
 	q, err := wire.DecodeRequest(h, rest[:h.BodyLen])
