@@ -9,7 +9,6 @@ import (
 	"math"
 	"os"
 	"path/filepath"
-	"runtime/debug"
 	"sync"
 	"sync/atomic"
 
@@ -50,7 +49,6 @@ type Pages struct {
 	wg       sync.WaitGroup
 	saves    chan save
 	fetcher
-	trust
 
 	using    sync.RWMutex // read-locked to use db, write-locked to replace it
 	db       *badger.DB   // nil if it could not be reopened; openErr has the reason
@@ -109,13 +107,26 @@ func (p *Pages) openOrWipe() {
 	if p.compacts = p.large(); !p.compacts {
 		p.readAhead()
 	}
-	if p.count(ownerFile) <= openTries {
+	if p.countTry() <= openTries {
 		p.db, _ = p.open() // on any error the database is wiped below
 	}
 	if p.db == nil {
 		p.openErr = p.wipe()
 	}
 }
+
+// countTry records an attempt to open the database and returns the count, or 0 on error.
+func (p *Pages) countTry() int64 {
+	mark := filepath.Join(p.dir, ownerFile)
+	st, err := os.Stat(mark)
+	if err != nil || os.Truncate(mark, st.Size()+1) != nil {
+		return 0
+	}
+	return st.Size() + 1
+}
+
+// resetTries resets the count of attempts.
+func (p *Pages) resetTries() error { return os.Truncate(filepath.Join(p.dir, ownerFile), 0) }
 
 func (p *Pages) options() badger.Options {
 	o := badger.DefaultOptions(filepath.Join(p.dir, "db")).
@@ -152,7 +163,7 @@ func (p *Pages) wipe() error {
 		return err
 	}
 	o := p.options()
-	if err := errors.Join(os.RemoveAll(o.Dir), p.resetMarks()); err != nil {
+	if err := errors.Join(os.RemoveAll(o.Dir), p.resetTries()); err != nil {
 		return fmt.Errorf("empty the index pages: %w", err)
 	}
 	var err error
@@ -248,20 +259,14 @@ func (p *Pages) save(at uint64, batch []store.SavedPage) error {
 	return nil
 }
 
-// Get returns a page as of a version.
-func (p *Pages) Get(key []byte, at uint64) (_ []byte, err error) {
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // an unreadable sector causes SIGBUS
-	defer func() {
-		if r := recover(); r != nil {
-			err = status.Errorf(status.Corrupt, "a table of the index pages is damaged: %.200s", fmt.Sprint(r))
-		}
-	}()
+// Get returns the newest version of a page.
+func (p *Pages) Get(key []byte) ([]byte, error) {
 	p.using.RLock()
 	defer p.using.RUnlock()
 	if p.db == nil {
 		return nil, p.openErr
 	}
-	tx := p.db.NewTransactionAt(at, false)
+	tx := p.db.NewTransactionAt(math.MaxUint64, false)
 	defer tx.Discard()
 	it, err := tx.Get(key)
 	if err != nil {
@@ -270,22 +275,18 @@ func (p *Pages) Get(key []byte, at uint64) (_ []byte, err error) {
 	return it.ValueCopy(nil)
 }
 
-// Load calls f for every page with a prefix, as of a version.
-func (p *Pages) Load(at uint64, prefix string, f func(s store.SavedPage, newer bool) error) (top uint64, err error) {
+// Load calls f for every page as of a version.
+func (p *Pages) Load(at uint64, f func(s store.SavedPage, newer bool) error) (top uint64, err error) {
 	p.using.RLock()
 	defer p.using.RUnlock()
 	if p.db == nil {
 		return 0, p.openErr
-	}
-	if prefix != "" && p.distrusted() {
-		return 0, errDistrusted
 	}
 	tx := p.db.NewTransactionAt(math.MaxUint64, false)
 	defer tx.Discard()
 	o := badger.DefaultIteratorOptions
 	o.AllVersions = true     // newest version of each key first
 	o.PrefetchValues = false // values are in the tables
-	o.Prefix = []byte(prefix)
 	it := tx.NewIterator(o)
 	defer it.Close()
 	var key, page, buf []byte
@@ -319,13 +320,7 @@ func (p *Pages) Load(at uint64, prefix string, f func(s store.SavedPage, newer b
 			}
 		}
 	}
-	if err := give(); err != nil {
-		return 0, err
-	}
-	if prefix != "" {
-		return top, p.loadedPart()
-	}
-	return top, p.resetMarks()
+	return top, errors.Join(give(), p.resetTries())
 }
 
 // Keep allows Badger, from the next batch on, to drop data that is not visible at version at or
@@ -345,7 +340,7 @@ func (p *Pages) Close() error {
 	p.wg.Wait()
 	p.using.Lock()
 	defer p.using.Unlock()
-	return errors.Join(p.closeDB(), p.resetTries(), p.survived())
+	return errors.Join(p.closeDB(), p.resetTries())
 }
 
 func (p *Pages) closeDB() error {

@@ -26,7 +26,6 @@ type fetcher struct {
 
 type fetch struct {
 	key  []byte
-	at   uint64
 	done func([]byte, error)
 }
 
@@ -64,7 +63,7 @@ func (p *Pages) read() {
 
 func (p *Pages) perform(f fetch) {
 	began := time.Now()
-	page, err := p.Get(f.key, f.at)
+	page, err := p.Get(f.key)
 	if time.Since(began) < slowLookup {
 		p.fast.Add(1)
 	} else {
@@ -74,8 +73,8 @@ func (p *Pages) perform(f fetch) {
 }
 
 // Fetch implements store.Pages.
-func (p *Pages) Fetch(key []byte, at uint64, urgent bool, done func([]byte, error)) {
-	f, queue := fetch{key, at, done}, p.bulk
+func (p *Pages) Fetch(key []byte, urgent bool, done func([]byte, error)) {
+	f, queue := fetch{key, done}, p.bulk
 	if urgent {
 		queue = p.urgent
 	}

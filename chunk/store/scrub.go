@@ -86,9 +86,7 @@ type scrubber struct {
 	buf     []byte
 	rewrite *rewrite
 	bad     map[badKey]badEntry
-	sealing bool   // the open segment was closed for this pass
-	least   uint32 // blocks that the next window needs
-	pacer   pacer
+	sealing bool // the open segment was closed for this pass
 }
 
 // StartScrub starts a pass at segment from (0 for a full pass), limited to bytesPerSecond. If a
@@ -196,12 +194,7 @@ func (c *scrubber) advance(s *Store, out *outbox) error {
 			}
 			continue
 		}
-		if !s.guestsCommit() {
-			c.readWindow(s, windowBlocks, out)
-		} else if c.pacer.ready(s) {
-			c.pacer.begin(s)
-			c.readWindow(s, min(max(smallWindow, c.least), windowBlocks), out)
-		}
+		c.readWindow(s, out)
 		return nil
 	}
 	return nil
@@ -233,9 +226,9 @@ func (c *scrubber) next(s *Store, out *outbox) (bool, error) {
 	return false, nil
 }
 
-// readWindow reads the next n blocks.
-func (c *scrubber) readWindow(s *Store, n uint32, out *outbox) {
-	n, c.least = min(n, c.seg.tail-c.at), 0
+// readWindow reads the next window.
+func (c *scrubber) readWindow(s *Store, out *outbox) {
+	n := min(windowBlocks, c.seg.tail-c.at)
 	if c.buf == nil {
 		c.buf = disk.Aligned(int(min(windowBlocks, s.super.segBlocks)) * blockBytes)
 	}
@@ -282,7 +275,6 @@ func (s *Store) scrubbed(buf []byte) {
 	g := c.seg
 	c.busy = false
 	g.pins.Add(-1)
-	c.pacer.end(s)
 	if s.failed == nil && !s.closed && g.gen == c.gen && g.state == segClosed {
 		err := c.verifyWindow(s, buf)
 		if err == nil && c.rewrite == nil {
@@ -305,14 +297,18 @@ func (c *scrubber) verifyWindow(s *Store, buf []byte) error {
 		b := buf[pos*blockBytes:]
 		h, ok := c.batch(s, b, pos)
 		switch {
-		case ok && pos+1+uint32(h.blocks) <= blocks:
-		case pos == 0 && blocks == min(windowBlocks, c.seg.tail-c.at): // damaged, or it claims to extend beyond the segment
+		case !ok && pos > 0:
+			c.at += pos
+			return nil
+		case !ok:
 			c.lost(s, buf)
 			return nil
-		default:
-			if c.at, c.least = c.at+pos, windowBlocks; ok {
-				c.least = 1 + uint32(h.blocks)
+		case pos+1+uint32(h.blocks) > blocks:
+			if pos == 0 { // it claims to extend beyond the segment
+				c.lost(s, buf)
+				return nil
 			}
+			c.at += pos
 			return nil
 		}
 		if err := c.blocks(s, b, &h, pos); err != nil {

@@ -15,7 +15,6 @@ const (
 	FeatureManyLayers  = "many-layers"  // it stores and serves volumes with more than wire.FewLayers layers
 	FeatureMergeDown   = "merge-down"   // it merges a child down into a deleted layer, and merges while a member is out of sync
 	FeatureEmptyChunks = "empty-chunks" // it has an empty chunk charged before it writes to it
-	FeatureVhostUser   = "vhost-user"   // it serves its VMs' disks over vhost-user-blk
 )
 
 // Features returns the features of a host of this version.
@@ -25,7 +24,6 @@ func Features() []string {
 		FeatureManyLayers,
 		FeatureMergeDown,
 		FeatureEmptyChunks,
-		FeatureVhostUser,
 	}
 }
 

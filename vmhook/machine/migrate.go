@@ -262,7 +262,7 @@ func (m *Machine) goBack(ctx context.Context) error {
 		return err
 	}
 	m.setMoving(false)
-	if m.Paused() {
+	if m.paused() {
 		return nil
 	}
 	return m.resumeWithRetry(ctx)

@@ -826,7 +826,6 @@ export interface VM {
   state: string;
   step?: string;
   tenant?: string;
-  transports?: Record<string, string>;
   why?: string;
 }
 
