@@ -284,6 +284,7 @@ bench: deps build
 	$(CAIRN) bench --beside floor,insecure,degraded,nbdkit,ceph,mirror,null $(BENCH)
 	$(CAIRN) bench span
 	$(CAIRN) bench database
+	$(CAIRN) bench vhost
 
 # New simulator seeds, all crash points, every planted bug (except those that the state file lists as
 # found), and then faults against real processes.

@@ -78,6 +78,7 @@ var layers = map[string]int{
 	"chunk/gc":                          3,
 	"chunk/survey":                      2,
 	"nbd/server":                        3,
+	"nbd/vhost":                         3,
 	"netplane/bird":                     3,
 	"nbd/client":                        3,
 	"netplane/kernel":                   3,

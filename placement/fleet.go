@@ -65,6 +65,7 @@ type Machine struct {
 	Networks   []string          // storage networks it reaches
 	Bridges    []string          // bridges for the VMs' NICs
 	Keys       []string          // the encryption keys that it can use
+	Features   []string          // of its version of cairn
 	Capacity   Amounts           // physical capacity
 	Overcommit Percents          // how much of the capacity may be allocated
 }
@@ -77,6 +78,7 @@ type Job struct {
 	Networks []string          // the host must reach all of these
 	Bridges  map[string]string // the host must have all of these; each value is the message for a host that lacks the bridge
 	Keys     []string          // the host must have all of these encryption keys
+	Features map[string]string // like Bridges
 	Group    string            // the group that other jobs' Near and Apart refer to; "" for none
 	Near     string            // affinity: only in a domain that has a job of this group, once the group has any
 	Apart    string            // anti-affinity: never in a domain that has a job of this group
@@ -338,6 +340,11 @@ func (h *node) refuse(j *Job) string {
 			return without
 		}
 	}
+	for f, without := range j.Features {
+		if !slices.Contains(h.Features, f) {
+			return without
+		}
+	}
 	for _, k := range j.Keys {
 		if !slices.Contains(h.Keys, k) {
 			return "does not have encryption key " + k + ", which the VM's disks need"
@@ -365,7 +372,7 @@ func (h *node) passes(j *Job) bool {
 			return false
 		}
 	}
-	return len(j.Labels)+len(j.Networks)+len(j.Bridges)+len(j.Keys) == 0 || h.refuse(j) == ""
+	return len(j.Labels)+len(j.Networks)+len(j.Bridges)+len(j.Keys)+len(j.Features) == 0 || h.refuse(j) == ""
 }
 
 // amount formats an amount of a resource for humans.

@@ -36,7 +36,8 @@ type Config struct {
 }
 
 // packages maps the programs that benchmarks need to their Debian packages.
-var packages = map[string]string{"fio": "fio", "qemu-nbd": "qemu-utils", "nbdkit": "nbdkit", "restic": "restic"}
+var packages = map[string]string{"fio": "fio", "qemu-nbd": "qemu-utils", "nbdkit": "nbdkit", "restic": "restic",
+	"qemu-system-x86_64": "qemu-system-x86", "qemu-storage-daemon": "qemu-system-common"}
 
 // defaults fills in the zero fields and checks that the programs are installed.
 func (c *Config) defaults(programs ...string) error {

@@ -11,6 +11,7 @@ import (
 	"math/rand/v2"
 	"path/filepath"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
@@ -20,9 +21,10 @@ import (
 )
 
 const (
-	lightInterval = 10 * time.Millisecond // between the commits of a light database
-	databaseBytes = 64 << 20
-	streamDepth   = 4
+	lightInterval   = 10 * time.Millisecond // between the commits of a light database
+	databaseBytes   = 64 << 20
+	streamDepth     = 4
+	housekeepingMax = 10 * time.Minute
 
 	lightP99TargetMs = 10
 	shareTarget      = 0.5
@@ -33,12 +35,15 @@ type DatabaseResult struct {
 	// A database that tries to commit 100 times a second.
 	AtRest       Commits `json:"atRest"`
 	Housekeeping Commits `json:"duringHousekeeping"` // after random writes to another volume
+	Scrub        Commits `json:"duringScrub"`
+	Merge        Commits `json:"duringMerge"` // of another volume's snapshot
 	P99TargetMs  float64 `json:"p99TargetMs"`
 	// One that commits as fast as it can.
 	Alone        Commits `json:"alone"`
 	BesideStream Commits `json:"besideStream"`
 	Share        float64 `json:"share"` // of its rate that it keeps beside the stream
 	ShareTarget  float64 `json:"shareTarget"`
+	StreamShare  float64 `json:"streamShare"` // of its rate that the stream keeps
 }
 
 // Commits describes a database's run.
@@ -57,6 +62,8 @@ func medianCommits(runs []Commits) Commits {
 type database struct {
 	*cairnSide
 	cfg Config
+
+	streamAlone, streamBeside []float64 // MiB per second, by round
 }
 
 // RunDatabase measures a database's commits at rest, during housekeeping and beside a stream of writes.
@@ -76,12 +83,12 @@ func RunDatabase(ctx context.Context, cfg Config) error {
 		if _, err := runFio(ctx, fill, s, cfg.SizeBytes, 0); err != nil {
 			return nil, err
 		}
-		return (&database{s, cfg}).measure(ctx)
+		return (&database{cairnSide: s, cfg: cfg}).measure(ctx)
 	})
 }
 
 func (d *database) measure(ctx context.Context) (*DatabaseResult, error) {
-	loads := []func(context.Context) (Commits, error){d.light, d.afterRandomWrites, d.busy, d.besideStream}
+	loads := []func(context.Context) (Commits, error){d.light, d.afterRandomWrites, d.busy, d.besideStream, d.duringScrub, d.duringMerge}
 	runs := make([][]Commits, len(loads))
 	for round := range d.cfg.Rounds {
 		d.cfg.talk("round %d of %d", round+1, d.cfg.Rounds)
@@ -99,6 +106,7 @@ func (d *database) measure(ctx context.Context) (*DatabaseResult, error) {
 	return &DatabaseResult{
 		AtRest: medianCommits(runs[0]), Housekeeping: medianCommits(runs[1]), P99TargetMs: lightP99TargetMs,
 		Alone: medianCommits(runs[2]), BesideStream: medianCommits(runs[3]), Share: ratioOf(runs[3], runs[2], Commits.rate), ShareTarget: shareTarget,
+		Scrub: medianCommits(runs[4]), Merge: medianCommits(runs[5]), StreamShare: ratioOf(d.streamBeside, d.streamAlone, func(rate float64) float64 { return rate }),
 	}, nil
 }
 
@@ -117,24 +125,81 @@ func (d *database) afterRandomWrites(ctx context.Context) (Commits, error) {
 	return d.light(ctx)
 }
 
-func (d *database) besideStream(ctx context.Context) (Commits, error) {
-	dev, err := nbdclient.Dial(ctx, d.uris[0], nil)
-	if err != nil {
+// duringScrub runs while all stores scrub without a limit on their rate.
+func (d *database) duringScrub(ctx context.Context) (Commits, error) {
+	var stores []struct{ ID string }
+	if err := d.Query(ctx, &stores, "store", "ls"); err != nil {
 		return Commits{}, err
 	}
+	return d.lightDuring(ctx, func() error {
+		return inParts(len(stores), len(stores), 1, func(i, _ int) error {
+			_, err := d.CairnWithin(ctx, housekeepingMax, "store", "scrub", stores[i].ID, "--pace", "4G", "--wait")
+			return err
+		})
+	})
+}
+
+// duringMerge runs while a snapshot of the neighbour is deleted, half of whose data has been overwritten.
+func (d *database) duringMerge(ctx context.Context) (Commits, error) {
+	if _, err := d.Cairn(ctx, "snapshot", "create", volumeName, "--name", "old"); err != nil {
+		return Commits{}, err
+	}
+	if _, err := runFio(ctx, fill, d, d.cfg.SizeBytes/2, 0); err != nil {
+		return Commits{}, err
+	}
+	if _, err := awaitIdle(ctx, d); err != nil {
+		return Commits{}, err
+	}
+	return d.lightDuring(ctx, func() error {
+		_, err := d.CairnWithin(ctx, housekeepingMax, "snapshot", "rm", "--wait", volumeName+"@old")
+		return err
+	})
+}
+
+// lightDuring measures a light database from the start of some work, and waits for that to end.
+func (d *database) lightDuring(ctx context.Context, work func() error) (Commits, error) {
+	ended := make(chan error)
+	go func() { ended <- work() }()
+	c, err := d.light(ctx)
+	return c, errors.Join(err, <-ended)
+}
+
+// besideStream also measures the stream, with and without the database.
+func (d *database) besideStream(ctx context.Context) (c Commits, err error) {
+	alone, err := d.stream(ctx, func() error { return linux.Sleep(ctx, d.cfg.Each) })
+	if err != nil {
+		return c, err
+	}
+	if _, err := awaitIdle(ctx, d); err != nil {
+		return c, err
+	}
+	beside, err := d.stream(ctx, func() (err error) { c, err = d.busy(ctx); return err })
+	d.streamAlone, d.streamBeside = append(d.streamAlone, alone), append(d.streamBeside, beside)
+	return c, err
+}
+
+// stream writes to the neighbour's disk until meanwhile returns. It returns the MiB per second.
+func (d *database) stream(ctx context.Context, meanwhile func() error) (float64, error) {
+	dev, err := nbdclient.Dial(ctx, d.uris[0], nil)
+	if err != nil {
+		return 0, err
+	}
 	streaming, stop := context.WithCancel(ctx)
-	data, ended := slices.Repeat([]byte{1}, 1<<20), make(chan error)
+	data, ended, began := slices.Repeat([]byte{1}, 1<<20), make(chan error), time.Now()
+	var written atomic.Int64
 	go func() {
 		ended <- inParts(streamDepth, streamDepth, 1, func(first, _ int) (err error) {
 			for mib := uint64(first); err == nil && streaming.Err() == nil; mib += streamDepth {
 				_, err = dev.WriteAt(data, int64(mib%(d.cfg.SizeBytes>>20))<<20)
+				written.Add(1)
 			}
 			return err
 		})
 	}()
-	c, err := d.busy(ctx)
+	err = meanwhile()
 	stop()
-	return c, errors.Join(err, <-ended, dev.Flush(), dev.Close())
+	err = errors.Join(err, <-ended, dev.Flush(), dev.Close())
+	return float64(written.Load()) / time.Since(began).Seconds(), err
 }
 
 // commit starts a commit every interval, or when the previous one ends if that is later.
@@ -170,8 +235,13 @@ func (r *DatabaseResult) table() string {
 		}
 		fmt.Fprint(w, "\tcommits/s\tp99 ms\ttarget\t\t\n")
 		row("light database", r.AtRest, "\t")
-		row("  during housekeeping", r.Housekeeping, verdict("p99 <", r.P99TargetMs, r.Housekeeping.P99Ms < r.P99TargetMs))
+		during := func(name string, c Commits) {
+			row("  during "+name, c, verdict("p99 <", r.P99TargetMs, c.P99Ms < r.P99TargetMs))
+		}
+		during("compaction", r.Housekeeping)
+		during("a scrub", r.Scrub)
+		during("a merge", r.Merge)
 		row("busy database", r.Alone, "\t")
 		row("  beside a 1M stream", r.BesideStream, verdict(fmt.Sprintf("keeps %.2f ≥", r.Share), r.ShareTarget, r.Share >= r.ShareTarget))
-	})
+	}) + fmt.Sprintf("\nthe stream keeps %.2f of its rate\n", r.StreamShare)
 }

@@ -144,7 +144,7 @@ func TestLongSpanAndDatabase(t *testing.T) {
 	var db DatabaseResult
 	must(t, RunDatabase(t.Context(), cfg))
 	must(t, json.Unmarshal(out.Bytes(), &db))
-	if db.AtRest.P99Ms <= 0 || db.Housekeeping.PerSecond <= 0 || db.Share <= 0 {
+	if db.AtRest.P99Ms <= 0 || db.Housekeeping.PerSecond <= 0 || db.Scrub.PerSecond <= 0 || db.Merge.PerSecond <= 0 || db.Share <= 0 || db.StreamShare <= 0 {
 		t.Error(db.table())
 	}
 }

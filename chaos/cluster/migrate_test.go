@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -25,6 +26,7 @@ type vmRow struct {
 	Host    string `json:"host"`
 	Step    string `json:"step"`
 	Reason  string `json:"reason"`
+	Why     string `json:"why"`
 	Pid     int    `json:"pid"`
 	Console string `json:"console"`
 }
@@ -53,8 +55,9 @@ func guestImage(t *testing.T) guest.Image {
 }
 
 // startMobile boots the guest on host-1. The guest syncs each counter value to the first disk, then
-// to the second, and then stores it in memory, so first ≥ second ≥ memory.
-func startMobile(t *testing.T, c *Cluster, img guest.Image) *mobile {
+// to the second, and then stores it in memory, so first ≥ second ≥ memory. more are extra flags for
+// `vm create`.
+func startMobile(t *testing.T, c *Cluster, img guest.Image, more ...string) *mobile {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 9*time.Minute)
 	t.Cleanup(cancel)
@@ -64,8 +67,7 @@ func startMobile(t *testing.T, c *Cluster, img guest.Image) *mobile {
 		}
 	}
 	m := &mobile{t: t, c: c, ctx: ctx}
-	m.cairn("vm", "create", vmName, "--volume", "d1", "--disk", "d2", "--memory", strconv.Itoa(guest.MemoryBytes>>20)+"M",
-		"--kernel", img.Kernel, "--initrd", img.Initrd, "--append", img.Append)
+	m.cairn(slices.Concat([]string{"vm", "create", vmName, "--volume", "d1", "--disk", "d2"}, img.CreateFlags(guest.MemoryBytes), more)...)
 	m.cairn("vm", "start", vmName, "--host", "host-1")
 	m.sh("mkfs.ext4 -q -F /dev/vda && mkfs.ext4 -q -F /dev/vdb && mkdir -p /a /b && mount /dev/vda /a && mount /dev/vdb /b")
 	m.sh("(i=0; while :; do i=$((i+1)); for d in /a /b; do echo $i > $d/c.new && sync $d/c.new && mv $d/c.new $d/c; done; echo $i > /tmp/n; mv /tmp/n /tmp/c; done) >/dev/null 2>/tmp/err &")

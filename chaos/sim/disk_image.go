@@ -7,6 +7,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/disk"
@@ -181,8 +182,11 @@ func (p *savedPages) put(n int) {
 }
 
 // Get implements store.Pages.
-func (p *savedPages) Get(key []byte) ([]byte, error) {
+func (p *savedPages) Get(key []byte, at uint64) ([]byte, error) {
 	vs := p.keys[string(key)]
+	for len(vs) > 0 && vs[len(vs)-1].at > at {
+		vs = vs[:len(vs)-1]
+	}
 	if len(vs) == 0 || vs[len(vs)-1].page == nil {
 		return nil, errors.New("no such page")
 	}
@@ -190,13 +194,13 @@ func (p *savedPages) Get(key []byte) ([]byte, error) {
 }
 
 // Fetch implements store.Pages.
-func (p *savedPages) Fetch(key []byte, _ bool, done func([]byte, error)) {
+func (p *savedPages) Fetch(key []byte, at uint64, _ bool, done func([]byte, error)) {
 	p.n.w.reached["index page fetched"]++
 	life, ended := p.n.life, false
 	end := func() {
 		if p.n.life == life && !ended {
 			ended = true
-			done(p.Get(key))
+			done(p.Get(key, at))
 		}
 	}
 	if p.atOnce || p.n.disk.now {
@@ -223,8 +227,14 @@ func (p *savedPages) endFetches() {
 }
 
 // Load implements store.Pages.
-func (p *savedPages) Load(at uint64, f func(sp store.SavedPage, newer bool) error) (top uint64, err error) {
+func (p *savedPages) Load(at uint64, prefix string, f func(sp store.SavedPage, newer bool) error) (top uint64, err error) {
 	for _, k := range slices.Sorted(maps.Keys(p.keys)) {
+		if !strings.HasPrefix(k, prefix) {
+			continue
+		}
+		if prefix != "" {
+			p.n.w.reached["index summary loaded"]++
+		}
 		vs := p.keys[k]
 		last := vs[len(vs)-1].at
 		top = max(top, last)
@@ -241,6 +251,11 @@ func (p *savedPages) Load(at uint64, f func(sp store.SavedPage, newer bool) erro
 		}
 	}
 	return top, nil
+}
+
+// Distrust implements store.Pages. The simulator damages no page, so the store has looked for a wrong one.
+func (p *savedPages) Distrust() {
+	p.n.w.violate("P3", "%s has fetched an index page that is missing or outdated", p.n.name)
 }
 
 // Keep implements store.Pages.

@@ -21,10 +21,12 @@ func rotations(s shape, faults ...Fault) scenario {
 	return scenario{shape: s, faults: all}
 }
 
-// runRotations runs a trap with a few seeds, and returns the counts of its merges.
+// runRotations runs a trap with a few seeds, and with more until one merges downward. It returns the
+// counts of the merges.
 func runRotations(t *testing.T, s scenario) (sum Stats) {
 	t.Helper()
-	for seed := range uint64(envInt("CAIRN_SIM_ROTATIONS", 3)) {
+	least := uint64(envInt("CAIRN_SIM_ROTATIONS", 3))
+	for seed := uint64(0); seed < least || sum.MergedDown == 0 && seed < 3*least; seed++ {
 		r := s.run(seed + 1)
 		if r.Failure != nil {
 			report(t, r)

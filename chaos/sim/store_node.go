@@ -93,8 +93,28 @@ func (n *node) open() (*store.Store, error) {
 	n.life++
 	n.disk.now = true
 	defer func() { n.disk.now = false }()
-	return store.Open(store.Config{Disk: n.disk, BootID: fmt.Sprintf("boot-%d-%d", n.index, n.boot), Cluster: cluster, Run: n.w.rng.Uint64() | 1,
-		Pages: n.pages, IndexBytes: n.w.indexBytes(), CheckpointBytes: checkpointBytes})
+	s, err := store.Open(store.Config{Disk: n.disk, BootID: fmt.Sprintf("boot-%d-%d", n.index, n.boot), Cluster: cluster, Run: n.w.rng.Uint64() | 1,
+		Pages: n.pages, IndexBytes: n.w.indexBytes(), CheckpointBytes: checkpointBytes, SummaryPages: 1, Clock: storeClock{n, n.life}})
+	if err == nil && n.index%2 == 0 { // the others have no summaries, and take no turns
+		s.UpgradeFinished()
+	}
+	return s, err
+}
+
+// storeClock is the store.Clock of one life of a node.
+type storeClock struct {
+	n    *node
+	life int
+}
+
+func (c storeClock) Now() time.Duration { return c.n.w.now }
+
+func (c storeClock) After(d time.Duration, f func()) {
+	c.n.w.after(d, func() {
+		if c.n.life == c.life {
+			f()
+		}
+	})
 }
 
 // start opens the store and registers it, as a host process does. The store serves once the

@@ -9,6 +9,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"runtime/debug"
 	"sync"
 	"sync/atomic"
 
@@ -49,6 +50,7 @@ type Pages struct {
 	wg       sync.WaitGroup
 	saves    chan save
 	fetcher
+	trust
 
 	using    sync.RWMutex // read-locked to use db, write-locked to replace it
 	db       *badger.DB   // nil if it could not be reopened; openErr has the reason
@@ -107,26 +109,13 @@ func (p *Pages) openOrWipe() {
 	if p.compacts = p.large(); !p.compacts {
 		p.readAhead()
 	}
-	if p.countTry() <= openTries {
+	if p.count(ownerFile) <= openTries {
 		p.db, _ = p.open() // on any error the database is wiped below
 	}
 	if p.db == nil {
 		p.openErr = p.wipe()
 	}
 }
-
-// countTry records an attempt to open the database and returns the count, or 0 on error.
-func (p *Pages) countTry() int64 {
-	mark := filepath.Join(p.dir, ownerFile)
-	st, err := os.Stat(mark)
-	if err != nil || os.Truncate(mark, st.Size()+1) != nil {
-		return 0
-	}
-	return st.Size() + 1
-}
-
-// resetTries resets the count of attempts.
-func (p *Pages) resetTries() error { return os.Truncate(filepath.Join(p.dir, ownerFile), 0) }
 
 func (p *Pages) options() badger.Options {
 	o := badger.DefaultOptions(filepath.Join(p.dir, "db")).
@@ -163,7 +152,7 @@ func (p *Pages) wipe() error {
 		return err
 	}
 	o := p.options()
-	if err := errors.Join(os.RemoveAll(o.Dir), p.resetTries()); err != nil {
+	if err := errors.Join(os.RemoveAll(o.Dir), p.resetMarks()); err != nil {
 		return fmt.Errorf("empty the index pages: %w", err)
 	}
 	var err error
@@ -259,14 +248,20 @@ func (p *Pages) save(at uint64, batch []store.SavedPage) error {
 	return nil
 }
 
-// Get returns the newest version of a page.
-func (p *Pages) Get(key []byte) ([]byte, error) {
+// Get returns a page as of a version.
+func (p *Pages) Get(key []byte, at uint64) (_ []byte, err error) {
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // an unreadable sector causes SIGBUS
+	defer func() {
+		if r := recover(); r != nil {
+			err = status.Errorf(status.Corrupt, "a table of the index pages is damaged: %.200s", fmt.Sprint(r))
+		}
+	}()
 	p.using.RLock()
 	defer p.using.RUnlock()
 	if p.db == nil {
 		return nil, p.openErr
 	}
-	tx := p.db.NewTransactionAt(math.MaxUint64, false)
+	tx := p.db.NewTransactionAt(at, false)
 	defer tx.Discard()
 	it, err := tx.Get(key)
 	if err != nil {
@@ -275,18 +270,22 @@ func (p *Pages) Get(key []byte) ([]byte, error) {
 	return it.ValueCopy(nil)
 }
 
-// Load calls f for every page as of a version.
-func (p *Pages) Load(at uint64, f func(s store.SavedPage, newer bool) error) (top uint64, err error) {
+// Load calls f for every page with a prefix, as of a version.
+func (p *Pages) Load(at uint64, prefix string, f func(s store.SavedPage, newer bool) error) (top uint64, err error) {
 	p.using.RLock()
 	defer p.using.RUnlock()
 	if p.db == nil {
 		return 0, p.openErr
+	}
+	if prefix != "" && p.distrusted() {
+		return 0, errDistrusted
 	}
 	tx := p.db.NewTransactionAt(math.MaxUint64, false)
 	defer tx.Discard()
 	o := badger.DefaultIteratorOptions
 	o.AllVersions = true     // newest version of each key first
 	o.PrefetchValues = false // values are in the tables
+	o.Prefix = []byte(prefix)
 	it := tx.NewIterator(o)
 	defer it.Close()
 	var key, page, buf []byte
@@ -320,7 +319,13 @@ func (p *Pages) Load(at uint64, f func(s store.SavedPage, newer bool) error) (to
 			}
 		}
 	}
-	return top, errors.Join(give(), p.resetTries())
+	if err := give(); err != nil {
+		return 0, err
+	}
+	if prefix != "" {
+		return top, p.loadedPart()
+	}
+	return top, p.resetMarks()
 }
 
 // Keep allows Badger, from the next batch on, to drop data that is not visible at version at or
@@ -340,7 +345,7 @@ func (p *Pages) Close() error {
 	p.wg.Wait()
 	p.using.Lock()
 	defer p.using.Unlock()
-	return errors.Join(p.closeDB(), p.resetTries())
+	return errors.Join(p.closeDB(), p.resetTries(), p.survived())
 }
 
 func (p *Pages) closeDB() error {

@@ -26,6 +26,7 @@ type fetcher struct {
 
 type fetch struct {
 	key  []byte
+	at   uint64
 	done func([]byte, error)
 }
 
@@ -63,7 +64,7 @@ func (p *Pages) read() {
 
 func (p *Pages) perform(f fetch) {
 	began := time.Now()
-	page, err := p.Get(f.key)
+	page, err := p.Get(f.key, f.at)
 	if time.Since(began) < slowLookup {
 		p.fast.Add(1)
 	} else {
@@ -73,8 +74,8 @@ func (p *Pages) perform(f fetch) {
 }
 
 // Fetch implements store.Pages.
-func (p *Pages) Fetch(key []byte, urgent bool, done func([]byte, error)) {
-	f, queue := fetch{key, done}, p.bulk
+func (p *Pages) Fetch(key []byte, at uint64, urgent bool, done func([]byte, error)) {
+	f, queue := fetch{key, at, done}, p.bulk
 	if urgent {
 		queue = p.urgent
 	}

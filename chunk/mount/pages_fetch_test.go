@@ -23,7 +23,7 @@ func TestEveryFetchEnds(t *testing.T) {
 	var ended atomic.Int64
 	for i := range store.MaxFetches {
 		p.fast.Store(int64(i%3) * fastLookups / 2)
-		p.Fetch(key, i%2 == 0, func(got []byte, err error) {
+		p.Fetch(key, store.Newest, i%2 == 0, func(got []byte, err error) {
 			if ended.Add(1); err != nil || !bytes.Equal(got, page) {
 				t.Errorf("fetch %d got %q: %v", i, got, err)
 			}
@@ -35,7 +35,7 @@ func TestEveryFetchEnds(t *testing.T) {
 	for _, urgent := range []bool{false, true} {
 		var got error
 		p.fast.Store(fastLookups)
-		if p.Fetch(key, urgent, func(_ []byte, err error) { got = err }); status.Of(got) != status.Shutdown {
+		if p.Fetch(key, store.Newest, urgent, func(_ []byte, err error) { got = err }); status.Of(got) != status.Shutdown {
 			t.Errorf("a fetch after Close got %v", got)
 		}
 	}

@@ -45,7 +45,7 @@ func saved(t *testing.T, p *Pages, at uint64, batch ...store.SavedPage) {
 // as lists what Load returns for a version. A page that has a newer version is marked with +.
 func as(t *testing.T, p *Pages, at uint64) (list string, top uint64) {
 	t.Helper()
-	top, err := p.Load(at, func(s store.SavedPage, newer bool) error {
+	top, err := p.Load(at, "", func(s store.SavedPage, newer bool) error {
 		list += fmt.Sprintf("%s=%s", s.Key, s.Page)
 		if newer {
 			list += "+"
@@ -82,10 +82,10 @@ func TestPagesKeepVersions(t *testing.T) {
 				t.Fatalf("%s: as of %d there is %q up to %d, want %q", what, w.at, got, top, w.want)
 			}
 		}
-		if b, err := p.Get([]byte("a")); err != nil || string(b) != "a9" {
+		if b, err := p.Get([]byte("a"), store.Newest); err != nil || string(b) != "a9" {
 			t.Fatalf("%s: got %q, %v", what, b, err)
 		}
-		if _, err := p.Get([]byte("c")); err == nil {
+		if _, err := p.Get([]byte("c"), store.Newest); err == nil {
 			t.Fatalf("%s: a deleted page came back", what)
 		}
 	}
@@ -292,7 +292,7 @@ func TestPagesReopenReportsDamagedTable(t *testing.T) {
 		t.Fatal(err)
 	}
 	p.flush()
-	if _, err := p.Get([]byte("k")); !errors.Is(err, status.IO) {
+	if _, err := p.Get([]byte("k"), store.Newest); !errors.Is(err, status.IO) {
 		t.Fatalf("got %v, want an I/O error", err)
 	}
 }
@@ -305,7 +305,7 @@ func TestPagesDiscardedAfterRepeatedCrashes(t *testing.T) {
 		saved(t, p, 1, store.SavedPage{Key: []byte("k"), Page: []byte("v")})
 		err := p.Close()
 		for range crashes {
-			p.countTry()
+			p.count(ownerFile)
 		}
 		p = open(t, dir)
 		got, _ := as(t, p, 9)
@@ -390,7 +390,7 @@ func TestPagesStartAndStopCompactors(t *testing.T) {
 			t.Fatalf("with %d pages there are %d compactors", pages, got)
 		}
 		for key := range pages {
-			if _, err := p.Get([]byte{key + 1}); err != nil {
+			if _, err := p.Get([]byte{key + 1}, store.Newest); err != nil {
 				t.Fatalf("page %d of %d: %v", key+1, pages, err)
 			}
 		}
@@ -443,5 +443,57 @@ func TestPrepareAvoidsReplay(t *testing.T) {
 	}
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
+	}
+}
+
+func TestPagesOfAVersionAndOfAPrefix(t *testing.T) {
+	p := open(t, filepath.Join(t.TempDir(), "pages"))
+	defer p.Close()
+	saved(t, p, 1, store.SavedPage{Key: []byte("\x00a"), Page: []byte("a1")}, store.SavedPage{Key: []byte("b"), Page: []byte("b1")})
+	saved(t, p, 2, store.SavedPage{Key: []byte("b")})
+	p.flush()
+	if b, err := p.Get([]byte("b"), 1); err != nil || string(b) != "b1" {
+		t.Errorf("version 1 of a deleted page is %q: %v", b, err)
+	}
+	var got string
+	if top, err := p.Load(2, "\x00", func(s store.SavedPage, _ bool) error { got += string(s.Page); return nil }); err != nil || got != "a1" || top != 1 {
+		t.Errorf("loaded %q up to version %d: %v", got, top, err)
+	}
+}
+
+// After damage was found, or after processes kept dying, only a complete load is allowed.
+func TestPagesAreReadCompletelyWhenInDoubt(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "pages")
+	p := open(t, dir)
+	partly := func() bool {
+		_, err := p.Load(1, "x", func(store.SavedPage, bool) error { return nil })
+		return err == nil
+	}
+	restart := func(killed bool) {
+		if killed {
+			p.survival.Stop()
+			p.survival = nil
+		}
+		if err := p.Close(); err != nil {
+			t.Fatal(err)
+		}
+		p = open(t, dir)
+	}
+	defer func() { p.Close() }()
+	for i := range 2 * maxDoubts {
+		if !partly() {
+			t.Fatalf("start %d is refused", i)
+		}
+		restart(i >= maxDoubts)
+	}
+	if partly() {
+		t.Error("processes that keep dying raise no doubt")
+	}
+	if as(t, p, 1); !partly() {
+		t.Error("a complete load leaves doubts")
+	}
+	p.Distrust()
+	if restart(false); partly() {
+		t.Error("damage is forgotten after a restart")
 	}
 }

@@ -129,7 +129,7 @@ func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 	}
 	open := func() { // existing data must stay readable, even if that uses up the headroom
 		s.Store, err = store.Open(store.Config{Disk: s.disk, Cluster: cfg.Cluster, BootID: cfg.Boot, Pages: s.pages, Run: rand.Uint64() | 1,
-			IndexBytes: cfg.IndexBytes, SyncFailed: s.record.advance})
+			IndexBytes: cfg.IndexBytes, Clock: wallClock{}, SyncFailed: s.record.advance})
 	}
 	if open(); s.kind == thinFile && status.Of(err) == status.NoSpace {
 		f.Leave(0)
@@ -149,6 +149,12 @@ func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 	}
 	return s, nil
 }
+
+// wallClock implements store.Clock.
+type wallClock struct{}
+
+func (wallClock) Now() time.Duration              { return time.Duration(time.Now().UnixNano()) }
+func (wallClock) After(d time.Duration, f func()) { time.AfterFunc(d, f) }
 
 // Path returns the store's path.
 func (s *Store) Path() string { return s.cfg.Path }

@@ -3,9 +3,6 @@ package store
 import (
 	"slices"
 	"time"
-
-	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/status"
 )
 
 // This file implements checkpoints of the index:
@@ -14,7 +11,8 @@ import (
 //     last saved are counted.
 //  2. Save: those pages go to Pages in batches, while requests continue. A page may also
 //     reflect later records; replaying them gives the same result.
-//  3. Once the pages are saved, a root is appended to the log. It holds the version of the
+//     A large index then saves its summaries (summaries.go).
+//  3. Once all is saved, a root is appended to the log. It holds the version of the
 //     last batch, from, the number of pages in Pages and the sum of their hashes. No page
 //     reflects a record after the root, so if the root survives a crash, so does everything
 //     that its pages reflect.
@@ -117,6 +115,10 @@ func (s *Store) Checkpointing() bool {
 // replayed in full.
 func (s *Store) beginCheckpoint(now time.Duration) {
 	x := &s.idx
+	if !x.summarized && s.upgraded.Load() && x.existing >= s.cfg.SummaryPages {
+		s.startSummaries()
+	}
+	x.completeAt = 0
 	s.ckpt = checkpoint{on: true, from: s.lsn - 1, pages: x.pagesOut + uint64(len(x.queue)), deletions: x.deletionsOut + uint64(len(x.deletions)), loggedBefore: s.logged, began: now}
 }
 
@@ -127,16 +129,21 @@ func (s *Store) checkpointStep(now time.Duration) error {
 		s.beginCheckpoint(now)
 	}
 	if s.ckpt.on {
-		s.ckpt.credit = max(savePace, (len(s.idx.queue)+len(s.idx.deletions))/savePacePart)
+		s.ckpt.credit = max(savePace, (len(s.idx.queue)+len(s.idx.deletions)+len(s.idx.stale))/savePacePart)
 	}
 	s.idx.broken = nil // try again
 	return s.endCheckpoint()
 }
 
-// endCheckpoint logs the root once all pages are saved.
+// pagesSaved reports whether the pages of the checkpoint in progress are saved, or in flight.
+func (s *Store) pagesSaved() bool {
+	return s.ckpt.on && s.idx.pagesOut >= s.ckpt.pages && s.idx.deletionsOut >= s.ckpt.deletions
+}
+
+// endCheckpoint logs the root once everything is saved.
 func (s *Store) endCheckpoint() error {
 	x := &s.idx
-	if !s.ckpt.on || x.busy || x.pagesOut < s.ckpt.pages || x.deletionsOut < s.ckpt.deletions || !s.roomFor(0, reserveSystem) {
+	if !s.pagesSaved() || x.busy || x.summarized && x.completeAt != x.at || !s.roomFor(0, reserveSystem) {
 		return nil
 	}
 	s.ckpt.on = false
@@ -149,7 +156,7 @@ func (s *Store) endCheckpoint() error {
 		return err
 	}
 	s.roots = append([]root{r}, s.roots...)
-	s.syncs = append(s.syncs, syncWait{lsn: s.lsn, then: func(*outbox) { s.keepRoots(r) }})
+	s.whenDurable(func(*outbox) { s.keepRoots(r) })
 	return nil
 }
 
@@ -165,16 +172,22 @@ func (s *Store) keepRoots(r root) {
 // credit.
 func (s *Store) savePages(out *outbox) {
 	x := &s.idx
-	if x.pages == nil || x.broken != nil || s.closed || s.failed != nil || len(x.queue)+len(x.deletions) == 0 {
+	if x.pages == nil || x.broken != nil || s.stopped() {
 		return
 	}
-	if !x.over() && !(s.ckpt.on && (s.ckpt.credit > 0 || s.ckpt.hurry) && (x.pagesOut < s.ckpt.pages || x.deletionsOut < s.ckpt.deletions)) {
+	paced, summaries := s.ckpt.on && (s.ckpt.credit > 0 || s.ckpt.hurry), s.summariesDue()
+	n := 0
+	if len(x.queue)+len(x.deletions) > 0 && (x.over() || paced && (!s.pagesSaved() || summaries && len(x.deletions) > 0)) {
+		n = saveBatch
+	}
+	if n == 0 && !(paced && summaries) || n > 0 && !s.batchResident() || x.busy {
 		return
 	}
-	if !s.batchResident() || x.busy {
-		return
+	stale := len(x.stale)
+	batch := x.take(n)
+	if summaries {
+		batch = s.appendSummaries(batch, len(x.stale)-stale+saveBatch)
 	}
-	batch := x.take(saveBatch)
 	s.ckpt.credit -= len(batch)
 	at := x.at
 	out.saves = append(out.saves, func() { x.pages.Save(at, batch, s.savedPages) })
@@ -184,7 +197,7 @@ func (s *Store) savePages(out *outbox) {
 // overlaps with saving the previous batch.
 func (s *Store) batchResident() bool {
 	x := &s.idx
-	if x.deferred == 0 {
+	if x.evicted == 0 {
 		return true
 	}
 	if x.gathering {
@@ -218,110 +231,4 @@ func (s *Store) savedPages(err error) {
 	}
 	s.cond.Broadcast()
 	s.unlock(&out)
-}
-
-// shrink brings the index below its memory limit during recovery, when nothing else runs. Pages
-// that cannot be saved stay in memory.
-func (s *Store) shrink() {
-	x := &s.idx
-	x.trim(x.round())
-	for x.over() && x.broken == nil && len(x.queue)+len(x.deletions) > 0 {
-		batch := x.take(2 * saveBatch)
-		done := make(chan error, 1)
-		x.pages.Save(x.at, batch, func(err error) { done <- err })
-		x.saved(<-done)
-		x.trim(x.round())
-	}
-}
-
-// restore loads the newest intact checkpoint. If there is none, both the index and Pages start
-// empty.
-func (s *Store) restore(c *recovery) error {
-	if s.idx.pages == nil {
-		return nil
-	}
-	for i, r := range c.roots {
-		if s.load(r) == nil {
-			c.from, s.roots = r.from, slices.Clone(c.roots[i:])
-			return nil
-		}
-		s.vols, s.listed = map[ids.VolumeID]*vol{}, listedLayers{}
-		s.resetIndex()
-		s.live = 0
-		for _, g := range s.segs {
-			g.live, g.marks, g.markRecords = 0, 0, 0
-		}
-	}
-	if err := s.idx.pages.Wipe(); err != nil {
-		return status.Errorf(status.IO, "empty the index's pages: %w", err)
-	}
-	return nil
-}
-
-// load fills the index from a checkpoint. Newer page versions were left by an earlier process, and
-// are overwritten or deleted before the next root.
-func (s *Store) load(r root) error {
-	x := &s.idx
-	var count, sum uint64
-	var lastMark uint64
-	top, err := x.pages.Load(r.at, func(sp SavedPage, newer bool) error {
-		if sp.Page == nil {
-			x.deletions = append(x.deletions, deletion{key: sp.Key})
-			return nil
-		}
-		k, ok := parseKey(sp.Key)
-		if !ok {
-			return errPage
-		}
-		v := s.vol(k.volume)
-		p := &page{c: v.chunk(k.chunk, k.layer, true), n: k.n, known: true, clean: true, hash: pageHash(x.mark, sp.Key, sp.Page)}
-		if err := p.decode(sp.Key, sp.Page, x.blocks); err != nil {
-			return err
-		}
-		i, twice := p.c.find(k.n)
-		if twice {
-			return errPage
-		}
-		x.add(i, p)
-		v.high, v.tagged = max(v.high, p.top), v.tagged || p.tags != nil
-		count++
-		sum += p.hash
-		s.countPage(p, &lastMark)
-		if newer {
-			x.changed(p)
-		} else if x.over() {
-			x.evict(p)
-		}
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-	if count != r.count || sum != r.sum {
-		return errPage
-	}
-	x.at, x.count, x.sum = max(top, r.at), count, sum
-	s.shrink()
-	return nil
-}
-
-// countPage adds a loaded page to the usage counters. The original number of records behind its
-// marks is unknown, so neighbouring marks in the same batch count as one record.
-func (s *Store) countPage(p *page, lastMark *uint64) {
-	step := uint32(1)
-	if p.uniform() {
-		step = pageBlocks
-	}
-	for i := uint32(0); i < pageBlocks; i += step {
-		e := p.at(i)
-		if e.loc == 0 {
-			continue
-		}
-		if s.count(e, step); e.kind == kindData {
-			s.countLive(p.c, 1)
-		} else if e.loc != *lastMark {
-			*lastMark = e.loc
-			s.segOf(e.loc).markRecords++
-		}
-	}
 }

@@ -22,6 +22,8 @@ type paged struct {
 	ctr   uint64
 	every int64 // CheckpointBytes
 	index int64 // IndexBytes
+
+	summaries int64 // SummaryPages
 }
 
 func newPaged(t *testing.T, every, index int64) *paged {
@@ -32,7 +34,7 @@ func newPaged(t *testing.T, every, index int64) *paged {
 
 func (p *paged) open(boot string) {
 	p.t.Helper()
-	s, err := Open(Config{Disk: p.d, BootID: boot, Pages: p.pages, CheckpointBytes: p.every, IndexBytes: p.index})
+	s, err := Open(Config{Disk: p.d, BootID: boot, Pages: p.pages, CheckpointBytes: p.every, IndexBytes: p.index, SummaryPages: p.summaries})
 	if err != nil {
 		p.t.Fatal(err)
 	}

@@ -42,6 +42,7 @@ type vol struct {
 	sealer      wire.Sink              // connection of the last Seal; nil if none since Open
 	sealed      uint32                 // that Seal's sequence number within the epoch's writer
 	writer      [2]uint64              // the epoch's writer; zero if not received since Open
+	load        workload
 
 	lastLayer ids.LayerID // highest layer ID ever received
 	marks     []layerMark // live layers up to lastLayer; empty if no list was received

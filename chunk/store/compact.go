@@ -46,6 +46,9 @@ type compaction struct {
 	tight   bool       // the last scan sought the emptiest segments, as few are free
 	wide    bool       // the store uses over 1.5 times the space of its live data
 	buf     []byte
+	budget  int    // blocks that may be read before the next tick, unless space is low
+	next    uint32 // blocks of the batch at at, if the last window held only its start
+	pacer   pacer
 }
 
 // low reports whether free segments are running out. Every request then drives compaction, not only
@@ -54,10 +57,20 @@ func (s *Store) low() bool {
 	return s.freeSegments() <= max(reserveWrites+2, len(s.segs)/40)
 }
 
-// step makes progress if it can. Unless space is low, it does so only on ticks.
+// paced reports whether compaction should spare guests' commits. It must not if it has to keep up with
+// their writes.
+func (c *compaction) paced() bool {
+	s := c.s
+	return s.guestsCommit() && s.defrag.quiet > 0 && len(s.waiting) == 0 && s.freeSegments() > reserveWrites
+}
+
+// step makes progress if it can. Unless space is low, it reads one large window's worth per tick.
 func (c *compaction) step(out *outbox, tick bool) error {
 	s := c.s
-	if c.reading || s.closed || !s.low() && (!tick || s.defrag.active(s)) {
+	if tick {
+		c.budget = windowBlocks
+	}
+	if c.reading || s.closed || !s.low() && (c.budget <= 0 || s.defrag.active(s)) {
 		return nil
 	}
 	if c.victim != nil && c.victim.state != segClosed {
@@ -72,13 +85,22 @@ func (c *compaction) step(out *outbox, tick bool) error {
 			return nil
 		}
 		c.idle = false
-		c.at, c.staged = 0, 0
+		c.at, c.staged, c.next = 0, 0, 0
 		c.victim.pins.Add(1)
 	}
 	if s.written < c.staged {
 		return nil
 	}
 	n := min(windowBlocks, c.victim.tail-c.at)
+	if !c.paced() {
+		c.budget = 0
+	} else if c.pacer.ready(s) {
+		c.pacer.begin(s)
+		n = min(n, max(smallWindow, c.next))
+		c.budget -= int(n)
+	} else {
+		return nil
+	}
 	if c.buf == nil {
 		c.buf = make([]byte, min(windowBlocks, s.super.segBlocks)*blockBytes)
 	}
@@ -216,6 +238,7 @@ func (c *compaction) want(buf []byte) {
 
 func (c *compaction) finishWindow(buf []byte, readErr error) error {
 	c.reading = false
+	defer c.pacer.copied(c.s)
 	switch {
 	case c.s.stopped():
 	case readErr != nil:
@@ -236,6 +259,7 @@ func (c *compaction) eachRecord(buf []byte, f func(r *record, at uint64, data ui
 	s, g := c.s, c.victim
 	pos := uint32(0)
 	blocks := uint32(len(buf) / blockBytes)
+	c.next = 0
 	for pos < blocks {
 		b := buf[pos*blockBytes:]
 		h, ok := parseBatch(b)
@@ -243,7 +267,8 @@ func (c *compaction) eachRecord(buf []byte, f func(r *record, at uint64, data ui
 			pos++ // damaged batch: its blocks stay where they are
 			continue
 		}
-		if pos > 0 && pos+1+uint32(h.blocks) > blocks && c.at+blocks < g.tail {
+		if pos+1+uint32(h.blocks) > blocks && c.at+blocks < g.tail && (pos > 0 || blocks < windowBlocks) {
+			c.next = 1 + uint32(h.blocks)
 			break
 		}
 		err := eachRecord(b, &h, func(r *record, data uint32) error {

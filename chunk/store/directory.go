@@ -24,9 +24,16 @@ type summary struct {
 	ref  uint32 // in memory: the place in index.table; evicted: the low half of the saved page's hash
 	n    uint16
 	form form
+	data uint8 // blocks
 }
 
-// form says where a page's entries are, and what its details mean.
+// packedPage is all that the directory keeps of a page that is not in memory.
+type packedPage struct {
+	summary
+	details blockSet
+}
+
+// form says where a page's entries are, and what its details mean. Summaries store these values.
 type form uint8
 
 const (
@@ -94,33 +101,45 @@ func (d *directory) removeLast() {
 	}
 }
 
-// pack replaces the reference to p, which Pages has, with its summary.
-func (d *directory) pack(p *page) {
-	i, _ := d.find(p.n)
-	s := summary{top: p.top, ref: uint32(p.hash), n: uint16(p.n)}
-	details, plain := p.filled()
-	switch {
+// packed returns the packed form of a page that is not a stub, and has just been saved or loaded.
+func (p *page) packed() packedPage {
+	s := packedPage{summary: summary{top: p.top, ref: uint32(p.hash), n: uint16(p.n), data: p.dataBlocks()}}
+	var plain bool
+	switch s.details, plain = p.filled(); {
 	case p.uniform():
-		s.form, details = packedUniform, blockSet{uint64(p.one.version), p.one.loc<<8 | uint64(p.one.kind)}
+		s.form, s.details = packedUniform, blockSet{uint64(p.one.version), p.one.loc<<8 | uint64(p.one.kind)}
 	case !plain:
 		s.form = evictedMixed
-	case details != allBlocks:
+	case s.details != allBlocks:
 		s.form = evictedPlain
 	default:
 		s.form = evictedFull
 	}
-	if d.pages[i] = s; s.form == evictedFull {
+	return s
+}
+
+// put sets position i.
+func (d *directory) put(i int, p packedPage) {
+	if d.pages[i] = p.summary; p.form == evictedFull {
 		return
 	}
 	if d.details == nil {
 		d.details = make([]blockSet, len(d.pages), cap(d.pages))
 	}
-	d.details[i] = details
+	d.details[i] = p.details
+}
+
+// packedAt returns position i, which must not refer to a page in memory.
+func (d *directory) packedAt(i int) packedPage {
+	if d.pages[i].form == evictedFull {
+		return packedPage{d.pages[i], allBlocks}
+	}
+	return packedPage{d.pages[i], d.details[i]}
 }
 
 // uniformEntry returns the entries of a packedUniform page.
-func (d *directory) uniformEntry(i int) entry {
-	return entry{version: ids.Version(d.details[i][0]), loc: d.details[i][1] >> 8, kind: kind(d.details[i][1] & 0xff)}
+func (p packedPage) uniformEntry() entry {
+	return entry{version: ids.Version(p.details[0]), loc: p.details[1] >> 8, kind: kind(p.details[1] & 0xff)}
 }
 
 // The following methods answer for the page at position i of c, wherever its entries are.
@@ -131,7 +150,7 @@ func (x *index) filledAt(c *chunk, i int) (set blockSet, plain bool) {
 	case inMemory:
 		return x.table[s.ref].filled()
 	case packedUniform:
-		return (&page{one: c.uniformEntry(i)}).filled()
+		return (&page{one: c.packedAt(i).uniformEntry()}).filled()
 	case evictedFull:
 		return allBlocks, true
 	default:

@@ -31,6 +31,7 @@ func (s *Store) flush(c *caller, q *wire.Request, out *outbox) error {
 		v.durable = q.Durable
 	}
 	s.habit.flushed()
+	s.noteFlush(v)
 	s.durably(c, &wire.Reply{Kind: q.Kind, ID: q.ID}, out)
 	return nil
 }
@@ -72,12 +73,17 @@ func (s *Store) durably(c *caller, rep *wire.Reply, out *outbox) {
 	s.syncs = append(s.syncs, syncWait{lsn: s.lsn, c: c, rep: rep})
 }
 
+// whenDurable calls then once everything staged so far is durable.
+func (s *Store) whenDurable(then func(*outbox)) {
+	s.syncs = append(s.syncs, syncWait{lsn: s.lsn, then: then})
+}
+
 // SyncSoon starts making all staged data durable, in anticipation of a flush.
 func (s *Store) SyncSoon() {
 	var out outbox
 	s.mu.Lock()
 	if s.failed == nil && !s.closed && s.durable < s.lsn && len(s.syncs) == 0 {
-		s.syncs = append(s.syncs, syncWait{lsn: s.lsn, then: func(*outbox) {}})
+		s.whenDurable(func(*outbox) {})
 		s.pump(&out)
 	}
 	s.unlock(&out)
@@ -135,6 +141,7 @@ func (s *Store) synced(target uint64, err error) {
 	case s.failed == nil:
 		must(s.durable <= target && target <= s.written, "a sync covers an LSN out of range")
 		s.durable = target
+		s.readClock()
 		due := 0
 		for due < len(s.syncs) && s.syncs[due].lsn <= target {
 			due++
@@ -266,12 +273,13 @@ func (s *Store) generationOf(v *vol, c ids.ChunkID) uint64 {
 // create an orphaned replica that is never collected.
 func (s *Store) readmit(v *vol, q *wire.Request) (bool, error) {
 	k := dropKey{q.Volume, q.Chunk}
-	if v == nil || q.Chunk == 0 || s.drops[dropKey{q.Volume, 0}] > 0 ||
-		slices.ContainsFunc(s.leaving, func(c *chunk) bool { return c.v.id == q.Volume && c.id == q.Chunk }) {
+	switch {
+	case v == nil || q.Chunk == 0 || s.drops[dropKey{q.Volume, 0}] > 0:
 		return false, nil
-	}
-	if s.back[k] {
+	case s.back[k]: // what is leaving can only be a dropped layer
 		return true, nil
+	case slices.ContainsFunc(s.leaving, func(c *chunk) bool { return c.v.id == q.Volume && c.id == q.Chunk }):
+		return false, nil
 	}
 	for c := range v.chunks {
 		if c.id == q.Chunk {

@@ -27,6 +27,10 @@ type index struct {
 	misses    uint64   // pages fetched
 	fetcher
 	deferrals
+	summaries
+
+	loadedAt uint64 // version of the checkpoint, if it was loaded from its summaries
+	damaged  bool   // a fetch has failed
 
 	existing    int64 // pages in any state
 	reserved    int64 // see reservePages
@@ -68,11 +72,28 @@ func (x *index) page(c *chunk, n uint32, create bool) (*page, error) {
 	if p.used = true; p.stub == nil {
 		return p, nil
 	}
-	b, err := x.pages.Get(p.key())
+	b, err := x.pages.Get(p.key(), x.versionOf(p))
 	if err := x.restore(p, b, err); err != nil {
 		return nil, err
 	}
 	return p, nil
+}
+
+// versionOf returns the version at which a page is fetched.
+func (x *index) versionOf(p *page) uint64 {
+	if p.superseded {
+		return x.loadedAt
+	}
+	return Newest
+}
+
+// addEvicted appends a page that is only in Pages to its chunk.
+func (x *index) addEvicted(c *chunk, p packedPage) {
+	c.insert(len(c.pages), uint32(p.n))
+	c.put(len(c.pages)-1, p)
+	if x.existing++; p.form != packedUniform {
+		x.evicted++
+	}
 }
 
 // add inserts a new page at position i of its chunk.
@@ -108,9 +129,9 @@ func (x *index) unpack(c *chunk, i int) *page {
 	if s.form == inMemory {
 		return x.table[s.ref]
 	}
-	p := &page{c: c, n: uint32(s.n), top: s.top, hash: uint64(s.ref), known: true, clean: true}
+	p := &page{c: c, n: uint32(s.n), top: s.top, hash: uint64(s.ref), saved: c.packedAt(i), known: true, clean: true}
 	if s.form == packedUniform {
-		p.one = c.uniformEntry(i)
+		p.one = p.saved.uniformEntry()
 		key := p.key()
 		p.hash = pageHash(x.mark, key, p.encode(key))
 	} else {
@@ -127,18 +148,19 @@ func (x *index) evict(p *page) {
 		x.evicted++
 	}
 	x.release(p)
-	p.c.pack(p)
+	i, _ := p.c.find(p.n)
+	p.c.put(i, p.saved)
 }
 
 // restore gives a stub its entries, from the result of a fetch.
 func (x *index) restore(p *page, b []byte, err error) error {
 	if err != nil {
-		return status.Errorf(status.IO, "fetch an index page: %w", err)
+		return x.distrust(status.Errorf(status.IO, "fetch an index page: %w", err))
 	}
 	key, saved := p.key(), page{}
 	hash := pageHash(x.mark, key, b)
 	if uint32(hash) != uint32(p.hash) || saved.decode(key, b, x.blocks) != nil || saved.top != p.stub.top { // damaged or outdated
-		return errPage
+		return x.distrust(errPage)
 	}
 	changes := p.stub.changes
 	x.held -= p.size()
@@ -148,6 +170,15 @@ func (x *index) restore(p *page, b []byte, err error) error {
 	x.evicted--
 	x.misses++
 	return nil
+}
+
+// distrust makes the next Open validate every page, and returns err.
+func (x *index) distrust(err error) error {
+	if !x.damaged {
+		x.damaged = true
+		x.pages.Distrust()
+	}
+	return err
 }
 
 // get returns the entry of one block.
@@ -191,6 +222,8 @@ func (x *index) tags(c *chunk, b ids.Block, n int) (out tags, err error) {
 // apply changes the entries of a page that is not a stub.
 func (x *index) apply(p *page, w *pageChange) {
 	x.held -= p.size()
+	x.noteReplaced(p, w)
+	x.noteAdded(p, w)
 	p.apply(w)
 	x.held += p.size()
 	x.changed(p)
@@ -209,6 +242,7 @@ func (x *index) changed(p *page) {
 // drop discards the last page of a chunk.
 func (x *index) drop(p *page) {
 	x.release(p)
+	x.noteSaved(p)
 	p.c.removeLast()
 	p.slots, p.extents, p.tags, p.dead = nil, nil, nil, true
 	x.existing--
@@ -332,7 +366,7 @@ func (x *index) take(n int) []SavedPage {
 	}
 	x.busy = true
 	x.at++
-	return batch
+	return x.withJournal(batch)
 }
 
 func (x *index) encode(p *page) SavedPage {
@@ -343,6 +377,10 @@ func (x *index) encode(p *page) SavedPage {
 		x.count--
 	}
 	p.hash, p.known = pageHash(x.mark, s.Key, s.Page), true
+	p.saved = p.packed()
+	x.held -= p.size()
+	x.noteSaved(p)
+	x.held += p.size()
 	x.sum += p.hash
 	x.count++
 	x.batch = append(x.batch, p)
@@ -352,6 +390,7 @@ func (x *index) encode(p *page) SavedPage {
 // saved completes the batch in flight. If it failed, its pages are queued again.
 func (x *index) saved(err error) {
 	x.busy, x.broken, x.failing = false, err, err != nil
+	x.summariesSaved(err)
 	if err != nil {
 		for i := range x.deleting {
 			x.deleting[i].counted = false

@@ -5,6 +5,7 @@ package store
 import (
 	"encoding/binary"
 	"hash/crc32"
+	"math"
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
@@ -19,25 +20,32 @@ import (
 type Pages interface {
 	// Save starts saving a batch at a version higher than all earlier ones. Only one batch is in
 	// flight at a time. Pages owns the batch until it calls done, exactly once, from any goroutine,
-	// possibly before Save returns. A nil error means that the batch is durable. Save is called
-	// without the store's lock.
+	// possibly before Save returns. A nil error means that the batch is durable. A crash or an error
+	// may leave any part of it that includes its first page. Save is called without the store's lock.
 	Save(at uint64, batch []SavedPage, done func(error))
-	// Get returns the newest version of a page. It may be called with the store's lock held.
-	Get(key []byte) ([]byte, error)
+	// Get returns a page's newest version ≤ at. It may be called with the store's lock held.
+	Get(key []byte, at uint64) ([]byte, error)
 	// Fetch starts a Get, and does not wait for a disk. It calls done exactly once, from any goroutine,
 	// possibly before it returns. urgent means that a guest is probably waiting. Fetch is called without
 	// the store's lock, and at most MaxFetches are in flight.
-	Fetch(key []byte, urgent bool, done func(page []byte, err error))
-	// Load calls f for every key with its newest version ≤ at, or nil if there is none or it is
-	// deleted. newer reports that a version > at also exists. Keys with neither are skipped. The
-	// page is valid only until f returns. Load returns the highest stored version.
-	Load(at uint64, f func(p SavedPage, newer bool) error) (top uint64, err error)
+	Fetch(key []byte, at uint64, urgent bool, done func(page []byte, err error))
+	// Load calls f, in order, for every key with a prefix. It passes the key's newest version ≤ at, or
+	// nil if there is none or it is deleted. newer reports that a version > at also exists. Keys with
+	// neither are skipped. The page is valid only until f returns. Load returns the highest stored
+	// version of these keys.
+	Load(at uint64, prefix string, f func(p SavedPage, newer bool) error) (top uint64, err error)
+	// Distrust reports a page that could not be read, or was wrong. A Load with a prefix then fails,
+	// also after a restart, until all keys have been loaded or wiped.
+	Distrust()
 	// Keep allows Pages to discard data that Load would not return for any version ≥ at. It is
 	// called with the store's lock held and must not block.
 	Keep(at uint64)
 	// Wipe discards everything.
 	Wipe() error
 }
+
+// Newest is the version that selects the newest page.
+const Newest = math.MaxUint64
 
 // SavedPage is an encoded page and its key. A nil Page deletes the key.
 type SavedPage struct{ Key, Page []byte }
@@ -75,9 +83,7 @@ var be = binary.BigEndian
 
 // key returns the page's key, which sorts by volume, chunk, layer and page number.
 func (p *page) key() []byte {
-	b := be.AppendUint64(make([]byte, 0, keyBytes), uint64(p.c.v.id))
-	b = be.AppendUint64(b, uint64(p.c.id))
-	return be.AppendUint64(b, uint64(p.c.layer)<<32|uint64(p.n))
+	return pageKey{p.c.v.id, p.c.id, p.c.layer, p.n}.appendTo(make([]byte, 0, keyBytes))
 }
 
 // pageKey is a decoded key.
@@ -86,6 +92,11 @@ type pageKey struct {
 	chunk  ids.ChunkID
 	layer  ids.LayerID
 	n      uint32
+}
+
+func (k pageKey) appendTo(b []byte) []byte {
+	b = be.AppendUint64(be.AppendUint64(b, uint64(k.volume)), uint64(k.chunk))
+	return be.AppendUint64(b, uint64(k.layer)<<32|uint64(k.n))
 }
 
 func parseKey(b []byte) (k pageKey, ok bool) {

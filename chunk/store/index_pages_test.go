@@ -7,6 +7,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 
@@ -21,7 +22,7 @@ type memPages struct {
 	keys   map[string][]pageVersion // by version
 	saves  int
 	gets   int
-	loads  int
+	loads  int // of all keys
 	wipes  int
 	fails  bool            // Save fails halfway
 	hang   bool            // Save hangs until complete is called
@@ -29,6 +30,10 @@ type memPages struct {
 	sent   map[string]pageVersion
 	at     uint64
 	hook   func() // called while a batch is in flight
+
+	first      string // key of the batch in flight
+	distrusted bool
+	lied       bool // a crash has damaged it
 }
 
 type pageVersion struct {
@@ -46,7 +51,9 @@ func (m *memPages) Save(at uint64, batch []SavedPage, done func(error)) {
 	if at <= m.at {
 		panic("a version was used twice")
 	}
-	m.at = at
+	if m.at = at; len(batch) > 0 {
+		m.first = string(batch[0].Key)
+	}
 	if m.hang {
 		if m.flying != nil {
 			panic("two batches in flight")
@@ -69,7 +76,7 @@ func (m *memPages) Save(at uint64, batch []SavedPage, done func(error)) {
 		m.sent = nil
 	}
 	for i, p := range batch {
-		if m.fails && i%2 == 0 {
+		if m.fails && i%2 == 1 {
 			continue
 		}
 		m.put(string(p.Key), pageVersion{at, bytes.Clone(p.Page)})
@@ -101,24 +108,37 @@ func (m *memPages) complete() bool {
 
 func (m *memPages) put(k string, v pageVersion) { m.keys[k] = append(m.keys[k], v) }
 
-func (m *memPages) Get(key []byte) ([]byte, error) {
+func (m *memPages) Get(key []byte, at uint64) ([]byte, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.gets++
 	vs := m.keys[string(key)]
+	for len(vs) > 0 && vs[len(vs)-1].at > at {
+		vs = vs[:len(vs)-1]
+	}
 	if len(vs) == 0 || vs[len(vs)-1].page == nil {
 		return nil, errors.New("no such page")
 	}
 	return vs[len(vs)-1].page, nil
 }
 
-func (m *memPages) Fetch(key []byte, _ bool, done func([]byte, error)) { done(m.Get(key)) }
+func (m *memPages) Fetch(key []byte, at uint64, _ bool, done func([]byte, error)) {
+	done(m.Get(key, at))
+}
 
-func (m *memPages) Load(at uint64, f func(p SavedPage, newer bool) error) (top uint64, err error) {
+func (m *memPages) Load(at uint64, prefix string, f func(p SavedPage, newer bool) error) (top uint64, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.loads++
+	if prefix != "" && m.distrusted {
+		return 0, errors.New("distrusted")
+	}
+	if prefix == "" {
+		m.loads++
+	}
 	for _, k := range slices.Sorted(maps.Keys(m.keys)) {
+		if !strings.HasPrefix(k, prefix) {
+			continue
+		}
 		vs := m.keys[k]
 		newer := vs[len(vs)-1].at > at
 		top = max(top, vs[len(vs)-1].at)
@@ -135,8 +155,14 @@ func (m *memPages) Load(at uint64, f func(p SavedPage, newer bool) error) (top u
 			return 0, err
 		}
 	}
-	m.at = top
+	m.at, m.distrusted = top, false
 	return top, nil
+}
+
+func (m *memPages) Distrust() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.distrusted = true
 }
 
 func (m *memPages) Keep(at uint64) {
@@ -161,7 +187,7 @@ func (m *memPages) Wipe() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.wipes++
-	m.keys, m.at = map[string][]pageVersion{}, 0
+	m.keys, m.at, m.distrusted = map[string][]pageVersion{}, 0, false
 	return nil
 }
 
@@ -175,8 +201,10 @@ func (m *memPages) crash(seed uint64, keepPercent int, liar bool) *memPages {
 	for k, vs := range m.keys {
 		c.keys[k] = slices.Clone(vs)
 	}
+	c.distrusted, c.lied = m.distrusted, m.lied || liar
 	for k, v := range m.sent {
-		if chance(seed, k, v.at, 0)%100 < uint64(keepPercent) {
+		survives := func(k string) bool { return chance(seed, k, v.at, 0)%100 < uint64(keepPercent) }
+		if survives(k) && survives(m.first) {
 			c.put(k, v)
 		}
 	}

@@ -93,7 +93,7 @@ func callSite(fset *token.FileSet, call *ast.CallExpr) string {
 			return at
 		}
 	case *ast.SelectorExpr:
-		if strings.EqualFold(x.Sel.Name, "pages") && sel.Sel.Name != "Keep" {
+		if strings.EqualFold(x.Sel.Name, "pages") && sel.Sel.Name != "Keep" && sel.Sel.Name != "Distrust" {
 			return at
 		}
 	}
@@ -196,21 +196,25 @@ func (p tracedPages) Save(at uint64, batch []SavedPage, done func(error)) {
 	p.d.pages.Save(at, batch, done)
 }
 
-func (p tracedPages) Get(key []byte) ([]byte, error) {
+func (p tracedPages) Get(key []byte, at uint64) ([]byte, error) {
 	if err := p.call(); err != nil {
 		return nil, err
 	}
-	return p.d.pages.Get(key)
+	return p.d.pages.Get(key, at)
 }
 
-func (p tracedPages) Fetch(key []byte, _ bool, done func([]byte, error)) { done(p.Get(key)) }
+func (p tracedPages) Fetch(key []byte, at uint64, _ bool, done func([]byte, error)) {
+	done(p.Get(key, at))
+}
 
-func (p tracedPages) Load(at uint64, f func(p SavedPage, newer bool) error) (uint64, error) {
+func (p tracedPages) Load(at uint64, prefix string, f func(p SavedPage, newer bool) error) (uint64, error) {
 	if err := p.call(); err != nil {
 		return 0, err
 	}
-	return p.d.pages.Load(at, f)
+	return p.d.pages.Load(at, prefix, f)
 }
+
+func (p tracedPages) Distrust() { p.d.pages.Distrust() }
 
 func (p tracedPages) Keep(at uint64) { p.d.pages.Keep(at) }
 
@@ -231,9 +235,12 @@ func wholeLife(t *testing.T, d *tracer, seed uint64) (p *player, models []model,
 		return p, models, err
 	}
 	for opening := range 2 {
-		s, err := Open(Config{Disk: d, BootID: testBoot, Pages: tracedPages{d}, IndexBytes: 3 * pageBytes, CheckpointBytes: 1 << 20, Run: uint64(opening) + 1})
+		s, err := Open(Config{Disk: d, BootID: testBoot, Pages: tracedPages{d}, IndexBytes: 3 * pageBytes, CheckpointBytes: 1 << 20, SummaryPages: 1, Run: uint64(opening) + 1})
 		if err != nil {
 			return p, models, err
+		}
+		if seed == 0 {
+			s.UpgradeFinished()
 		}
 		if p.s = s; opening > 0 && d.failed != "" {
 			return p, models, nil

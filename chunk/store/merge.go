@@ -99,6 +99,10 @@ func (s *Store) stepMerges(out *outbox) error {
 		if m.reading || m.fetching || s.written < m.staged || !s.roomFor(mergeWindow, reserveWrites) || s.stagedBytes() > maxStaged/4 {
 			return nil
 		}
+		paced := s.guestsCommit() && s.upgraded.Load() // an older writer takes a slow merge for a stall
+		if paced && !s.merging.ready(s) {
+			return nil
+		}
 		m.fetching = !s.resident(func() { s.wantForMerge(m) }, func(out *outbox) error {
 			m.fetching = false
 			return s.stepMerges(out)
@@ -106,7 +110,11 @@ func (s *Store) stepMerges(out *outbox) error {
 		if m.fetching {
 			return nil
 		}
-		done, err := s.gather(m)
+		window := mergeWindow
+		if paced {
+			window = smallWindow
+		}
+		done, err := s.gather(m, window)
 		if err != nil {
 			return err
 		}
@@ -115,6 +123,9 @@ func (s *Store) stepMerges(out *outbox) error {
 			if s.live+uint64(len(m.blocks)) > s.mergeLimit() {
 				s.endMerge(m, status.NoSpace, errFull.Error(), out)
 				continue
+			}
+			if paced {
+				s.merging.begin(s)
 			}
 			m.read(s, out, func() { s.mergeWindowRead(m) })
 			return nil
@@ -136,10 +147,10 @@ func (s *Store) stepMerges(out *outbox) error {
 }
 
 // gather collects the next window. done reports that it reached the end of the chunk.
-func (s *Store) gather(m *merge) (done bool, err error) {
+func (s *Store) gather(m *merge, window int) (done bool, err error) {
 	m.blocks, m.ents, m.tags = m.blocks[:0], m.ents[:0], m.tags[:0]
 	end := m.from.end()
-	for scanned := 0; m.at < end && len(m.blocks) < mergeWindow && scanned < mergeScan; scanned++ {
+	for scanned := 0; m.at < end && len(m.blocks) < window && scanned < mergeScan; scanned++ {
 		if next := m.from.next(m.at); next > m.at {
 			m.at = next
 			continue
@@ -207,6 +218,7 @@ func (s *Store) mergeWindowRead(m *merge) {
 	s.mu.Lock()
 	s.withPages(func() { s.wantForMerge(m) }, func(out *outbox) error {
 		m.finish(s)
+		defer s.merging.copied(s)
 		switch {
 		case m.over || s.stopped():
 		case bad >= 0 || m.failed.Load():

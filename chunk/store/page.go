@@ -95,6 +95,8 @@ type page struct {
 	one     entry                 // never data
 	top     ids.Version           // ≥ every version in the page
 	hash    uint64                // of the last saved content, if known; a stub has only the low half
+	saved   packedPage            // likewise
+	unsaved []pageUse             // what has changed since, if the index is summarized
 
 	prev, next *page // in index.evictable, if listed
 	pins       int32 // waits that need the page (page_fetch.go)
@@ -105,11 +107,14 @@ type page struct {
 	dead   bool // dropped
 	used   bool // touched since it last was the next to be evicted
 	listed bool
+	// superseded means that Pages has a version that is newer than the checkpoint which was loaded.
+	// It may reflect records that the log has lost.
+	superseded bool
 }
 
 // The memory that the parts of a page take.
 const (
-	pageStructBytes = 136 // with its pointer in index.table
+	pageStructBytes = 184 // with its pointer in index.table
 	pageBytes       = pageBlocks * entryBytes
 	extentsBytes    = 640
 	tagsBytes       = pageBlocks * tagBytes
@@ -117,7 +122,7 @@ const (
 
 // size returns the memory that the page takes.
 func (p *page) size() int64 {
-	n := int64(pageStructBytes)
+	n := int64(pageStructBytes + cap(p.unsaved)*pageUseBytes)
 	switch {
 	case p.slots != nil:
 		n += pageBytes
@@ -197,6 +202,19 @@ func (p *page) filled() (set blockSet, plain bool) {
 		return blockSet{}, true
 	}
 	return allBlocks, false
+}
+
+// dataBlocks counts the data blocks of a page that is not a stub.
+func (p *page) dataBlocks() (n uint8) {
+	if p.extents != nil {
+		return pageBlocks
+	}
+	for i := 0; p.slots != nil && i < pageBlocks; i++ {
+		if p.slots.kind[i].kind() == kindData {
+			n++
+		}
+	}
+	return n
 }
 
 // pageChange is the part of a record that concerns one page.

@@ -33,13 +33,15 @@ type stub struct {
 	filled  blockSet    // see page.filled; includes the changes
 	plain   bool
 	changes []pageChange // data only, oldest first
+	// reserves is set by a guest's change. The page has to be fetched, and may then be impossible to
+	// save. Replay reserves nothing, because it would have to fetch and save pages to make room.
+	reserves bool
 }
 
-// size returns the memory that a stub is charged. With changes that includes its page, which has to be
-// fetched and may then be impossible to save.
+// size returns the memory that a stub is charged.
 func (t *stub) size() int64 {
 	n := stubBytes
-	if len(t.changes) > 0 {
+	if t.reserves {
 		n += pageBytes
 	}
 	for i := range t.changes {
@@ -57,23 +59,27 @@ type deferrals struct {
 
 // defers reports whether a change of data blocks in the page at position i of c would be deferred.
 func (x *index) defers(c *chunk, i int) bool {
-	if !x.serving || !x.evictedAt(c, i) {
+	if !x.evictedAt(c, i) {
 		return false
 	}
 	_, plain := x.filledAt(c, i)
 	return plain
 }
 
+// mayDefer is like defers, and also applies the limits on deferred changes to n more blocks.
+func (s *Store) mayDefer(c *chunk, i int, n uint32) bool {
+	x := &s.idx
+	if !x.defers(c, i) || x.deferred+uint64(n) > s.capacity/deferredPart {
+		return false
+	}
+	return c.pages[i].form != inMemory || len(x.unpack(c, i).stub.changes) < maxPageChanges
+}
+
 // wantForWrite names the pages without which a Write cannot or should not be staged.
 func (s *Store) wantForWrite(c *chunk, q *wire.Request) {
 	x := &s.idx
-	tooMany := x.deferred+uint64(q.Count) > s.capacity/deferredPart
 	for i, j := c.span(q.Block, q.Count); i < j; i++ {
-		if !x.evictedAt(c, i) {
-			continue
-		}
-		crowded := c.pages[i].form == inMemory && len(x.unpack(c, i).stub.changes) >= maxPageChanges
-		if tooMany || crowded || !x.defers(c, i) || x.topAt(c, i) > q.Version {
+		if x.evictedAt(c, i) && (!s.mayDefer(c, i, q.Count) || x.topAt(c, i) > q.Version) {
 			x.wantAt(c, i)
 		}
 	}
@@ -94,6 +100,8 @@ func (x *index) deferChange(c *chunk, i int, w *pageChange) (added int32) {
 	}
 	x.held -= p.size()
 	t.changes = append(t.changes, pageChange{w.entry, w.first, w.n, slices.Clone(w.sums), slices.Clone(w.tags)})
+	t.reserves = x.serving
+	x.noteAdded(p, w)
 	x.held += p.size()
 	x.deferred += uint64(w.n)
 	c.v.tagged = c.v.tagged || w.tags != nil
@@ -109,6 +117,7 @@ func (x *index) applyDeferred(p *page, changes []pageChange) {
 		for j := range w.n {
 			x.replaced(p.at(w.first + j))
 		}
+		x.noteReplaced(p, w)
 		p.apply(w)
 		x.deferred -= uint64(w.n)
 	}
@@ -122,11 +131,24 @@ func (x *index) applyDeferred(p *page, changes []pageChange) {
 func (s *Store) fetchDeferred() {
 	x := &s.idx
 	for _, p := range x.stubs[:min(len(x.stubs), deferredPerTick)] {
-		if _, fetching := x.fetching[p]; !fetching {
+		if _, fetching := x.fetching[p]; !fetching && p.stub != nil && (p.stub.reserves || !x.over()) {
 			x.wantStub(p)
 		}
 	}
 	s.awaitNothing()
+}
+
+// fetchNow fetches the pages of those that are stubs. It blocks, so only recovery calls it.
+func (x *index) fetchNow(pages []*page) error {
+	for _, p := range slices.Clone(pages) {
+		if p.stub == nil {
+			continue
+		}
+		if _, err := x.page(p.c, p.n, false); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // wantStub names p if it is a stub.

@@ -138,7 +138,7 @@ func (s *Store) withPages(want func(), then func(*outbox) error, out *outbox) {
 
 // fetch starts a fetch. The caller does not hold the lock.
 func (s *Store) fetch(p *page, urgent bool) {
-	s.cfg.Pages.Fetch(p.key(), urgent, func(b []byte, err error) { s.fetched(p, b, err) })
+	s.cfg.Pages.Fetch(p.key(), s.idx.versionOf(p), urgent, func(b []byte, err error) { s.fetched(p, b, err) })
 }
 
 // fetched completes a fetch, and resumes the work that needs no other page.

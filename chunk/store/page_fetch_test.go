@@ -16,11 +16,11 @@ type unlockedPages struct {
 	t testing.TB
 }
 
-func (p unlockedPages) Get(key []byte) ([]byte, error) {
+func (p unlockedPages) Get(key []byte, at uint64) ([]byte, error) {
 	if stack := debug.Stack(); !bytes.Contains(stack, []byte("store.Open(")) && !bytes.Contains(stack, []byte("store.figures(")) {
 		p.t.Errorf("a page was fetched with the lock held:\n%s", stack)
 	}
-	return p.memPages.Get(key)
+	return p.memPages.Get(key, at)
 }
 
 // latePages completes a fetch when the test calls its function in pending.
@@ -29,8 +29,8 @@ type latePages struct {
 	pending *[]func()
 }
 
-func (p latePages) Fetch(key []byte, _ bool, done func([]byte, error)) {
-	*p.pending = append(*p.pending, func() { done(p.Get(key)) })
+func (p latePages) Fetch(key []byte, at uint64, _ bool, done func([]byte, error)) {
+	*p.pending = append(*p.pending, func() { done(p.Get(key, at)) })
 }
 
 // evictedStore is a store with a cache of 8 pages, of which none is in memory at first. Chunks 1 to 3

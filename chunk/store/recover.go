@@ -19,7 +19,7 @@ import (
 //  2. survey determines the log's segments from the newest head and what follows it. Their
 //     batches show how far the log must be complete (bound) and how far it is (cut). A gap
 //     below bound is damage. The first gap above it is the end of the log.
-//  3. restore loads the newest checkpoint whose pages are complete (checkpoint.go).
+//  3. restore loads the newest checkpoint whose pages are complete (checkpoint_load.go).
 //  4. replay applies the rest of the log in LSN order. The newest record of a block wins.
 //  5. A new segment is started, and its head is durable before any request is answered. It
 //     records where the log was cut, so that the next recovery cuts it there too.
@@ -47,7 +47,7 @@ type recovery struct {
 	top      uint64 // highest LSN seen anywhere
 	opening  uint32 // highest opening seen anywhere
 	damage   string // the first damage found
-	clean    bool   // the log ends with a clean close
+	closed   bool   // the log ends with a clean close
 	sameBoot bool   // no reboot since the newest head was written
 	roots    []root // of the checkpoints below cut, newest first
 	from     uint64 // LSN covered by the loaded checkpoint; 0 if none
@@ -81,6 +81,11 @@ func (s *Store) recover() error {
 		return status.Errorf(status.IO, "sync the disk: %w", err)
 	}
 	s.adopt(c)
+	if s.freeSegments() <= reserveSystem+1 { // replenish will have to compact
+		if err := s.finishReplay(); err != nil {
+			return err
+		}
+	}
 	if err := s.allocateFree(s.least()); err != nil {
 		return err
 	}
@@ -145,8 +150,11 @@ func (s *Store) chooseHead(c *recovery) error {
 			if h.lsn >= c.cut {
 				return errDone
 			}
+			c.closed = false
 			return eachRecord(b, h, func(r *record, _ uint32) error {
 				switch r.kind {
+				case kindClean:
+					c.closed = true
 				case kindFree:
 					gone[use{seg: s.segs[r.block%uint32(len(s.segs))], gen: r.version}] = true
 				case kindRoot:
@@ -232,13 +240,12 @@ func (s *Store) replay(c *recovery) error {
 	}
 	s.incarnation = max(c.head.incarnation, s.super.Incarnation)
 	s.gaps = c.head.gaps
-	for k, lsn := range s.drops {
-		if lsn > c.from { // the drop record may be gone, but the checkpoint still has the pages
-			s.applyDrop(k, lsn)
+	for _, k := range slices.SortedFunc(maps.Keys(s.drops), dropKey.compare) {
+		if lsn := s.drops[k]; lsn > c.from { // the drop record may be gone, but the checkpoint still has the pages
+			if err := s.replayDrop(k, lsn); err != nil {
+				return err
+			}
 		}
-	}
-	if err := s.forgetAll(); err != nil {
-		return err
 	}
 	s.back = c.head.back
 	for i, u := range c.chain {
@@ -281,11 +288,29 @@ func (s *Store) replay(c *recovery) error {
 			u.seg.last = c.cut - 1
 		}
 	}
+	if s.idx.loadedAt > 0 {
+		return nil
+	}
+	return s.finishReplay() // all pages have been read, so a few more make no difference
+}
+
+// replayDrop applies a drop. A chunk may return later in the log, and its pages would overwrite those
+// that have not been fetched yet, so it is removed from the index at once. Volumes and layers never
+// return, and are left to Step.
+func (s *Store) replayDrop(k dropKey, lsn uint64) error {
+	later := s.leaving
+	s.leaving = nil
+	s.applyDrop(k, lsn)
+	if k.chunk != 0 {
+		if err := s.forgetAll(); err != nil {
+			return err
+		}
+	}
+	s.leaving = append(later, s.leaving...)
 	return nil
 }
 
-// forgetAll removes all dropped chunks from the index immediately. During replay a chunk with the
-// same ID may follow, and its pages would overwrite those that have not been fetched yet.
+// forgetAll removes all dropped chunks from the index. Only recovery calls it.
 func (s *Store) forgetAll() error {
 	for len(s.leaving) > 0 {
 		if err := s.forget(1 << 20); err != nil {
@@ -293,6 +318,16 @@ func (s *Store) forgetAll() error {
 		}
 	}
 	return nil
+}
+
+// finishReplay does what replay has left for later, which makes the segments' counters exact.
+func (s *Store) finishReplay() error {
+	for x := &s.idx; x.deferred > 0; {
+		if err := cmp.Or(x.fetchNow(x.stubs[:min(len(x.stubs), saveBatch)]), s.shrink()); err != nil {
+			return err
+		}
+	}
+	return s.forgetAll()
 }
 
 // gap is a range of LSNs that is known to be lost, in the segment that starts at gen.
@@ -314,9 +349,10 @@ func (s *Store) missing(c *recovery, from, to uint64, u use) {
 
 // replayBatch applies the records of one batch.
 func (s *Store) replayBatch(c *recovery, u use, h *batchHead, at uint32, b []byte) error {
-	c.clean = false
 	if s.idx.over() {
-		s.shrink()
+		if err := s.shrink(); err != nil {
+			return err
+		}
 	}
 	if h.lsn > c.from {
 		c.read += offset(1 + uint32(h.blocks))
@@ -339,13 +375,11 @@ func (s *Store) replayBatch(c *recovery, u use, h *batchHead, at uint32, b []byt
 			s.applyVolume(r)
 		case r.kind == kindLayers && !s.dropped(v, 0, h.lsn):
 			s.applyLayers(v, ids.LayerID(r.layer), marksIn(r))
-			return s.forgetAll()
 		case r.kind == kindLongLayers && r.layer != 0 && !s.dropped(v, 0, h.lsn):
 			if packed := c.long.add(r); packed != nil {
 				last, marks := unpackLayers(packed)
 				s.applyLayers(v, last, marks)
 			}
-			return s.forgetAll()
 		case r.kind == kindDrop:
 			k := dropKey{v, ch}
 			back := s.back[k] && h.lsn < c.head.gen // the head is newer
@@ -353,16 +387,15 @@ func (s *Store) replayBatch(c *recovery, u use, h *batchHead, at uint32, b []byt
 			case r.flags&flagBack != 0:
 				back = back || h.lsn >= c.head.gen
 			case h.lsn > c.from:
-				s.applyDrop(k, h.lsn)
+				if err := s.replayDrop(k, h.lsn); err != nil {
+					return err
+				}
 			default:
 				s.drops[k] = max(s.drops[k], h.lsn)
 			}
 			if delete(s.back, k); back {
 				s.back[k] = true
 			}
-			return s.forgetAll()
-		case r.kind == kindClean:
-			c.clean = true
 		}
 		return nil
 	})
@@ -389,7 +422,7 @@ func (s *Store) adopt(c *recovery) {
 	// written before any batch that claims so.
 	s.written, s.durable = s.lsn, c.cut-1
 	s.opening = c.opening + 1
-	lost := !c.sameBoot && !c.clean
+	lost := !c.sameBoot && !c.closed
 	if c.damage != "" {
 		s.note, lost = c.damage+": the store takes a new incarnation and has to be compared with its peers", true
 		s.incarnation++

@@ -86,7 +86,9 @@ type scrubber struct {
 	buf     []byte
 	rewrite *rewrite
 	bad     map[badKey]badEntry
-	sealing bool // the open segment was closed for this pass
+	sealing bool   // the open segment was closed for this pass
+	least   uint32 // blocks that the next window needs
+	pacer   pacer
 }
 
 // StartScrub starts a pass at segment from (0 for a full pass), limited to bytesPerSecond. If a
@@ -194,7 +196,12 @@ func (c *scrubber) advance(s *Store, out *outbox) error {
 			}
 			continue
 		}
-		c.readWindow(s, out)
+		if !s.guestsCommit() {
+			c.readWindow(s, windowBlocks, out)
+		} else if c.pacer.ready(s) {
+			c.pacer.begin(s)
+			c.readWindow(s, min(max(smallWindow, c.least), windowBlocks), out)
+		}
 		return nil
 	}
 	return nil
@@ -226,9 +233,9 @@ func (c *scrubber) next(s *Store, out *outbox) (bool, error) {
 	return false, nil
 }
 
-// readWindow reads the next window.
-func (c *scrubber) readWindow(s *Store, out *outbox) {
-	n := min(windowBlocks, c.seg.tail-c.at)
+// readWindow reads the next n blocks.
+func (c *scrubber) readWindow(s *Store, n uint32, out *outbox) {
+	n, c.least = min(n, c.seg.tail-c.at), 0
 	if c.buf == nil {
 		c.buf = disk.Aligned(int(min(windowBlocks, s.super.segBlocks)) * blockBytes)
 	}
@@ -275,6 +282,7 @@ func (s *Store) scrubbed(buf []byte) {
 	g := c.seg
 	c.busy = false
 	g.pins.Add(-1)
+	c.pacer.end(s)
 	if s.failed == nil && !s.closed && g.gen == c.gen && g.state == segClosed {
 		err := c.verifyWindow(s, buf)
 		if err == nil && c.rewrite == nil {
@@ -297,18 +305,14 @@ func (c *scrubber) verifyWindow(s *Store, buf []byte) error {
 		b := buf[pos*blockBytes:]
 		h, ok := c.batch(s, b, pos)
 		switch {
-		case !ok && pos > 0:
-			c.at += pos
-			return nil
-		case !ok:
+		case ok && pos+1+uint32(h.blocks) <= blocks:
+		case pos == 0 && blocks == min(windowBlocks, c.seg.tail-c.at): // damaged, or it claims to extend beyond the segment
 			c.lost(s, buf)
 			return nil
-		case pos+1+uint32(h.blocks) > blocks:
-			if pos == 0 { // it claims to extend beyond the segment
-				c.lost(s, buf)
-				return nil
+		default:
+			if c.at, c.least = c.at+pos, windowBlocks; ok {
+				c.least = 1 + uint32(h.blocks)
 			}
-			c.at += pos
 			return nil
 		}
 		if err := c.blocks(s, b, &h, pos); err != nil {

@@ -125,7 +125,7 @@ func (s *Store) index(c *chunk, r *record, loc uint64) error {
 // indexPage applies a change to page n of c, or defers it.
 func (s *Store) indexPage(c *chunk, n uint32, w *pageChange) error {
 	c.v.pageChanged(c, n)
-	if i, ok := c.find(n); ok && w.kind == kindData && s.idx.defers(c, i) {
+	if i, ok := c.find(n); ok && w.kind == kindData && s.idx.defers(c, i) && (s.idx.serving || s.mayDefer(c, i, w.n)) {
 		s.countLive(c, s.idx.deferChange(c, i, w))
 		s.count(w.entry, w.n)
 		return nil
@@ -220,7 +220,7 @@ func (s *Store) releaseDead() error {
 		gone = append(gone, g)
 	}
 	if len(gone) > 0 {
-		s.syncs = append(s.syncs, syncWait{lsn: s.lsn, then: func(out *outbox) { s.discardMarked(gone, out) }})
+		s.whenDurable(func(out *outbox) { s.discardMarked(gone, out) })
 	}
 	return nil
 }
@@ -233,7 +233,7 @@ func (s *Store) discardMarked(gone []*segment, out *outbox) {
 		s.fail(err, out)
 		return
 	}
-	s.syncs = append(s.syncs, syncWait{lsn: s.lsn, then: func(out *outbox) { s.discard(gone, out) }})
+	s.whenDurable(func(out *outbox) { s.discard(gone, out) })
 }
 
 // discard releases the space of freed segments. Those with reads in flight wait for the next step.

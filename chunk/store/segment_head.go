@@ -50,9 +50,7 @@ func (s *Store) writeHead() error {
 			w.add(kindLayerTable, uint64(id), uint64(m.id)|uint64(m.into)<<32, uint64(v.lastLayer)|uint64(m.distance)<<32)
 		}
 	}
-	for _, k := range slices.SortedFunc(maps.Keys(s.drops), func(a, b dropKey) int {
-		return cmp.Or(cmp.Compare(a.volume, b.volume), cmp.Compare(a.chunk, b.chunk))
-	}) {
+	for _, k := range slices.SortedFunc(maps.Keys(s.drops), dropKey.compare) {
 		lsn := s.drops[k]
 		w.add(kindDrops, uint64(k.volume), uint64(k.chunk), lsn)
 		if s.back[k] {
@@ -143,6 +141,10 @@ func tableEntries(payload []byte, f func(a, b, c uint64)) {
 type dropKey struct {
 	volume ids.VolumeID
 	chunk  ids.ChunkID
+}
+
+func (k dropKey) compare(o dropKey) int {
+	return cmp.Or(cmp.Compare(k.volume, o.volume), cmp.Compare(k.chunk, o.chunk))
 }
 
 // dropped reports whether a later drop has invalidated the chunk's record with this LSN.

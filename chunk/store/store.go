@@ -45,6 +45,7 @@ type Config struct {
 	IndexBytes int64  // memory limit for index pages if Pages is set; 0 selects 64 MiB
 	Pages      Pages  // if nil, the whole index stays in memory and there are no checkpoints
 	Run        uint64 // random name for a new run; 0 if this opening is not registered in the metadata
+	Clock      Clock  // if nil, writes take no turns, and background work does not rest
 
 	// SyncFailed, if set, is called when a sync of the log fails, before any request sees the
 	// error. The disk may have lost the end of the log, and only an external record can tell the
@@ -52,6 +53,7 @@ type Config struct {
 	SyncFailed func(Position) error
 
 	CheckpointBytes int64 // bytes of log between checkpoints; 0 selects 512 MiB
+	SummaryPages    int64 // size of an index that gets summaries (summaries.go); 0 selects 16,384
 }
 
 // NoRoom is the prefix of Usage.State for a store that accepts no new blocks because the underlying
@@ -116,6 +118,7 @@ type Store struct {
 	runSeq      uint64 // sequence number of the newer copy of the runs; changes only before serving
 
 	segTable atomic.Pointer[[]*segment] // segs, for use without the lock
+	upgraded atomic.Bool                // see UpgradeFinished
 
 	mu                sync.Mutex // guards everything below; never held while calling the disk or a sink
 	run               Runs
@@ -189,6 +192,11 @@ type Store struct {
 	scrub      scrubber
 	raise      formatUpgrade
 	defrag     defragmenter
+
+	time       timing
+	turns      turns
+	committing deadline // see guestsCommit
+	merging    pacer
 }
 
 // DefaultIndexBytes holds the index of 15 GiB of data.
@@ -269,6 +277,7 @@ func newStore(cfg Config, p super) *Store {
 
 func (s *Store) resetIndex() {
 	s.idx = index{limit: s.cfg.IndexBytes, pages: s.cfg.Pages, mark: s.super.mark(), blocks: s.super.blocks()}
+	s.idx.segBlocks = s.super.segBlocks
 	s.idx.fetching = map[*page][]*pageWait{}
 	s.idx.replaced = func(e entry) {
 		s.uncount(e)
@@ -283,6 +292,7 @@ func Open(cfg Config) (*Store, error) {
 	}
 	cfg.IndexBytes = cmp.Or(cfg.IndexBytes, DefaultIndexBytes)
 	cfg.CheckpointBytes = cmp.Or(cfg.CheckpointBytes, defaultCheckpointBytes)
+	cfg.SummaryPages = cmp.Or(cfg.SummaryPages, defaultSummaryPages)
 	p, bad, err := readSuper(cfg.Disk)
 	if err != nil {
 		return nil, err
@@ -299,7 +309,14 @@ func Open(cfg Config) (*Store, error) {
 		}
 	}
 	s := newStore(cfg, *p)
-	if err := s.recover(); err != nil {
+	if err = s.recover(); err != nil && s.idx.damaged && s.idx.loadedAt > 0 {
+		if s.headed > 0 {
+			_ = s.Close() // waits for what is in flight, and returns err again
+		}
+		s = newStore(cfg, *p) // this time every page is validated first
+		err = s.recover()
+	}
+	if err != nil {
 		return nil, err
 	}
 	s.mu.Lock()
@@ -307,6 +324,9 @@ func Open(cfg Config) (*Store, error) {
 	s.idx.serving = true
 	return s, nil
 }
+
+// UpgradeFinished reports that no host of the cluster runs an older release, or will do so again.
+func (s *Store) UpgradeFinished() { s.upgraded.Store(true) }
 
 // ID returns the store's identity.
 func (s *Store) ID() ids.StoreID { return s.super.ID }
@@ -386,6 +406,7 @@ func (s *Store) Step(now time.Duration) {
 	var out outbox
 	s.mu.Lock()
 	if s.failed == nil && !s.closed {
+		s.readClock()
 		if err := s.step(now, &out); err != nil {
 			s.fail(err, &out)
 		}

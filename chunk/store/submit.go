@@ -98,7 +98,7 @@ func sameSink(a, b *caller) bool {
 // proceed runs at the end of each critical section. It retries waiting writes, trims the index and
 // queues disk operations.
 func (s *Store) proceed(out *outbox) {
-	if s.failed == nil {
+	if s.readClock(); s.failed == nil {
 		if err := s.settleDebts(out); err != nil {
 			s.fail(err, out)
 		}
@@ -133,13 +133,13 @@ func (s *Store) settleDebts(out *outbox) error {
 }
 
 // retry handles the waiting requests that fit now, in order. Requests that need only a smaller
-// reserve may overtake guest writes.
+// reserve may overtake guest writes, and any request may overtake one that awaits its turn.
 func (s *Store) retry(out *outbox) error {
 	var kept []*held
 	var writesWait bool
 	for i, w := range s.waiting {
 		data := len(w.q.Data) > 0
-		if data && writesWait {
+		if data && (writesWait || s.awaitsTurn(&w.q)) {
 			kept = append(kept, w)
 			continue
 		}
@@ -153,7 +153,12 @@ func (s *Store) retry(out *outbox) error {
 			continue
 		}
 		s.waitingBytes -= w.bytes()
-		if err := s.serve(w.c, &w.q, out); err != nil {
+		waiting := len(s.waiting)
+		s.turns.granted = true
+		err := s.serve(w.c, &w.q, out)
+		s.turns.granted = false
+		must(len(s.waiting) <= waiting, "an admitted request was made to wait again")
+		if err != nil {
 			out.fail(w.c, w.q.Kind, w.q.ID, err)
 			s.waiting = append(kept, s.waiting[i+1:]...)
 			return err
@@ -179,6 +184,7 @@ func (s *Store) Submit(reqs []*wire.Request, sink wire.Sink) {
 			bad[i] = s.check(q)
 		}
 		s.mu.Lock()
+		s.readClock()
 		for i, q := range part {
 			switch {
 			case bad[i] != nil:
@@ -323,7 +329,11 @@ func (s *Store) handle(c *caller, q *wire.Request, out *outbox) error {
 		if err := s.wantForChange(q); err != nil {
 			return err
 		}
-		switch err := s.admits(q); err {
+		err := s.admits(q)
+		if err == nil && !s.turns.granted && s.awaitsTurn(q) {
+			err = errWait
+		}
+		switch err {
 		case nil:
 		case errWait:
 			s.hold(c, q, out)
@@ -399,7 +409,7 @@ func (s *Store) vol(id ids.VolumeID) *vol {
 	return v
 }
 
-// held is a write that is waiting for space or for the disk.
+// held is a write that is waiting for space, for the disk or for its turn.
 type held struct {
 	c *caller
 	q wire.Request
@@ -520,7 +530,7 @@ func (s *Store) change(c *caller, q *wire.Request, out *outbox) error {
 	}
 	s.compact.idle = false // the change may have made blocks dead
 	s.defrag.noteRequest(q)
-	s.afterAppends(c, &wire.Reply{Kind: q.Kind, ID: q.ID}, out)
+	s.afterAppends(c, &wire.Reply{Kind: q.Kind, ID: q.ID, Flags: s.noteWrite(v, q)}, out)
 	return nil
 }
 

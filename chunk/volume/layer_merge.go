@@ -314,6 +314,14 @@ func (e *Engine) mergeChunk(rc *reclaim, c *chunk) {
 	}
 }
 
+// probeMerging keeps a replica that only merges from counting as stalled. A merge may take long, because
+// it queues behind others and yields to guests. Unlike a ping, a flush waits for the store's log.
+func (e *Engine) probeMerging(r *replica) {
+	if r.up && r.merging > 0 && r.busy == r.merging && e.waited(r) >= e.cfg.Stall/4 {
+		e.call(r, &wire.Request{Kind: wire.Flush}, func(*wire.Reply) {}) // if the store has failed, so does the merge
+	}
+}
+
 // reclaimFailed suspends the merge for a while. Chunks already merged stay merged.
 func (e *Engine) reclaimFailed(r *replica, rep *wire.Reply) {
 	switch rep.Status {

@@ -173,3 +173,20 @@ func TestNewestLayerMergesFirst(t *testing.T) {
 		w.fail("the next merge is %+v", m)
 	}
 }
+
+func TestSlowMergeIsNoStall(t *testing.T) {
+	for _, diskHangs := range []bool{false, true} {
+		w := twoSnapshots(t, 1)
+		w.keep = func(i int, q *wire.Request) bool {
+			return i == 2 && (q.Kind == wire.Merge || diskHangs && w.e.replicas[2].merging > 0 && q.Kind != wire.Ping)
+		}
+		w.layer(0).State = pb.LayerState_LAYER_STATE_DELETED
+		w.step(&Refresh{Volume: w.known()})
+		w.until("merging", func() bool { return w.e.replicas[2].merging > 0 })
+		gen := w.e.replicas[2].gen
+		w.settleFor(5 * w.e.cfg.Stall)
+		if r := w.e.replicas[2]; (r.gen != gen || !r.inSync) != diskHangs {
+			w.fail("its disk hangs: %v, and the replica is in sync: %v", diskHangs, r.inSync)
+		}
+	}
+}

@@ -183,7 +183,7 @@ func (e *Engine) replies(ev *Replies) {
 		r.alive = max(r.alive, s.suspicions)
 		e.noteRoom(r, rep)
 		r.advance(rep)
-		if s.job != nil {
+		if s.job != nil && rep.Flags&wire.FlagYielding == 0 {
 			r.latency.add(e.now - s.at)
 		}
 		if rep.Status == status.Fenced { // do not free the slot first: end must find and fail its operation
@@ -444,6 +444,7 @@ func (e *Engine) watchStalls() {
 			}
 			continue
 		}
+		e.probeMerging(r)
 		suspects = suspects || r.up && e.waited(r) >= e.cfg.Stall/2
 		moving = moving || r.inSync && r.sealed && e.now-r.lastReply < e.cfg.Stall
 		lively = lively || r.inSync && r.sealed && e.now-r.lastReply < e.cfg.Stall/2

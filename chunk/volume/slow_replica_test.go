@@ -33,3 +33,17 @@ func TestSlowReplicaIsExcluded(t *testing.T) {
 		}
 	}
 }
+
+func TestLatencyOfAYieldingStoreIsNotCounted(t *testing.T) {
+	w := filled(t, 1, 4)
+	w.until("idle", w.idle)
+	w.stores[2].yielding = true
+	for _, r := range w.e.replicas {
+		r.latency = latencyWindow{}
+	}
+	w.write(0, 9)
+	w.until("idle", w.idle)
+	if others, yielding := w.e.replicas[0].latency.n, w.e.replicas[2].latency.n; others == 0 || yielding != 0 {
+		t.Errorf("%d samples of the yielding store, and %d of another", yielding, others)
+	}
+}

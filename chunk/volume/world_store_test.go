@@ -14,6 +14,8 @@ import (
 // memStore is a reference store that implements the semantics of proto/wire on a map, with fault
 // injection.
 type memStore struct {
+	yielding bool // replies to writes have wire.FlagYielding
+
 	tells          bool // it was scrubbed and reports its bad blocks
 	id             ids.StoreID
 	incarnation    ids.Incarnation

@@ -234,6 +234,9 @@ func (w *world) send(s Send) {
 			return
 		}
 		rep := st.do(&q)
+		if st.yielding && q.Kind == wire.Write {
+			rep.Flags |= wire.FlagYielding
+		}
 		if q.Kind == wire.Seal && rep.Status == status.OK {
 			st.session = s.Gen
 		}

@@ -15,6 +15,7 @@ const (
 	FeatureManyLayers  = "many-layers"  // it stores and serves volumes with more than wire.FewLayers layers
 	FeatureMergeDown   = "merge-down"   // it merges a child down into a deleted layer, and merges while a member is out of sync
 	FeatureEmptyChunks = "empty-chunks" // it has an empty chunk charged before it writes to it
+	FeatureVhostUser   = "vhost-user"   // it serves its VMs' disks over vhost-user-blk
 )
 
 // Features returns the features of a host of this version.
@@ -24,6 +25,7 @@ func Features() []string {
 		FeatureManyLayers,
 		FeatureMergeDown,
 		FeatureEmptyChunks,
+		FeatureVhostUser,
 	}
 }
 

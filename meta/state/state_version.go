@@ -41,7 +41,7 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 	if isTaskCommand(cmd) || cmd.Task != nil || cmd.GetAttach().GetTask() != nil {
 		return TaskFormat
 	}
-	if vm := cmd.GetPutVm().GetVm(); isWholeVMCommand(cmd) || vm.GetId() != 0 || vm.GetStaleSeed() != nil {
+	if vm := cmd.GetPutVm().GetVm(); isWholeVMCommand(cmd) || vm.GetId() != 0 || vm.GetStaleSeed() != nil || UsesVhostUser(vm) {
 		return wholeVMFormat
 	}
 	if isPolicyCommand(cmd) {
@@ -141,6 +141,9 @@ func (a *apply) raiseFormat(to uint32) {
 		}
 		if now < keysFormat && to >= keysFormat {
 			a.doubtAllKeys()
+		}
+		if now < TransportsFormat && to >= TransportsFormat {
+			a.dropEarlyTransports()
 		}
 		a.kv.Set(formatKey, put64(uint64(to)))
 		a.event("state version %d is in use: metadata nodes that support only version %d can no longer start", to, now)

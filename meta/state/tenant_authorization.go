@@ -235,7 +235,7 @@ func (s scope) putVM(op *pb.PutVM) error {
 	if op.Create {
 		err = s.name("VM", vm.GetName())
 	}
-	if err = cmp.Or(err, s.disks(vm), s.nics(vm)); err != nil {
+	if err = cmp.Or(err, s.disks(vm), s.nics(vm), s.transports(vm)); err != nil {
 		return err
 	}
 	if err := CheckTenantVM(s.tenant, vm, VMByName(s.kv, vm.Name).GetHost()); err != nil {

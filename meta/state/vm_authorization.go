@@ -118,5 +118,5 @@ func (s scope) reinstate(stored, now *pb.VM, volumes []*pb.VMVolume, without []s
 			return s.adminOnly("restoring NIC " + n.Name + " on its network")
 		}
 	}
-	return nil
+	return s.transports(stored)
 }

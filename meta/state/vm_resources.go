@@ -98,6 +98,9 @@ func (a *apply) checkRoomOn(old, vm *pb.VM, host string) error {
 		}
 		return status.Errorf(status.NotFound, "there is no host %q for VM %s: `cairn host ls` lists them", host, vm.Name)
 	}
+	if UsesVhostUser(vm) && FormatOf(a.kv) >= TransportsFormat && !(stays && UsesVhostUser(old)) && !HasFeature(h, FeatureVhostUser) {
+		return status.Errorf(status.Unsupported, "VM %s cannot run on host %s: the host %s", vm.Name, h.Name, WithoutVhostUser)
+	}
 	if !stays {
 		if why := a.unfit(vm, h); why != "" {
 			return status.Errorf(status.Conflict, "VM %s cannot run on host %s: the host %s", vm.Name, h.Name, why)

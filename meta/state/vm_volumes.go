@@ -198,7 +198,7 @@ func CheckWithout(volumes []*pb.VMVolume, without []string) error {
 
 // RenameVolumes replaces the names of a VM's volumes, and removes those whose new name is "".
 func RenameVolumes(vm *pb.VM, names map[string]string) error {
-	roles := map[string]string{}
+	roles, transports := map[string]string{}, vm.Transports
 	for _, was := range VolumesOf(vm) {
 		role := vm.Roles[was]
 		switch {
@@ -217,6 +217,12 @@ func RenameVolumes(vm *pb.VM, names map[string]string) error {
 		return out
 	}
 	vm.Volume, vm.Disks, vm.Boot, vm.Roles = names[vm.Volume], renamed(vm.Disks), renamed(vm.Boot), roles
+	vm.Transports = nil
+	for was, transport := range transports {
+		if names[was] != "" {
+			SetTransport(vm, names[was], transport)
+		}
+	}
 	return nil
 }
 

@@ -409,3 +409,7 @@ func isPeerGone(err error) bool {
 	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, net.ErrClosed) ||
 		errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
 }
+
+// Budget returns the bytes that requests hold and their limit, Config.MaxAllBytes, so that another
+// server of this process can share them.
+func (s *Server) Budget() (held *atomic.Int64, limit int64) { return &s.held, int64(s.cfg.MaxAllBytes) }

@@ -40,7 +40,7 @@ type request struct {
 	failed  status.Kind // first failure of an operation; guarded by c.mu
 	c       *conn
 	req     nbd.Request
-	buf     *buffer       // data of a read or write
+	buf     *nbd.Buffer   // data of a read or write
 	asked   bool          // its operations were prepared for the volume
 	held    int           // bytes of the connection's budget
 	at      time.Duration // server time at which it was read
@@ -173,11 +173,11 @@ func provisions(req nbd.Request) bool {
 func (c *conn) payload(r *request, want bool) error {
 	n := int(r.req.Len)
 	if want {
-		r.buf = getBuffer(n)
+		r.buf = nbd.GetBuffer(n)
 	}
 	have := min(n, c.w-c.r)
 	if want {
-		copy(r.buf.b, c.buf[c.r:c.r+have])
+		copy(r.buf.Bytes, c.buf[c.r:c.r+have])
 	}
 	c.r += have
 	if have == n {
@@ -188,7 +188,7 @@ func (c *conn) payload(r *request, want bool) error {
 	}
 	var err error
 	if want {
-		_, err = io.ReadFull(c.nc, r.buf.b[have:n])
+		_, err = io.ReadFull(c.nc, r.buf.Bytes[have:n])
 	} else {
 		_, err = io.CopyN(io.Discard, c.nc, int64(n-have))
 	}
@@ -262,11 +262,11 @@ func (r *request) prepare() {
 	case nbd.CmdRead, nbd.CmdCache:
 		r.op.Kind = volume.OpRead
 		r.op.Len = uint64(r.held)
-		r.buf = getBuffer(r.held)
-		r.op.Data = r.buf.b[:r.held]
+		r.buf = nbd.GetBuffer(r.held)
+		r.op.Data = r.buf.Bytes[:r.held]
 	case nbd.CmdWrite:
 		r.op.Kind = volume.OpWrite
-		r.op.Data = r.buf.b[:r.req.Len]
+		r.op.Data = r.buf.Bytes[:r.req.Len]
 	case nbd.CmdBlockStatus:
 		r.describe()
 	case nbd.CmdTrim:
@@ -465,9 +465,9 @@ func (r *request) answer(kind status.Kind) {
 	case errno != 0:
 		head = nbd.AppendSimple(head, cookie, errno)
 	case r.req.Type == nbd.CmdRead && structured:
-		head, r.data = nbd.AppendDataHead(head, cookie, r.req.Off, r.req.Len), r.buf.b[:r.req.Len]
+		head, r.data = nbd.AppendDataHead(head, cookie, r.req.Off, r.req.Len), r.buf.Bytes[:r.req.Len]
 	case r.req.Type == nbd.CmdRead:
-		head, r.data = nbd.AppendSimple(head, cookie, 0), r.buf.b[:r.req.Len]
+		head, r.data = nbd.AppendSimple(head, cookie, 0), r.buf.Bytes[:r.req.Len]
 	default:
 		head = nbd.AppendSimple(head, cookie, 0)
 	}
@@ -491,8 +491,8 @@ func (r *request) describe() {
 	from := r.req.Off - r.req.Off%ids.BlockSize
 	to := min(r.req.Off+uint64(r.req.Len)+ids.BlockSize-1, from+statusBytes, r.c.vol.Size()/ids.BlockSize*ids.BlockSize)
 	blocks := (max(to, from) - from) / ids.BlockSize
-	r.buf = getBuffer(int(blocks) + 1)
-	r.op.Kind, r.op.Off, r.op.Len, r.op.States = volume.OpRead, from, blocks*ids.BlockSize, r.buf.b[:blocks]
+	r.buf = nbd.GetBuffer(int(blocks) + 1)
+	r.op.Kind, r.op.Off, r.op.Len, r.op.States = volume.OpRead, from, blocks*ids.BlockSize, r.buf.Bytes[:blocks]
 }
 
 // extents encodes the blocks' allocation as the volume reported it, or as data if it is not known.
@@ -551,7 +551,7 @@ func (c *conn) release(r *request) {
 		return
 	}
 	if r.buf != nil {
-		r.buf.put()
+		r.buf.Put()
 	}
 	*r = request{}
 	requests.Put(r)

@@ -61,7 +61,7 @@ func (s *scene) asNew(vm *pb.VM) *placement.Job {
 			panic("driver: a VM of the scene cannot be taken out: " + err.Error())
 		}
 	}
-	j := s.job(&pb.VM{Name: vm.Name, Cpus: vm.Cpus, MemoryBytes: vm.MemoryBytes, Needs: vm.Needs, Nics: vm.Nics})
+	j := s.job(&pb.VM{Name: vm.Name, Cpus: vm.Cpus, MemoryBytes: vm.MemoryBytes, Needs: vm.Needs, Nics: vm.Nics, Transports: vm.Transports})
 	s.gains(j)
 	return j
 }

@@ -1635,7 +1635,8 @@ type VMReply struct {
 	Why           string                 `protobuf:"bytes,11,opt,name=why,proto3" json:"why,omitempty"`                              // why it is paused or unresponsive
 	LastLines     []string               `protobuf:"bytes,12,rep,name=last_lines,json=lastLines,proto3" json:"last_lines,omitempty"` // of a VM that has exited here: the end of its console output, then of its log
 	Nics          []*NICState            `protobuf:"bytes,260,rep,name=nics,proto3" json:"nics,omitempty"`
-	Addresses     []string               `protobuf:"bytes,240,rep,name=addresses,proto3" json:"addresses,omitempty"` // as reported by the guest agent
+	Addresses     []string               `protobuf:"bytes,240,rep,name=addresses,proto3" json:"addresses,omitempty"`                            // as reported by the guest agent
+	SharedMemory  bool                   `protobuf:"varint,910,opt,name=shared_memory,json=sharedMemory,proto3" json:"shared_memory,omitempty"` // it was started with a vhost-user-blk disk, so more can be hot-plugged
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1766,6 +1767,13 @@ func (x *VMReply) GetAddresses() []string {
 		return x.Addresses
 	}
 	return nil
+}
+
+func (x *VMReply) GetSharedMemory() bool {
+	if x != nil {
+		return x.SharedMemory
+	}
+	return false
 }
 
 type InspectVMReply struct {
@@ -5339,7 +5347,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\areached\x18\x03 \x01(\bR\areached\x12\x17\n" +
 	"\ain_sync\x18\x04 \x01(\bR\x06inSync\x12\x1e\n" +
 	"\vout_unix_ns\x18\x05 \x01(\x03R\toutUnixNs\x12\x16\n" +
-	"\x06behind\x18\x06 \x01(\bR\x06behind\"\xf7\x02\n" +
+	"\x06behind\x18\x06 \x01(\bR\x06behind\"\x9d\x03\n" +
 	"\aVMReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
@@ -5356,7 +5364,8 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\n" +
 	"last_lines\x18\f \x03(\tR\tlastLines\x12'\n" +
 	"\x04nics\x18\x84\x02 \x03(\v2\x12.cairn.v1.NICStateR\x04nics\x12\x1d\n" +
-	"\taddresses\x18\xf0\x01 \x03(\tR\taddresses\"\xcb\x01\n" +
+	"\taddresses\x18\xf0\x01 \x03(\tR\taddresses\x12$\n" +
+	"\rshared_memory\x18\x8e\a \x01(\bR\fsharedMemory\"\xcb\x01\n" +
 	"\x0eInspectVMReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x18\n" +

@@ -172,6 +172,9 @@ const (
 	FlagMore    uint16 = 1 << 2 // Newer reply: the list was truncated
 	FlagIntact  uint16 = 1 << 3 // Seal reply: nothing accepted was lost
 	FlagRepair  uint16 = 1 << 4 // Install: rewrite a bad block at its own version
+	// FlagYielding marks the reply to a Write or Install that may have been delayed in favour of another
+	// volume. Its latency says nothing about the store's health.
+	FlagYielding = FlagMore
 	// FlagFrozen marks a Read or List of immutable layers, which needs no seal and is not fenced.
 	// Reply.Incarnation identifies the store's contents. For a Read, Reply.Count64 is the replica's
 	// generation: a number that no later replica of the chunk on this store has while the

@@ -75,8 +75,11 @@ func (a *Agent) adopt(dir, name string) (*vm, error) {
 	}
 	// The agent now owns the machine even without its disks: it waits for them and can be stopped.
 	e.m = m
-	err = errors.Join(a.serveAdopted(e), a.restartNICHelpers(e))
+	err = errors.Join(a.serveAdopted(e), a.restartNICHelpers(e), a.connect(e, m.Spec(), m.Spec().Disks...))
 	a.watch(e, m)
+	if m.Restarting() {
+		a.restartDevices(e)
+	}
 	return e, err
 }
 

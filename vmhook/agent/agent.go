@@ -19,6 +19,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/nbd/vhost"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/vmhook/kvm"
@@ -49,7 +51,8 @@ type Volumes interface {
 type Config struct {
 	Dir     string // holds the machines' files
 	Volumes Volumes
-	Log     *slog.Logger // nil: slog.Default()
+	Vhost   *vhost.Server // serves the attached volumes as vhost-user-blk disks; nil: such disks are refused
+	Log     *slog.Logger  // nil: slog.Default()
 	// OnExit, if not nil, is called on its own goroutine after a machine has exited for any reason
 	// and its volumes are detached. It must not call the agent's Close.
 	OnExit func(vm, why string)
@@ -100,6 +103,7 @@ type Agent struct {
 type vm struct {
 	name        string
 	volumes     names                  // the volumes of its disks
+	devices     devices                // the back ends of its vhost-user-blk disks
 	uid         int                    // its dedicated user; 0: none. Guarded by the agent's mu
 	socket      net.Listener           // its private NBD socket; nil: it uses the host's
 	helpers     map[string][]io.Closer // helpers of its NICs, by NIC name; closed when it exits. Guarded by attaching once it runs
@@ -266,7 +270,8 @@ func (a *Agent) Epochs(ctx context.Context, name string) (map[string]uint32, err
 // diskOf describes a volume as a disk. The serial number is the volume's name, truncated to
 // virtio's limit.
 func diskOf(v *pb.VM, volume, uri string) machine.Disk {
-	return machine.Disk{Name: volume, URI: uri, Serial: volume[:min(len(volume), 20)], Kind: machine.Kind(v.GetRoles()[volume])}
+	return machine.Disk{Name: volume, URI: uri, Serial: volume[:min(len(volume), 20)], Kind: machine.Kind(v.GetRoles()[volume]),
+		VhostUser: v.GetTransports()[volume] == state.TransportVhostUser}
 }
 
 // accelerator returns the accelerator to use. It probes /dev/kvm only once, since its capabilities
@@ -293,6 +298,7 @@ func (a *Agent) watch(e *vm, m *machine.Machine) {
 		case <-a.ctx.Done():
 			m.Release()
 			e.attaching.Lock()
+			e.devices.close()
 			err := e.closeNICHelpers()
 			e.attaching.Unlock()
 			a.drop(e, errors.Join(status.Errorf(status.Shutdown, "VM %s: the host process is shutting down; the VM keeps running", e.name), err))
@@ -419,7 +425,15 @@ func (a *Agent) UserOf(volume string) string {
 
 // Pause stops the guest's vCPUs.
 func (a *Agent) Pause(ctx context.Context, name string) error {
-	return a.with(ctx, name, (*machine.Machine).Pause)
+	e, err := a.find(ctx, name)
+	if err != nil {
+		return err
+	}
+	blocked := e.draining() // then QEMU does not even see the request
+	if err := e.m.Pause(ctx); blocked || !errors.Is(err, status.Timeout) || e.status().State != "paused" {
+		return err
+	}
+	return nil // the vCPUs have stopped, and QEMU is waiting for a vhost-user-blk disk
 }
 
 // Resume resumes a paused guest.
@@ -451,7 +465,7 @@ func (a *Agent) Show(ctx context.Context, name string) (machine.Status, error) {
 	if err != nil {
 		return machine.Status{}, err
 	}
-	return e.m.Status(), nil
+	return e.status(), nil
 }
 
 // LastLines returns the end of the logs of a machine that ran on this host; see machine.LastLines.
@@ -467,7 +481,7 @@ const lastLines = 20
 func (a *Agent) List() []machine.Status {
 	var out []machine.Status
 	for _, e := range a.running() {
-		out = append(out, e.m.Status())
+		out = append(out, e.status())
 	}
 	return out
 }
@@ -499,8 +513,10 @@ func (a *Agent) Refresh(ctx context.Context, volume string, sizeBytes uint64) er
 			if d.Name != volume || d.Kind != machine.Plain {
 				continue
 			}
-			if err := e.m.Grow(ctx, d.Slot, sizeBytes); err != nil {
-				failed = errors.Join(failed, err)
+			if !d.VhostUser {
+				failed = errors.Join(failed, e.m.Grow(ctx, d.Slot, sizeBytes))
+			} else if device := e.devices.all()[volume]; device != nil {
+				failed = errors.Join(failed, device.Resized())
 			}
 		}
 	}

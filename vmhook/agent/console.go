@@ -91,7 +91,7 @@ func (a *Agent) PastOf(ctx context.Context, name string) []byte {
 		return nil
 	}
 	p := Past{Said: e.m.Said()}
-	if p.Used, err = e.m.Usage(ctx); err != nil {
+	if p.Used, err = a.usage(ctx, e); err != nil {
 		a.cfg.Log.Warn("the usage counters of a migrating VM restart from zero", "vm", name, "err", err)
 	}
 	text, err := json.Marshal(p)
@@ -124,13 +124,13 @@ func (a *Agent) Used(ctx context.Context, take func(machine.Status, machine.Usag
 	var wg sync.WaitGroup
 	for _, e := range a.running() {
 		wg.Go(func() {
-			u, err := e.m.Usage(ctx)
+			u, err := a.usage(ctx, e)
 			if err != nil && u.MemoryBytes == 0 {
 				return // the machine has just exited
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			take(e.m.Status(), u)
+			take(e.status(), u)
 		})
 	}
 	wg.Wait()

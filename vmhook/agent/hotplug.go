@@ -61,6 +61,11 @@ func (a *Agent) Change(ctx context.Context, v *pb.VM) (later []string, err error
 			return later, err
 		}
 	}
+	for _, d := range was.Disks {
+		if slices.Contains(volumesOf(v), d.Name) && diskOf(v, d.Name, "").VhostUser != d.VhostUser {
+			later = append(later, "the transport of disk "+d.Name)
+		}
+	}
 	if err := e.m.AddCPUs(ctx, int(v.GetCpus())); errors.Is(err, status.Unsupported) {
 		later = append(later, fmt.Sprintf("%d vCPUs", v.GetCpus()))
 	} else if err != nil {
@@ -102,7 +107,11 @@ func (a *Agent) plug(ctx context.Context, e *vm, v *pb.VM, name string) error {
 	e.volumes.add(name)
 	d := diskOf(v, name, uri)
 	d.Epoch = a.epoch(name)
-	if err := e.m.Plug(ctx, d); err != nil {
+	if err = a.connect(e, e.m.Spec(), d); err == nil {
+		err = e.m.Plug(ctx, d)
+	}
+	if err != nil {
+		e.devices.put(name, nil)
 		e.volumes.remove(name)
 		return errors.Join(err, a.detach([]string{name}))
 	}
@@ -141,6 +150,7 @@ func (a *Agent) unplug(ctx context.Context, e *vm, volume string) error {
 	if e.detached || !e.volumes.has(volume) {
 		return nil // the machine has exited, or a concurrent call has removed the disk
 	}
+	e.devices.put(volume, nil)
 	e.volumes.remove(volume)
 	return a.detach([]string{volume})
 }

@@ -136,8 +136,10 @@ func (a *Agent) serve(e *vm, l net.Listener) {
 	a.cfg.Isolation.Serve(l, e.volumes.has)
 }
 
-// shut closes the NIC helpers and the disk socket of a machine that has exited or failed to start.
+// shut closes the back ends, the NIC helpers and the disk socket of a machine that has exited or
+// failed to start.
 func (a *Agent) shut(e *vm) error {
+	e.devices.close()
 	err := e.closeNICHelpers()
 	if e.socket == nil {
 		return err

@@ -20,6 +20,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/vmhook/machine"
@@ -53,8 +54,14 @@ func (a *Agent) Features(ctx context.Context, layout []byte) (string, error) {
 	if err != nil {
 		return "", status.Errorf(status.Unsupported, "cannot determine QEMU's version: %w", err)
 	}
+	var l machine.Layout
+	if len(layout) > 0 {
+		if err := json.Unmarshal(layout, &l); err != nil {
+			return "", status.Errorf(status.Invalid, "device layout of a VM: %w", err)
+		}
+	}
 	line, _, _ := strings.Cut(string(out), "\n")
-	return a.featuresWith(ctx, strings.TrimSpace(line), len(layout) > 0)
+	return a.featuresWith(ctx, strings.TrimSpace(line), l)
 }
 
 // FeaturesOf returns the features of a running machine, whose QEMU may be older than the installed
@@ -68,15 +75,18 @@ func (a *Agent) FeaturesOf(ctx context.Context, name string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return a.featuresWith(ctx, version, e.m.Layout().Version > 0)
+	return a.featuresWith(ctx, version, e.m.Layout())
 }
 
 func (a *Agent) program() string { return cmp.Or(a.cfg.QEMU, machine.QEMU) }
 
-func (a *Agent) featuresWith(ctx context.Context, version string, laid bool) (string, error) {
+func (a *Agent) featuresWith(ctx context.Context, version string, l machine.Layout) (string, error) {
 	f := version + ", " + a.accelerator(ctx).Name
-	if laid {
+	if l.Version > 0 {
 		f += ", with ports for its disks" // older versions omit the ports; hosts compare this text, so it must not change
+	}
+	if l.VhostQueues > 0 {
+		f += ", with shared memory" // likewise
 	}
 	if a.accelerator(ctx).Name != "kvm" {
 		return f, nil
@@ -111,6 +121,9 @@ func (a *Agent) Definition(ctx context.Context, name string) (*pb.VM, error) {
 		v.Disks = append(v.Disks, d.Name)
 		if d.Kind != machine.Plain {
 			v.Roles[d.Name] = string(d.Kind)
+		}
+		if d.VhostUser {
+			state.SetTransport(v, d.Name, state.TransportVhostUser)
 		}
 	}
 	return v, nil
@@ -347,7 +360,7 @@ func (a *Agent) Send(ctx context.Context, name string, to Incoming) error {
 			a.cfg.Log.Warn("migration stream failed", "vm", name, "err", err)
 		}
 	})
-	err = e.m.Send(ctx, l.Addr().String())
+	err = e.sendChecked(ctx, l.Addr().String())
 	if err != nil { // QEMU may never have connected
 		err = errors.Join(err, unlessClosed(l.Close()))
 	}

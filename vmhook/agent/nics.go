@@ -83,6 +83,9 @@ func (a *Agent) startWith(ctx context.Context, e *vm, cards []*pb.NIC, spec mach
 			return nil, err
 		}
 	}
+	if err := a.connect(e, spec, spec.Disks...); err != nil {
+		return nil, err
+	}
 	return machine.Start(ctx, spec)
 }
 

@@ -65,6 +65,7 @@ func argv(s *Spec, f files, accel Accel, sandbox bool) ([]string, error) {
 		"-chardev", socketChardev("console", consoleFD) + ",logfile=" + chardevPath(f.consoleLog) + ",logappend=on",
 		"-serial", "chardev:console",
 	}
+	args = append(args, s.sharedMemoryArgs(accel)...)
 	// A monitor serves one client at a time, so there are two: one for this package and one for
 	// users and other tools.
 	for _, m := range []struct {
@@ -138,17 +139,20 @@ func accelArg(a Accel) string {
 	return a.Name
 }
 
-// memoryArg gives an emulated guest 8 KiB more than a multiple of 256 KiB, to avoid a QEMU bug. If
+func memoryArg(bytes uint64, a Accel) string { return fmt.Sprintf("size=%dk", ramBytes(bytes, a)>>10) }
+
+// ramBytes gives an emulated guest 8 KiB more than a multiple of 256 KiB, to avoid a QEMU bug. If
 // the size is an exact multiple, QEMU collects dirty pages 64 at a time, and before 9.0 that code
 // path did not notify the emulated CPUs (cpu_physical_memory_sync_dirty_bitmap in
 // include/exec/ram_addr.h, fixed by QEMU commit 03bfc2188f061a). Their later writes were not sent,
 // and guests crashed after a live migration. See TestLongMigrateTransfersAllMemory.
-func memoryArg(bytes uint64, a Accel) string {
-	const words, least = 256 << 10, 8 << 10 // QEMU rounds the size up to 8 KiB
-	if a.Name == "tcg" && (bytes+least-1)/least*least%words == 0 {
+func ramBytes(bytes uint64, a Accel) uint64 {
+	const words, least = 256 << 10, 8 << 10 // QEMU gets whole KiB, and rounds them up to 8 KiB
+	roundUp := func(n uint64) uint64 { return (n + least - 1) / least * least }
+	if a.Name == "tcg" && roundUp(bytes)%words == 0 {
 		bytes += least
 	}
-	return fmt.Sprintf("size=%dk", bytes>>10)
+	return roundUp(bytes >> 10 << 10)
 }
 
 // socketChardev uses a socket that is already listening, so QEMU need not be able to create one.
@@ -158,6 +162,9 @@ func socketChardev(id string, fd int) string {
 
 // diskArgs returns the two block nodes and the device of a disk that a machine starts with.
 func (s *Spec) diskArgs(i int, d Disk) ([]string, error) {
+	if d.VhostUser {
+		return s.vhostArgs(i, d)
+	}
 	at, err := parseURI(d.URI)
 	if err != nil || d.Kind == TPM {
 		return nil, err

@@ -37,6 +37,13 @@ func TestArgv(t *testing.T) {
 			{Name: "tpm", URI: "nbd+unix:///tpm?socket=/s", Slot: 4, Kind: TPM},
 		},
 	}
+	vhost := Spec{
+		Name: "fast", CPUs: 2, MemoryBytes: 1 << 30, Dir: "/c/host-1/vm", Layout: Layout{Version: 1, Ports: 4, CPUsMax: 2, VhostQueues: 2},
+		Disks: []Disk{
+			{Name: "a", URI: "nbd+unix:///a?socket=/s", VhostUser: true}, {Name: "b", URI: "nbd+unix:///b?socket=/s", Slot: 1},
+			{Name: "c", URI: "nbd+unix:///c?socket=/s", Slot: 2, VhostUser: true}, {Name: "tpm", URI: "nbd+unix:///tpm?socket=/s", Slot: 3, Kind: TPM},
+		},
+	}
 	factory, was := t.TempDir(), uefi
 	defer func() { uefi = was }()
 	uefi = map[string][]flash{SecureUEFI: {{factory + "/code", factory + "/vars"}}}
@@ -54,6 +61,7 @@ func TestArgv(t *testing.T) {
 		{"direct-tcg", direct, Accel{Name: "tcg", Why: "no /dev/kvm"}, true},
 		{"disk-kvm", disk, Accel{Name: "kvm"}, false},
 		{"whole-kvm", whole, Accel{Name: "kvm"}, true},
+		{"vhost-tcg", vhost, Accel{Name: "tcg"}, true},
 	} {
 		if err := c.spec.check(); err != nil {
 			t.Errorf("%s: %v", c.golden, err)

@@ -47,7 +47,7 @@ func (m *Machine) powerDown(ctx context.Context) (bool, error) {
 		grace, cancel = context.WithCancel(ctx)
 	}
 	defer cancel()
-	if m.paused() {
+	if m.Paused() {
 		// A paused guest cannot power off.
 		if err := m.Resume(grace); err != nil && grace.Err() == nil && m.Exit() == "" {
 			return false, err
@@ -103,7 +103,8 @@ func (m *Machine) terminate() error {
 	}
 }
 
-func (m *Machine) paused() bool {
+// Paused reports whether the guest is meant to be paused.
+func (m *Machine) Paused() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.rec.Paused
@@ -203,8 +204,8 @@ func (m *Machine) resumeWithRetry(ctx context.Context) error {
 func (m *Machine) resume(ctx context.Context, replace bool) error {
 	if replace {
 		for _, d := range m.disks() {
-			if d.Kind != Plain {
-				continue // the guest can do without it for a while
+			if d.Kind != Plain || d.VhostUser {
+				continue // the guest can do without it for a while, or its back end reconnects
 			}
 			if err := m.replaceNode(ctx, d.Slot, 0); err != nil && !errors.Is(err, status.NotFound) { // it has just been unplugged
 				return err

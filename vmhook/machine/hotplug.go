@@ -21,6 +21,8 @@ import (
 //	2 open the export                      blockdev-add  diskN-nbd0, diskN-raw0
 //	3 add the guest's device               device_add    vdN, in port N
 //
+// For a vhost-user-blk disk, step 2 passes its socket to QEMU (getfd, chardev-add).
+//
 // To unplug a disk, the guest is asked to release it, which it may do late, or never if it hangs.
 // The nodes are deleted next, and the record last.
 
@@ -41,15 +43,49 @@ func (m *Machine) Plug(ctx context.Context, d Disk) error {
 	if err != nil {
 		return err
 	}
+	if d.VhostUser {
+		if err := m.spec.checkVhostDisk(d); err != nil {
+			return err
+		}
+	}
 	if err := m.chooseSlot(&d); err != nil {
 		return err
 	}
-	if _, err := m.SizeBytes(ctx, d.Slot); err == nil || !errors.Is(err, status.NotFound) {
-		return err // already plugged, or the query failed
+	if has, err := m.plugged(ctx, d); has || err != nil {
+		return err
 	}
 	if err := m.noteDisk(d, true); err != nil {
 		return err
 	}
+	if d.VhostUser {
+		err = m.plugVhost(ctx, d)
+	} else {
+		err = m.plugNBD(ctx, d, server)
+	}
+	if err == nil {
+		return nil
+	}
+	err = fmt.Errorf("VM %s: cannot hot-plug disk %s: %w", m.spec.Name, d.Name, err)
+	if d.VhostUser && m.ctx.Err() != nil {
+		return err // QEMU may be waiting for the back end, which the next host process finds in the record
+	}
+	return errors.Join(err, m.noteDisk(d, false))
+}
+
+// plugged reports whether QEMU has a disk's device.
+func (m *Machine) plugged(ctx context.Context, d Disk) (bool, error) {
+	if d.VhostUser {
+		return m.hasChild(ctx, "/machine/peripheral", qdevOf(d.Slot))
+	}
+	_, err := m.SizeBytes(ctx, d.Slot)
+	if errors.Is(err, status.NotFound) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// plugNBD performs steps 2 and 3. The caller must hold m.ops.
+func (m *Machine) plugNBD(ctx context.Context, d Disk, server server) error {
 	nodes, err := m.blockNodes(ctx)
 	if err == nil {
 		err = m.dropNodes(oldNodes(nodes, d.Slot)...) // left by an interrupted attempt
@@ -64,8 +100,7 @@ func (m *Machine) Plug(ctx context.Context, d Disk) error {
 		err = m.do(ctx, "device_add", d.device(), nil)
 	}
 	if err != nil {
-		err = fmt.Errorf("VM %s: cannot hot-plug disk %s: %w", m.spec.Name, d.Name, err)
-		return errors.Join(err, m.dropNodes(rawNode(d.Slot, 0), nbdNode(d.Slot, 0)), m.noteDisk(d, false))
+		return errors.Join(err, m.dropNodes(rawNode(d.Slot, 0), nbdNode(d.Slot, 0)))
 	}
 	return nil
 }
@@ -145,15 +180,21 @@ func (m *Machine) unplug(ctx context.Context, d Disk, ask bool) (gone bool, err 
 	if err := m.settled(); err != nil {
 		return false, err
 	}
-	if _, err := m.SizeBytes(ctx, d.Slot); err == nil {
+	if has, err := m.plugged(ctx, d); has {
 		if ask { // QEMU refuses if an earlier request is still pending
 			if err := m.do(ctx, "device_del", object{"id": qdevOf(d.Slot)}, nil); err != nil && !errors.Is(err, status.Invalid) && !errors.Is(err, status.NotFound) {
 				return false, err
 			}
 		}
 		return false, nil
-	} else if !errors.Is(err, status.NotFound) {
+	} else if err != nil {
 		return false, err
+	}
+	if d.VhostUser {
+		if gone, err := m.dropChardev(ctx, d); !gone {
+			return false, err
+		}
+		return true, m.noteDisk(d, false)
 	}
 	nodes, err := m.blockNodes(ctx)
 	if err != nil {

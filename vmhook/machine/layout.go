@@ -25,6 +25,9 @@ type Layout struct {
 	Ports   int   `json:"ports,omitempty"`    // for disks; ≤ disksMax
 	CPUsMax int   `json:"cpus_max,omitempty"` // ≥ the machine's vCPUs
 	Slots   []int `json:"slots,omitempty"`    // the disks' slots, in disk order; used only between hosts
+	// VhostQueues is the number of queues of each vhost-user-blk disk; ≤ queuesMax. If it is 0, the
+	// guest's memory is not shared, and it cannot have such disks.
+	VhostQueues int `json:"vhost_queues,omitempty"`
 }
 
 // LayoutNow is the newest layout version that this binary supports.
@@ -52,6 +55,9 @@ func (s *Spec) assignLayout() error {
 	}
 	if !s.Incoming {
 		s.Layout = Layout{Version: LayoutNow, Ports: min(disksMax, max(portsMin, len(s.Disks)+sparePorts)), CPUsMax: max(s.CPUs, min(runtime.NumCPU(), cpusToGrow))}
+		if len(s.vhostDisks()) > 0 {
+			s.Layout.VhostQueues = min(s.CPUs, queuesMax)
+		}
 	}
 	return nil
 }

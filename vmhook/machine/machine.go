@@ -1,5 +1,5 @@
 // Package machine runs one virtual machine: a QEMU process whose disks are cairn volumes served
-// over NBD, and which outlives the host process that started it.
+// over NBD or vhost-user-blk, and which outlives the host process that started it.
 //
 // Start launches a machine and Find adopts a running one. A Machine can be stopped, paused, resumed
 // and reconfigured, and it automatically resumes a guest that was paused by a disk error. It also
@@ -13,6 +13,7 @@
 //   - qmp.sock: a second monitor for users and tools
 //   - console.sock and console.log: the serial port
 //   - qemu.log: QEMU's output
+//   - HASH.vhost: the socket of each vhost-user-blk disk
 //   - tpm: the TPM's state while the machine runs
 package machine
 
@@ -84,6 +85,7 @@ type Status struct {
 	Log      string // file with all console output
 	QMP      string // unix socket of the spare monitor
 	IOErrors uint64 // how often a disk error paused the guest since Start or Find
+	Shared   bool   // its memory is shared, so it can have vhost-user-blk disks
 }
 
 // startTimeout bounds a start when the caller's context does not.
@@ -107,6 +109,11 @@ func Start(ctx context.Context, spec Spec) (*Machine, error) {
 	}
 	if err := spec.assignLayout(); err != nil {
 		return nil, err
+	}
+	for _, d := range spec.vhostDisks() {
+		if err := spec.checkVhostDisk(d); err != nil {
+			return nil, err
+		}
 	}
 	if spec.Accel.Name == "" {
 		spec.Accel = Choose(kvm.Probe(ctx))
@@ -180,7 +187,7 @@ func launch(ctx context.Context, spec Spec, program string, sandbox bool) (*Mach
 	if err != nil {
 		return nil, err
 	}
-	rec := record{Version: recordVersion, Spec: spec, Accel: spec.Accel, BootID: boot, Paused: spec.Paused, Incoming: spec.Incoming}
+	rec := record{Version: spec.recordVersion(), Spec: spec, Accel: spec.Accel, BootID: boot, Paused: spec.Paused, Incoming: spec.Incoming}
 	if err := prepareDir(f, &rec); err != nil {
 		return nil, err
 	}
@@ -387,10 +394,14 @@ func (m *Machine) Forget() error {
 func Forget(dir, name string) error {
 	f := filesOf(dir, name)
 	var left error
+	var sockets []string
 	if rec, err := loadRecord(dir, name); err == nil {
 		left = errors.Join(rec.endTPM(f), rec.Spec.Cage.remove())
+		for _, d := range rec.Spec.vhostDisks() {
+			sockets = append(sockets, rec.Spec.vhostSocket(d))
+		}
 	}
-	for _, file := range []string{f.record, f.pid, f.monitor, f.qmp, f.console, f.agent, f.memory, f.screen} {
+	for _, file := range append(sockets, f.record, f.pid, f.monitor, f.qmp, f.console, f.agent, f.memory, f.screen) {
 		if err := os.Remove(file); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return status.Errorf(status.IO, "remove the files of VM %s: %w", name, err)
 		}
@@ -432,7 +443,7 @@ func (m *Machine) Status() Status {
 	defer m.mu.Unlock()
 	s := Status{
 		Name: m.spec.Name, State: m.state, Detail: m.trouble, Accel: m.accel.String(), PID: m.proc.pid,
-		Console: m.files.console, Log: m.files.consoleLog, QMP: m.files.qmp, IOErrors: m.ioErrors,
+		Console: m.files.console, Log: m.files.consoleLog, QMP: m.files.qmp, IOErrors: m.ioErrors, Shared: m.spec.Layout.VhostQueues > 0,
 	}
 	switch {
 	case exit != "":

@@ -262,7 +262,7 @@ func (m *Machine) goBack(ctx context.Context) error {
 		return err
 	}
 	m.setMoving(false)
-	if m.paused() {
+	if m.Paused() {
 		return nil
 	}
 	return m.resumeWithRetry(ctx)

@@ -114,7 +114,7 @@ func (m *Machine) event(e qmp.Event) error {
 		m.mu.Lock()
 		m.stopped = e.At()
 		m.mu.Unlock()
-		if m.paused() {
+		if m.Paused() {
 			m.setState("paused")
 		}
 	case "MIGRATION", "DEVICE_DELETED": // waiters query the details themselves

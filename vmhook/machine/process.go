@@ -20,8 +20,17 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// recordVersion changes when an older record could be misread.
-const recordVersion = 1
+// recordVersion changes when an older record could be misread. Version 2 adds vhost-user-blk disks.
+const recordVersion = 2
+
+// recordVersion returns the oldest version that describes the machine, so that an older release of
+// cairn can adopt all the machines that it can serve.
+func (s *Spec) recordVersion() int {
+	if s.Layout.VhostQueues > 0 {
+		return 2
+	}
+	return 1
+}
 
 // record is the content of DIR/NAME/machine.json, which a later host process needs to adopt a
 // running machine. It is first written before QEMU starts, with PID 0, because the host process may
@@ -38,6 +47,8 @@ type record struct {
 	// Incoming marks a migration target that has not been resumed yet.
 	Incoming bool `json:"incoming,omitempty"`
 	Frozen   bool `json:"frozen,omitempty"` // the guest's file systems may be frozen
+	// Restarting means that RestartDevices may have paused the guest.
+	Restarting bool `json:"restarting,omitempty"`
 	// Before is the usage accumulated on previous hosts.
 	Before Usage `json:"before,omitzero"`
 
@@ -69,7 +80,7 @@ func loadRecord(dir, name string) (*record, error) {
 	if err := json.Unmarshal(text, &r); err != nil {
 		return nil, status.Errorf(status.Corrupt, "VM record %s: %w", f.record, err)
 	}
-	if r.Version != recordVersion {
+	if r.Version < 1 || r.Version > recordVersion {
 		return nil, status.Errorf(status.Unsupported, "VM record %s has version %d, but this version of cairn supports %d; stop the VM with the version that started it", f.record, r.Version, recordVersion)
 	}
 	if r.Spec.Name != name {
@@ -172,6 +183,10 @@ func spawn(rec *record, program string, args []string, f files) (*process, error
 	cmd.ExtraFiles, err = sockets(s, f)
 	if tpm != nil {
 		cmd.ExtraFiles = append(cmd.ExtraFiles, tpm)
+	}
+	for _, d := range s.vhostDisks() {
+		socket, lerr := s.listenVhost(d)
+		cmd.ExtraFiles, err = append(cmd.ExtraFiles, socket), errors.Join(err, lerr)
 	}
 	if err == nil {
 		err = cmd.Start()

@@ -66,7 +66,7 @@ func (m *Machine) Reboot(ctx context.Context, grace time.Duration) error {
 	m.mu.Lock()
 	before := m.boots
 	m.mu.Unlock()
-	if m.paused() { // a paused guest cannot shut down
+	if m.Paused() { // a paused guest cannot shut down
 		return m.Reset(ctx)
 	}
 	if err := m.keepOff(ctx, true); err != nil {

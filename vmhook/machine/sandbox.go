@@ -150,7 +150,7 @@ func command(s *Spec, program string, args []string, f files) (*exec.Cmd, error)
 	if err != nil {
 		return nil, err
 	}
-	c.UID, c.BootDirs, c.Files = s.Cage.UID, s.BootDirs, nicFD-monitorFD+len(s.nicFiles())
+	c.UID, c.BootDirs, c.Files = s.Cage.UID, s.BootDirs, nicFD-monitorFD+len(s.nicFiles())+len(s.vhostDisks())
 	if s.hasTPM() {
 		c.Files++
 	}

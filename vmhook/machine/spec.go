@@ -28,7 +28,7 @@ const (
 // QEMU is the default QEMU binary.
 const QEMU = "qemu-system-x86_64"
 
-// Disk is one virtio disk, served over NBD.
+// Disk is one virtio disk, served over NBD or vhost-user-blk.
 type Disk struct {
 	Name   string `json:"name"`   // the owner's name for it (a volume); QEMU and the guest never see it
 	URI    string `json:"uri"`    // nbd+unix:///NAME?socket=/PATH or nbd://HOST:PORT/NAME
@@ -39,6 +39,8 @@ type Disk struct {
 
 	Kind Kind `json:"kind,omitempty"`
 	Slot int  `json:"slot,omitempty"` // unique within the machine; 0 ≤ Slot < disksMax
+	// VhostUser makes the guest use a back end at VhostSocket instead of the URI (vhost_disks.go).
+	VhostUser bool `json:"vhost_user,omitempty"`
 }
 
 // Kind is how a disk is presented to the guest.
@@ -161,9 +163,16 @@ func (s *Spec) check() error {
 	}
 	f := filesOf(s.Dir, s.Name)
 	for _, sock := range []string{f.monitor, f.qmp, f.console, f.memory, f.disks, f.out} {
-		if len(sock) > sunPathMax {
-			return status.Errorf(status.Invalid, "VM %s: the path of socket %s has %d bytes, and the limit for a unix socket is %d; use a shorter directory or VM name", s.Name, sock, len(sock), sunPathMax)
+		if err := s.checkSocket(sock); err != nil {
+			return err
 		}
+	}
+	return nil
+}
+
+func (s *Spec) checkSocket(path string) error {
+	if len(path) > sunPathMax {
+		return status.Errorf(status.Invalid, "VM %s: the path of socket %s has %d bytes, and the limit for a unix socket is %d; use a shorter directory or VM name", s.Name, path, len(path), sunPathMax)
 	}
 	return nil
 }

@@ -26,7 +26,8 @@ type DiskUsage struct {
 	FlushSeconds              float64
 }
 
-func (d DiskUsage) plus(o DiskUsage) DiskUsage {
+// Plus returns the sum of two usages.
+func (d DiskUsage) Plus(o DiskUsage) DiskUsage {
 	return DiskUsage{
 		Reads: d.Reads + o.Reads, Writes: d.Writes + o.Writes, Flushes: d.Flushes + o.Flushes,
 		ReadBytes: d.ReadBytes + o.ReadBytes, WriteBytes: d.WriteBytes + o.WriteBytes,
@@ -65,9 +66,12 @@ func (m *Machine) Usage(ctx context.Context) (Usage, error) {
 	}
 	u.Disks = map[string]DiskUsage{}
 	for _, d := range m.disks() {
+		if d.VhostUser { // the owner adds the counters of its back end
+			u.Disks[d.Name] = before.Disks[d.Name]
+		}
 		for _, is := range list {
 			if s := is.Stats; strings.Contains(is.QDev+"/", "/"+qdevOf(d.Slot)+"/") {
-				u.Disks[d.Name] = before.Disks[d.Name].plus(DiskUsage{s.Reads, s.Writes, s.Flushes, s.ReadBytes, s.WriteBytes, float64(s.ReadNs) / 1e9, float64(s.WriteNs) / 1e9, float64(s.FlushNs) / 1e9})
+				u.Disks[d.Name] = before.Disks[d.Name].Plus(DiskUsage{s.Reads, s.Writes, s.Flushes, s.ReadBytes, s.WriteBytes, float64(s.ReadNs) / 1e9, float64(s.WriteNs) / 1e9, float64(s.FlushNs) / 1e9})
 			}
 		}
 	}

@@ -5,6 +5,7 @@ package admin
 import (
 	"context"
 	"fmt"
+	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
 	metaclient "github.com/cairnstore/cairn/meta/client"
@@ -114,6 +115,9 @@ func (s ClusterService) Activity(ctx context.Context) (*Activity, error) {
 
 func (a *Activity) add(rep *pb.HostStatusReply) {
 	for _, v := range rep.GetAttachments() {
+		if strings.HasPrefix(v.State, "ended") { // a host keeps listing a fenced attachment
+			continue
+		}
 		a.Counts[v.Volume] = history.Counts{ReadOps: v.ReadOps, ReadBytes: v.ReadBytes, ReadUs: v.ReadUs, WriteOps: v.WriteOps, WriteBytes: v.WriteBytes, WriteUs: v.WriteUs}
 		for _, r := range v.Replicas {
 			if r.State != "in-sync" && r.State != "origin" {

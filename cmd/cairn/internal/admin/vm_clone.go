@@ -88,7 +88,7 @@ func (s VMService) planClone(ctx context.Context, snap *pb.VMSnapshot, r CloneVM
 	}
 	vm := proto.CloneOf(snap.Vm)
 	vm.Name, vm.Id, vm.Needs = r.Name, 0, cmp.Or(now.Needs, &pb.VMNeeds{})
-	vm.Needs.Tenant = valueOr(r.Tenant, vm.Needs.Tenant)
+	moveToTenant(vm, r.Tenant)
 	op := &pb.AssembleVM{Put: &pb.PutVM{Vm: vm, Create: true}}
 	names := volumeNamesFor(snap.Vm, r.Name)
 	for _, m := range snap.Volumes {
@@ -107,6 +107,14 @@ func (s VMService) planClone(ctx context.Context, snap *pb.VMSnapshot, r CloneVM
 		vm.Nics = r.NICs
 	}
 	return op, s.resolveNetworks(ctx, vm.Nics)
+}
+
+// moveToTenant gives a copy of a VM to a tenant, unless that is nil. In another tenant its disks use
+// NBD, because one vhost-user-blk disk would let that tenant's users create more.
+func moveToTenant(vm *pb.VM, tenant *string) {
+	if tenant != nil && *tenant != vm.Needs.Tenant {
+		vm.Needs.Tenant, vm.Transports = *tenant, nil
+	}
 }
 
 // planVolume adds to op the volume that takes the place of m.

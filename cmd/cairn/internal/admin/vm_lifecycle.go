@@ -128,14 +128,19 @@ const (
 )
 
 // Create defines a stopped VM, together with the volumes that from and the VM's firmware need.
-// A VM has one vCPU and DefaultVMMemory unless vm specifies otherwise.
-func (s VMService) Create(ctx context.Context, vm *pb.VM, from VMFrom) (*pb.VM, error) {
+// A VM has one vCPU and DefaultVMMemory unless vm specifies otherwise. All its disks get the
+// given transport; "" stands for NBD.
+func (s VMService) Create(ctx context.Context, vm *pb.VM, from VMFrom, transport string) (*pb.VM, error) {
+	transport = cmp.Or(transport, state.TransportNBD)
+	if err := s.checkTransport(ctx, transport); err != nil {
+		return nil, err
+	}
 	vm.Cpus, vm.MemoryBytes = max(1, vm.Cpus), cmp.Or(vm.MemoryBytes, DefaultVMMemory)
 	vm.Desired, vm.Needs = cmp.Or(vm.Desired, "stopped"), cmp.Or(vm.Needs, &pb.VMNeeds{})
 	if from == (VMFrom{}) && vm.Firmware == "" {
-		return s.define(ctx, vm)
+		return s.define(ctx, vm, transport)
 	}
-	return s.createWithVolumes(ctx, vm, from)
+	return s.createWithVolumes(ctx, vm, from, transport)
 }
 
 // List returns the definitions of all VMs.
@@ -145,7 +150,7 @@ func (s VMService) List(ctx context.Context) ([]*pb.VM, error) {
 }
 
 // define stores a new VM's definition, and returns it with the addresses assigned to its NICs.
-func (s VMService) define(ctx context.Context, vm *pb.VM) (*pb.VM, error) {
+func (s VMService) define(ctx context.Context, vm *pb.VM, transport string) (*pb.VM, error) {
 	for _, file := range []string{vm.Kernel, vm.Initrd} {
 		if _, err := os.Stat(file); file != "" && errors.Is(err, fs.ErrNotExist) {
 			s.Say("warning: %s does not exist on this machine; it must exist on the VM's host", file)
@@ -159,6 +164,9 @@ func (s VMService) define(ctx context.Context, vm *pb.VM) (*pb.VM, error) {
 		}
 		if at := slices.Index(vm.Boot, disk); at >= 0 {
 			vm.Boot[at] = disks[i]
+		}
+		if vm.Roles[disks[i]] == "" {
+			state.SetTransport(vm, disks[i], transport)
 		}
 	}
 	vm.Volume, vm.Disks = disks[0], disks[1:]

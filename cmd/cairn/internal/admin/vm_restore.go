@@ -313,7 +313,11 @@ func (s VMService) restoredDefinition(ctx context.Context, p *vmRestore) (*pb.VM
 	if err := p.checkAsTenant(vm); err != nil {
 		return nil, err
 	}
-	vm.Needs.Tenant = valueOr(p.Tenant, vm.Needs.Tenant)
+	if p.writtenBy != "" && state.UsesVhostUser(vm) { // the tenant may have edited the definition
+		vm.Transports = nil
+		s.Say("the disks of VM %s use NBD, because the backup is in a tenant's repository; `cairn vm disk set` changes that", vm.Name)
+	}
+	moveToTenant(vm, p.Tenant)
 	if err := cmp.Or(state.RenameVolumes(vm, p.names), s.checkTenantsExist(ctx, p)); err != nil {
 		return nil, err
 	}

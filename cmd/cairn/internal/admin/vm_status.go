@@ -39,6 +39,8 @@ type VM struct {
 	Why     string   `json:"why,omitempty"`       // why it is paused
 	Last    []string `json:"lastLines,omitempty"` // after a crash: the last lines of its console, then of QEMU
 
+	Transports map[string]string `json:"transports,omitempty"` // by volume, for the disks that do not use NBD: vhost-user
+
 	Step     string `json:"step,omitempty"`   // scheduling step: queued, starting, evicting, migrating, switched, landed, returning
 	Reason   string `json:"reason,omitempty"` // why it is on this host, or still waiting
 	Class    string `json:"class,omitempty"`  // service or batch
@@ -68,7 +70,7 @@ const viewWait = 5 * time.Second
 
 // View returns a VM's current state. A session waits only once for an unresponsive host.
 func (s VMService) View(ctx context.Context, vm *pb.VM) VM {
-	w := VM{Name: vm.Name, State: "stopped", Desired: vm.Desired, Host: vm.Host, CPUs: vm.Cpus, Memory: vm.MemoryBytes, Display: vm.Display,
+	w := VM{Name: vm.Name, State: "stopped", Desired: vm.Desired, Host: vm.Host, CPUs: vm.Cpus, Memory: vm.MemoryBytes, Display: vm.Display, Transports: vm.Transports,
 		Disks: append([]string{vm.Volume}, vm.Disks...), Step: vm.GetQueue().GetStep(), Reason: vm.GetQueue().GetReason(),
 		Class: class(vm), Tenant: vm.GetNeeds().GetTenant(), Restart: cmp.Or(vm.GetNeeds().GetRestart(), state.RestartAlways), Priority: vm.GetNeeds().GetPriority(), Revision: vm.Revision}
 	if w.Step == state.StepQueued {
@@ -115,6 +117,9 @@ func (w VM) Rows() [][]string {
 		{"cpus", fmt.Sprint(w.CPUs)}, {"memory", ids.FormatSize(w.Memory)}, {"disks", fmt.Sprint(w.Disks)}, {"accelerator", units.Dash(w.Accel)},
 		{"addresses", units.Dash(strings.Join(w.IPs, " "))}, {"process", fmt.Sprint(w.Pid)}, {"console", units.Dash(w.Console)}, {"console log", units.Dash(w.Log)},
 		{"class", w.Class}, {"priority", fmt.Sprint(w.Priority)}, {"tenant", units.Dash(w.Tenant)}, {"restart", w.Restart}, {"step", units.Dash(w.Step)}, {"reason", units.Dash(w.Reason)}}
+	if len(w.Transports) > 0 {
+		rows = append(rows, []string{"vhost-user disks", fmt.Sprint(slices.Sorted(maps.Keys(w.Transports)))})
+	}
 	for _, n := range w.NICs {
 		rows = append(rows, []string{n.Name, n.String()})
 	}

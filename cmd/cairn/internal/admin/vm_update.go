@@ -3,6 +3,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -122,12 +123,21 @@ func (s VMService) changeVM(ctx context.Context, name string, change func(vm *pb
 }
 
 // AddDisk adds a volume to a VM, and hot-plugs it if the VM is running. With a role, the volume
-// becomes a device of a stopped VM instead.
-func (s VMService) AddDisk(ctx context.Context, name, volume, role string) error {
+// becomes a device of a stopped VM instead. Without a transport, a new disk uses NBD.
+func (s VMService) AddDisk(ctx context.Context, name, volume, role, transport string) error {
+	if err := s.checkTransport(ctx, cmp.Or(transport, state.TransportNBD)); err != nil {
+		return err
+	}
+	if role != "" && transport == state.TransportVhostUser {
+		return status.Errorf(status.Invalid, "only a disk can use vhost-user-blk, and not a VM's %s: leave out the transport", role)
+	}
 	if role != "" {
 		return s.addDevice(ctx, name, volume, role)
 	}
 	volume, err := s.diskName(ctx, volume)
+	if err == nil && transport == state.TransportVhostUser {
+		err = s.checkSharedMemory(ctx, name, volume)
+	}
 	if err != nil {
 		return err
 	}
@@ -135,8 +145,60 @@ func (s VMService) AddDisk(ctx context.Context, name, volume, role string) error
 		if vm.Volume != volume && !slices.Contains(vm.Disks, volume) {
 			vm.Disks = append(vm.Disks, volume)
 		}
+		if transport != "" {
+			state.SetTransport(vm, volume, transport)
+		}
 		return nil
 	})
+}
+
+// checkTransport refuses a transport that the cluster does not have. An older leader would store it.
+func (s VMService) checkTransport(ctx context.Context, transport string) error {
+	if err := state.CheckTransport(transport); err != nil || transport == state.TransportNBD {
+		return err
+	}
+	for _, n := range s.Meta.Nodes(ctx) {
+		if n.Leader && n.Format < state.TransportsFormat {
+			return status.Errorf(status.Unsupported, "this cluster has no vhost-user-blk disks yet: upgrade every machine, then run `cairn upgrade finish`")
+		}
+	}
+	return nil
+}
+
+// checkSharedMemory refuses to hot-plug a vhost-user-blk disk into a VM that cannot take one.
+func (s VMService) checkSharedMemory(ctx context.Context, name, volume string) error {
+	vm, err := s.Get(ctx, name)
+	if err != nil || vm.Host == "" {
+		return err
+	}
+	rep, err := metaclient.OnHost(ctx, s.Meta, vm.Host, pb.HostControlClient.ShowVM, &pb.VMRef{Vm: name})
+	if err != nil || rep.SharedMemory { // it is not running, or the change of the running VM reports the error
+		return nil
+	}
+	return status.Errorf(status.Unsupported, "cannot hot-plug volume %s over vhost-user-blk: VM %s was started without such a disk, so its memory is not shared. "+
+		"Stop the VM first, or add the disk over NBD", volume, name)
+}
+
+// SetDisk sets the transport of one of a VM's disks. A running VM gets it at its next start.
+func (s VMService) SetDisk(ctx context.Context, name, volume, transport string) error {
+	if err := s.checkTransport(ctx, transport); err != nil {
+		return err
+	}
+	volume, err := s.Meta.ResolveVolume(ctx, volume)
+	if err != nil {
+		return err
+	}
+	return s.changeVM(ctx, name, func(vm *pb.VM) error {
+		if !slices.Contains(state.VolumesOf(vm), volume) {
+			return errNotADisk(name, volume)
+		}
+		state.SetTransport(vm, volume, transport)
+		return nil
+	})
+}
+
+func errNotADisk(vm, volume string) error {
+	return status.Errorf(status.NotFound, "volume %s is not a disk of VM %s: `cairn vm show %[2]s` lists its disks", volume, vm)
 }
 
 // diskName is the name of an existing volume, given by name or as id:N. A VM's definition
@@ -165,7 +227,7 @@ func (s VMService) RemoveDisk(ctx context.Context, name, volume string) error {
 		if vm.Volume == volume {
 			return status.Errorf(status.Invalid, "volume %s is the first disk of VM %s and cannot be removed", volume, name)
 		}
-		return status.Errorf(status.NotFound, "volume %s is not a disk of VM %s: `cairn vm show %s` lists its disks", volume, name, name)
+		return errNotADisk(name, volume)
 	}
 	if machine.Kind(vm.Roles[volume]) == machine.Firmware {
 		return status.Errorf(status.Invalid, "volume %s holds the UEFI variables of VM %s and cannot be removed", volume, name)
@@ -184,6 +246,7 @@ func (s VMService) RemoveDisk(ctx context.Context, name, volume string) error {
 		is := func(x string) bool { return x == volume }
 		vm.Disks, vm.Boot = slices.DeleteFunc(vm.Disks, is), slices.DeleteFunc(vm.Boot, is)
 		delete(vm.Roles, volume)
+		delete(vm.Transports, volume)
 		return nil
 	}); err != nil {
 		return err

@@ -32,7 +32,7 @@ type VMFrom struct {
 // createWithVolumes creates a VM together with its own volumes: a first disk cloned from an image
 // and grown to size, a cloud-init seed with a new instance ID, a CD-ROM, and the UEFI and TPM
 // state. If a step fails, the earlier steps are rolled back.
-func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from VMFrom) (_ *pb.VM, err error) {
+func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from VMFrom, transport string) (_ *pb.VM, err error) {
 	if err := s.checkNameFree(ctx, vm.Name); err != nil {
 		return nil, err
 	}
@@ -85,7 +85,7 @@ func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from VMFrom
 	}
 	whole, cancel := uninterruptible(ctx) // otherwise it would be unknown whether the VM exists
 	defer cancel()
-	def, err := s.define(whole, vm)
+	def, err := s.define(whole, vm, transport)
 	if err != nil || from.Seed == nil {
 		return def, err
 	}

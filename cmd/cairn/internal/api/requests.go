@@ -102,6 +102,8 @@ type newVM struct {
 	CPUs    uint32   `json:"cpus,omitempty" doc:"number of vCPUs; default 1"`
 	Memory  uint64   `json:"memoryBytes,omitempty" doc:"memory in bytes; default 512 MiB"`
 	Display bool     `json:"display,omitempty" doc:"add a VNC display"`
+
+	Transport string `json:"transport,omitempty" sample:"vhost-user" doc:"transport of all its disks: nbd or vhost-user; default nbd"`
 }
 
 type startVM struct {

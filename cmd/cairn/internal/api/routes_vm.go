@@ -22,7 +22,14 @@ type vmRemoval struct {
 
 type newDevice struct {
 	newDisk
-	Role string `json:"as,omitempty" doc:"role in which the volume replaces a stopped VM's own: tpm, firmware, seed or cdrom"`
+	Role      string `json:"as,omitempty" doc:"role in which the volume replaces a stopped VM's own: tpm, firmware, seed or cdrom"`
+	Transport string `json:"transport,omitempty" sample:"vhost-user" doc:"transport of the disk: nbd or vhost-user; default nbd"`
+}
+
+type diskChange struct {
+	named
+	Volume    string `json:"-" path:"volume" doc:"volume of the disk"`
+	Transport string `json:"transport" sample:"vhost-user" doc:"transport of the disk: nbd or vhost-user"`
 }
 
 var putVM = []rpc{commandRPC(&pb.Command_PutVm{PutVm: &pb.PutVM{}})}
@@ -60,10 +67,18 @@ var vmOps = []op{
 		}),
 	mutate(http.MethodPost, "/vms/{name}/disks", "addDisk", "Add a disk to a VM, with hot-plug if it is running", putVM,
 		func(in newDevice) []string {
-			return appendIf([]string{"vm", "disk", "add", in.Name, in.Volume}, in.Role != "", "--as", in.Role)
+			cmd := appendIf([]string{"vm", "disk", "add", in.Name, in.Volume}, in.Role != "", "--as", in.Role)
+			return appendIf(cmd, in.Transport != "", "--transport", in.Transport)
 		},
 		func(ctx context.Context, s *admin.Session, in newDevice) (none, error) {
-			return none{}, s.VMs().AddDisk(ctx, in.Name, in.Volume, in.Role)
+			return none{}, s.VMs().AddDisk(ctx, in.Name, in.Volume, in.Role, in.Transport)
+		}),
+	mutate(http.MethodPost, "/vms/{name}/disks/{volume}/transport", "setDiskTransport", "Change the transport of a VM's disk, from the VM's next start", putVM,
+		func(in diskChange) []string {
+			return []string{"vm", "disk", "set", in.Name, in.Volume, "--transport", in.Transport}
+		},
+		func(ctx context.Context, s *admin.Session, in diskChange) (none, error) {
+			return none{}, s.VMs().SetDisk(ctx, in.Name, in.Volume, in.Transport)
 		}),
 	mutate(http.MethodDelete, "/vms/{name}/disks/{volume}", "removeDisk", "Remove a disk from a VM, even while it is running, and keep the volume", putVM,
 		func(in oldDisk) []string { return []string{"vm", "disk", "rm", in.Name, in.Volume} },
@@ -102,6 +117,7 @@ func createVMCommandLine(in newVM) []string {
 		cmd = append(cmd, "--disk", d)
 	}
 	cmd = appendIf(cmd, in.CPUs > 0, "--cpus", fmt.Sprint(in.CPUs))
+	cmd = appendIf(cmd, in.Transport != "", "--transport", in.Transport)
 	return appendIf(appendIf(cmd, in.Memory > 0, "--memory", sizeWord(in.Memory)), in.Display, "--display", "vnc")
 }
 
@@ -113,6 +129,6 @@ func createVM(ctx context.Context, s *admin.Session, in newVM) (*admin.VM, error
 	if in.Display {
 		vm.Display = "vnc"
 	}
-	vm, err := s.VMs().Create(ctx, vm, admin.VMFrom{})
+	vm, err := s.VMs().Create(ctx, vm, admin.VMFrom{}, in.Transport)
 	return viewVM(ctx, s, vm, err)
 }

@@ -45,7 +45,7 @@ func Command() *cobra.Command {
 	loadFlags(cmd, &cfg.Config, 3, 2*time.Second)
 	cmd.Flags().StringSliceVar(&cfg.Beside, "beside", nil, "other systems to compare with: "+strings.Join(bench.Others, ", "))
 	cmd.Flags().StringVar(&cfg.Only, "only", "", "substring that selects workloads by name")
-	cmd.AddCommand(benchSpanCommand(), benchDatabaseCommand(), benchPathCommand(), benchIdleCommand(), benchRestartCommand(), benchTaskCommand(), benchNBDCommand(), benchMetaCommand(), benchOutageCommand(), netBenchCommand(), benchStoreCommand(), benchPlaceCommand(), benchSnapshotCommand(), benchResticCommand(), benchMergeCommand(), benchLimitsCommand(), benchPolicyCommand(), benchSecureCommand(), benchReleaseCommand(), benchLargeCommand(), benchVMCommand(), benchGatewayCommand(), benchVictimCommand(), benchReaderCommand())
+	cmd.AddCommand(benchSpanCommand(), benchDatabaseCommand(), benchPathCommand(), benchIdleCommand(), benchRestartCommand(), benchTaskCommand(), benchNBDCommand(), benchVhostCommand(), benchMetaCommand(), benchOutageCommand(), netBenchCommand(), benchStoreCommand(), benchPlaceCommand(), benchSnapshotCommand(), benchResticCommand(), benchMergeCommand(), benchLimitsCommand(), benchPolicyCommand(), benchSecureCommand(), benchReleaseCommand(), benchLargeCommand(), benchVMCommand(), benchGatewayCommand(), benchVictimCommand(), benchReaderCommand())
 	return cmd
 }
 
@@ -148,6 +148,23 @@ func benchNBDCommand() *cobra.Command {
 	})
 	units.SpanVar(cmd.Flags(), &cfg.Each, "each", 5*time.Second, "duration of each run of a workload")
 	cmd.Flags().IntVar(&cfg.Rounds, "rounds", 3, "number of rounds per workload and server; medians are shown")
+	return cmd
+}
+
+func benchVhostCommand() *cobra.Command {
+	var out output.Flag
+	var cfg bench.Config
+	cmd := out.On(&cobra.Command{
+		Use:   "vhost",
+		Short: "Compare a VM's disk over vhost-user-blk with one through QEMU and NBD",
+		Long: `Compare the two transports of a VM's disk on one volume with three replicas. A virtio driver in this
+process stands in for the guest, and qemu-storage-daemon for QEMU's block layer, so KVM is not needed.
+A real guest adds the cost of its interrupts to both sides.`,
+		Example: "  cairn bench vhost\n  cairn bench vhost --rounds 5 --each 3s -o json",
+		Args:    cobra.NoArgs,
+		RunE:    runBenchmark(&out, &cfg, func(ctx context.Context, _ []string) error { return bench.RunVhost(ctx, cfg) }),
+	})
+	loadFlags(cmd, &cfg, 3, 2*time.Second)
 	return cmd
 }
 

@@ -48,7 +48,7 @@ func (i *imageFlags) extraDisks(vm *pb.VM) (n int) {
 }
 
 // create creates the VM and any volumes that it needs.
-func (i *imageFlags) create(cmd *cobra.Command, c *command.Cluster, vm *pb.VM) error {
+func (i *imageFlags) create(cmd *cobra.Command, c *command.Cluster, vm *pb.VM, transport string) error {
 	from := admin.VMFrom{Image: i.image, Size: i.size, CDROM: i.cdrom, TPM: i.tpm}
 	if i.image == "" {
 		for _, only := range []string{"size", "ssh-key", "user-data", "hostname"} {
@@ -67,7 +67,7 @@ func (i *imageFlags) create(cmd *cobra.Command, c *command.Cluster, vm *pb.VM) e
 		from.Seed = &first
 	}
 	return c.With(cmd.Context(), 4*command.Wait, func(ctx context.Context, s *admin.Session) error {
-		_, err := s.VMs().Create(ctx, vm, from)
+		_, err := s.VMs().Create(ctx, vm, from, transport)
 		return err
 	})
 }

@@ -69,6 +69,7 @@ func create(c *command.Cluster) *cobra.Command {
 	var v vmFlags
 	var from imageFlags
 	var nics []string
+	var transport string
 	cmd := &cobra.Command{
 		Use: "create NAME --volume VOLUME|--image IMAGE", Short: "Create a VM without starting it", Args: cobra.ExactArgs(1),
 		Example: "  cairn vm create web --volume web-root --memory 512M --cpus 2\n  cairn vm create web2 --image debian-12 --size 20G --ssh-key ~/.ssh/id_ed25519.pub --nic bridge=br0\n  cairn vm create tiny --volume v --kernel vmlinuz --initrd initrd.img --append console=ttyS0",
@@ -81,7 +82,7 @@ func create(c *command.Cluster) *cobra.Command {
 			if v.vm.Nics, err = admin.ParseNICs(nics); err != nil {
 				return err
 			}
-			return from.create(cmd, c, v.vm)
+			return from.create(cmd, c, v.vm, transport)
 		},
 	}
 	v.register(cmd)
@@ -90,6 +91,7 @@ func create(c *command.Cluster) *cobra.Command {
 	cmd.Flags().StringArrayVar(&v.vm.Disks, "disk", nil, "additional volume; may be repeated")
 	cmd.Flags().StringArrayVar(&nics, "nic", nil, "NIC: bridge=BRIDGE[,vlan=N][,mac=MAC][,ip=ADDRESS][,allow=tcp:PORT], network=NETWORK, or "+
 		"user[,forward=PORT:PORT] for NAT in tests; may be repeated")
+	cmd.Flags().StringVar(&transport, "transport", "", "transport of all its disks: nbd or vhost-user (default: nbd)")
 	from.register(cmd)
 	return withVM(c, cmd)
 }
@@ -133,21 +135,41 @@ func ifChanged[T any](cmd *cobra.Command, flag string, value T) *T {
 }
 
 func diskAdd(c *command.Cluster) *cobra.Command {
-	var role string
+	var role, transport string
 	cmd := &cobra.Command{
 		Use: "add NAME VOLUME", Short: "Add a volume to a VM as a disk, even while the VM runs", Args: cobra.ExactArgs(2),
-		Example: "  cairn vm disk add web data\n  cairn vm disk add web old-tpm --as tpm",
+		Example: "  cairn vm disk add web data\n  cairn vm disk add web db --transport vhost-user\n  cairn vm disk add web old-tpm --as tpm",
 		RunE: c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.VMs().AddDisk(ctx, args[0], args[1], role)
+			return s.VMs().AddDisk(ctx, args[0], args[1], role, transport)
 		}),
 	}
 	cmd.Flags().StringVar(&role, "as", "", "role in which the volume replaces a stopped VM's own, and is deleted with the VM: tpm, firmware, seed or cdrom")
+	cmd.Flags().StringVar(&transport, "transport", "", "transport of the disk: nbd or vhost-user (default: nbd)")
+	return withVM(c, cmd)
+}
+
+func diskSet(c *command.Cluster) *cobra.Command {
+	var transport string
+	cmd := &cobra.Command{
+		Use: "set NAME VOLUME --transport TRANSPORT", Short: "Change the transport of a VM's disk, from the VM's next start", Args: cobra.ExactArgs(2),
+		Example: "  cairn vm disk set web data --transport vhost-user",
+		PreRunE: func(*cobra.Command, []string) error {
+			if transport == "" {
+				return command.Usagef("nothing to change: add --transport nbd or --transport vhost-user")
+			}
+			return nil
+		},
+		RunE: c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
+			return s.VMs().SetDisk(ctx, args[0], args[1], transport)
+		}),
+	}
+	cmd.Flags().StringVar(&transport, "transport", "", "transport of the disk: nbd or vhost-user")
 	return withVM(c, cmd)
 }
 
 func disk(c *command.Cluster) *cobra.Command {
-	return command.Group(&cobra.Command{Use: "disk", Short: "Add and remove a VM's disks"},
-		diskAdd(c),
+	return command.Group(&cobra.Command{Use: "disk", Short: "Add, change and remove a VM's disks"},
+		diskAdd(c), diskSet(c),
 		&cobra.Command{
 			Use: "rm NAME VOLUME", Short: "Remove a disk from a VM, even while the VM runs; the volume is kept", Args: cobra.ExactArgs(2), Example: "  cairn vm disk rm web data",
 			RunE: c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {

@@ -301,7 +301,7 @@ func (c *control) ShowVM(ctx context.Context, r *pb.VMRef) (*pb.VMReply, error) 
 	if err != nil {
 		return &pb.VMReply{Status: uint32(status.Of(err)), Detail: err.Error(), Name: r.Vm, LastLines: c.lastLines(ctx, r.Vm)}, nil
 	}
-	rep := &pb.VMReply{Name: r.Vm, State: s.State, Accel: s.Accel, Pid: int64(s.PID), Console: s.Console, Log: s.Log, Qmp: s.QMP, Why: s.Detail, Migration: c.h.migrations.last(r.Vm), Addresses: c.h.vms.Addresses(ctx, r.Vm)}
+	rep := &pb.VMReply{Name: r.Vm, State: s.State, Accel: s.Accel, Pid: int64(s.PID), Console: s.Console, Log: s.Log, Qmp: s.QMP, Why: s.Detail, SharedMemory: s.Shared, Migration: c.h.migrations.last(r.Vm), Addresses: c.h.vms.Addresses(ctx, r.Vm)}
 	if rep.Nics, err = c.h.vms.NICs(ctx, r.Vm); err != nil {
 		c.h.log.Warn("cannot read the NICs of a VM", "vm", r.Vm, "err", err)
 	}
@@ -370,7 +370,7 @@ func (c *control) attachment(name string) *pb.AttachmentStatus {
 		State: in.State.String(), Uri: c.h.uri(name), Reads: in.Stats.Reads, Writes: in.Stats.Writes, Flushes: in.Stats.Flushes,
 		ReadBlocks: in.Stats.ReadBlocks, LocalBlocks: in.Stats.LocalBlocks,
 		MaxWriteStallUs: uint64(in.Stats.MaxWriteStall.Microseconds()), InFlight: uint64(in.InFlight), LostChunks: uint64(in.Lost), FullWrites: uint64(in.Full), FullOn: in.FullOn}
-	x := c.h.nbd.Stats(name)
+	x := c.h.exportStats(name)
 	reads, writes := &x.Ops[nbd.ClassRead], &x.Ops[nbd.ClassWrite]
 	a.ReadOps, a.ReadBytes, a.ReadUs = reads.Done, reads.Bytes, reads.Latency.SumUs
 	a.WriteOps, a.WriteBytes, a.WriteUs = writes.Done, writes.Bytes, writes.Latency.SumUs

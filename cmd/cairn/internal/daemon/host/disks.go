@@ -218,7 +218,7 @@ func (h *Host) use(ctx context.Context, c *clusterView, d *hostDisk) (err error)
 			h.log.Warn("cannot write the cluster's id to a store", "path", d.cfg.Path, "err", err)
 		}
 	}
-	h.applyFill(d.store)
+	h.enableFeatures(d.store)
 	if err := registerStores(ctx, h.meta, h.cfg.Name, []*hostStore{d.store}, h.log); err != nil {
 		return err
 	}
@@ -347,7 +347,7 @@ func (h *Host) labelStores(ctx context.Context) {
 			}
 			for _, s := range h.stores {
 				if stopped(s) == "" {
-					h.applyFill(s)
+					h.enableFeatures(s)
 					err = errors.Join(err, s.SetClusterUUID(c.uuid))
 				}
 			}

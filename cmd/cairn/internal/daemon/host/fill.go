@@ -1,4 +1,4 @@
-// This file holds back the capacity features that the previous release could not take over.
+// This file holds back the features of stores that the previous release could not take over.
 
 package host
 
@@ -18,9 +18,12 @@ func (h *Host) sized(cfg mount.Config) mount.Config {
 	return cfg
 }
 
-// applyFill gives a store the configured fill level. The previous release would find it overfull, and
-// could not even resync it.
-func (h *Host) applyFill(s *hostStore) {
+// enableFeatures gives a store the configured fill level, and tells it when the upgrade is finished.
+// The previous release would find it overfull, and could not even resync it.
+func (h *Host) enableFeatures(s *hostStore) {
+	if h.pastDowngrade() {
+		s.UpgradeFinished()
+	}
 	switch {
 	case h.cfg.FillPercent <= store.DefaultFillPercent:
 	case h.pastDowngrade():

@@ -34,6 +34,7 @@ import (
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/nbd"
 	nbdserver "github.com/cairnstore/cairn/nbd/server"
+	"github.com/cairnstore/cairn/nbd/vhost"
 	agentnet "github.com/cairnstore/cairn/netplane/agent"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
@@ -75,6 +76,7 @@ type Host struct {
 	paths               *link.Paths
 	guard               *guard.Page // nil without a fencing agent
 	nbd                 *nbdserver.Server
+	vhost               *vhost.Server
 	external            externalClients
 	vms                 *agent.Agent
 	keeper              *keeper.Keeper
@@ -325,7 +327,7 @@ func (h *Host) serveControl(ctx context.Context) error {
 	living, end := context.WithCancel(context.Background())
 	h.ctx = living
 	h.cleanups = append(h.cleanups, func() error { end(); return nil })
-	h.vms = agent.New(agent.Config{Dir: filepath.Join(h.cfg.Dir, "vm"), Volumes: vmVolumes{h}, Log: h.log, OnExit: h.vmEnded, Here: h.hasVM, Epoch: h.epochOf, Listen: h.listenMemory, Dial: h.dialMemory,
+	h.vms = agent.New(agent.Config{Dir: filepath.Join(h.cfg.Dir, "vm"), Volumes: vmVolumes{h}, Vhost: h.vhost, Log: h.log, OnExit: h.vmEnded, Here: h.hasVM, Epoch: h.epochOf, Listen: h.listenMemory, Dial: h.dialMemory,
 		Network: h.network, Isolation: &agent.Isolation{Users: h.cfg.Users(), Serve: h.serveVM}, BootDirs: h.cfg.BootDirs, Unfiltered: h.cfg.VMUnfiltered})
 	// Keepalives detect a command whose machine has died, so that the volumes it borrowed are
 	// released.

@@ -16,7 +16,7 @@ import (
 //
 //	1/2    the stores' index directories, which grow with the data; beyond it, stores count as full
 //	1/8    the stores' index caches
-//	1/16   NBD requests
+//	1/16   NBD and vhost-user-blk requests
 //	1/16   replication requests
 //
 // The last quarter is for everything else, and for garbage.

@@ -92,7 +92,7 @@ func inSync(in volume.Info) (good, members int) {
 
 // nbdMetrics emits the counters of an export. Histogram buckets are cumulative.
 func (h *Host) nbdMetrics(emit func(prometheus.Metric), name string) {
-	x := h.nbd.Stats(name)
+	x := h.exportStats(name)
 	emit(metrics.NbdFlight.Of(float64(x.InFlight), name))
 	emit(metrics.NbdConns.Of(float64(x.Connections), name))
 	for class := range nbd.ClassCount {

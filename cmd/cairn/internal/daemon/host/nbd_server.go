@@ -6,10 +6,11 @@ import (
 	"net"
 
 	nbdserver "github.com/cairnstore/cairn/nbd/server"
+	"github.com/cairnstore/cairn/nbd/vhost"
 	"github.com/cairnstore/cairn/netplane/keyring"
 )
 
-// serveNBD starts the host's NBD server on its sockets.
+// serveNBD starts the host's NBD server on its sockets, and its vhost-user-blk server.
 func (h *Host) serveNBD() error {
 	sc := nbdserver.Config{Exports: h.gw.Exports(), Default: h.cfg.NBDDefault, Log: h.log, Refused: func(from net.Addr, why error) { h.audit.Refused(from, keyring.Peer{}, why) }}
 	sc.MaxAllBytes = int(h.requestBytes())
@@ -25,6 +26,8 @@ func (h *Host) serveNBD() error {
 		}
 	}
 	h.nbd = nbdserver.New(sc)
+	held, maxHeld := h.nbd.Budget()
+	h.vhost = vhost.New(vhost.Config{Exports: sc.Exports, Held: held, MaxHeld: maxHeld, Log: h.log})
 	h.cleanups = append(h.cleanups, func() error {
 		ctx, cancel := context.WithTimeout(context.Background(), closeWait)
 		defer cancel()

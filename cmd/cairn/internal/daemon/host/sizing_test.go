@@ -58,11 +58,11 @@ func TestCapacityWaitsForTheEndOfAnUpgrade(t *testing.T) {
 	s.must(h.open(d))
 	defer func() { s.must(d.store.Close()) }()
 	usual, uuid := d.store.Usage().CapacityBytes, "id"
-	if h.applyFill(d.store); d.store.Usage().CapacityBytes != usual {
+	if h.enableFeatures(d.store); d.store.Usage().CapacityBytes != usual {
 		t.Error("the capacity rose while a downgrade was possible")
 	}
 	h.uuid.Store(&uuid)
-	if h.applyFill(d.store); d.store.Usage().CapacityBytes <= usual {
+	if h.enableFeatures(d.store); d.store.Usage().CapacityBytes <= usual {
 		t.Error("the capacity did not rise afterwards")
 	}
 }

@@ -67,7 +67,8 @@ func (c *control) UnusedVolume(ctx context.Context, r *pb.VolumeRef) (*pb.HostRe
 // noClients returns an error if a client is reading or writing a volume on this host. Unlike idle
 // it ignores borrowers, because the calling command is one.
 func (h *Host) noClients(ctx context.Context, volume, out string) error {
-	if by := h.nbd.Using(ctx, func(name string) bool { return name == volume }); len(by) > 0 {
+	by := h.nbd.Using(ctx, func(name string) bool { return name == volume })
+	if by = append(by, h.vhost.Using(volume)...); len(by) > 0 {
 		return inUse(volume, h.cfg.Name, by, out)
 	}
 	return nil

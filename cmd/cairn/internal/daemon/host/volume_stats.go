@@ -20,7 +20,7 @@ func (c *control) VolumeStats(_ context.Context, r *pb.VolumeRef) (*pb.VolumeSta
 	if err != nil {
 		return &pb.VolumeStatsReply{Status: uint32(status.Of(err)), Detail: err.Error()}, nil
 	}
-	x := c.h.nbd.Stats(r.Volume)
+	x := c.h.exportStats(r.Volume)
 	rep := &pb.VolumeStatsReply{Connections: uint32(x.Connections), InFlight: uint64(x.InFlight), InFlightBytes: uint64(x.InFlightBytes), CopyOffset: v.CopyOffset()}
 	for class := range nbd.ClassCount {
 		o := &x.Ops[class]
@@ -83,13 +83,13 @@ func (h *Host) reportIOErrors(ctx context.Context) {
 	}
 	last := map[string]seen{}
 	for failed := uint64(0); linux.Sleep(ctx, linux.UntilNext(look)) == nil; {
-		if h.nbd.Failed() == failed {
+		if h.failedRequests() == failed {
 			continue
 		}
-		failed = h.nbd.Failed()
+		failed = h.failedRequests()
 		now := map[string]seen{} // drops the volumes that are no longer attached
 		for _, v := range h.gw.Volumes() {
-			x, l := h.nbd.Stats(v.Name()), last[v.Name()]
+			x, l := h.exportStats(v.Name()), last[v.Name()]
 			if x.Errors > 0 && x.ErrorAt != l.at && time.Since(l.told) > errorEventInterval {
 				what := fmt.Sprintf("volume %s: a client request failed: %v", v.Name(), x.Error)
 				if _, err := h.meta.Do(ctx, &pb.Command{Op: &pb.Command_Note{Note: &pb.Note{What: what}}}); err != nil {

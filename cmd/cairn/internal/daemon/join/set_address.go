@@ -157,6 +157,7 @@ func (v *move) checkCluster(ctx context.Context, address string) (err error) {
 	asking, cancel := context.WithTimeout(ctx, askWait)
 	defer cancel()
 	if v.members, err = v.meta.Members(asking); errors.Is(err, status.Unavailable) {
+		v.Say("cannot check the address and the quorum with the cluster, so the move continues without: %v", err)
 		return ctx.Err() // the old address may be gone, which this move repairs
 	} else if err != nil {
 		return err

@@ -315,7 +315,7 @@ func TestVMDiskBelongsToVMTenant(t *testing.T) {
 			t.Fatal(err)
 		}
 		vm := &pb.VM{Name: "web", Cpus: 1, MemoryBytes: 64 << 20, Desired: "stopped", Needs: &pb.VMNeeds{Tenant: "acme"}}
-		if _, err := s.VMs().Create(ctx, vm, admin.VMFrom{Image: "debian"}); err != nil {
+		if _, err := s.VMs().Create(ctx, vm, admin.VMFrom{Image: "debian"}, ""); err != nil {
 			t.Fatal(err)
 		}
 		if v, err := s.Meta.Volume(ctx, "web"); err != nil || v.Tenant != "acme" {

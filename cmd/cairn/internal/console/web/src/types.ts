@@ -826,6 +826,7 @@ export interface VM {
   state: string;
   step?: string;
   tenant?: string;
+  transports?: Record<string, string>;
   why?: string;
 }
 

@@ -1,0 +1,203 @@
+// This file compares the two transports of a VM's disk: vhost-user-blk, and QEMU's block layer with NBD.
+
+package bench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/cairnstore/cairn/chaos/virtio"
+	"github.com/cairnstore/cairn/vmhook/machine"
+)
+
+var vhostJobs = []virtioJob{
+	{name: "4k random write, depth 32", kind: virtio.Write, bytes: 4 << 10, depth: 32, target: 3.5},
+	{name: "4k random write, depth 1", kind: virtio.Write, bytes: 4 << 10, depth: 1, target: 3.5},
+	{name: "4k write + flush", kind: virtio.Write, bytes: 4 << 10, depth: 1, flush: true, target: 2.2},
+	{name: "4k random read, depth 32", kind: virtio.Read, bytes: 4 << 10, depth: 32, target: 3.5},
+	{name: "4k random read, depth 1", kind: virtio.Read, bytes: 4 << 10, depth: 1, target: 5},
+	{name: "1M read, depth 4", kind: virtio.Read, bytes: 1 << 20, depth: 4, inOrder: true, target: 2},
+}
+
+// VhostResult is what `cairn bench vhost -o json` prints.
+type VhostResult struct {
+	SizeBytes uint64           `json:"sizeBytes"`
+	Rounds    int              `json:"rounds"`
+	RunS      float64          `json:"runSeconds"`
+	Jobs      []VhostJobResult `json:"jobs"`
+}
+
+// VhostJobResult is one load over both transports. The server CPU of both includes the cluster, and
+// that of NBD also QEMU's block layer.
+type VhostJobResult struct {
+	Name      string  `json:"name"`
+	VhostUser Figures `json:"vhostUser"`
+	NBD       Figures `json:"nbd"`
+	Ratio     float64 `json:"ratio"` // median of the per-round IOPS ratios, vhost-user-blk ÷ NBD
+	Target    float64 `json:"target"`
+	Met       bool    `json:"met"`
+}
+
+// RunVhost measures one volume over both transports, in turns.
+func RunVhost(ctx context.Context, cfg Config) error {
+	if err := cfg.defaults(machine.QEMU, "qemu-storage-daemon"); err != nil {
+		return err
+	}
+	b := &bench{cfg: cfg}
+	return cfg.within(ctx, func(dir string) (result, error) { return b.vhost(ctx, dir) })
+}
+
+// guestSide is a stand-in for a guest, and the processes that serve it.
+type guestSide struct {
+	*virtio.Machine
+	pids []int
+}
+
+func (b *bench) vhost(ctx context.Context, dir string) (_ *VhostResult, err error) {
+	c, err := startCairn(ctx, b.cfg, filepath.Join(dir, "cluster"), twin{}, b.cfg.SizeBytes)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, c.close()) }()
+	var sides [2]guestSide
+	for i := range sides {
+		if sides[i].Machine, err = virtio.New(virtio.Config{DataBytes: virtioDataBytes, Queues: 1}); err != nil {
+			return nil, err
+		}
+		defer func() { err = errors.Join(err, sides[i].Close()) }()
+	}
+	if err := replaceQEMU(ctx, c, sides[0].Machine); err != nil {
+		return nil, err
+	}
+	socket := filepath.Join(dir, "qemu.sock")
+	qemu, err := startProgram(ctx, "qemu-storage-daemon", "unix", socket, storageDaemon(filepath.Join(c.Dir(), gatewayHost, "nbd.sock"), socket)...)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, stopProgram(qemu)) }()
+	conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: socket})
+	if err == nil {
+		err = sides[1].Connect(conn)
+	}
+	if err == nil {
+		sides[0].pids, err = c.pids()
+	}
+	if err != nil {
+		return nil, err
+	}
+	sides[1].pids = append([]int{qemu.Pid()}, sides[0].pids...)
+	return b.vhostTurns(ctx, c, sides)
+}
+
+// replaceQEMU connects m to the host's back end. A host serves vhost-user-blk only to its VMs, so m takes
+// over the socket of a paused VM, and the host is restarted to make it connect there.
+func replaceQEMU(ctx context.Context, c *cairnSide, m *virtio.Machine) error {
+	const vm = "bench"
+	for _, args := range [][]string{
+		{"vm", "create", vm, "--volume", volumeName, "--transport", "vhost-user", "--memory", "64M"},
+		{"vm", "start", vm, "--host", gatewayHost},
+		{"vm", "pause", vm},
+	} {
+		if _, err := c.Cairn(ctx, args...); err != nil {
+			return err
+		}
+	}
+	socket := machine.VhostSocket(filepath.Join(c.Dir(), gatewayHost, "vm"), vm, volumeName)
+	if err := os.Remove(socket); err != nil {
+		return err
+	}
+	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: socket})
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(l.SetDeadline(time.Now().Add(startMaxWait)), c.Restart(gatewayHost)); err != nil {
+		return errors.Join(err, l.Close())
+	}
+	conn, err := l.AcceptUnix()
+	if err = errors.Join(err, l.Close()); err != nil {
+		return fmt.Errorf("the host does not connect to the VM's disk: %w", err)
+	}
+	return m.Connect(conn)
+}
+
+// storageDaemon returns a command that exports the volume through the block nodes that a VM's QEMU has.
+func storageDaemon(nbdSocket, socket string) []string {
+	quote := func(path string) string { return strings.ReplaceAll(path, ",", ",,") }
+	return []string{"qemu-storage-daemon",
+		"--blockdev", "driver=nbd,node-name=nbd,cache.direct=on,export=" + volumeName + ",server.type=unix,server.path=" + quote(nbdSocket),
+		"--blockdev", "driver=raw,node-name=raw,cache.direct=on,file=nbd",
+		"--export", "type=vhost-user-blk,id=disk,node-name=raw,writable=on,addr.type=unix,addr.path=" + quote(socket)}
+}
+
+func (b *bench) vhostTurns(ctx context.Context, c *cairnSide, sides [2]guestSide) (*VhostResult, error) {
+	b.cfg.talk("filling the volume")
+	whole := virtioJob{kind: virtio.Write, bytes: 1 << 20, depth: 4, inOrder: true}
+	if _, err := whole.run(ctx, sides[0], b.cfg.SizeBytes, 0); err != nil {
+		return nil, err
+	}
+	if err := c.WaitInSync(ctx, volumeName); err != nil {
+		return nil, err
+	}
+	whole.kind = virtio.Read
+	// Housekeeping must not slow a run, and reads find their data cached. The first warm-up can make the
+	// stores defragment the data, which takes it out of the cache again.
+	prepare := func(j virtioJob) error {
+		warmUp := func() (err error) {
+			if j.kind == virtio.Read {
+				_, err = whole.run(ctx, sides[0], b.cfg.SizeBytes, 0)
+			}
+			return err
+		}
+		if err := warmUp(); err != nil {
+			return err
+		}
+		if _, err := awaitIdle(ctx, c); err != nil {
+			return err
+		}
+		return warmUp()
+	}
+	samples := make([][2][]sample, len(vhostJobs))
+	for round := range b.cfg.Rounds {
+		for i, j := range vhostJobs {
+			b.cfg.talk("round %d of %d: %s", round+1, b.cfg.Rounds, j.name)
+			for _, k := range order(len(sides), round) {
+				if err := prepare(j); err != nil {
+					return nil, err
+				}
+				s, err := j.run(ctx, sides[k], b.cfg.SizeBytes, b.cfg.Each)
+				if err != nil {
+					return nil, fmt.Errorf("%s: %w", j.name, err)
+				}
+				samples[i][k] = append(samples[i][k], s)
+			}
+		}
+	}
+	r := &VhostResult{SizeBytes: b.cfg.SizeBytes, Rounds: b.cfg.Rounds, RunS: b.cfg.Each.Seconds()}
+	for i, j := range vhostJobs {
+		own, other := samples[i][0], samples[i][1]
+		ratio := ratioOf(own, other, sample.ioPerS)
+		r.Jobs = append(r.Jobs, VhostJobResult{Name: j.name, VhostUser: figures(own), NBD: figures(other), Ratio: ratio, Target: j.target, Met: ratio >= j.target})
+	}
+	return r, nil
+}
+
+func (r *VhostResult) table() string {
+	return fmt.Sprintf("a VM's disk over vhost-user-blk, %d replicas, %d MiB, medians of %d rounds of %v\n\n",
+		replicas, r.SizeBytes>>20, r.Rounds, time.Duration(r.RunS*float64(time.Second))) +
+		columns(func(w io.Writer) {
+			fmt.Fprintf(w, "%-*s\tIOPS\tp99 µs\tCPU µs\tdriver µs\tratio\t\t\t\n", nameWidth, "")
+			for _, j := range r.Jobs {
+				fmt.Fprintf(w, "%-*s\t%s\t%.2f\t%s\t\n", nameWidth, j.Name, j.VhostUser, j.Ratio, verdict("≥", j.Target, j.Met))
+				fmt.Fprintf(w, "%-*s\t%s\t\t\t\t\n", nameWidth, "  through QEMU and NBD", j.NBD)
+			}
+		}) +
+		"\nratio: IOPS over vhost-user-blk ÷ IOPS through QEMU and NBD. CPU µs: the cluster's and QEMU's, per I/O.\n" +
+		"A driver in this process stands in for the guest, and qemu-storage-daemon for QEMU. A run of writes ends with a flush.\n"
+}
