@@ -121,6 +121,7 @@ var layers = map[string]int{
 
 	"proto/ids":         0,
 	"proto/linux":       0,
+	"proto/loop":        0,
 	"proto/badgercheck": 0,
 	"proto/wire":        0,
 	"proto/retry":       0,

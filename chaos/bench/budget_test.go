@@ -149,7 +149,6 @@ const (
 
 // Noise only increases a count, so the best of many batches is used.
 func TestBudgetOfSystemCalls(t *testing.T) {
-	testenv.Root(t) // the budget assumes the timer slack that only a privileged host can set
 	const size, batch, batches = 64 << 20, 200, 50
 	s, err := startCairn(t.Context(), Config{Bin: testenv.Binary(t)}, t.TempDir(), twin{}, size)
 	must(t, err)

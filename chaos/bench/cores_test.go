@@ -109,6 +109,7 @@ func (c *cores) submit(kind volume.OpKind) {
 func (c *cores) step(ev volume.Event) {
 	c.engine.Step(time.Second, ev, &c.out)
 	for len(c.out.Sends) > 0 {
+		c.out.Prepare()
 		c.sends, c.out.Sends = c.out.Sends, c.sends[:0]
 		for _, send := range c.sends {
 			s, remote := c.stores[send.Replica], send.Replica > 0

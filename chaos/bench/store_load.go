@@ -7,6 +7,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
 	"sync"
 	"time"
 
@@ -53,21 +54,35 @@ func runStore(path string, indexBytes int64) (*openStore, error) {
 	return runStoreWithTicks(path, indexBytes, stepEvery)
 }
 
+// openStaged opens a store's file behind a staging area, as a host does.
+func openStaged(path string) (*disk.Stage, *mount.StageFile, error) {
+	f, err := disk.Open(path)
+	if err != nil {
+		return nil, nil, err
+	}
+	label, err := store.ReadLabel(f)
+	if err = errors.Join(err, f.Reserve()); err != nil {
+		return nil, nil, errors.Join(err, f.Close())
+	}
+	staging, err := mount.OpenStageFile(filepath.Dir(path), label.ID)
+	if err != nil {
+		return nil, nil, errors.Join(err, f.Close())
+	}
+	return staging.Stage(f), staging, nil
+}
+
 func runStoreWithTicks(path string, indexBytes int64, every time.Duration) (*openStore, error) {
-	d, err := disk.Open(path)
+	d, staging, err := openStaged(path)
 	if err != nil {
 		return nil, err
 	}
-	if err := d.Reserve(); err != nil {
-		return nil, errors.Join(err, d.Close())
-	}
 	p, err := mount.OpenPages(path + "-pages")
 	if err != nil {
-		return nil, errors.Join(err, d.Close())
+		return nil, errors.Join(err, d.Close(), staging.Close(true))
 	}
-	s, err := store.Open(store.Config{Disk: d, BootID: benchBoot, Pages: p, IndexBytes: indexBytes})
+	s, err := store.Open(store.Config{Disk: d, Stage: d, BootID: benchBoot, Pages: p, IndexBytes: indexBytes})
 	if err != nil {
-		return nil, errors.Join(err, d.Close(), p.Close())
+		return nil, errors.Join(err, d.Close(), staging.Close(false), p.Close())
 	}
 	stop, done := make(chan struct{}), make(chan struct{})
 	go func() {
@@ -86,7 +101,7 @@ func runStoreWithTicks(path string, indexBytes int64, every time.Duration) (*ope
 	return &openStore{Store: s, path: path, close: sync.OnceValue(func() error {
 		close(stop)
 		<-done
-		return errors.Join(s.Close(), d.Close(), p.Close())
+		return errors.Join(s.Close(), d.Close(), staging.Close(true), p.Close())
 	})}, nil
 }
 

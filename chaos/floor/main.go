@@ -16,8 +16,6 @@ import (
 	"net"
 	"os"
 	"os/exec"
-
-	"github.com/cairnstore/cairn/proto/linux"
 )
 
 // replicaEnv makes the process a replica, and names its log. Descriptor 3 connects it to the gateway.
@@ -30,7 +28,6 @@ func main() {
 	}
 	socket, file := os.Args[1], os.Args[2]
 	size := must(os.Stat(file)).Size()
-	_ = linux.CalmWatchdog() // as a host does; it needs root
 	if log := os.Getenv(replicaEnv); log != "" {
 		serveReplica(newLink(must(net.FileConn(os.NewFile(3, "gateway")))), openLog(log, size))
 		return

@@ -102,6 +102,7 @@ type outbox struct {
 
 // bind assigns each request to its connection.
 func (a *attachment) bind(out *volume.Out) []outbox {
+	out.Prepare()
 	var boxes []outbox
 	for i := range out.Sends {
 		s := &out.Sends[i]

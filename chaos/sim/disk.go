@@ -10,7 +10,7 @@ import (
 )
 
 // faultyDisk is a crashable disk whose operations take time and may fail. Writes, syncs, discards
-// and reads each have their own ordered queue, as in chunk/disk.File.
+// and reads each have their own queue, as in chunk/disk.File.
 type faultyDisk struct {
 	w    *world
 	node *node
@@ -56,6 +56,9 @@ func (d *faultyDisk) Submit(op *disk.Op) {
 	}
 	d.pending = append(d.pending, op)
 	lane := &d.lanes[op.Kind]
+	if op.Kind == disk.Write && d.node.staging.used { // concurrent writes complete in any order
+		lane = new(time.Duration)
+	}
 	*lane = max(*lane, d.w.now, d.hungUntil) + d.latency(op.Kind)
 	d.complete(op, d.life, *lane-d.w.now)
 }

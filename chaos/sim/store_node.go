@@ -31,6 +31,7 @@ type node struct {
 	id    ids.StoreID
 
 	disk        *faultyDisk
+	staging     staging
 	pages       *savedPages
 	images      []image      // earlier states, for OldCopy; at most maxImages
 	opened      *store.Store // opened and waiting for registration, or nil
@@ -93,7 +94,8 @@ func (n *node) open() (*store.Store, error) {
 	n.life++
 	n.disk.now = true
 	defer func() { n.disk.now = false }()
-	s, err := store.Open(store.Config{Disk: n.disk, BootID: fmt.Sprintf("boot-%d-%d", n.index, n.boot), Cluster: cluster, Run: n.w.rng.Uint64() | 1,
+	d, stage := n.stagedDisk()
+	s, err := store.Open(store.Config{Disk: d, Stage: stage, BootID: fmt.Sprintf("boot-%d-%d", n.index, n.boot), Cluster: cluster, Run: n.w.rng.Uint64() | 1,
 		Pages: n.pages, IndexBytes: n.w.indexBytes(), CheckpointBytes: checkpointBytes, SummaryPages: 1, Clock: storeClock{n, n.life}})
 	if err == nil && n.index%2 == 0 { // the others have no summaries, and take no turns
 		s.UpgradeFinished()
@@ -252,8 +254,10 @@ func (n *node) kill() {
 // powerLoss cuts the power. Each unsynced sector survives with a probability of keep percent.
 func (n *node) powerLoss(keep int) {
 	n.w.note(n.name, "power loss", func() string { return fmt.Sprintf("keeps %d %%", keep) }, uint64(keep))
-	n.stop(min(keep, 99))
-	n.boot++
+	if !n.loseStage() {
+		n.stop(min(keep, 99))
+		n.boot++
+	}
 	n.lostAt, n.darkSince = n.w.tick(), n.w.now
 	n.w.powerLost()
 }

@@ -49,9 +49,9 @@ type Ring struct {
 	by     []string          // see WrappedBy
 	at     int               // most recently used row
 
-	nonce [12]byte
-	about [16]byte
-	buf   [ids.BlockSize + tagBytes]byte
+	blockName
+	sealer Sealer
+	buf    [ids.BlockSize + tagBytes]byte
 }
 
 // NewRing returns the ring of a volume, given its unwrapped keys. The rows may be in any order.
@@ -155,31 +155,53 @@ func newAEAD(key []byte) cipher.AEAD {
 	panic(err) // only for a wrong key length
 }
 
-// setNonce sets the nonce and the additional authenticated data for a block.
-func (r *Ring) setNonce(c ids.ChunkID, b ids.Block, v ids.Version) {
-	binary.BigEndian.PutUint64(r.nonce[0:], uint64(v))
-	binary.BigEndian.PutUint32(r.nonce[8:], uint32(b))
-	binary.BigEndian.PutUint64(r.about[0:], uint64(r.volume))
-	binary.BigEndian.PutUint64(r.about[8:], uint64(c))
+// blockName is the nonce and the additional authenticated data of a block.
+type blockName struct {
+	nonce [12]byte
+	about [16]byte
+}
+
+func (n *blockName) set(volume ids.VolumeID, c ids.ChunkID, b ids.Block, v ids.Version) {
+	binary.BigEndian.PutUint64(n.nonce[0:], uint64(v))
+	binary.BigEndian.PutUint32(n.nonce[8:], uint32(b))
+	binary.BigEndian.PutUint64(n.about[0:], uint64(volume))
+	binary.BigEndian.PutUint64(n.about[8:], uint64(c))
 }
 
 // SealedBytes returns the buffer size that Seal needs: the blocks plus one tag.
 func SealedBytes(blocks int) int { return blocks*ids.BlockSize + tagBytes }
 
+// Sealer encrypts the blocks of one version. It does not use its Ring, so it may run on another goroutine.
+type Sealer struct {
+	aead    cipher.AEAD
+	volume  ids.VolumeID
+	version ids.Version
+	blockName
+}
+
+// Sealer sets up s for a version. It returns false if the version's writer has no row.
+func (r *Ring) Sealer(s *Sealer, v ids.Version) bool {
+	s.aead, s.volume, s.version = r.aead(v), r.volume, v
+	return s.aead != nil
+}
+
 // Seal encrypts consecutive whole blocks of a chunk, starting at first, into dst, which must be
-// SealedBytes long. It fills in one tag per block. No other data may ever be sealed with this
-// version. Seal returns false if the version's writer has no row.
-func (r *Ring) Seal(dst []byte, tags []wire.Tag, c ids.ChunkID, first ids.Block, v ids.Version, data []byte) bool {
-	a := r.aead(v)
-	if a == nil {
-		return false
-	}
+// SealedBytes long. It fills in one tag per block. No other data may ever be sealed with this version.
+func (s *Sealer) Seal(dst []byte, tags []wire.Tag, c ids.ChunkID, first ids.Block, data []byte) {
 	for i := range tags {
 		at := i * ids.BlockSize
-		r.setNonce(c, first+ids.Block(i), v)
-		a.Seal(dst[at:at], r.nonce[:], data[at:at+ids.BlockSize], r.about[:])
+		s.set(s.volume, c, first+ids.Block(i), s.version)
+		s.aead.Seal(dst[at:at], s.nonce[:], data[at:at+ids.BlockSize], s.about[:])
 		copy(tags[i][:], dst[at+ids.BlockSize:]) // the next block overwrites the tag in dst
 	}
+}
+
+// Seal is Sealer followed by its Seal.
+func (r *Ring) Seal(dst []byte, tags []wire.Tag, c ids.ChunkID, first ids.Block, v ids.Version, data []byte) bool {
+	if !r.Sealer(&r.sealer, v) {
+		return false
+	}
+	r.sealer.Seal(dst, tags, c, first, data)
 	return true
 }
 
@@ -194,7 +216,7 @@ func (r *Ring) Open(c ids.ChunkID, at ids.Block, v ids.Version, tag *wire.Tag, b
 		return false
 	}
 	copy(r.buf[copy(r.buf[:], b[:ids.BlockSize]):], tag[:])
-	r.setNonce(c, at, v)
+	r.set(r.volume, c, at, v)
 	// After an interrupted rekey, older releases kept writing with an earlier row of the same
 	// epoch.
 	for i := r.at; a != nil; a = r.aeadOf(i, v) {

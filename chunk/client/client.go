@@ -17,13 +17,14 @@ import (
 
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
+	"github.com/cairnstore/cairn/proto/loop"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
-// Handler receives the events of a link. Its methods are called one at a time from the link's
-// goroutine. The exception is Replies on a Local link, which is called by the goroutine that
+// Handler receives the events of a link. Its methods are called one at a time, mostly on an event
+// loop, and should not block. The exception is Replies on a Local link, which is called by the goroutine that
 // produces the reply, possibly concurrently and from inside Send. No method may close the link,
 // because Close waits for it to return.
 type Handler interface {
@@ -75,6 +76,7 @@ type Config struct {
 	Addr    string             // the chunk server's "host:port", or a comma-separated list with one per path (netplane/link)
 	Cluster string             // must match the server's
 	Host    string             // the host that runs the chunk server
+	Volume  string             // selects the event loop (see loop.For)
 	Keys    *keyring.Ring      // nil: plaintext
 	Grants  func() []*pb.Grant // grants to present to the server; may be nil
 	Dialer  link.Dialer        // source address and TLS; its Timeout defaults to Attempt
@@ -214,10 +216,15 @@ func (d *dialed) connect(gen uint64) (*conn, error) {
 func (d *dialed) live(c *conn) error {
 	stop := context.AfterFunc(d.ctx, func() { c.fail(errClosed) })
 	defer stop()
-	d.setConn(c)
-	d.h.Up(c.gen)
-	unwatch := d.cfg.Watch.add(c)
-	c.fail(c.serve(d.h))
+	var unwatch func()
+	var why error
+	loop.Serve(c.nc, d.cfg.Volume, func() {
+		d.setConn(c)
+		d.h.Up(c.gen)
+		unwatch = d.cfg.Watch.add(c)
+		why = c.serve(d.h)
+	})
+	c.fail(why)
 	d.setConn(nil)
 	unwatch()
 	return c.end()

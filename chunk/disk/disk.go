@@ -3,7 +3,7 @@
 //
 // There are three implementations of [Disk]: [File] for a file or block device, [Mem] for an
 // in-memory disk that simulates crashes, and [Faulty], which injects faults into another disk
-// according to rules. The package knows no on-disk format, keeps no checksums and never retries.
+// according to rules. A [Stage] gathers the writes to a log in front of any of them. The package knows no on-disk format, keeps no checksums and never retries.
 package disk
 
 import (
@@ -46,9 +46,15 @@ type Op struct {
 	// Direct requests direct I/O. It is used if the disk supports it and Off and the address and
 	// length of all Bufs are multiples of Align. The result is the same either way.
 	Direct bool
-	Off    int64 // bytes
-	Len    int64 // bytes, above 0; Discard and Allocate only
-	Bufs   [][]byte
+	// Log marks a write that extends a store's log. A Stage keeps it in memory for a while. Such
+	// writes are submitted one at a time, and are aligned for direct I/O.
+	Log bool
+	// Durable makes a write complete only once it would survive a power loss. It says nothing about
+	// other writes.
+	Durable bool
+	Off     int64 // bytes
+	Len     int64 // bytes, above 0; Discard and Allocate only
+	Bufs    [][]byte
 	// Done is called exactly once, from any goroutine, possibly before Submit returns. A nil error
 	// means that every byte was transferred. Done must not wait for another operation.
 	Done func(error)

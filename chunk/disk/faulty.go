@@ -102,16 +102,14 @@ func (f *Faulty) Close() error {
 // ReadNow answers from memory unless some rule is about reads.
 func (f *Faulty) ReadNow(b []byte, off int64) bool {
 	now, ok := f.under.(Immediate)
-	if !ok {
-		return false
-	}
-	f.mu.Lock()
-	for _, r := range f.rules {
-		ok = ok && !r.Any && r.Kind != Read
-	}
-	f.mu.Unlock()
-	ok = ok && !f.cache.concerns(&Op{Kind: Read, Off: off, Bufs: [][]byte{b}})
+	ok = ok && !f.hasRuleFor(Read) && !f.cache.concerns(&Op{Kind: Read, Off: off, Bufs: [][]byte{b}})
 	return ok && now.ReadNow(b, off)
+}
+
+func (f *Faulty) hasRuleFor(k Kind) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.ContainsFunc(f.rules, func(r Rule) bool { return r.Any || r.Kind == k })
 }
 
 // Submit starts op, subject to the rules.

@@ -51,22 +51,8 @@ func (c *cache) concerns(op *Op) bool {
 // through returns a read that overlays the cached writes on its result without flushing them.
 func (c *cache) through(op *Op) *Op {
 	c.mu.Lock()
-	writes := slices.Clone(c.ops)
-	c.mu.Unlock()
-	read := *op
-	read.Done = func(err error) {
-		at := op.Off
-		for _, b := range op.Bufs {
-			for _, w := range writes {
-				if from := max(at, w.Off); from < min(at+int64(len(b)), w.Off+total(w.Bufs)) {
-					copy(b[from-at:], w.Bufs[0][from-w.Off:])
-				}
-			}
-			at += int64(len(b))
-		}
-		op.Done(err)
-	}
-	return &read
+	defer c.mu.Unlock()
+	return overlaid(op, slices.Clone(c.ops))
 }
 
 // flush performs the cached writes. Each stays in the cache until it has completed.

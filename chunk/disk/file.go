@@ -18,6 +18,7 @@ import (
 
 const (
 	readers     = 16
+	writers     = 4
 	maxIOVector = 1024     // IOV_MAX of Linux
 	largeBytes  = 64 << 10 // an operation of this size justifies waking a worker
 )
@@ -34,23 +35,24 @@ var maxQueued = [lanes]int{laneWrite: 4096, laneSync: 4096, laneSpace: 1 << 19, 
 // Each kind of operation has a queue, called a lane. A crew is a pool of worker goroutines that
 // serves one or two lanes. A small operation submitted while a worker of its crew is running a Done
 // callback waits for that worker to return, so the sync that follows a write wakes no goroutine.
+// Direct writes and syncs that are submitted on an event loop usually need no worker (async.go).
 type File struct {
-	k      kernel
-	f      *os.File // buffered I/O
-	direct *os.File // direct I/O; nil if the file system does not support it
-	fd     int      // of f
-	size   atomic.Int64
-	device bool
-	left   headroom
-	behind writeBehind
-	wg     sync.WaitGroup
+	k        kernel
+	f        *os.File // buffered I/O
+	direct   *os.File // direct I/O; nil if the file system does not support it
+	fd       int      // of f
+	directFD int
+	size     atomic.Int64
+	device   bool
+	left     headroom
+	wg       sync.WaitGroup
 
 	mu     sync.Mutex // guards the fields below, and the crews
 	keep   bool       // see Reserve
 	crews  [crews]crew
 	queue  [lanes]fifo
 	busy   [lanes]int // operations in progress
-	inline inline
+	async  async
 	closed bool
 }
 
@@ -64,9 +66,8 @@ const (
 
 var laneOf = [kinds]int{Read: laneRead, Write: laneWrite, Sync: laneSync, Discard: laneSpace, Allocate: laneSpace}
 
-// width is the maximum number of concurrent operations in each lane. Performing one write at a time
-// preserves their order.
-var width = [lanes]int{laneWrite: 1, laneSync: 1, laneSpace: 1, laneRead: readers}
+// width is the maximum number of concurrent operations in each lane.
+var width = [lanes]int{laneWrite: writers, laneSync: 1, laneSpace: 1, laneRead: readers}
 
 const (
 	crewLog = iota
@@ -81,7 +82,7 @@ var crewOf = [lanes]int{laneWrite: crewLog, laneSync: crewLog, laneSpace: crewSp
 // operation that may start finds a worker while another worker is in a Done callback.
 type crew struct {
 	idle *sync.Cond
-	done int // workers in Done, and corked callers; each checks for work afterwards
+	done int // workers in Done; each checks for work afterwards
 }
 
 var (
@@ -97,7 +98,7 @@ type fifo struct {
 
 func (q *fifo) len() int { return len(q.ops) - q.next }
 
-func (q *fifo) first() *Op { return q.ops[q.next] }
+func (q *fifo) add(op *Op) { q.ops = append(q.ops, op) }
 
 func (q *fifo) take() *Op {
 	op := q.ops[q.next]
@@ -190,6 +191,7 @@ func start(k kernel, f *os.File, path string, mode int) (_ *File, err error) {
 	d.direct, err = k.open(fmt.Sprintf("/proc/self/fd/%d", d.fd), flags)
 	switch {
 	case err == nil:
+		d.directFD = int(d.direct.Fd())
 	case errors.Is(err, unix.EBUSY):
 		return nil, status.Errorf(status.Held, "device %s is in use, possibly mounted: unmount it first", path)
 	case errors.Is(err, unix.EINVAL) && !d.device:
@@ -197,7 +199,8 @@ func start(k kernel, f *os.File, path string, mode int) (_ *File, err error) {
 	default:
 		return nil, fmt.Errorf("open %s for direct I/O: %w", path, err)
 	}
-	d.behind.start(func() { writeOut(d.fd) })
+	d.async.possible = d.direct != nil && d.onExt4OrXFS()
+	d.async.submit = d.submitAsync
 	members := [crews]int{1, 1, 1}
 	for lane, n := range width {
 		members[crewOf[lane]] += n
@@ -281,17 +284,17 @@ var errFileTooLarge = status.Errorf(status.TooBig, "the file system does not all
 // Close waits for submitted operations and closes the file.
 func (d *File) Close() error {
 	d.mu.Lock()
-	first := !d.closed
 	d.closed = true
+	d.wakeAll()
+	d.mu.Unlock()
+	d.wg.Wait()
+	return d.closeFiles()
+}
+
+func (d *File) wakeAll() {
 	for c := range d.crews {
 		d.crews[c].idle.Broadcast()
 	}
-	d.mu.Unlock()
-	d.wg.Wait()
-	if first {
-		d.behind.stop()
-	}
-	return d.closeFiles()
 }
 
 func (d *File) closeFiles() error {
@@ -310,17 +313,24 @@ func (d *File) Submit(op *Op) {
 	}
 	lane := laneOf[op.Kind]
 	d.mu.Lock()
-	q := &d.queue[lane]
-	if d.closed || q.len() >= maxQueued[lane] {
+	if d.closed || d.queue[lane].len() >= maxQueued[lane] {
 		d.mu.Unlock()
 		op.Done(status.Errorf(status.Unavailable, "the disk is closed or has %d operations of this kind waiting", maxQueued[lane]))
 		return
 	}
-	q.ops = append(q.ops, op)
+	if !d.offerToLoop(op) {
+		d.enqueue(op)
+	}
+	d.mu.Unlock()
+}
+
+// enqueue leaves op to the workers. The caller must hold d.mu.
+func (d *File) enqueue(op *Op) {
+	lane := laneOf[op.Kind]
+	d.queue[lane].add(op)
 	if c := &d.crews[crewOf[lane]]; d.busy[lane] < width[lane] && (c.done == 0 || total(op.Bufs) >= largeBytes) {
 		c.idle.Signal()
 	}
-	d.mu.Unlock()
 }
 
 // ready returns a lane of the crew in which an operation can start.
@@ -346,7 +356,7 @@ func (d *File) work(crew int) {
 	defer d.mu.Unlock()
 	for {
 		lane, ok := d.ready(crew)
-		if !ok && d.closed && (crew != crewLog || d.inline.callers == 0) {
+		if !ok && d.closed && d.async.inFlight == 0 {
 			return
 		}
 		if !ok {
@@ -416,8 +426,8 @@ func (d *File) run(op *Op, keep bool) error {
 	case Read:
 		return d.transfer(op, d.k.read)
 	default:
-		if !op.Direct && d.direct != nil {
-			defer d.behind.wrote(total(op.Bufs))
+		if op.Durable {
+			return d.transfer(op, d.k.writeDurably)
 		}
 		return d.transfer(op, d.k.write)
 	}
@@ -427,7 +437,7 @@ func (d *File) run(op *Op, keep bool) error {
 func (d *File) transfer(op *Op, call func(int, [][]byte, int64) (int, error)) error {
 	fd := d.fd
 	if op.Direct && d.direct != nil && op.aligned() {
-		fd = int(d.direct.Fd())
+		fd = d.directFD
 	}
 	bufs, off, own := op.Bufs, op.Off, false
 	for len(bufs) > 0 {

@@ -486,6 +486,9 @@ func (k *brokenKernel) read(fd int, b [][]byte, off int64) (int, error) {
 func (k *brokenKernel) write(fd int, b [][]byte, off int64) (int, error) {
 	return k.transfer(fd, b, off, linux{}.write)
 }
+func (k *brokenKernel) writeDurably(fd int, b [][]byte, off int64) (int, error) {
+	return k.transfer(fd, b, off, linux{}.writeDurably)
+}
 func (k *brokenKernel) transfer(fd int, b [][]byte, off int64, call func(int, [][]byte, int64) (int, error)) (int, error) {
 	if err := k.broken(); err != nil {
 		return 0, err

@@ -270,6 +270,9 @@ func (m *Mem) run(op *Op) error {
 				b, off = b[n:], off+n
 			}
 		}
+		if op.Durable {
+			m.syncRange(op.Off, off)
+		}
 	case Discard:
 		for end := off + op.Len; off < end; {
 			n := min(end-off, memPageBytes-off%memPageBytes)
@@ -283,6 +286,17 @@ func (m *Mem) run(op *Op) error {
 		m.synced()
 	}
 	return nil
+}
+
+// syncRange makes the pages between two offsets durable.
+func (m *Mem) syncRange(from, to int64) {
+	m.dirty = slices.DeleteFunc(m.dirty, func(n int) bool {
+		if at := int64(n) * memPageBytes; at+memPageBytes <= from || at >= to {
+			return false
+		}
+		m.durable[n], m.unsync[n] = m.merge(n, m.unsync[n]), 0
+		return true
+	})
 }
 
 // put writes b, which must lie within one page.

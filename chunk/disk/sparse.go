@@ -22,8 +22,7 @@ var _ Sparse = (*File)(nil)
 // Holes implements Sparse. It trusts only ext4 and XFS: other file systems, such as ZFS before
 // 2.2.2, have reported unsynced data as a hole.
 func (d *File) Holes() (out []Hole) {
-	var fs unix.Statfs_t
-	if d.device || unix.Fstatfs(d.fd, &fs) != nil || fs.Type != unix.EXT4_SUPER_MAGIC && fs.Type != unix.XFS_SUPER_MAGIC {
+	if !d.onExt4OrXFS() {
 		return nil
 	}
 	for at := int64(0); at < d.Size(); {
@@ -39,4 +38,9 @@ func (d *File) Holes() (out []Hole) {
 		out = append(out, Hole{from, at})
 	}
 	return out
+}
+
+func (d *File) onExt4OrXFS() bool {
+	var fs unix.Statfs_t
+	return !d.device && unix.Fstatfs(d.fd, &fs) == nil && (fs.Type == unix.EXT4_SUPER_MAGIC || fs.Type == unix.XFS_SUPER_MAGIC)
 }

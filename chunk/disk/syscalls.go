@@ -6,8 +6,6 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
-
-	system "github.com/cairnstore/cairn/proto/linux"
 )
 
 // kernel abstracts the system calls of a File that can fail, so that tests can make each of them
@@ -22,6 +20,7 @@ type kernel interface {
 	close(f *os.File) error
 	read(fd int, bufs [][]byte, off int64) (int, error)
 	write(fd int, bufs [][]byte, off int64) (int, error)
+	writeDurably(fd int, bufs [][]byte, off int64) (int, error)
 	fdatasync(fd int) error
 	allocate(fd int, off, n int64) error
 	punch(fd int, off, n int64) error
@@ -76,36 +75,16 @@ func (linux) close(f *os.File) error {
 	return f.Close()
 }
 
-func (linux) read(fd int, bufs [][]byte, off int64) (int, error) {
-	return waitFor(unix.SYS_PREADV, fd, bufs, off)
-}
+func (linux) read(fd int, bufs [][]byte, off int64) (int, error) { return unix.Preadv(fd, bufs, off) }
 
-func (linux) write(fd int, bufs [][]byte, off int64) (int, error) {
-	if total(bufs) >= largeBytes {
-		return waitFor(unix.SYS_PWRITEV, fd, bufs, off)
-	}
-	return unix.Pwritev(fd, bufs, off)
+func (linux) write(fd int, bufs [][]byte, off int64) (int, error) { return unix.Pwritev(fd, bufs, off) }
+
+func (linux) writeDurably(fd int, bufs [][]byte, off int64) (int, error) {
+	return unix.Pwritev2(fd, bufs, off, unix.RWF_DSYNC)
 }
 
 func (linux) fdatasync(fd int) error {
-	return retryOnEINTR(func() error {
-		_, err := waitFor(unix.SYS_FDATASYNC, fd, nil, 0)
-		return err
-	})
-}
-
-// waitFor makes a blocking system call that takes the arguments of preadv, or a prefix of them.
-func waitFor(call uintptr, fd int, bufs [][]byte, off int64) (int, error) {
-	iov := make([]unix.Iovec, len(bufs))
-	for i, b := range bufs {
-		iov[i].Base = unsafe.SliceData(b)
-		iov[i].SetLen(len(b))
-	}
-	n, errno := system.Blocking(call, uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(iov))), uintptr(len(iov)), uintptr(off), uintptr(off>>32))
-	if errno != 0 {
-		return 0, errno
-	}
-	return int(n), nil
+	return retryOnEINTR(func() error { return unix.Fdatasync(fd) })
 }
 
 func (linux) allocate(fd int, off, n int64) error {

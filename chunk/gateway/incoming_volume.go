@@ -5,7 +5,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -119,15 +118,6 @@ func (x *arrival) Submit(ops []*volume.Op) {
 		return
 	}
 	go x.through(append([]*volume.Op(nil), ops...))
-}
-
-// SubmitCorked implements volume.Corking.
-func (x *arrival) SubmitCorked(ops []*volume.Op) disk.Corker {
-	if v := x.arrived(); v != nil {
-		return v.SubmitCorked(ops)
-	}
-	x.Submit(ops)
-	return nil
 }
 
 // through serves operations that arrive before the volume does. There are few, so it handles them

@@ -78,7 +78,7 @@ func (h *handler) Up(gen uint64) { h.event(func() { h.up(gen) }) }
 
 func (h *handler) up(gen uint64) {
 	v, p := h.p.v, h.p
-	a := actionPool.Get().(*actions)
+	a := newActions()
 	v.mu.Lock()
 	p.live, p.last = true, h.base+gen
 	v.engine.Step(linux.SinceBoot(), &volume.Up{Replica: p.replica, Gen: h.base + gen}, &a.out)
@@ -105,7 +105,9 @@ func (h *handler) Lost(why string) {
 
 // Replies implements client.Handler.
 func (h *handler) Replies(gen uint64, rs []*wire.Reply) {
-	h.p.v.step(&volume.Replies{Replica: h.p.replica, Gen: h.base + gen, Replies: rs})
+	a := newActions()
+	a.replies = volume.Replies{Replica: h.p.replica, Gen: h.base + gen, Replies: rs}
+	h.p.v.perform(h.p.v.decide(a, &a.replies))
 }
 
 // linkWorker opens and closes a volume's links in the order that the engine requested. It has its
@@ -207,7 +209,8 @@ func (p *peer) open() {
 	} else {
 		d := v.g.cfg.Dialer
 		d.Prefer = uint64(v.id) + uint64(p.replica) // spreads both replicas and volumes over the network paths
-		l = client.Dial(client.Config{Addr: r.Addr, Cluster: v.g.cfg.Cluster, Host: r.Host, Keys: v.g.cfg.Keys, Grants: v.grants.all, Dialer: d, Watch: &v.g.watch}, h)
+		l = client.Dial(client.Config{Addr: r.Addr, Cluster: v.g.cfg.Cluster, Host: r.Host, Volume: v.name, Keys: v.g.cfg.Keys,
+			Grants: v.grants.all, Dialer: d, Watch: &v.g.watch}, h)
 	}
 	v.mu.Lock()
 	p.link = l

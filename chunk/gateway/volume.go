@@ -5,13 +5,13 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/client"
-	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/placement"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -106,6 +106,10 @@ func newVolume(g *Gateway, vol *pb.Volume, cfg volume.Config, snapshot string, g
 type actions struct {
 	out   volume.Out
 	sends []outbox // by replica
+
+	// The frequent events are kept here, which saves allocating them.
+	submit  volume.Submit
+	replies volume.Replies
 }
 
 type outbox struct {
@@ -117,12 +121,13 @@ type outbox struct {
 
 var actionPool = sync.Pool{New: func() any { return new(actions) }}
 
-// step applies an event and performs the resulting actions on the calling goroutine.
-func (v *Volume) step(ev volume.Event) { v.perform(v.decide(ev)) }
+func newActions() *actions { return actionPool.Get().(*actions) }
 
-// decide applies an event and returns the resulting actions.
-func (v *Volume) decide(ev volume.Event) *actions {
-	a := actionPool.Get().(*actions)
+// step applies an event and performs the resulting actions on the calling goroutine.
+func (v *Volume) step(ev volume.Event) { v.perform(v.decide(newActions(), ev)) }
+
+// decide applies an event, and returns a with the resulting actions.
+func (v *Volume) decide(a *actions, ev volume.Event) *actions {
 	v.mu.Lock()
 	v.engine.Step(linux.SinceBoot(), ev, &a.out)
 	v.after(a)
@@ -172,32 +177,8 @@ func (v *Volume) after(a *actions) {
 // perform carries out the actions. It sends to remote stores first, so that they work in parallel
 // with the local one.
 func (v *Volume) perform(a *actions) {
+	a.out.Prepare()
 	a.send(false)
-	v.performHere(a)
-}
-
-func (a *actions) send(local bool) {
-	for i := range a.sends {
-		if b := &a.sends[i]; len(b.reqs) > 0 && (b.local != nil) == local {
-			b.link.Send(b.gen, b.reqs)
-		}
-	}
-}
-
-// written returns the disk of a local store that is being sent a write, or nil.
-func (a *actions) written() disk.Corker {
-	for i := range a.sends {
-		if b := &a.sends[i]; len(b.reqs) > 0 && b.reqs[0].Kind == wire.Write {
-			if d, ok := b.local.(disk.Corker); ok {
-				return d
-			}
-		}
-	}
-	return nil
-}
-
-// performHere carries out all actions except the sends to remote stores.
-func (v *Volume) performHere(a *actions) {
 	a.send(true)
 	for _, n := range a.out.Freezes {
 		v.freezeNews(n)
@@ -210,11 +191,20 @@ func (v *Volume) performHere(a *actions) {
 	}
 	complete(a.out.Done)
 	a.out.Reset()
+	a.submit.Ops, a.replies.Replies = nil, nil
 	for i := range a.sends {
 		clear(a.sends[i].reqs)
 		a.sends[i] = outbox{reqs: a.sends[i].reqs[:0]}
 	}
 	actionPool.Put(a)
+}
+
+func (a *actions) send(local bool) {
+	for i := range a.sends {
+		if b := &a.sends[i]; len(b.reqs) > 0 && (b.local != nil) == local {
+			b.link.Send(b.gen, b.reqs)
+		}
+	}
 }
 
 // complete returns finished operations, batched by client.
@@ -329,20 +319,21 @@ func (v *Volume) State() volume.State { return volume.State(v.state.Load()) }
 // Submit starts client operations. Each is returned through the volume.Completer in its User field.
 func (v *Volume) Submit(ops []*volume.Op) {
 	v.count(ops)
-	v.step(&volume.Submit{Ops: ops})
+	a := newActions()
+	a.submit.Ops = ops
+	if v.decide(a, &a.submit); a.hasLargeWrite() {
+		go v.perform(a)
+	} else {
+		v.perform(a)
+	}
 }
 
-// SubmitCorked implements volume.Corking.
-func (v *Volume) SubmitCorked(ops []*volume.Op) disk.Corker {
-	v.count(ops)
-	a := v.decide(&volume.Submit{Ops: ops})
-	a.send(false)
-	d := a.written()
-	if d != nil {
-		d.Cork()
-	}
-	v.performHere(a)
-	return d
+// largeWriteBytes is the size from which a write is encrypted, checksummed and sent on a goroutine of its
+// own. The submitter receives the next one meanwhile, so one volume uses several cores.
+const largeWriteBytes = 256 << 10
+
+func (a *actions) hasLargeWrite() bool {
+	return slices.ContainsFunc(a.out.Sends, func(s volume.Send) bool { return len(s.Req.Data) >= largeWriteBytes })
 }
 
 // Extents describes the allocation of a range according to the chunk map.

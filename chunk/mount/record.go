@@ -27,7 +27,7 @@ import (
 type sighting struct {
 	store       ids.StoreID
 	incarnation ids.Incarnation
-	boot        string // boot ID, ≤ 64 bytes
+	boot        string // see store.Store.Boot; ≤ 64 bytes
 	store.Position
 }
 
@@ -93,8 +93,8 @@ func newest(b []byte) (seq uint64, seen sighting) {
 const doubted = ^ids.Incarnation(0)
 
 // rollbackReason returns why a store that was just opened may be an older copy of itself. It
-// returns "" if the store matches the record and has everything that was recorded.
-func (r *record) rollbackReason(now sighting) string {
+// returns "" if the store matches the record and has everything that was recorded. keeps is Store.Keeps.
+func (r *record) rollbackReason(now sighting, keeps func(boot string) bool) string {
 	switch s := r.seen; {
 	case !r.had || s.store != now.store:
 		return "this host has not seen it before"
@@ -106,7 +106,7 @@ func (r *record) rollbackReason(now sighting) string {
 		return fmt.Sprintf("its open count is %d, but %d was already recorded", now.Opening, s.Opening)
 	case now.Recovered < s.Durable:
 		return fmt.Sprintf("its log ends at %d and was durable up to %d", now.Recovered, s.Durable)
-	case now.boot == s.boot && now.Recovered < s.Written:
+	case keeps(s.boot) && now.Recovered < s.Written:
 		return fmt.Sprintf("its log ends at %d and was written up to %d, and the machine has not rebooted since", now.Recovered, s.Written)
 	}
 	return ""

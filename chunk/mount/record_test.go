@@ -32,7 +32,7 @@ func seen(opening uint32, recovered, durable, written uint64) sighting {
 // Each case is compared with a record of opening 5, durable 90, written 100.
 func TestRecordDetectsRollback(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "seen")
-	if why := reopen(t, path).rollbackReason(seen(2, 50, 50, 50)); !strings.Contains(why, "not seen") {
+	if why := reopen(t, path).rollbackReason(seen(2, 50, 50, 50), nil); !strings.Contains(why, "not seen") {
 		t.Fatalf("without a record: %q", why)
 	}
 	if err := reopen(t, path).save(seen(5, 0, 90, 100), true); err != nil {
@@ -57,7 +57,7 @@ func TestRecordDetectsRollback(t *testing.T) {
 		{"an earlier incarnation", older, "incarnation 1"},
 		{"another store", other, "not seen"},
 	} {
-		if why := r.rollbackReason(c.now); (why == "") != (c.part == "") || !strings.Contains(why, c.part) {
+		if why := r.rollbackReason(c.now, func(boot string) bool { return boot == c.now.boot }); (why == "") != (c.part == "") || !strings.Contains(why, c.part) {
 			t.Errorf("%s: %q, want %q", c.name, why, c.part)
 		}
 	}

@@ -55,17 +55,18 @@ func (c *Config) sideFile(name string) string {
 // Store is an open store with its disk, its index pages and its record.
 type Store struct {
 	*store.Store
-	disk.Corker // the underlying file
-	cfg         Config
-	kind        string
-	disk        disk.Disk
-	file        *disk.File // disk, without injected faults
-	pages       *Pages
-	record      *record
-	older       string // why it may be an older copy and is not served; "" if trusted
-	saved       time.Time
-	moved       time.Duration         // time of the last Step at which the log had grown
-	below       atomic.Pointer[Below] // nil if the store's space is reserved
+	cfg      Config
+	kind     string
+	disk     disk.Disk
+	file     *disk.File // disk, without the staging area and injected faults
+	staging  *StageFile // nil if unstaged is set
+	unstaged error
+	pages    *Pages
+	record   *record
+	older    string // why it may be an older copy and is not served; "" if trusted
+	saved    time.Time
+	moved    time.Duration         // time of the last Step at which the log had grown
+	below    atomic.Pointer[Below] // nil if the store's space is reserved
 
 	mu       sync.Mutex // guards the fields below
 	scrub    ScrubState
@@ -86,8 +87,8 @@ func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 	if err != nil {
 		return nil, err
 	}
-	s.disk, s.file, s.Corker = f, f, f
-	undo = append(undo, func() error { return s.disk.Close() })
+	s.disk, s.file = f, f
+	undo = append(undo, func() error { return errors.Join(s.disk.Close(), s.staging.Close(false)) })
 	label, err := store.ReadLabel(f)
 	if err != nil {
 		return nil, err
@@ -107,12 +108,7 @@ func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if cfg.Rules != nil {
-		faulty := disk.NewFaulty(f, cfg.Rules, uint64(cfg.Number))
-		if s.disk = faulty; cfg.NextRules != nil {
-			faulty.Follow(cfg.NextRules)
-		}
-	}
+	stage := s.wrapDisk(id)
 	if err := takeSideFiles(cfg.Dir, id, cfg.Number); err != nil {
 		return nil, err
 	}
@@ -128,7 +124,7 @@ func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 		return nil, err
 	}
 	open := func() { // existing data must stay readable, even if that uses up the headroom
-		s.Store, err = store.Open(store.Config{Disk: s.disk, Cluster: cfg.Cluster, BootID: cfg.Boot, Pages: s.pages, Run: rand.Uint64() | 1,
+		s.Store, err = store.Open(store.Config{Disk: s.disk, Stage: stage, Cluster: cfg.Cluster, BootID: cfg.Boot, Pages: s.pages, Run: rand.Uint64() | 1,
 			IndexBytes: cfg.IndexBytes, Clock: wallClock{}, SyncFailed: s.record.advance})
 	}
 	if open(); s.kind == thinFile && status.Of(err) == status.NoSpace {
@@ -139,7 +135,7 @@ func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if why := s.record.rollbackReason(s.seen()); why != "" {
+	if why := s.record.rollbackReason(s.seen(), s.Keeps); why != "" {
 		err = s.Doubt(why)
 	} else {
 		err = s.Trust()
@@ -149,6 +145,25 @@ func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 	}
 	return s, nil
 }
+
+// wrapDisk puts the staging area and the injected faults in front of the file. It returns nil if the
+// store has to do without a staging area.
+func (s *Store) wrapDisk(id ids.StoreID) (stage *disk.Stage) {
+	if s.staging, s.unstaged = OpenStageFile(s.cfg.Dir, id); s.unstaged == nil {
+		stage = s.staging.Stage(s.disk)
+		s.disk = stage
+	}
+	if s.cfg.Rules != nil {
+		faulty := disk.NewFaulty(s.disk, s.cfg.Rules, uint64(s.cfg.Number))
+		if s.disk = faulty; s.cfg.NextRules != nil {
+			faulty.Follow(s.cfg.NextRules)
+		}
+	}
+	return stage
+}
+
+// Unstaged returns why the store has no staging area, or nil. Each write then waits for the disk.
+func (s *Store) Unstaged() error { return s.unstaged }
 
 // wallClock implements store.Clock.
 type wallClock struct{}
@@ -186,7 +201,7 @@ func (s *Store) Trust() error {
 }
 
 func (s *Store) seen() sighting {
-	return sighting{store: s.ID(), incarnation: s.Incarnation(), boot: s.cfg.Boot, Position: s.Position()}
+	return sighting{store: s.ID(), incarnation: s.Incarnation(), boot: s.Boot(), Position: s.Position()}
 }
 
 // Step drives the store's background work and updates its record.
@@ -224,8 +239,9 @@ func (s *Store) Prepare(ctx context.Context) {
 // Close closes the store, its disk and its side files.
 func (s *Store) Close() error {
 	err := s.Store.Close()
+	clean := err == nil
 	if err == nil && s.older == "" { // otherwise the next start would trust a suspect store
 		err = s.record.save(s.seen(), true)
 	}
-	return errors.Join(err, s.saveScrub(), s.disk.Close(), s.pages.Close(), s.record.close())
+	return errors.Join(err, s.saveScrub(), s.disk.Close(), s.staging.Close(clean), s.pages.Close(), s.record.close())
 }

@@ -12,16 +12,16 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/chunk/stream"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/loop"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
-// conn is one connection. One goroutine at a time acts as its reader, while replies may come from
-// any goroutine.
+// conn is one connection. Its reader runs on an event loop, while replies may come from any goroutine.
 type conn struct {
 	s   *Server
 	nc  net.Conn
@@ -33,11 +33,11 @@ type conn struct {
 	peer keyring.Peer // reader only
 	host string       // the name of peer; guarded by Server.mu
 
-	batch  []*wire.Request // reader only: collected for store, not submitted yet
-	now    time.Duration   // reader only: when the current frames were read, since the server's start
-	store  Store           // destination of batch
-	relief func()          // takes over as the reader
-	ended  chan error      // receives the reader's final error
+	batch  []*wire.Request        // reader only: collected for store, not submitted yet
+	now    time.Duration          // reader only: when the current frames were read, since the server's start
+	store  Store                  // destination of batch
+	reads  *[readBufferBytes]byte // reader only: see lendBuffer
+	lent   int                    // reader only: the used part of reads
 	closer sync.Once
 
 	mu    sync.Mutex // guards the fields below; taken before the outbox's own
@@ -63,8 +63,12 @@ type slot struct {
 var _ wire.Sink = (*conn)(nil)
 
 func newConn(s *Server, nc net.Conn) (*conn, error) {
+	if err := link.Pinged(nc); err != nil {
+		return nil, err
+	}
+	nc = loop.Wrap(nc)
 	out, err := stream.NewOutbox(nc)
-	if err = errors.Join(err, link.Pinged(nc)); err != nil {
+	if err != nil {
 		return nil, err
 	}
 	c := &conn{s: s, nc: nc, out: out, in: stream.NewReader(nc)}
@@ -183,11 +187,8 @@ func (c *conn) checkHello(q *wire.Request) error {
 }
 
 // serve reads until the connection ends, and returns the reason.
-func (c *conn) serve() error {
-	c.ended = make(chan error, 1)
-	c.relief = func() { c.read(c.in.Fill()) }
-	go c.read(nil)
-	err := <-c.ended
+func (c *conn) serve() (err error) {
+	loop.Serve(c.nc, "", func() { err = c.read() })
 	if st, ok := c.store.(interface{ SyncSoon() }); ok { // the volume's next writer will start with a flush
 		st.SyncSoon()
 	}
@@ -195,27 +196,19 @@ func (c *conn) serve() error {
 }
 
 // read decodes all buffered frames and then waits for more. Replies produced meanwhile are corked,
-// so that they go out in one write. As its last step the reader performs the disk write itself; if
-// that takes long, another goroutine takes over as the reader.
-func (c *conn) read(err error) {
+// so that they go out in one write.
+func (c *conn) read() (err error) {
 	for err == nil {
 		c.out.Cork()
 		c.now = time.Since(c.s.start)
 		err = c.decode()
-		d, corks := c.store.(disk.Corker)
-		if corks = corks && err == nil && len(c.batch) > 0 && c.batch[0].Kind == wire.Write; corks {
-			d.Cork()
-		}
 		c.submit()
 		c.out.Uncork()
-		if corks && d.Uncork(c.relief) {
-			return
-		}
 		if err == nil {
 			err = c.in.Fill()
 		}
 	}
-	c.ended <- err
+	return err
 }
 
 // decode processes every complete frame in the buffer.
@@ -267,8 +260,26 @@ func (c *conn) take(q *wire.Request) error {
 	if err := c.admit(q); err != nil {
 		return err
 	}
+	c.lendBuffer(q)
 	c.batch = append(c.batch, q)
 	return nil
+}
+
+// readBuffers hold the data of a batch's reads, which the store fills and the outbox copies during Submit.
+var readBuffers = sync.Pool{New: func() any { return new([readBufferBytes]byte) }}
+
+const readBufferBytes = 1 << 20
+
+// lendBuffer spares the store allocating the data of a cached read.
+func (c *conn) lendBuffer(q *wire.Request) {
+	n := int(q.Count) * ids.BlockSize
+	if q.Kind != wire.Read || n > readBufferBytes-c.lent {
+		return
+	}
+	if c.reads == nil {
+		c.reads = readBuffers.Get().(*[readBufferBytes]byte)
+	}
+	q.Into, c.lent = c.reads[c.lent:c.lent+n:c.lent+n], c.lent+n
 }
 
 // room blocks while the client has more than a window of unread replies.
@@ -283,6 +294,7 @@ func (c *conn) room() error {
 func (c *conn) wait(f func() error) error {
 	c.submit()
 	c.out.Uncork()
+	loop.Leave(c.nc)
 	err := f()
 	c.out.Cork()
 	return err
@@ -347,6 +359,10 @@ func (c *conn) submit() {
 	c.store.Submit(c.batch, c)
 	clear(c.batch)
 	c.batch = c.batch[:0]
+	if c.reads != nil {
+		readBuffers.Put(c.reads)
+		c.reads, c.lent = nil, 0
+	}
 }
 
 // Replies implements wire.Sink. A reply to a request that is not outstanding means that the store

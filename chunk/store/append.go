@@ -18,20 +18,17 @@ import (
 //     arrive meanwhile collect in the next group.
 //  3. wrote answers the group's requests and repeats step 2.
 //
-// Only one write is in flight at a time, so groups reach the disk in LSN order.
+// Only one write is in flight at a time, so groups are written in LSN order. With a disk.Stage, a group
+// is usually built in the stage's memory, and its write completes at once.
 
 const (
 	// groupBytes is the size at which a group takes no more batches.
 	groupBytes = 1 << 20
-	// largeGroup is the mean group size from which direct I/O is used.
-	largeGroup = 512 << 10
-	// ioModeGroups is the number of groups over which that mean is taken.
-	ioModeGroups = 64
 	// maxStaged limits the bytes that are staged but not yet written. Further writes wait.
 	maxStaged = 32 << 20
 	// maxWaiting limits the bytes of waiting writes. Further writes are rejected.
 	maxWaiting = 128 << 20
-	// keptSpares limits the buffers kept for reuse.
+	// keptSpares limits the groups kept for reuse.
 	keptSpares = 4
 )
 
@@ -40,19 +37,14 @@ type group struct {
 	seg     *segment
 	start   uint32 // first block, in the segment
 	buf     []byte
+	own     []byte // a buffer that is not the stage's, and may be buf
 	heads   []int  // offsets of its batches in buf
 	last    uint64 // LSN of its last batch
+	drafted uint16 // records that a draft has kept (draft.go)
 	done    []answer
 	waiting []*read // reads waiting for its data
 	op      disk.Op
 	bufs    [1][]byte // backing array of op.Bufs
-}
-
-// spare holds the buffers of a written group for reuse.
-type spare struct {
-	buf   []byte
-	heads []int
-	done  []answer
 }
 
 // answer is a reply to send once its group is written.
@@ -84,7 +76,7 @@ func (s *Store) append(r *record, payload int) (staged, error) {
 	if blocks > 0 {
 		out.loc = s.locate(g.seg, g.seg.tail)
 		n := len(g.buf)
-		g.buf = grow(g.buf, int(blocks)*blockBytes)
+		g.grow(int(blocks) * blockBytes)
 		out.data = g.buf[n:]
 		g.seg.tail += blocks
 		b.blocks += uint16(blocks)
@@ -96,13 +88,16 @@ func (s *Store) append(r *record, payload int) (staged, error) {
 	return out, nil
 }
 
-// grow extends b by n bytes without clearing them. The buffer stays aligned for direct I/O.
-func grow(b []byte, n int) []byte {
-	if cap(b)-len(b) < n {
-		longer := disk.Aligned(max(2*cap(b), len(b)+n))
-		return longer[:copy(longer, b)+n]
+// grow extends the buffer by n bytes without clearing them. It stays aligned for direct I/O.
+func (g *group) grow(n int) {
+	need := len(g.buf) + n
+	if cap(g.buf) < need {
+		if cap(g.own) < need {
+			g.own = disk.Aligned(max(2*cap(g.own), need, groupBytes/4))[:0]
+		}
+		g.buf = append(g.own, g.buf...)
 	}
-	return b[:len(b)+n]
+	g.buf = g.buf[:need]
 }
 
 // runRoom returns how many of n blocks, with size bytes of payload each, a data record can take in
@@ -118,7 +113,7 @@ func (s *Store) runRoom(n uint32, size int) uint32 {
 // makeRoom starts a batch, group or segment as needed to fit a record of size bytes and its data
 // blocks.
 func (s *Store) makeRoom(size int, blocks uint32) error {
-	if s.open != nil && s.group != nil && batchRoom-int(s.batch.used) >= size && s.super.segBlocks-s.open.tail >= blocks {
+	if s.open != nil && s.group != nil && batchRoom-int(s.batch.used) >= size && s.super.segBlocks-s.open.tail >= blocks && s.group.fits(blocks) {
 		return nil
 	}
 	s.endBatch()
@@ -137,18 +132,17 @@ func (s *Store) makeRoom(size int, blocks uint32) error {
 
 // beginBatch starts a batch in the open segment and logs the durable versions that have changed.
 func (s *Store) beginBatch() {
-	if s.group != nil && len(s.group.buf) >= groupBytes {
+	if s.group != nil && (len(s.group.buf) >= groupBytes || s.group.drafted > 0) {
 		s.group = nil
 	}
 	if s.group == nil {
-		old := s.takeSpare()
-		s.group = &group{seg: s.open, start: s.open.tail, buf: old.buf, heads: old.heads, done: old.done}
+		s.group = s.newGroup()
 		s.queue = append(s.queue, s.group)
 	}
 	g := s.group
 	s.lsn++
 	head := len(g.buf)
-	g.buf = grow(g.buf, blockBytes)
+	g.grow(blockBytes)
 	g.heads = append(g.heads, head)
 	g.last = s.lsn
 	s.batch = batchHead{opening: s.opening, mark: s.super.mark(), gen: s.open.gen, lsn: s.lsn, at: s.locate(s.open, s.open.tail)}
@@ -221,26 +215,23 @@ func (s *Store) openSegment() error {
 	return s.writeHead()
 }
 
-// chooseIOMode selects direct or buffered I/O, based on recent groups. Direct I/O spares the sync a
-// writeback when most writes are flushed immediately, and saves a copy when writes are large.
-// Otherwise the page cache completes writes sooner and serves later reads. The mode changes rarely,
-// because the kernel must write back its cache where direct and buffered writes meet.
-func (s *Store) chooseIOMode() {
-	if s.groups++; s.groups < ioModeGroups {
-		return
-	}
-	s.direct = s.flushes*2 > s.groups || (s.logged-s.ioModeFrom)/ioModeGroups >= largeGroup
-	s.groups, s.flushes, s.ioModeFrom = 0, 0, s.logged
-}
-
-// takeSpare returns the buffers of an earlier group, or new ones.
-func (s *Store) takeSpare() spare {
+// newGroup returns an empty group at the end of the open segment.
+func (s *Store) newGroup() *group {
+	var g *group
 	if n := len(s.spares); n > 0 {
-		old := s.spares[n-1]
-		s.spares = s.spares[:n-1]
-		return old
+		g, s.spares = s.spares[n-1], s.spares[:n-1]
+	} else {
+		g = &group{}
+		g.op = disk.Op{Kind: disk.Write, Direct: true, Bufs: g.bufs[:], Done: func(err error) { s.wrote(g, err) }}
 	}
-	return spare{buf: disk.Aligned(groupBytes / 4)[:0]}
+	g.seg, g.start, g.drafted = s.open, s.open.tail, 0
+	if s.cfg.Stage != nil && s.idx.serving && !s.stopped() && s.writing == nil && len(s.queue) == 0 {
+		g.buf = s.cfg.Stage.Buffer()
+	}
+	if cap(g.buf) == 0 {
+		g.buf = g.own
+	}
+	return g
 }
 
 // pump submits the oldest group if no write is in flight, and starts a sync if one is due.
@@ -248,9 +239,12 @@ func (s *Store) pump(out *outbox) {
 	if s.failed != nil {
 		return
 	}
-	if s.writing == nil && len(s.queue) > 0 {
+	if s.writing == nil && len(s.queue) > 0 && !(out.drafts && s.keepDraft(out)) {
 		g := s.queue[0]
 		s.queue = slices.Delete(s.queue, 0, 1)
+		if g != s.group || g.drafted == 0 || g.drafted != s.batch.records {
+			s.habit.wrote()
+		}
 		if g == s.group {
 			s.endBatch()
 			s.group = nil
@@ -260,11 +254,7 @@ func (s *Store) pump(out *outbox) {
 		}
 		s.writing, s.marked = g, s.durable
 		s.logged += int64(len(g.buf))
-		s.chooseIOMode()
-		s.habit.wrote()
-		g.bufs[0] = g.buf
-		g.op = disk.Op{Kind: disk.Write, Direct: s.direct, Off: offset(s.locate(g.seg, g.start)), Bufs: g.bufs[:],
-			Done: func(err error) { s.wrote(g, err) }}
+		g.bufs[0], g.op.Off, g.op.Log = g.buf, offset(s.locate(g.seg, g.start)), s.idx.serving
 		out.ops = append(out.ops, &g.op)
 	}
 	s.startSync(out)
@@ -272,36 +262,36 @@ func (s *Store) pump(out *outbox) {
 
 // wrote completes the write in flight.
 func (s *Store) wrote(g *group, err error) {
-	var out outbox
+	out := outboxes.Get().(*outbox)
 	s.mu.Lock()
 	s.writing = nil
 	if err != nil {
-		s.fail(status.Errorf(status.IO, "write to the disk: %w", err), &out)
+		s.fail(status.Errorf(status.IO, "write to the disk: %w", err), out)
 	}
 	if s.failed != nil {
-		g.abandon(s.failed, &out)
+		g.abandon(s.failed, out)
 		s.cond.Broadcast()
 	} else {
 		must(s.written < g.last && g.last <= s.lsn, "the log was written out of order")
 		s.written = g.last
 		g.seg.written = g.start + uint32(len(g.buf)/blockBytes)
 		must(g.seg.written <= g.seg.tail && g.seg.tail <= s.super.segBlocks, "a segment was written beyond its end")
-		out.callers, out.replies = make([]*caller, 0, len(g.done)), make([]*wire.Reply, 0, len(g.done))
 		for _, a := range g.done {
 			out.reply(a.c, a.rep)
 		}
 		for _, r := range g.waiting {
-			if s.lookupAgain(r, &out) == errMiss {
+			if s.lookupAgain(r, out) == errMiss {
 				s.await(func(out *outbox) error { return s.lookupAgain(r, out) })
 			}
 		}
 		if len(s.spares) < keptSpares {
-			clear(g.done)
-			s.spares = append(s.spares, spare{g.buf[:0], g.heads[:0], g.done[:0]})
+			g.buf, g.heads, g.done, g.waiting = nil, g.heads[:0], emptied(g.done), nil
+			s.spares = append(s.spares, g)
 		}
-		s.proceed(&out)
+		s.proceed(out)
 	}
-	s.unlock(&out)
+	s.unlock(out)
+	out.recycle()
 }
 
 // abandon fails all requests that were waiting for the group.

@@ -102,11 +102,11 @@ func (c *compaction) step(out *outbox, tick bool) error {
 		return nil
 	}
 	if c.buf == nil {
-		c.buf = make([]byte, min(windowBlocks, s.super.segBlocks)*blockBytes)
+		c.buf = disk.Aligned(int(min(windowBlocks, s.super.segBlocks)) * blockBytes)
 	}
 	c.reading = true
 	buf := c.buf[:n*blockBytes]
-	out.ops = append(out.ops, &disk.Op{Kind: disk.Read, Off: offset(s.locate(c.victim, c.at)), Bufs: [][]byte{buf},
+	out.ops = append(out.ops, &disk.Op{Kind: disk.Read, Direct: true, Off: offset(s.locate(c.victim, c.at)), Bufs: [][]byte{buf},
 		Done: func(err error) { c.windowRead(buf, err) }})
 	return nil
 }

@@ -198,7 +198,7 @@ func (r *Report) superblocks(d disk.Disk) {
 
 // log reports the state of the log as recovery found it.
 func (r *Report) log(s *Store, c *recovery) {
-	r.Incarnation, r.Openings, r.BootID, r.Clean = uint64(s.incarnation), c.opening, c.head.boot, c.closed
+	r.Incarnation, r.Openings, r.BootID, r.Clean = uint64(s.incarnation), c.opening, withoutStage(c.head.boot), c.closed
 	r.LastLSN, r.DurableLSN, r.Drops, r.KnownGaps = c.cut-1, c.bound, len(s.drops), len(c.head.gaps)
 	for _, root := range c.roots {
 		r.Checkpoints = append(r.Checkpoints, CheckpointRef{From: root.from, Pages: root.count})

@@ -14,8 +14,9 @@ import (
 
 // This file implements recovery:
 //
-//  1. findUses reads each segment's first batches and finds the heads. Data that no sync is
-//     known to have covered is then written to the disk (unsynced.go).
+//  1. findUses reads each segment's first batches and finds the heads. What is left in the
+//     stage (stage.go), and data that no sync is known to have covered (unsynced.go), is then
+//     written to the disk.
 //  2. survey determines the log's segments from the newest head and what follows it. Their
 //     batches show how far the log must be complete (bound) and how far it is (cut). A gap
 //     below bound is damage. The first gap above it is the end of the log.
@@ -24,7 +25,7 @@ import (
 //  5. A new segment is started, and its head is durable before any request is answered. It
 //     records where the log was cut, so that the next recovery cuts it there too.
 //
-// After a kill (same boot ID) everything that was written must be present, so bound is the highest
+// After a kill (same boot ID and stage) everything that was written must be present, so bound is the highest
 // written mark. After a power loss it is the highest durable mark. Above bound, a batch whose data
 // does not match its checksums ends the log, because neither it nor anything after it was
 // guaranteed.
@@ -48,7 +49,7 @@ type recovery struct {
 	opening  uint32 // highest opening seen anywhere
 	damage   string // the first damage found
 	closed   bool   // the log ends with a clean close
-	sameBoot bool   // no reboot since the newest head was written
+	sameBoot bool   // no reboot or loss of the stage since the newest head was written
 	roots    []root // of the checkpoints below cut, newest first
 	from     uint64 // LSN covered by the loaded checkpoint; 0 if none
 	read     int64  // bytes of log after from
@@ -61,6 +62,9 @@ func (s *Store) recover() error {
 	c := &recovery{w: newWindow(s.disk), cut: 1<<64 - 1}
 	defer c.w.release()
 	c.uses = s.findUses(&c.w)
+	if err := s.recoverStage(c); err != nil {
+		return err
+	}
 	if err := s.persistUnsynced(c); err != nil {
 		return err
 	}
@@ -73,6 +77,7 @@ func (s *Store) recover() error {
 	if err := s.replay(c); err != nil {
 		return err
 	}
+	s.checkUnreadableEnd(c)
 	if err := s.endRun(c.cut - 1); err != nil {
 		return err
 	}
@@ -136,7 +141,7 @@ func (s *Store) chooseHead(c *recovery) error {
 	if c.head.beyond {
 		return status.Errorf(status.Corrupt, "the log of store %s refers to segments that its superblock does not know: rebuild it from its peers", s.super.ID)
 	}
-	c.sameBoot = c.head.boot == s.cfg.BootID
+	c.sameBoot = s.Keeps(c.head.boot)
 	later := []use{c.head.use}
 	for _, u := range c.uses {
 		if u.gen > c.head.gen && u.gen < c.cut {

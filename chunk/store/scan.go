@@ -30,8 +30,9 @@ type window struct {
 	count uint64
 	hops  bool // the next read is far from the last
 
-	holes []disk.Hole
-	whole map[use][]found // cache of fully scanned uses; recovery scans the last ones three times
+	holes      []disk.Hole
+	unreadable []uint64        // blocks that failed, in the order of the attempts
+	whole      map[use][]found // cache of fully scanned uses; recovery scans the last ones three times
 }
 
 // found is a cached batch, without its data and the unused end of its first block.
@@ -89,7 +90,7 @@ func (w *window) block(at, end uint64) []byte {
 		if now, ok := w.d.(disk.Immediate); (!ok || !now.ReadNow(b, offset(at))) && disk.ReadAt(w.d, b, offset(at)) != nil {
 			w.count = 1
 			if disk.ReadAt(w.d, w.buf[:blockBytes], offset(at)) != nil {
-				w.count = 0
+				w.count, w.unreadable = 0, append(w.unreadable, at)
 				return nil // recovery treats it as missing
 			}
 		}

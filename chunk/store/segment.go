@@ -4,6 +4,7 @@ package store
 
 import (
 	"errors"
+	"slices"
 	"sync/atomic"
 	"syscall"
 
@@ -46,6 +47,7 @@ type segment struct {
 
 	pins  atomic.Int32 // reads in flight
 	stuck bool         // compaction could not read it
+	used  bool         // free, and not discarded since it was written
 	stale bool         // during recovery: not part of the log, but not empty
 }
 
@@ -236,31 +238,46 @@ func (s *Store) discardMarked(gone []*segment, out *outbox) {
 	s.whenDurable(func(out *outbox) { s.discard(gone, out) })
 }
 
-// discard releases the space of freed segments. Those with reads in flight wait for the next step.
+// discard makes freed segments available. Those with reads in flight wait for the next step.
 func (s *Store) discard(gone []*segment, out *outbox) {
 	for _, g := range gone {
 		if g.pins.Load() > 0 || s.closed {
 			s.pinned = append(s.pinned, g)
-			continue
+		} else if surplus := s.restockWith(g); surplus != nil {
+			surplus.state = segLeaving
+			s.discards++
+			out.ops = append(out.ops, s.discardOp(surplus))
 		}
-		if len(s.free) < s.stock() { // keep it allocated, for reuse
-			s.freed(g, &s.free)
-			continue
-		}
-		s.discards++
-		out.ops = append(out.ops, s.discardOp(g))
 	}
+}
+
+// restockWith adds a freed segment to the stock, and returns a segment that is not needed, or nil.
+//
+// Freed segments are used first, because a file system, and a thin disk below it, write much faster to
+// blocks that were written before. They displace new ones only up to the size of the live data, so that
+// deleted data does not linger in an empty store.
+func (s *Store) restockWith(g *segment) (surplus *segment) {
+	if last := len(s.free) - 1; last+1 >= s.stock() {
+		used := slices.IndexFunc(s.free, func(f *segment) bool { return !f.used })
+		if used < 0 || uint64(used+1)*uint64(s.super.segBlocks) > s.live {
+			return g
+		}
+		surplus, s.free = s.free[last], s.free[:last]
+	}
+	s.freed(g, &s.free)
+	g.used, s.free = true, slices.Insert(s.free[:len(s.free)-1], 0, g)
+	return surplus
 }
 
 // freed marks a segment as free and appends it to list.
 func (s *Store) freed(g *segment, list *[]*segment) {
-	g.state, g.tail, g.written = segFree, 0, 0
+	g.state, g.tail, g.written, g.used = segFree, 0, 0, false
 	*list = append(*list, g)
 	s.compact.blocked = false
 }
 
 func (s *Store) discardOp(g *segment) *disk.Op {
-	op := &disk.Op{Kind: disk.Discard, Off: offset(s.base(g)), Len: offset(g.tail)}
+	op := &disk.Op{Kind: disk.Discard, Off: offset(s.base(g)), Len: offset(s.super.segBlocks)}
 	op.Done = func(err error) {
 		var out outbox
 		s.mu.Lock()

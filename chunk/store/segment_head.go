@@ -17,12 +17,12 @@ import (
 func (s *Store) writeHead() error {
 	s.inHead = true
 	defer func() { s.inHead = false }()
-	info := record{kind: kindHead, volume: uint64(s.incarnation), count: uint32(len(s.cfg.BootID))}
-	st, err := s.append(&info, len(s.cfg.BootID))
+	info := record{kind: kindHead, volume: uint64(s.incarnation), count: uint32(len(s.boot))}
+	st, err := s.append(&info, len(s.boot))
 	if err != nil {
 		return err
 	}
-	copy(st.payload, s.cfg.BootID)
+	copy(st.payload, s.boot)
 	g, at := s.group, batchFixed // info is the first record of the group
 	first := s.lsn
 

@@ -40,12 +40,13 @@ type Format struct {
 // Config holds the parameters of Open. The caller owns the disk and closes it after Close.
 type Config struct {
 	Disk       disk.Disk
-	BootID     string // the system's boot ID; a change means that power may have been lost
-	Cluster    string // if not empty, reject a store of another cluster
-	IndexBytes int64  // memory limit for index pages if Pages is set; 0 selects 64 MiB
-	Pages      Pages  // if nil, the whole index stays in memory and there are no checkpoints
-	Run        uint64 // random name for a new run; 0 if this opening is not registered in the metadata
-	Clock      Clock  // if nil, writes take no turns, and background work does not rest
+	Stage      *disk.Stage // Disk, or the part of it that stages the log; nil if there is none
+	BootID     string      // the system's boot ID; a change means that power may have been lost
+	Cluster    string      // if not empty, reject a store of another cluster
+	IndexBytes int64       // memory limit for index pages if Pages is set; 0 selects 64 MiB
+	Pages      Pages       // if nil, the whole index stays in memory and there are no checkpoints
+	Run        uint64      // random name for a new run; 0 if this opening is not registered in the metadata
+	Clock      Clock       // if nil, writes take no turns, and background work does not rest
 
 	// SyncFailed, if set, is called when a sync of the log fails, before any request sees the
 	// error. The disk may have lost the end of the log, and only an external record can tell the
@@ -114,11 +115,13 @@ type Store struct {
 	recovered   uint64 // highest LSN found by Open
 	headed      uint64 // last LSN of the head that Open wrote
 	note        string
+	boot        string // see Boot
 	previous    Runs   // the runs as Open found them, with the last one ended
 	runSeq      uint64 // sequence number of the newer copy of the runs; changes only before serving
 
-	segTable atomic.Pointer[[]*segment] // segs, for use without the lock
-	upgraded atomic.Bool                // see UpgradeFinished
+	segTable   atomic.Pointer[[]*segment] // segs, for use without the lock
+	lastCaller atomic.Pointer[caller]
+	upgraded   atomic.Bool // see UpgradeFinished
 
 	mu                sync.Mutex // guards everything below; never held while calling the disk or a sink
 	run               Runs
@@ -148,26 +151,23 @@ type Store struct {
 	ckpt        checkpoint
 
 	// The log. durable ≤ written ≤ lsn.
-	lsn             uint64 // last LSN assigned to a batch
-	written         uint64
-	durable         uint64
-	marked          uint64 // highest durable LSN recorded in the log itself
-	markAt          time.Duration
-	syncedFrom      int64  // value of logged when the last sync began
-	groups, flushes int    // writes and syncs since the I/O mode was last chosen
-	logged          int64  // bytes of log written since Open
-	ioModeFrom      int64  // value of logged when the I/O mode was last chosen
-	direct          bool   // the I/O mode: direct or buffered
-	copied          uint64 // blocks copied by compaction since Open
-	replayed        int64  // bytes of log that Open replayed after its checkpoint
-	badSums         atomic.Uint64
-	group           *group // open for records; the last of queue, or nil
-	batch           batchHead
-	inHead          bool
-	queue           []*group // ≤ maxStaged bytes plus one request
-	writing         *group
-	spares          []spare // ≤ keptSpares
-	unlogged        []*vol  // volumes whose durable version is not logged yet
+	lsn        uint64 // last LSN assigned to a batch
+	written    uint64
+	durable    uint64
+	marked     uint64 // highest durable LSN recorded in the log itself
+	markAt     time.Duration
+	syncedFrom int64  // value of logged when the last sync began
+	logged     int64  // bytes of log written since Open
+	copied     uint64 // blocks copied by compaction since Open
+	replayed   int64  // bytes of log that Open replayed after its checkpoint
+	badSums    atomic.Uint64
+	group      *group // open for records; the last of queue, or nil
+	batch      batchHead
+	inHead     bool
+	queue      []*group // ≤ maxStaged bytes plus one request
+	writing    *group
+	spares     []*group // written, for reuse; ≤ keptSpares
+	unlogged   []*vol   // volumes whose durable version is not logged yet
 
 	syncing bool
 	syncs   []syncWait
@@ -261,6 +261,7 @@ func newStore(cfg Config, p super) *Store {
 	s := &Store{cfg: cfg, disk: cfg.Disk, super: p, vols: map[ids.VolumeID]*vol{}, drops: map[dropKey]uint64{}, back: map[dropKey]bool{}}
 	s.cond = sync.NewCond(&s.mu)
 	s.now, _ = cfg.Disk.(disk.Immediate)
+	s.nameBoot()
 	s.parked = map[ids.VolumeID][]*parked{}
 	s.resetIndex()
 	s.batch.used = batchRoom
@@ -287,8 +288,12 @@ func (s *Store) resetIndex() {
 
 // Open opens the store on cfg.Disk and recovers it from any kind of shutdown.
 func Open(cfg Config) (*Store, error) {
-	if cfg.BootID == "" || len(cfg.BootID) > maxBootBytes {
-		return nil, status.Errorf(status.Invalid, "a store cannot tell a kill from a power loss without the boot id of the system (1 to %d bytes)", maxBootBytes)
+	most := maxBootBytes
+	if cfg.Stage != nil {
+		most -= stageNameBytes
+	}
+	if cfg.BootID == "" || len(cfg.BootID) > most {
+		return nil, status.Errorf(status.Invalid, "a store cannot tell a kill from a power loss without the boot id of the system (1 to %d bytes)", most)
 	}
 	cfg.IndexBytes = cmp.Or(cfg.IndexBytes, DefaultIndexBytes)
 	cfg.CheckpointBytes = cmp.Or(cfg.CheckpointBytes, defaultCheckpointBytes)
@@ -413,6 +418,9 @@ func (s *Store) Step(now time.Duration) {
 		s.proceed(&out)
 	}
 	s.unlock(&out)
+	if s.cfg.Stage != nil {
+		s.cfg.Stage.WriteOut()
+	}
 }
 
 // Resting reports whether Step has no pending work, other than work that shows as growth of the
@@ -420,7 +428,7 @@ func (s *Store) Step(now time.Duration) {
 func (s *Store) Resting() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.leaving) == 0 && len(s.pinned) == 0 && len(s.waiting) == 0 && s.idx.deferred == 0 && !s.ckpt.on && !s.scrub.Running
+	return len(s.queue) == 0 && len(s.leaving) == 0 && len(s.pinned) == 0 && len(s.waiting) == 0 && s.idx.deferred == 0 && !s.ckpt.on && !s.scrub.Running
 }
 
 func (s *Store) step(now time.Duration, out *outbox) error {

@@ -1,10 +1,8 @@
 package store
 
 import (
-	"reflect"
 	"slices"
 
-	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
@@ -17,83 +15,7 @@ import (
 //     (append.go) or looks up a read (read.go). If that needs an evicted index page, the request
 //     is parked and handled again later (parked_requests.go).
 //  3. proceed queues the disk operations that are due.
-//  4. unlock releases the lock and runs the outbox: disk operations, cached reads, replies.
-
-// caller is the sink of one call to Submit.
-type caller struct {
-	sink wire.Sink
-	same bool // the sink's type is comparable
-}
-
-// outbox collects the work to do once the lock is released.
-type outbox struct {
-	ops     []*disk.Op
-	reads   []*read
-	saves   []func() // batches of index pages to save
-	callers []*caller
-	replies []*wire.Reply // replies[i] is for callers[i]
-}
-
-func (o *outbox) reply(c *caller, r *wire.Reply) {
-	if c == nil {
-		return
-	}
-	o.callers = append(o.callers, c)
-	o.replies = append(o.replies, r)
-}
-
-func (o *outbox) fail(c *caller, k wire.Kind, id uint64, err error) {
-	o.reply(c, &wire.Reply{Kind: k, ID: id, Status: status.Of(err), Detail: err.Error()})
-}
-
-// unlock releases the lock and performs the work in the outbox.
-func (s *Store) unlock(out *outbox) {
-	must(len(s.idx.missed) == 0, "work that missed an index page was not parked")
-	fetches := s.idx.unsent
-	s.idx.unsent = nil
-	s.lastRoom.Store(uint32(s.room()))
-	s.mu.Unlock()
-	for _, op := range out.ops {
-		if op.Kind != disk.Read && s.halted.Load() { // an earlier operation has failed
-			op.Done(errHalted)
-			continue
-		}
-		s.disk.Submit(op)
-	}
-	for _, r := range out.reads {
-		s.startRead(r, out)
-	}
-	for _, save := range out.saves {
-		save()
-	}
-	for _, p := range fetches {
-		s.fetch(p, len(fetches) <= urgentFetches)
-	}
-	out.deliver(s)
-}
-
-// errHalted fails operations that were queued for a disk that has since failed.
-var errHalted = status.Errorf(status.IO, "the store has stopped")
-
-// deliver sends the replies, batched by sink, each with the store's wire.Room flags.
-func (o *outbox) deliver(s *Store) {
-	room := uint16(s.lastRoom.Load())
-	for _, r := range o.replies {
-		r.Flags |= room
-	}
-	for i := 0; i < len(o.replies); {
-		j := i + 1
-		for j < len(o.replies) && sameSink(o.callers[i], o.callers[j]) {
-			j++
-		}
-		o.callers[i].sink.Replies(o.replies[i:j:j])
-		i = j
-	}
-}
-
-func sameSink(a, b *caller) bool {
-	return a == b || a.same && b.same && a.sink == b.sink
-}
+//  4. unlock releases the lock and runs the outbox (outbox.go): disk operations, cached reads, replies.
 
 // proceed runs at the end of each critical section. It retries waiting writes, trims the index and
 // queues disk operations.
@@ -174,8 +96,7 @@ func (s *Store) Submit(reqs []*wire.Request, sink wire.Sink) {
 	if len(reqs) == 0 {
 		return
 	}
-	c := &caller{sink: sink, same: reflect.TypeOf(sink).Comparable()}
-	var out outbox
+	c, out := s.callerOf(sink), outboxes.Get().(*outbox)
 	var bad [64]error
 	for len(reqs) > 0 {
 		part := reqs[:min(len(reqs), len(bad))]
@@ -192,8 +113,8 @@ func (s *Store) Submit(reqs []*wire.Request, sink wire.Sink) {
 			case s.stopped():
 				out.fail(c, q.Kind, q.ID, s.refusal())
 			default:
-				if err := s.serve(c, q, &out); err != nil {
-					s.fail(err, &out)
+				if err := s.serve(c, q, out); err != nil {
+					s.fail(err, out)
 					out.fail(c, q.Kind, q.ID, s.failed)
 				}
 			}
@@ -202,8 +123,10 @@ func (s *Store) Submit(reqs []*wire.Request, sink wire.Sink) {
 			s.mu.Unlock()
 		}
 	}
-	s.proceed(&out)
-	s.unlock(&out)
+	out.drafts = true
+	s.proceed(out)
+	s.unlock(out)
+	out.recycle()
 }
 
 // check validates a request's limits and the checksums of its data.

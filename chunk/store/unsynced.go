@@ -2,6 +2,7 @@ package store
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 
 	"github.com/cairnstore/cairn/chunk/disk"
@@ -75,4 +76,18 @@ func (s *Store) firstLost(c *recovery) (lsn uint64, found bool) {
 		}
 	}
 	return 0, false
+}
+
+// checkUnreadableEnd reports damage if the log may continue in a block that could not be read. No mark
+// covers the last batches, although they may have been flushed.
+func (s *Store) checkUnreadableEnd(c *recovery) {
+	for _, loc := range c.w.unreadable {
+		g := s.segOf(loc)
+		at := uint32(loc - s.base(g))
+		isLast := len(c.chain) > 0 && c.chain[len(c.chain)-1].seg == g
+		isCut := slices.ContainsFunc(c.uses, func(u use) bool { return u.seg == g && u.gen >= c.cut })
+		if c.damage == "" && !c.closed && (isLast && at >= g.tail || isCut || g.state == segFree && at == 0) {
+			c.damage = fmt.Sprintf("the log may continue in block %d of segment %d, which cannot be read", at, g.n)
+		}
+	}
 }

@@ -2,6 +2,7 @@ package store
 
 import (
 	"fmt"
+	"math"
 	"syscall"
 	"testing"
 
@@ -114,4 +115,28 @@ func TestOpenPersistsSuperblocksAfterFailedSync(t *testing.T) {
 	}
 	open(t, d.Mem, testBoot)
 	open(t, d.Crash(1, 0), "boot-2")
+}
+
+// The last batch was flushed, but no mark says so. If it cannot be read, that is damage and not a torn write.
+func TestUnreadableLastBatchIsDamage(t *testing.T) {
+	for _, blocks := range []int{1, 70} { // the last batch is in the middle of a segment, or its head
+		for _, data := range []int64{0, 1} {
+			d := formatMem(t)
+			s := open(t, d, testBoot)
+			mustOK(t, ask(s, put(1, 0, blocks, ids.MakeVersion(1, 1), 1)))
+			mustOK(t, ask(s, wire.Request{Kind: wire.Flush, Volume: 1}))
+			bad := offset(s.find(1, ids.Block(blocks-1)))
+			if data == 0 {
+				bad = max(offset(s.base(s.open)), bad-offset(blocks))
+			}
+			rules := disk.Rules{{Kind: disk.Read, Effect: disk.Fails, Errno: syscall.EIO, From: bad, To: bad + blockBytes, Last: math.MaxUint64}}
+			s, err := Open(Config{Disk: disk.NewFaulty(d.Crash(0, 100), rules, 1), BootID: "boot-2"})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if s.Incarnation() == 1 {
+				t.Errorf("%d blocks, data %d: flushed data is gone, and the store keeps its incarnation", blocks, data)
+			}
+		}
+	}
 }

@@ -7,6 +7,7 @@
 package stream
 
 import (
+	"cmp"
 	"errors"
 	"io"
 	"net"
@@ -16,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/netplane/keyring"
+	"github.com/cairnstore/cairn/proto/loop"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
 )
@@ -39,6 +41,7 @@ var slabs = sync.Pool{New: func() any { return new([slabBytes]byte) }}
 type Outbox struct {
 	conn net.Conn
 	raw  syscall.RawConn // nil: non-blocking writes are not possible
+	try  attempt         // belongs to the goroutine that is writing
 
 	mu      sync.Mutex
 	changed *sync.Cond      // signaled when bytes falls, busy is cleared or err is set
@@ -52,8 +55,8 @@ type Outbox struct {
 	err     error           // why writing has stopped; nil while alive
 }
 
-// NewOutbox returns an outbox for conn. Direct writes to the socket need a *net.TCPConn or
-// *net.UnixConn; other connections are written by a goroutine.
+// NewOutbox returns an outbox for conn. Direct writes to the socket need a
+// syscall.Conn; other connections are written by a goroutine.
 func NewOutbox(conn net.Conn) (*Outbox, error) {
 	o := &Outbox{conn: conn}
 	o.changed = sync.NewCond(&o.mu)
@@ -62,7 +65,7 @@ func NewOutbox(conn net.Conn) (*Outbox, error) {
 		if err != nil {
 			return nil, status.Errorf(status.Unavailable, "cannot access the socket: %w", err)
 		}
-		o.raw = raw
+		o.raw, o.try.run = raw, o.try.write
 	}
 	return o, nil
 }
@@ -240,28 +243,31 @@ func (o *Outbox) Flush() {
 
 var errWouldBlock = errors.New("the socket is full")
 
+// attempt is a write without blocking. It is reused, because a closure would be allocated for each.
+type attempt struct {
+	run  func(fd uintptr) bool // write
+	rest []byte
+	err  error
+}
+
+func (a *attempt) write(fd uintptr) bool {
+	for len(a.rest) > 0 && (a.err == nil || a.err == unix.EINTR) {
+		var n int
+		n, a.err = loop.Write(int(fd), a.rest)
+		a.rest = a.rest[n:]
+	}
+	return true
+}
+
 // writeNow writes as much as the socket accepts without blocking.
 func (o *Outbox) writeNow(b []byte) (int, error) {
-	var n int
-	var err error
-	cerr := o.raw.Write(func(fd uintptr) bool {
-		for n < len(b) && err == nil {
-			var k int
-			k, err = unix.Write(int(fd), b[n:])
-			n += max(k, 0)
-			if errors.Is(err, unix.EINTR) {
-				err = nil
-			}
-		}
-		return true
-	})
-	if err == nil {
-		err = cerr
+	o.try.rest, o.try.err = b, nil
+	closed := o.raw.Write(o.try.run)
+	n := len(b) - len(o.try.rest)
+	if o.try.rest = nil; o.try.err == unix.EAGAIN {
+		return n, errWouldBlock
 	}
-	if errors.Is(err, unix.EAGAIN) {
-		err = errWouldBlock
-	}
-	return n, err
+	return n, cmp.Or(o.try.err, closed)
 }
 
 // write drains the outbox using put. The caller has set busy. It is cleared by write, or by the

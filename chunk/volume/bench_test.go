@@ -48,6 +48,7 @@ func (x *benchEngine) step(ev Event) { x.e.Step(x.now, ev, &x.out) }
 
 // answer makes every store reply to its requests, in one batch per store.
 func (x *benchEngine) answer() {
+	x.out.Prepare()
 	for _, s := range x.out.Sends {
 		if len(x.pool) == 0 {
 			x.pool = append(x.pool, &wire.Reply{})

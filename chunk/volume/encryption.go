@@ -18,16 +18,13 @@ import (
 //     the key rings (Keys). The headers of origins are read through the layers that the clone or
 //     snapshot view exposes. If there is no space for the row, the volume serves without it: data
 //     writes fail with NoSpace within rowPatience, and everything else works.
-//  3. A write is encrypted once, when it gets its version. The job keeps the ciphertext until the
+//  3. A write is encrypted once (payload.go). The job keeps the ciphertext until the
 //     last reply, so a replica that is sent the write later receives the same bytes. Two different
 //     contents under one nonce would reveal both.
 //  4. Data read from a store is decrypted according to the version in its entry.
 //
 // Everything that moves blocks between stores (joins, backfills, comparison, repair, recovery,
 // merging) moves ciphertext and tags, and needs no key.
-//
-// Like checksumming, encryption runs inside the engine's step. At about 1.5 µs per block it limits
-// one volume to 2 GB/s of writes, but does not delay other volumes.
 
 // crypt is the engine's encryption state.
 type crypt struct {
@@ -230,9 +227,8 @@ func (e *Engine) HeaderOffset() uint64 {
 	return uint64(ids.HeaderChunk) * uint64(e.perChunk) * ids.BlockSize
 }
 
-// encrypt computes a job's ciphertext.
-func (e *Engine) encrypt(j *job) {
-	n := int(j.count)
+// newText returns a buffer for the ciphertext of n blocks.
+func (e *Engine) newText(n int) *ciphertext {
 	var t *ciphertext
 	if k := len(e.crypt.free); k > 0 && n <= freeBlocks {
 		t, e.crypt.free = e.crypt.free[k-1], e.crypt.free[:k-1]
@@ -244,8 +240,7 @@ func (e *Engine) encrypt(j *job) {
 		t = &ciphertext{data: make([]byte, cipher.SealedBytes(room)), tags: make([]wire.Tag, room)}
 	}
 	t.data, t.tags = t.data[:cipher.SealedBytes(n)], t.tags[:n]
-	must(e.crypt.ring.Seal(t.data, t.tags, j.c.id, j.first, j.version, j.data()), "encrypting a write in an epoch that has no header row")
-	j.text = t
+	return t
 }
 
 // freeText keeps the ciphertext buffer of an unreferenced job for reuse.

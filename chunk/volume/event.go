@@ -86,7 +86,8 @@ type Completer interface{ Complete(ds []Done) }
 type Send struct {
 	Replica int
 	Gen     uint64
-	Req     *wire.Request
+	Req     *wire.Request // incomplete until Out.Prepare
+	payload *payload
 }
 
 // LinkAction tells the driver to open or close the connection to a replica.
@@ -111,7 +112,7 @@ type MetaCall struct {
 }
 
 // Out collects the actions of one or more steps. The driver carries them out after releasing its
-// lock, in any order: sends are independent of each other.
+// lock, in any order: sends are independent of each other. It calls Prepare first.
 type Out struct {
 	Sends   []Send
 	Done    []Done

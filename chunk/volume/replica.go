@@ -142,13 +142,14 @@ func (e *Engine) send(r *replica, q *wire.Request, s slot) {
 	r.busy++
 	q.ID = uint64(s.tag)<<32 | uint64(i)
 	q.Store, q.Epoch = r.store, e.epoch
+	send := Send{Replica: r.index, Gen: r.gen, Req: q}
 	if s.job != nil {
-		q.Durable = s.job.c.label()
+		q.Durable, send.payload = s.job.c.label(), &s.job.payload
 	}
 	if q.Flags&wire.FlagFrozen == 0 { // a frozen read may address an origin
 		q.Volume = e.volume
 	}
-	e.out.Sends = append(e.out.Sends, Send{r.index, r.gen, q})
+	e.out.Sends = append(e.out.Sends, send)
 }
 
 // call sends a request and passes the reply to on. If the link is down or goes down, on receives

@@ -472,6 +472,7 @@ func TestAttachFencesPreviousWriter(t *testing.T) {
 		var out Out
 		op := &Op{Kind: OpWrite, Off: 2 * ids.BlockSize, Len: ids.BlockSize, Data: bytes.Repeat([]byte{99}, ids.BlockSize)}
 		first.Step(w.now, &Submit{[]*Op{op}}, &out)
+		out.Prepare()
 		lateReqs = append(lateReqs, out.Sends...)
 		if len(lateReqs) != testStores {
 			w.fail("the first gateway sent %d requests", len(lateReqs))

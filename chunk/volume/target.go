@@ -1,7 +1,5 @@
 package volume
 
-import "github.com/cairnstore/cairn/chunk/disk"
-
 // Target is the block device that a volume's clients read and write: the volume itself on the host
 // that holds it, or a proxy for it. Its methods are called concurrently.
 type Target interface {
@@ -10,20 +8,12 @@ type Target interface {
 	// Submit starts a batch of operations, which must be valid and within Size. Each is returned
 	// exactly once through op.User.(Completer), from any goroutine, possibly before Submit returns.
 	// Until then the Op, its Data and its States belong to the target. The caller may reuse the
-	// slice once Submit returns.
+	// slice once Submit returns. Submit is called on an event loop, and should not block.
 	Submit(ops []*Op)
 	// Extents coarsely describes the allocation of [off, off+n), starting at off. It never reports
 	// a hole where a write may have been acknowledged. For the status of single blocks, use a read
 	// with States.
 	Extents(off, n uint64) []Extent
-}
-
-// Corking is implemented by a Target that may have a disk in this process.
-type Corking interface {
-	// SubmitCorked is Submit for a caller that has nothing else to do afterwards. It returns the
-	// disk that it has corked, or nil. The caller must uncork that disk without waiting for
-	// anything first.
-	SubmitCorked(ops []*Op) disk.Corker
 }
 
 // Exports looks up targets by name. The error kind that Open returns (NotFound, Permission,

@@ -102,6 +102,7 @@ func (g *gateway) after(out *volume.Out) {
 	for _, n := range out.Freezes {
 		g.onCut(n)
 	}
+	out.Prepare()
 	for _, send := range out.Sends {
 		c := g.conns[send.Replica]
 		if c == nil || c.ended || c.gen != send.Gen {

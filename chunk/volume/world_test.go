@@ -192,6 +192,7 @@ func (w *world) drain() {
 			w.toEngine(func() { w.connect(l.Replica) })
 		}
 	}
+	out.Prepare()
 	for _, s := range out.Sends {
 		w.send(s)
 	}

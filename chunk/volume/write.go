@@ -27,13 +27,13 @@ type job struct {
 	count      uint32
 	version    ids.Version
 	layer      ids.LayerID
-	merging    bool        // a read-modify-write that has not been issued yet
-	merged     []byte      // the whole blocks of a read-modify-write
-	text       *ciphertext // set when an encrypted write is issued
-	after      int         // number of jobs that must finish before this one starts
-	edges      int         // edge reads outstanding
-	need, have uint16      // bit i: c.replicas[i] must accept, has accepted
-	sent       uint16      // bit i: a reply is outstanding
+	merging    bool    // a read-modify-write that has not been issued yet
+	merged     []byte  // the whole blocks of a read-modify-write
+	payload    payload // set when a write is issued
+	after      int     // number of jobs that must finish before this one starts
+	edges      int     // edge reads outstanding
+	need, have uint16  // bit i: c.replicas[i] must accept, has accepted
+	sent       uint16  // bit i: a reply is outstanding
 	unanswered int
 	done       bool
 	placed     bool // the stores have space for it
@@ -41,7 +41,6 @@ type job struct {
 	orphan     bool // a connection was lost with one of its requests, so the job is never reused
 	startedAt  time.Duration
 	waiters    []waiter
-	sums       []uint32
 	reqs       []wire.Request // by position; see Send for their ownership
 	legs       legs           // by position
 	prev, next *job
@@ -109,11 +108,11 @@ func (e *Engine) newJob(c *chunk, p piece, first ids.Block, count uint32) *job {
 	} else {
 		j = &job{}
 	}
-	sums, waiters, reqs := j.sums[:0], j.waiters[:0], j.reqs
+	sums, waiters, reqs := j.payload.sums, j.waiters[:0], j.reqs
 	if len(reqs) < len(c.replicas) {
 		reqs = make([]wire.Request, len(c.replicas))
 	}
-	*j = job{op: p.op, piece: p, c: c, first: first, count: count, startedAt: e.now, sums: sums, waiters: waiters, reqs: reqs}
+	*j = job{op: p.op, piece: p, c: c, first: first, count: count, startedAt: e.now, payload: payload{sums: sums}, waiters: waiters, reqs: reqs}
 	c.jobs = append(c.jobs, j)
 	e.openJobs++
 	return j
@@ -207,18 +206,7 @@ func (e *Engine) issue(j *job) {
 	e.counter++
 	j.version, j.layer = ids.MakeVersion(e.epoch, e.counter), e.layers.top
 	if !j.zero() {
-		if e.encrypted(j.c) {
-			e.encrypt(j)
-		}
-		data := j.data()
-		for i := range j.count {
-			block := data[int(i)*ids.BlockSize : int(i+1)*ids.BlockSize]
-			if j.text != nil {
-				j.sums = append(j.sums, wire.SealedSum(e.volume, j.c.id, j.layer, j.first+ids.Block(i), j.version, block, j.text.tags[i]))
-				continue
-			}
-			j.sums = append(j.sums, wire.BlockSum(e.volume, j.c.id, j.layer, j.first+ids.Block(i), j.version, block))
-		}
+		e.setPayload(j)
 	}
 	e.inFlight.push(j)
 	for pos := range j.c.replicas {
@@ -228,16 +216,6 @@ func (e *Engine) issue(j *job) {
 		e.sendJob(j, pos)
 	}
 	e.check(j) // no replica is required if every member is out of sync
-}
-
-func (j *job) data() []byte {
-	if j.text != nil {
-		return j.text.data[:int(j.count)*ids.BlockSize]
-	}
-	if j.merged != nil {
-		return j.merged
-	}
-	return j.piece.data()
 }
 
 // sendJob sends the job to one replica, if that replica is writable and has neither accepted the
@@ -261,9 +239,9 @@ func (e *Engine) sendJob(j *job, pos int) {
 	if j.zero() {
 		q.Kind = wire.Zero
 	} else {
-		q.Sums, q.Data, q.Flags = j.sums, j.data(), wire.FlagPlaced
-		if j.text != nil { // the job owns the ciphertext until the last reply
-			q.Tags = j.text.tags
+		q.Sums, q.Data, q.Flags = j.payload.sums, j.payload.data(), wire.FlagPlaced
+		if j.payload.text != nil { // the job owns the ciphertext until the last reply
+			q.Tags = j.payload.text.tags
 		} else if !j.c.required(pos) { // the client may get its buffer back before the request to a joiner is sent
 			q.Data = append([]byte(nil), q.Data...)
 		}
@@ -338,6 +316,7 @@ func (e *Engine) check(j *job) {
 
 // finish removes the job from its chunk, finishes its piece and resumes its waiters.
 func (e *Engine) finish(j *job, k status.Kind) {
+	j.payload.prepare()
 	j.done = true
 	e.openJobs--
 	for i, o := range j.c.jobs {
@@ -377,8 +356,8 @@ const freeMax = 256
 // recycle keeps a finished, unreferenced job for reuse.
 func (e *Engine) recycle(j *job) {
 	if j.done && j.unanswered == 0 && !j.orphan && j.c != nil && len(e.freeJobs) < freeMax {
-		e.freeText(j.text)
-		j.c, j.op, j.merged, j.text, j.piece = nil, nil, nil, nil, piece{}
+		e.freeText(j.payload.text)
+		j.c, j.op, j.merged, j.payload, j.piece = nil, nil, nil, payload{sums: j.payload.sums}, piece{}
 		e.freeJobs = append(e.freeJobs, j)
 	}
 }

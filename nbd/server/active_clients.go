@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -59,7 +58,7 @@ func (c *conn) client() string {
 	c.s.mu.Lock()
 	nc := underTLS(c.nc)
 	c.s.mu.Unlock()
-	if u, ok := nc.(*net.UnixConn); ok {
+	if u, ok := nc.(syscall.Conn); ok && !c.tcp {
 		return process(u)
 	}
 	if len(c.who.Names) > 0 {
@@ -69,7 +68,7 @@ func (c *conn) client() string {
 }
 
 // process describes the process at the other end of a unix socket.
-func process(u *net.UnixConn) string {
+func process(u syscall.Conn) string {
 	var cred *unix.Ucred
 	rc, err := u.SyscallConn()
 	if err == nil {

@@ -20,8 +20,7 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// conn is one client's connection. Fields with no other stated owner belong to the reader, which is
-// one goroutine at a time.
+// conn is one client's connection. Fields with no other stated owner belong to the reader.
 type conn struct {
 	s    *Server
 	nc   net.Conn // the TLS connection, after STARTTLS
@@ -46,8 +45,6 @@ type conn struct {
 	batch    []*request   // decoded, to be submitted
 	ops      []*volume.Op // scratch: the batch's operations
 	answered []*request   // decoded and answered without the volume
-	relief   func()       // takes over as the reader
-	ended    chan error   // receives the reader's final error
 
 	mu       sync.Mutex // guards the fields below
 	changed  sync.Cond  // L is mu; signaled on each release or completion

@@ -22,6 +22,7 @@ import (
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/loop"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -182,10 +183,11 @@ const unixSendBytes = 512 << 10
 // accept starts serving a connection. At the connection limit it evicts the oldest one that is
 // still in its handshake, so that half-open connections cannot lock clients out.
 func (s *Server) accept(nc net.Conn, far bool, only func(export string) bool) {
-	c := &conn{s: s, nc: nc, tcp: nc.RemoteAddr().Network() == "tcp", far: far, only: only, addr: nc.RemoteAddr().String(), freezes: s.freezes.Load()}
 	if u, ok := nc.(*net.UnixConn); ok {
 		_ = u.SetWriteBuffer(unixSendBytes) // affects only performance
 	}
+	nc = loop.Wrap(nc)
+	c := &conn{s: s, nc: nc, tcp: nc.RemoteAddr().Network() == "tcp", far: far, only: only, addr: nc.RemoteAddr().String(), freezes: s.freezes.Load()}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed || (len(s.conns) >= s.cfg.MaxConns && !s.evict()) || c.tcp && s.remote() >= s.cfg.MaxConns-s.cfg.MaxConns/localShare {

@@ -6,11 +6,11 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/nbd/socket"
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/loop"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -65,28 +65,22 @@ var zeros [provisionPiece]byte
 
 var requests = sync.Pool{New: func() any { return new(request) }}
 
-// transmit runs the reader and returns when the connection should end.
-func (c *conn) transmit() error {
-	c.ended = make(chan error, 1)
-	c.relief = func() { c.read(c.fill()) }
-	go c.read(nil)
-	return <-c.ended
+// transmit runs the reader and returns when the connection should end. Without TLS, the reader runs on
+// the volume's event loop.
+func (c *conn) transmit() (err error) {
+	loop.Serve(c.nc, c.name, func() { err = c.read() })
+	return err
 }
 
-// read is the reader's loop. Before it blocks on the socket, it performs the write to the volume's
-// local disk itself. If that is slow, another goroutine takes over as the reader.
-func (c *conn) read(err error) {
+// read is the reader's loop.
+func (c *conn) read() (err error) {
 	for err == nil {
 		err = c.decode()
-		d, serr := c.submitLast(err == nil)
-		if d != nil && d.Uncork(c.relief) {
-			return
-		}
-		if err = cmp.Or(serr, err); err == nil {
+		if err = cmp.Or(c.submit(), err); err == nil {
 			err = c.fill()
 		}
 	}
-	c.ended <- err
+	return err
 }
 
 // decode processes every request whose header is in the receive buffer.
@@ -214,6 +208,7 @@ func (c *conn) reserve(n int) (refusing bool, err error) {
 	if err := c.submit(); err != nil { // the requests that hold the budget must be in flight
 		return false, err
 	}
+	loop.Leave(c.nc)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.stalled, c.waiting = false, true
@@ -304,20 +299,13 @@ func (r *request) provision() {
 // were in the socket while the process was paused are not submitted, because their client may have
 // timed them out.
 func (c *conn) submit() error {
-	_, err := c.submitLast(false)
-	return err
-}
-
-// submitLast is like submit. If the batch is the last before the reader blocks, it may cork a disk
-// and return it.
-func (c *conn) submitLast(last bool) (corked disk.Corker, err error) {
 	c.sendAnswered()
 	if len(c.batch) == 0 {
-		return nil, nil
+		return nil
 	}
 	now := c.s.now()
 	if c.s.frozeSince(c.freezes, now) {
-		return nil, status.Errorf(status.Timeout, "the server was paused for longer than %v: the client must send its requests again", c.s.cfg.Unread)
+		return status.Errorf(status.Timeout, "the server was paused for longer than %v: the client must send its requests again", c.s.cfg.Unread)
 	}
 	c.mu.Lock()
 	c.active = now
@@ -330,14 +318,10 @@ func (c *conn) submitLast(last bool) (corked disk.Corker, err error) {
 	c.mu.Unlock()
 	clear(c.batch)
 	c.batch = c.batch[:0]
-	if v, ok := c.vol.(volume.Corking); ok && last {
-		corked = v.SubmitCorked(c.ops)
-	} else {
-		c.vol.Submit(c.ops)
-	}
+	c.vol.Submit(c.ops)
 	clear(c.ops)
 	c.ops = c.ops[:0]
-	return corked, nil
+	return nil
 }
 
 // enter records an operation as in flight. The caller must hold c.mu.

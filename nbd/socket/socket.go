@@ -21,6 +21,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cairnstore/cairn/proto/loop"
 )
 
 // Owner is notified when a frame's bytes are no longer needed, because they were handed to the
@@ -78,7 +80,7 @@ func NewOutbox(nc net.Conn, failed func(error)) (*Outbox, error) {
 	o.tryFn = func(fd uintptr) bool { o.writev(fd); return true }
 	o.waitFn = func(fd uintptr) bool { return o.writev(fd) }
 	switch c := nc.(type) {
-	case *net.TCPConn, *net.UnixConn:
+	case *net.TCPConn, *net.UnixConn, *loop.Conn:
 		raw, err := c.(syscall.Conn).SyscallConn()
 		if err != nil {
 			return nil, fmt.Errorf("get the raw socket: %w", err)
@@ -198,16 +200,16 @@ func (o *Outbox) writev(fd uintptr) bool {
 			v.SetLen(len(b))
 			o.iov = append(o.iov, v)
 		}
-		n, _, errno := unix.Syscall(unix.SYS_WRITEV, fd, uintptr(unsafe.Pointer(unsafe.SliceData(o.iov))), uintptr(len(o.iov)))
+		n, err := loop.Writev(int(fd), o.iov)
 		clear(o.iov)
-		switch errno {
-		case 0:
-			o.consume(int(n))
+		switch err {
+		case nil:
+			o.consume(n)
 		case unix.EINTR:
 		case unix.EAGAIN:
 			return false
 		default:
-			o.werr = os.NewSyscallError("writev", errno)
+			o.werr = os.NewSyscallError("writev", err)
 			return true
 		}
 	}

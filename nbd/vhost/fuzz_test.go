@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/chunk/volume"
+	"github.com/cairnstore/cairn/proto/loop"
 )
 
 type oneExport struct{ *memVolume }
@@ -60,6 +61,9 @@ func FuzzRing(f *testing.F) {
 		r, err := newRing(s.table, ringAddrs{avail: fuzzAvail, used: fuzzUsed}, 8, eventIdx)
 		must(t, err)
 		q := s.newQueue(0, r, make([]byte, recordBytes))
+		l, err := loop.For("")
+		must(t, err)
+		q.task = l.NewTask() // never started
 		copy(q.inflight.record, record)
 		if err := q.resume(); err != nil {
 			s.fail(err)
@@ -67,7 +71,7 @@ func FuzzRing(f *testing.F) {
 		for i := 0; !q.finished; i++ {
 			q.inbox.stop = i > 8 // a read into the available ring can cause new requests for ever
 			q.step()
-			q.submit(nil)
+			q.submit()
 			if q.open > int(r.size) || q.open < 0 {
 				t.Fatalf("%d requests are in flight", q.open)
 			}

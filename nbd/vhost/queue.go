@@ -1,15 +1,13 @@
 package vhost
 
 import (
-	"errors"
-	"os"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/loop"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -23,8 +21,8 @@ import (
 //  6. finish    a read's data is copied, and the request is answered; a failed one is held
 //  7. publish   the guest sees the answers, and gets an interrupt if it wants one
 //
-// Complete only hands the operations to the worker. Answering there would save a wake-up, but it
-// runs on goroutines that all volumes share, and a front end can make an interrupt block.
+// The worker is a task on the volume's event loop. Complete only hands the operations to it: a front
+// end can make an interrupt block, and the loop then carries on without the worker.
 //
 // The guest never sees an error of the volume, which most file systems would answer by dropping data.
 // The request is held and tried again for as long as the queue runs.
@@ -36,14 +34,12 @@ const (
 	keptSegments = 64 // a longer list is not kept for the next request
 )
 
-// queue is a running virtqueue. Fields with no other stated owner belong to the worker, which is one
-// goroutine at a time.
+// queue is a running virtqueue. Fields with no other stated owner belong to the worker.
 type queue struct {
 	s      *session
 	d      *Device
 	v      *vring
-	kick   *os.File // never read: the runtime's poller reports each write to it
-	poller syscall.RawConn
+	task   *loop.Task
 	exited chan struct{} // closed when the worker has exited
 
 	ring     *ring
@@ -61,9 +57,8 @@ type queue struct {
 	interrupt bool // the guest must get one
 	finished  bool // the worker must exit
 
-	mu     sync.Mutex // guards the fields below
-	inbox  inbox
-	asleep bool
+	mu    sync.Mutex // guards inbox
+	inbox inbox
 }
 
 // newQueue returns virtqueue i with its record in an in-flight region.
@@ -77,19 +72,14 @@ type inbox struct {
 	done  []volume.Done
 	retry bool // submit the held requests
 	stop  bool // take no more requests, and exit after the others; stays set
-	fresh bool // something has changed since the worker last looked
 }
 
 // post changes the inbox and wakes the worker.
 func (q *queue) post(change func(*inbox)) {
 	q.mu.Lock()
 	change(&q.inbox)
-	asleep := q.asleep
-	q.inbox.fresh, q.asleep = true, false
 	q.mu.Unlock()
-	if asleep {
-		_ = q.kick.SetReadDeadline(time.Unix(1, 0)) // fails only if the worker has exited meanwhile
-	}
+	q.task.Wake()
 }
 
 // resume starts the queue with the requests that an earlier worker left unanswered.
@@ -103,41 +93,45 @@ func (q *queue) resume() error {
 	return err
 }
 
-// run is the worker's loop. After a submit it performs the write to the volume's local disk itself.
-// If that is slow, another goroutine takes over as the worker.
-func (q *queue) run() {
-	step, relief := func(uintptr) bool { return q.step() || !q.fallAsleep() }, q.run
-	for !q.finished {
-		err := q.poller.Read(step)
-		if errors.Is(err, os.ErrDeadlineExceeded) {
-			err = q.kick.SetReadDeadline(time.Time{})
-		}
-		if err != nil {
-			q.s.fail(err)
-			time.Sleep(retryMin) // poll, so that operations are still collected
-			q.step()
-		}
-		if q.submit(relief) {
-			return
-		}
+// start starts the worker. The kick descriptor is never read: the loop reports each write to it.
+func (q *queue) start(l *loop.Loop, kick int) error {
+	q.task = l.NewTask()
+	unwatch, err := q.task.Watch(kick)
+	if err != nil {
+		return err
 	}
-	q.leave()
-	close(q.exited)
+	go func() {
+		q.task.Run(q.run)
+		if err := unwatch(); err != nil {
+			q.d.warn("vhost-user: cannot stop watching a virtqueue", err)
+		}
+		q.leave()
+		close(q.exited)
+	}()
+	return nil
 }
 
-// fallAsleep returns false if there is something new in the inbox.
-func (q *queue) fallAsleep() bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.asleep = !q.inbox.fresh
-	return q.asleep
+// run is the worker's loop.
+func (q *queue) run() {
+	for {
+		busy := q.step()
+		q.submit()
+		switch {
+		case q.finished:
+			return
+		case busy:
+			q.task.Yield()
+		default:
+			q.task.Wait()
+		}
+	}
 }
 
 // step does all the work that is due, except for submitting. It returns false if the worker may sleep.
 func (q *queue) step() (busy bool) {
 	q.mu.Lock()
 	in := q.inbox
-	q.inbox, q.asleep = inbox{done: q.spare[:0], stop: in.stop}, false
+	q.inbox = inbox{done: q.spare[:0], stop: in.stop}
 	q.mu.Unlock()
 	q.spare, q.now = in.done, linux.SinceBoot()
 
@@ -169,7 +163,7 @@ func (q *queue) step() (busy bool) {
 		}
 	}
 	q.finished = in.stop && len(q.submitted) == 0 // then nothing is waiting either: see prepare
-	return busy || q.finished
+	return busy
 }
 
 // moreAvailable asks for a kick, and reports whether a request came too early to cause one.
@@ -246,21 +240,12 @@ func (q *queue) charge(bytes int64) {
 	q.d.srv.cfg.Held.Add(bytes)
 }
 
-// submit passes the prepared operations to the volume. It returns true if relief has taken over as
-// the worker.
-func (q *queue) submit(relief func()) (relieved bool) {
-	if len(q.ops) == 0 {
-		return false
+// submit passes the prepared operations to the volume.
+func (q *queue) submit() {
+	if len(q.ops) > 0 {
+		q.d.volume().Submit(q.ops)
+		q.ops = q.ops[:0]
 	}
-	ops, target := q.ops, q.d.volume()
-	q.ops = q.ops[:0]
-	v, corking := target.(volume.Corking)
-	if !corking {
-		target.Submit(ops)
-		return false
-	}
-	corked := v.SubmitCorked(ops)
-	return corked != nil && corked.Uncork(relief)
 }
 
 var _ volume.Completer = (*queue)(nil)

@@ -248,7 +248,7 @@ func (s *session) end() {
 	err := errors.Join(unmap(s.memory), unmap(s.log), unmap(s.inflight))
 	for i := range s.vrings {
 		s.stop(&s.vrings[i])
-		err = errors.Join(err, s.vrings[i].setKick(nil))
+		err = errors.Join(err, s.vrings[i].setKick(-1))
 	}
 	if err != nil {
 		s.d.warn("vhost-user: cannot release a connection", err)

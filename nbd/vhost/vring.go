@@ -3,7 +3,7 @@
 package vhost
 
 import (
-	"os"
+	"github.com/cairnstore/cairn/proto/loop"
 
 	"golang.org/x/sys/unix"
 )
@@ -15,7 +15,8 @@ type vring struct {
 	logged  bool   // writes to the used ring are logged; guarded by session.access
 	logAddr uint64 // as writes to this guest address; likewise
 	enabled bool
-	kick    *os.File
+	kickFD  int // valid if hasKick
+	hasKick bool
 	call    heldFD
 
 	queue *queue // nil while it is stopped
@@ -54,10 +55,7 @@ func (s *session) handleVring(m *message) error {
 		return v.call.signal() // the last interrupt may have gone to the old descriptor
 	case setVringKick:
 		s.stop(v)
-		if err := unix.SetNonblock(m.fds[0], true); err != nil { // or os.NewFile does not poll it
-			return err
-		}
-		if err := v.setKick(os.NewFile(uintptr(m.takeFD()), "kick")); err != nil {
+		if err := v.setKick(m.takeFD()); err != nil {
 			return err
 		}
 		v.enabled = v.enabled || s.features&featureProtocol == 0
@@ -73,11 +71,12 @@ func (s *session) handleVring(m *message) error {
 	return nil
 }
 
-func (v *vring) setKick(f *os.File) (err error) {
-	if v.kick != nil {
-		err = v.kick.Close()
+// setKick replaces the kick descriptor of a stopped virtqueue. -1 removes it.
+func (v *vring) setKick(fd int) (err error) {
+	if v.hasKick {
+		err = unix.Close(v.kickFD)
 	}
-	v.kick = f
+	v.kickFD, v.hasKick = fd, fd >= 0
 	return err
 }
 
@@ -85,7 +84,7 @@ func (v *vring) setKick(f *os.File) (err error) {
 // on this connection, the reply is empty, and QEMU falls back to the used index.
 func (s *session) getBase(v *vring, m *message) error {
 	s.stop(v)
-	if err := v.setKick(nil); err != nil {
+	if err := v.setKick(-1); err != nil {
 		return err
 	}
 	v.left = v.left || !v.known
@@ -110,13 +109,13 @@ func (s *session) running() bool {
 // stops the device and keeps the connection.
 func (s *session) start(i int) error {
 	v := &s.vrings[i]
-	if v.queue != nil || v.kick == nil || !v.enabled {
+	if v.queue != nil || !v.hasKick || !v.enabled {
 		return nil
 	}
 	if s.inflight == nil {
 		return invalid("a virtqueue cannot start without an in-flight region")
 	}
-	poller, err := v.kick.SyscallConn()
+	l, err := loop.For(s.d.cfg.Export)
 	if err != nil {
 		return err
 	}
@@ -141,12 +140,14 @@ func (s *session) start(i int) error {
 		return nil
 	}
 	q := s.newQueue(i, r, s.inflight)
-	q.kick, q.poller = v.kick, poller
 	if err := q.resume(); err != nil {
 		s.fail(err)
 	}
+	if err := q.start(l, v.kickFD); err != nil {
+		q.leave()
+		return err
+	}
 	v.queue = q
-	go q.run()
 	if first {
 		return s.announce()
 	}

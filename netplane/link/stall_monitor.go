@@ -4,7 +4,6 @@ package link
 
 import (
 	"fmt"
-	"io"
 	"maps"
 	"net"
 	"slices"
@@ -15,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cairnstore/cairn/proto/loop"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -43,7 +43,7 @@ const (
 
 // Conn is a dialled TCP connection watched by the stall monitor.
 type Conn struct {
-	*net.TCPConn
+	*loop.Conn
 	raw  syscall.RawConn
 	way  candidate
 	why  atomic.Pointer[error] // why the monitor closed the connection
@@ -78,11 +78,12 @@ func (g *stallMonitor) wake() {
 }
 
 func monitored(tc *net.TCPConn, way candidate) (*Conn, error) {
-	raw, err := tc.SyscallConn()
+	lc := loop.NewConn(tc)
+	raw, err := lc.SyscallConn()
 	if err != nil {
 		return nil, fmt.Errorf("access the socket: %w", err)
 	}
-	c := &Conn{TCPConn: tc, raw: raw, way: way}
+	c := &Conn{Conn: lc, raw: raw, way: way}
 	if way.path != nil {
 		way.path.conns.Add(1)
 	}
@@ -165,7 +166,9 @@ func (c *Conn) giveUp(err error) {
 
 // abort closes the connection and discards undelivered data.
 func (c *Conn) abort() {
-	_ = c.SetLinger(0) // fails harmlessly if the socket is already closed
+	_ = control(c.raw, func(fd int) error { // fails harmlessly if the socket is already closed
+		return unix.SetsockoptLinger(fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1})
+	})
 	_ = c.Close()
 }
 
@@ -180,7 +183,7 @@ func (c *Conn) Close() error {
 			c.way.path.conns.Add(-1)
 		}
 	})
-	if err := c.TCPConn.Close(); err != nil && c.why.Load() == nil {
+	if err := c.Conn.Close(); err != nil && c.why.Load() == nil {
 		return err
 	}
 	return nil // the monitor has already closed it
@@ -188,14 +191,14 @@ func (c *Conn) Close() error {
 
 // Read implements net.Conn.
 func (c *Conn) Read(b []byte) (int, error) {
-	n, err := c.TCPConn.Read(b)
+	n, err := c.Conn.Read(b)
 	return n, c.cause(err)
 }
 
 // Write implements net.Conn.
 func (c *Conn) Write(b []byte) (int, error) {
 	c.begin()
-	n, err := c.TCPConn.Write(b)
+	n, err := c.Conn.Write(b)
 	c.end()
 	return n, c.cause(err)
 }
@@ -226,9 +229,10 @@ func (r rawConn) Write(f func(fd uintptr) bool) error {
 	return r.RawConn.Write(f)
 }
 
-// ReadFrom implements io.ReaderFrom. It overrides the method of net.TCPConn, which would bypass
-// Write.
-func (c *Conn) ReadFrom(r io.Reader) (int64, error) { return io.Copy(struct{ io.Writer }{c}, r) }
+// SetKeepAliveConfig forwards to the socket, which must not have moved to a loop yet.
+func (c *Conn) SetKeepAliveConfig(cfg net.KeepAliveConfig) error {
+	return c.Socket.(*net.TCPConn).SetKeepAliveConfig(cfg)
+}
 
 // cause replaces a "closed" error with the monitor's reason for closing.
 func (c *Conn) cause(err error) error {

@@ -8,7 +8,6 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/drive"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/host"
-	"github.com/cairnstore/cairn/proto/linux"
 )
 
 // Command returns `cairn host`.
@@ -27,9 +26,6 @@ func Command(c *command.Cluster) *cobra.Command {
 			}
 			log := command.Log(cfg.LogFormat)
 			command.WarnUnreachable(log, cfg.OnLoopback())
-			if err := linux.CalmWatchdog(); err != nil {
-				log.Info("cannot tune the Go runtime; requests will use more CPU time", "err", err)
-			}
 			startup := command.Starting(log)
 			cfg.Smartctl = drive.Smartctl()
 			h, err := host.Start(cmd.Context(), cfg, log)

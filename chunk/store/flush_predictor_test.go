@@ -8,27 +8,23 @@ import (
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
-// lastWay records the I/O mode of the last write, and counts syncs.
-type lastWay struct {
+// syncCounter counts syncs.
+type syncCounter struct {
 	disk.Disk
-	direct bool
-	syncs  int
+	syncs int
 }
 
-func (d *lastWay) Submit(op *disk.Op) {
-	switch op.Kind {
-	case disk.Write:
-		d.direct = op.Direct
-	case disk.Sync:
+func (d *syncCounter) Submit(op *disk.Op) {
+	if op.Kind == disk.Sync {
 		d.syncs++
 	}
 	d.Disk.Submit(op)
 }
 
-// wayStore returns a store whose segments these tests do not fill with small writes.
-func wayStore(t *testing.T) (d *lastWay, write func(blocks int), flush func()) {
+// countingStore returns a store whose segments these tests do not fill with small writes.
+func countingStore(t *testing.T) (d *syncCounter, write func(blocks int), flush func()) {
 	const seg = 16 << 20
-	d = &lastWay{Disk: disk.NewMem(logStart*blockBytes + 24*seg)}
+	d = &syncCounter{Disk: disk.NewMem(logStart*blockBytes + 24*seg)}
 	if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: seg}); err != nil {
 		t.Fatal(err)
 	}
@@ -40,29 +36,10 @@ func wayStore(t *testing.T) (d *lastWay, write func(blocks int), flush func()) {
 	return d, write, func() { mustOK(t, ask(s, wire.Request{Kind: wire.Flush, Volume: 1})) }
 }
 
-// The I/O mode adapts soon after the workload changes, even within a segment: direct for large or
-// immediately flushed writes, and buffered otherwise.
-func TestIOModeFollowsWorkload(t *testing.T) {
-	d, write, flush := wayStore(t)
-	for _, l := range []struct {
-		blocks        int
-		flush, direct bool
-	}{{1, true, true}, {1, false, false}, {largeGroup / blockBytes * 5 / 4, false, true}, {1, false, false}, {32, false, false}} {
-		for range 2 * ioModeGroups {
-			if write(l.blocks); l.flush {
-				flush()
-			}
-		}
-		if d.direct != l.direct {
-			t.Errorf("%d blocks at a time, flushed at once %v: around the page cache %v", l.blocks, l.flush, d.direct)
-		}
-	}
-}
-
 // When every write has been flushed, the sync starts without waiting for the flush and serves both.
 // One sync is wasted when that pattern ends.
 func TestEarlySyncAnticipatesFlush(t *testing.T) {
-	d, write, flush := wayStore(t)
+	d, write, flush := countingStore(t)
 	for range flushStreak + 1 {
 		write(1)
 		flush()

@@ -1,0 +1,113 @@
+// This file collects what a critical section leaves to do, and does it once the lock is released.
+
+package store
+
+import (
+	"reflect"
+	"sync"
+
+	"github.com/cairnstore/cairn/chunk/disk"
+	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/proto/wire"
+)
+
+// caller is the sink of one call to Submit.
+type caller struct {
+	sink wire.Sink
+	same bool // the sink's type is comparable
+}
+
+// callerOf returns a caller for sink. The last one is usually right.
+func (s *Store) callerOf(sink wire.Sink) *caller {
+	c := s.lastCaller.Load()
+	if c == nil || !c.same || c.sink != sink {
+		c = &caller{sink: sink, same: reflect.TypeOf(sink).Comparable()}
+		s.lastCaller.Store(c)
+	}
+	return c
+}
+
+// outbox collects the work to do once the lock is released.
+type outbox struct {
+	ops     []*disk.Op
+	reads   []*read
+	saves   []func() // batches of index pages to save
+	callers []*caller
+	replies []*wire.Reply // replies[i] is for callers[i]
+	drafts  bool          // the open batch may stay open (draft.go)
+}
+
+// outboxes spares the frequent paths their allocations.
+var outboxes = sync.Pool{New: func() any { return new(outbox) }}
+
+// recycle returns an outbox that has been run to outboxes.
+func (o *outbox) recycle() {
+	*o = outbox{ops: emptied(o.ops), reads: emptied(o.reads), callers: emptied(o.callers)} // the sinks own replies
+	outboxes.Put(o)
+}
+
+func emptied[T any](s []T) []T {
+	clear(s)
+	return s[:0]
+}
+
+func (o *outbox) reply(c *caller, r *wire.Reply) {
+	if c == nil {
+		return
+	}
+	o.callers = append(o.callers, c)
+	o.replies = append(o.replies, r)
+}
+
+func (o *outbox) fail(c *caller, k wire.Kind, id uint64, err error) {
+	o.reply(c, &wire.Reply{Kind: k, ID: id, Status: status.Of(err), Detail: err.Error()})
+}
+
+// unlock releases the lock and performs the work in the outbox.
+func (s *Store) unlock(out *outbox) {
+	must(len(s.idx.missed) == 0, "work that missed an index page was not parked")
+	fetches := s.idx.unsent
+	s.idx.unsent = nil
+	s.lastRoom.Store(uint32(s.room()))
+	s.mu.Unlock()
+	for _, op := range out.ops {
+		if op.Kind != disk.Read && s.halted.Load() { // an earlier operation has failed
+			op.Done(errHalted)
+			continue
+		}
+		s.disk.Submit(op)
+	}
+	for _, r := range out.reads {
+		s.startRead(r, out)
+	}
+	for _, save := range out.saves {
+		save()
+	}
+	for _, p := range fetches {
+		s.fetch(p, len(fetches) <= urgentFetches)
+	}
+	out.deliver(s)
+}
+
+// errHalted fails operations that were queued for a disk that has since failed.
+var errHalted = status.Errorf(status.IO, "the store has stopped")
+
+// deliver sends the replies, batched by sink, each with the store's wire.Room flags.
+func (o *outbox) deliver(s *Store) {
+	room := uint16(s.lastRoom.Load())
+	for _, r := range o.replies {
+		r.Flags |= room
+	}
+	for i := 0; i < len(o.replies); {
+		j := i + 1
+		for j < len(o.replies) && sameSink(o.callers[i], o.callers[j]) {
+			j++
+		}
+		o.callers[i].sink.Replies(o.replies[i:j:j])
+		i = j
+	}
+}
+
+func sameSink(a, b *caller) bool {
+	return a == b || a.same && b.same && a.sink == b.sink
+}

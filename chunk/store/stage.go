@@ -1,0 +1,86 @@
+// This file decides at Open whether the writes that a killed process has left in the stage belong to
+// the log.
+//
+// Each head names the boot and the stage in which acknowledged writes are safe. An Open with another
+// stage, or with none, therefore treats a kill as a power loss. So do older releases.
+
+package store
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// stageMark separates the boot ID in a head from the ID of the stage, which has 16 digits.
+const stageMark = "+"
+
+const stageNameBytes = len(stageMark) + 16
+
+// nameBoot sets the name that this opening's heads give to the boot.
+func (s *Store) nameBoot() {
+	if s.boot = s.cfg.BootID; s.cfg.Stage != nil {
+		s.boot += fmt.Sprintf("%s%016x", stageMark, s.cfg.Stage.ID())
+	}
+}
+
+// Boot identifies the boot and the stage. What was written survives for as long as it stays the same.
+func (s *Store) Boot() string { return s.boot }
+
+// Keeps reports whether everything that was written under an earlier result of Boot has survived.
+func (s *Store) Keeps(boot string) bool { return boot == s.boot || boot == s.cfg.BootID }
+
+// withoutStage returns the system's boot ID in a result of Boot.
+func withoutStage(boot string) string {
+	id, _, _ := strings.Cut(boot, stageMark)
+	return id
+}
+
+// recoverStage completes the log from the stage, or empties the stage. It updates c.uses.
+func (s *Store) recoverStage(c *recovery) error {
+	stage := s.cfg.Stage
+	if stage == nil {
+		return nil
+	}
+	if stage.FinishDraft(finishDraft); !s.stageContinuesLog(c) {
+		stage.Drop()
+		s.nameBoot()
+		return nil
+	}
+	if err := stage.Restore(); err != nil {
+		return status.Errorf(status.IO, "write what the last process left in the staging area: %w", err)
+	}
+	c.w.release()
+	c.w = newWindow(s.disk)
+	c.uses = s.findUses(&c.w)
+	return nil
+}
+
+// stageContinuesLog reports whether the stage has leftovers, and the disk is as their process left it.
+// They would overwrite other data if the store has been opened without the stage since, or replaced by
+// an older copy.
+func (s *Store) stageContinuesLog(c *recovery) bool {
+	first, ok := parseBatch(s.cfg.Stage.Leftover())
+	if !ok || first.mark != s.super.mark() || len(c.uses) == 0 {
+		return false
+	}
+	if slices.ContainsFunc(c.uses, func(u use) bool { return u.opening > first.opening }) {
+		return false
+	}
+	var newest *head
+	for i := len(c.uses) - 1; i >= 0 && newest == nil; i-- {
+		newest = s.readHead(&c.w, c.uses[i])
+	}
+	if newest == nil || newest.opening != first.opening || newest.boot != s.boot {
+		return false
+	}
+	reached := func(h *batchHead, _ uint32, _ []byte) error {
+		if h.lsn+1 >= first.lsn {
+			return errDone
+		}
+		return nil
+	}
+	return s.scan(&c.w, c.uses[len(c.uses)-1], reached) == errDone
+}

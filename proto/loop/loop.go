@@ -1,0 +1,207 @@
+// Package loop runs the data path on a few event loops instead of on Go's scheduler and network
+// poller. At low queue depths, most of a request's latency is the time to wake threads. A loop serves
+// all sockets of a volume and its disk I/O on one thread, and polls briefly before it sleeps (ADR 70).
+//
+// A [Task] is a coroutine on a loop, and a [Conn] runs an ordinary blocking reader as a task. Code on
+// a loop should not block, and calls [Task.Leave] before it does. If it blocks anyway, another
+// goroutine takes over the loop within 2 × stallAfter.
+package loop
+
+import (
+	"errors"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// stallAfter is how long one piece of work may hold up a loop.
+	stallAfter = 10 * time.Millisecond
+	// A task that holds up its loop twice within exilePeriod runs on goroutines of its own for that long.
+	// Once is not enough, because the kernel may just have preempted the thread.
+	exilePeriod = 20 * stallAfter
+)
+
+// Loop is an event loop. It lasts as long as the process.
+type Loop struct {
+	poller poller
+	aio    aio
+	watch  *time.Timer
+
+	hasWork atomic.Bool // ready is not empty
+	working atomic.Bool // the runner will look at later before it waits; changed under mu
+
+	mu      sync.Mutex // guards the fields below, and the state of the tasks
+	sources map[int32]source
+	lastID  int32
+	ready   queue[*Task]
+	later   queue[func(*Loop)]
+	asleep  bool   // new work has to wake the runner
+	parked  bool   // the watchdog is stopped
+	runner  uint64 // number of the goroutine that runs the loop
+	current *Task  // being resumed by the runner, or nil
+	steps   uint64 // pieces of work started
+	watched uint64 // steps at the watchdog's last check
+}
+
+// source receives the events of a descriptor, with Loop.mu held.
+type source func(events uint32)
+
+func newLoop() (*Loop, error) {
+	l := &Loop{sources: map[int32]source{}}
+	if err := l.poller.open(); err != nil {
+		return nil, err
+	}
+	l.watch = time.AfterFunc(stallAfter, l.checkStall)
+	go l.run(0)
+	return l, nil
+}
+
+// Events that every source gets. They are edge-triggered.
+const readEvents = unix.EPOLLIN | unix.EPOLLRDHUP | unix.EPOLLET
+
+// add starts reporting the events of fd, and returns its id on this loop.
+func (l *Loop) add(fd int, s source) (int32, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for l.lastID++; l.lastID == wakeID || l.sources[l.lastID] != nil; {
+		l.lastID++
+	}
+	if err := l.poller.control(unix.EPOLL_CTL_ADD, fd, l.lastID, readEvents); err != nil {
+		return 0, err
+	}
+	l.sources[l.lastID] = s
+	return l.lastID, nil
+}
+
+// remove undoes add. fd must still be open.
+func (l *Loop) remove(fd int, id int32) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	delete(l.sources, id)
+	return l.poller.control(unix.EPOLL_CTL_DEL, fd, id, 0)
+}
+
+// run runs the loop until another runner replaces this one.
+func (l *Loop) run(runner uint64) {
+	for {
+		events := l.wait()
+		l.mu.Lock()
+		l.asleep = false
+		l.working.Store(true)
+		for _, e := range events {
+			if s := l.sources[e.Fd]; s != nil {
+				s(e.Events)
+			}
+		}
+		replaced := !l.work(runner)
+		l.mu.Unlock()
+		if replaced {
+			return
+		}
+	}
+}
+
+// work resumes the tasks that are ready, once each, and then runs the functions queued by Later. It
+// releases l.mu meanwhile, and returns false if the runner was replaced.
+func (l *Loop) work(runner uint64) bool {
+	for n := l.ready.len(); n > 0 || l.later.len() > 0; n-- {
+		l.steps++
+		if n > 0 {
+			l.resume(l.ready.take())
+		} else {
+			f := l.later.take()
+			l.mu.Unlock()
+			f(l)
+			l.mu.Lock()
+		}
+		if l.runner != runner {
+			return false
+		}
+		l.current = nil
+	}
+	l.working.Store(false)
+	l.hasWork.Store(l.ready.len() > 0)
+	return true
+}
+
+// enqueue makes a task ready. The caller must hold l.mu.
+func (l *Loop) enqueue(t *Task) {
+	t.state = taskReady
+	l.ready.add(t)
+	l.hasWork.Store(true)
+	if l.asleep {
+		l.asleep = false
+		l.poller.wake()
+	}
+}
+
+// checkStall replaces the runner if it has been in one piece of work since the last check.
+func (l *Loop) checkStall() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.parked {
+		return
+	}
+	if l.working.Load() && l.steps == l.watched {
+		if l.current != nil {
+			l.current.stalled()
+		}
+		l.current = nil
+		l.runner++
+		l.steps++
+		l.hasWork.Store(true)
+		go l.run(l.runner)
+	} else {
+		l.watched = l.steps
+	}
+	l.watch.Reset(stallAfter)
+}
+
+// setParked stops or restarts the watchdog, so that an idle loop costs nothing.
+func (l *Loop) setParked(parked bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.parked = parked; parked {
+		l.watch.Stop()
+	} else {
+		l.watch.Reset(stallAfter)
+	}
+}
+
+var start = time.Now()
+
+// now returns the monotonic time.
+func now() time.Duration { return time.Since(start) }
+
+// closeAll closes the descriptors that are valid.
+func closeAll(fds ...int) (err error) {
+	for _, fd := range fds {
+		if fd >= 0 {
+			err = errors.Join(err, os.NewSyscallError("close", unix.Close(fd)))
+		}
+	}
+	return err
+}
+
+// queue is a FIFO queue.
+type queue[T any] struct {
+	items []T
+	next  int
+}
+
+func (q *queue[T]) len() int   { return len(q.items) - q.next }
+func (q *queue[T]) add(item T) { q.items = append(q.items, item) }
+
+func (q *queue[T]) take() T {
+	item := q.items[q.next]
+	if q.next++; q.next*2 >= len(q.items) {
+		n := copy(q.items, q.items[q.next:])
+		clear(q.items[n:])
+		q.items, q.next = q.items[:n], 0
+	}
+	return item
+}
