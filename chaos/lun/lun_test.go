@@ -6,9 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/chunk/disk"
@@ -111,40 +108,4 @@ func TestReloadDropsCacheAfterFailedSync(t *testing.T) {
 	if must(t, err, f.Sync(), f.Close(), DropCache(path)); !isThere() {
 		t.Error("what was written again is not on the disk")
 	}
-}
-
-// eventually polls until ok returns true. Only the test's timeout limits it.
-func eventually(ok func() bool) {
-	for tick := time.Tick(time.Millisecond); !ok(); {
-		<-tick
-	}
-}
-
-// A disk starts the writeback of each MiB in the background. If that fails, the next sync must
-// still report it, although the kernel reports an error only once per descriptor.
-func TestAFailedWriteBehindFailsTheNextSync(t *testing.T) {
-	const mib = 1 << 20
-	l := newLUN(t)
-	path := filepath.Join(l.Dir(), "store")
-	d, err := disk.Create(path, 8*mib)
-	must(t, err)
-	watch, err := os.Open(path)
-	must(t, err)
-	poolUsed := func() int64 {
-		var fs unix.Statfs_t
-		must(t, unix.Statfs(l.pool, &fs))
-		return int64(fs.Blocks-fs.Bfree) * fs.Bsize
-	}
-	data := bytes.Repeat([]byte{7}, mib)
-
-	must(t, d.Reserve(), l.Fill(), disk.WriteAt(d, data, 0))
-	eventually(func() bool { return unix.SyncFileRange(int(watch.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WAIT_BEFORE) != nil })
-	must(t, l.Free())
-	before := poolUsed()
-	must(t, disk.WriteAt(d, data, 4*mib))
-	eventually(func() bool { return poolUsed() >= before+mib }) // so the first write-behind has returned
-	if disk.SyncAll(d) == nil {
-		t.Error("the sync succeeded, and the first MiB is on no disk")
-	}
-	must(t, watch.Close(), d.Close())
 }

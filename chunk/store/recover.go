@@ -254,6 +254,9 @@ func (s *Store) replay(c *recovery) error {
 	}
 	s.back = c.head.back
 	for i, u := range c.chain {
+		if i%aheadSegments == 0 {
+			c.w.ahead = s.scanAhead(c.unread(c.chain[i:min(i+aheadSegments, len(c.chain))]))
+		}
 		if u.gen == c.head.gen {
 			for j := range c.head.volumes {
 				s.applyVolume(&c.head.volumes[j])
@@ -297,6 +300,11 @@ func (s *Store) replay(c *recovery) error {
 		return nil
 	}
 	return s.finishReplay() // all pages have been read, so a few more make no difference
+}
+
+// unread returns the closed segments among uses that replay has yet to read.
+func (c *recovery) unread(uses []use) []use {
+	return slices.DeleteFunc(slices.Clone(uses), func(u use) bool { return u.last <= c.from || c.w.whole[u.key()] != nil })
 }
 
 // replayDrop applies a drop. A chunk may return later in the log, and its pages would overwrite those
@@ -352,9 +360,13 @@ func (s *Store) missing(c *recovery, from, to uint64, u use) {
 	}
 }
 
+// replayExcess is how many times its limit the index may hold during the replay after a checkpoint. Saving
+// pages takes far longer than replaying them, and can go on while the store serves reads.
+const replayExcess = 2
+
 // replayBatch applies the records of one batch.
 func (s *Store) replayBatch(c *recovery, u use, h *batchHead, at uint32, b []byte) error {
-	if s.idx.over() {
+	if s.idx.over() && (c.from == 0 || s.idx.held > replayExcess*s.idx.limit) {
 		if err := s.shrink(); err != nil {
 			return err
 		}

@@ -33,6 +33,7 @@ type window struct {
 	holes      []disk.Hole
 	unreadable []uint64        // blocks that failed, in the order of the attempts
 	whole      map[use][]found // cache of fully scanned uses; recovery scans the last ones three times
+	ahead      map[use][]found // see scanAhead
 }
 
 // found is a cached batch, without its data and the unused end of its first block.
@@ -110,6 +111,9 @@ type use struct {
 	headed  bool
 }
 
+// key identifies the use, whatever else is known of it.
+func (u use) key() use { return use{seg: u.seg, gen: u.gen, opening: u.opening} }
+
 // head is a segment's decoded and complete head.
 type head struct {
 	use
@@ -140,11 +144,17 @@ func (s *Store) valid(w *window, g *segment, at uint32) (batchHead, []byte, bool
 	if b == nil {
 		return batchHead{}, nil, false
 	}
-	h, ok := parseBatch(b)
-	if !ok || h.mark != s.super.mark() || h.at != s.locate(g, at) || at+1+uint32(h.blocks) > s.super.segBlocks {
+	h, ok := s.batchAt(b, g, at)
+	if !ok {
 		return batchHead{}, nil, false
 	}
 	return h, b, true
+}
+
+// batchAt is valid for a block that has been read.
+func (s *Store) batchAt(b []byte, g *segment, at uint32) (batchHead, bool) {
+	h, ok := parseBatch(b)
+	return h, ok && h.mark == s.super.mark() && h.at == s.locate(g, at) && at+1+uint32(h.blocks) <= s.super.segBlocks
 }
 
 // prefetchHeads is the number of segments whose first blocks are read concurrently. A disk has up to
@@ -217,8 +227,11 @@ func empty(b []byte) bool {
 // scan calls f for each batch of a use, in LSN order, and stops after the use's last batch. It
 // skips damaged batches.
 func (s *Store) scan(w *window, u use, f func(h *batchHead, at uint32, b []byte) error) error {
-	key := use{seg: u.seg, gen: u.gen, opening: u.opening}
+	key := u.key()
 	all, known := w.whole[key]
+	if !known {
+		all, known = w.ahead[key]
+	}
 	if !known {
 		err := s.scanDisk(w, u, func(h *batchHead, at uint32, b []byte) error {
 			if u.last == 0 {
