@@ -94,12 +94,27 @@ func cpuUntilIdle(window func() (consumed, error)) (busy time.Duration, err erro
 // warmUp brings a disk's data into the page cache, which some servers' writes bypass.
 var warmUp = job{name: "warm-up", rw: "read", block: "1M", depth: 4}
 
+// warm runs warmUp. That can make stores defragment the data, which takes it out of the cache again.
+func warm(ctx context.Context, s side, sizeBytes uint64) error {
+	if _, err := runFio(ctx, warmUp, s, sizeBytes, 0); err != nil {
+		return err
+	}
+	if _, isCairn := s.(*cairnSide); !isCairn {
+		return nil
+	}
+	if _, err := awaitIdle(ctx, s); err != nil {
+		return err
+	}
+	_, err := runFio(ctx, warmUp, s, sizeBytes, 0)
+	return err
+}
+
 // runAtFullCost is runFio with three additions. Reads find their data cached. Writes end with a flush
 // that counts towards their time. Then the side's housekeeping is awaited, so that it is charged to
 // this run and does not slow the next.
 func runAtFullCost(ctx context.Context, j job, s side, sizeBytes uint64, d time.Duration) (x sample, err error) {
 	if j.reads() {
-		if _, err := runFio(ctx, warmUp, s, sizeBytes, 0); err != nil {
+		if err := warm(ctx, s, sizeBytes); err != nil {
 			return x, err
 		}
 	}

@@ -45,28 +45,36 @@ type VhostJobResult struct {
 	Met       bool    `json:"met"`
 }
 
-// RunVhost measures one volume over both transports, in turns.
-func RunVhost(ctx context.Context, cfg Config) error {
+// RunVhost measures one volume over both transports, in turns. If nbdProgram is not empty, the NBD side is
+// a cluster of that build.
+func RunVhost(ctx context.Context, cfg Config, nbdProgram string) error {
 	if err := cfg.defaults(machine.QEMU, "qemu-storage-daemon"); err != nil {
 		return err
 	}
 	b := &bench{cfg: cfg}
-	return cfg.within(ctx, func(dir string) (result, error) { return b.vhost(ctx, dir) })
+	return cfg.within(ctx, func(dir string) (result, error) { return b.vhost(ctx, dir, nbdProgram) })
 }
 
 // guestSide is a stand-in for a guest, and the processes that serve it.
 type guestSide struct {
 	*virtio.Machine
-	pids []int
+	cluster *cairnSide
+	pids    []int
 }
 
-func (b *bench) vhost(ctx context.Context, dir string) (_ *VhostResult, err error) {
+func (b *bench) vhost(ctx context.Context, dir, nbdProgram string) (_ *VhostResult, err error) {
 	c, err := startCairn(ctx, b.cfg, filepath.Join(dir, "cluster"), twin{}, b.cfg.SizeBytes)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, c.close()) }()
-	var sides [2]guestSide
+	sides := [2]guestSide{{cluster: c}, {cluster: c}}
+	if nbdProgram != "" {
+		if sides[1].cluster, err = startCairn(ctx, b.cfg, filepath.Join(dir, "other"), twin{bin: nbdProgram}, b.cfg.SizeBytes); err != nil {
+			return nil, err
+		}
+		defer func() { err = errors.Join(err, sides[1].cluster.close()) }()
+	}
 	for i := range sides {
 		if sides[i].Machine, err = virtio.New(virtio.Config{DataBytes: virtioDataBytes, Queues: 1}); err != nil {
 			return nil, err
@@ -77,7 +85,7 @@ func (b *bench) vhost(ctx context.Context, dir string) (_ *VhostResult, err erro
 		return nil, err
 	}
 	socket := filepath.Join(dir, "qemu.sock")
-	qemu, err := startProgram(ctx, "qemu-storage-daemon", "unix", socket, storageDaemon(filepath.Join(c.Dir(), gatewayHost, "nbd.sock"), socket)...)
+	qemu, err := startProgram(ctx, "qemu-storage-daemon", "unix", socket, storageDaemon(filepath.Join(sides[1].cluster.Dir(), gatewayHost, "nbd.sock"), socket)...)
 	if err != nil {
 		return nil, err
 	}
@@ -86,14 +94,14 @@ func (b *bench) vhost(ctx context.Context, dir string) (_ *VhostResult, err erro
 	if err == nil {
 		err = sides[1].Connect(conn)
 	}
-	if err == nil {
-		sides[0].pids, err = c.pids()
+	for i := 0; err == nil && i < len(sides); i++ {
+		sides[i].pids, err = sides[i].cluster.pids()
 	}
 	if err != nil {
 		return nil, err
 	}
-	sides[1].pids = append([]int{qemu.Pid()}, sides[0].pids...)
-	return b.vhostTurns(ctx, c, sides)
+	sides[1].pids = append(sides[1].pids, qemu.Pid())
+	return b.vhostTurns(ctx, sides)
 }
 
 // replaceQEMU connects m to the host's back end. A host serves vhost-user-blk only to its VMs, so m takes
@@ -136,29 +144,31 @@ func storageDaemon(nbdSocket, socket string) []string {
 		"--export", "type=vhost-user-blk,id=disk,node-name=raw,writable=on,addr.type=unix,addr.path=" + quote(socket)}
 }
 
-func (b *bench) vhostTurns(ctx context.Context, c *cairnSide, sides [2]guestSide) (*VhostResult, error) {
+func (b *bench) vhostTurns(ctx context.Context, sides [2]guestSide) (*VhostResult, error) {
 	b.cfg.talk("filling the volume")
 	whole := virtioJob{kind: virtio.Write, bytes: 1 << 20, depth: 4, inOrder: true}
-	if _, err := whole.run(ctx, sides[0], b.cfg.SizeBytes, 0); err != nil {
-		return nil, err
-	}
-	if err := c.WaitInSync(ctx, volumeName); err != nil {
-		return nil, err
+	for _, s := range sides {
+		if _, err := whole.run(ctx, s, b.cfg.SizeBytes, 0); err != nil {
+			return nil, err
+		}
+		if err := s.cluster.WaitInSync(ctx, volumeName); err != nil {
+			return nil, err
+		}
 	}
 	whole.kind = virtio.Read
 	// Housekeeping must not slow a run, and reads find their data cached. The first warm-up can make the
 	// stores defragment the data, which takes it out of the cache again.
-	prepare := func(j virtioJob) error {
+	prepare := func(j virtioJob, s guestSide) error {
 		warmUp := func() (err error) {
 			if j.kind == virtio.Read {
-				_, err = whole.run(ctx, sides[0], b.cfg.SizeBytes, 0)
+				_, err = whole.run(ctx, s, b.cfg.SizeBytes, 0)
 			}
 			return err
 		}
 		if err := warmUp(); err != nil {
 			return err
 		}
-		if _, err := awaitIdle(ctx, c); err != nil {
+		if _, err := awaitIdle(ctx, s.cluster); err != nil {
 			return err
 		}
 		return warmUp()
@@ -168,7 +178,7 @@ func (b *bench) vhostTurns(ctx context.Context, c *cairnSide, sides [2]guestSide
 		for i, j := range vhostJobs {
 			b.cfg.talk("round %d of %d: %s", round+1, b.cfg.Rounds, j.name)
 			for _, k := range order(len(sides), round) {
-				if err := prepare(j); err != nil {
+				if err := prepare(j, sides[k]); err != nil {
 					return nil, err
 				}
 				s, err := j.run(ctx, sides[k], b.cfg.SizeBytes, b.cfg.Each)
@@ -176,6 +186,11 @@ func (b *bench) vhostTurns(ctx context.Context, c *cairnSide, sides [2]guestSide
 					return nil, fmt.Errorf("%s: %w", j.name, err)
 				}
 				samples[i][k] = append(samples[i][k], s)
+				if j.kind == virtio.Write && sides[0].cluster != sides[1].cluster { // prepare waits only for the other
+					if _, err := awaitIdle(ctx, sides[k].cluster); err != nil {
+						return nil, err
+					}
+				}
 			}
 		}
 	}

@@ -14,7 +14,7 @@ func TestLongVhostBenchmark(t *testing.T) {
 	testenv.Long(t)
 	testenv.Programs(t, machine.QEMU, "qemu-storage-daemon")
 	var out bytes.Buffer
-	if err := RunVhost(t.Context(), Config{Bin: testenv.Binary(t), Out: &out, JSON: true, Rounds: 1, Each: 300 * time.Millisecond, SizeBytes: 32 << 20}); err != nil {
+	if err := RunVhost(t.Context(), Config{Bin: testenv.Binary(t), Out: &out, JSON: true, Rounds: 1, Each: 300 * time.Millisecond, SizeBytes: 32 << 20}, ""); err != nil {
 		t.Fatal(err)
 	}
 	var r VhostResult

@@ -190,6 +190,9 @@ func (m *Machine) Start() error {
 
 func (m *Machine) setAddresses(queue, flags uint64) {
 	base := uint64(m.Queues[queue].base)
+	if m.Queues[queue].Misplaced {
+		base++
+	}
 	m.send(setVringAddr, words(queue|flags<<32, userBase+base, userBase+base+usedAt, userBase+base+availAt, base+usedAt))
 }
 

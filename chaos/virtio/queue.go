@@ -67,7 +67,8 @@ type Answer struct {
 
 // Queue is a virtqueue. It is not safe for concurrent use.
 type Queue struct {
-	Call int // the eventfd for interrupts
+	Call      int  // the eventfd for interrupts
+	Misplaced bool // Start gives the back end an unaligned address for it
 
 	m                   *Machine
 	base                int

@@ -155,8 +155,9 @@ func (s *Stage) write(op *Op) bool {
 	if err == nil {
 		at, fits := s.place(op)
 		if !fits {
+			previous = s.endExtent(false)
 			s.mu.Unlock()
-			s.WriteOut()
+			s.submit(previous)
 			return false
 		}
 		previous, full = s.add(op.Off, at, total(op.Bufs))
@@ -228,12 +229,13 @@ func (s *Stage) submit(op *Op) {
 	}
 }
 
-// WriteOut starts writing everything that is staged to the disk.
-func (s *Stage) WriteOut() {
+// WriteOut starts writing everything that is staged to the disk. It returns the error of an earlier write.
+func (s *Stage) WriteOut() error {
 	s.mu.Lock()
-	op := s.endExtent(false)
+	op, err := s.endExtent(false), s.failed
 	s.mu.Unlock()
 	s.submit(op)
+	return err
 }
 
 // sync writes out the extents and then syncs the disk. If only the newest extent is not durable, one
@@ -290,7 +292,7 @@ func (s *Stage) Size() int64 { return s.under.Size() }
 
 // Close writes out what is staged, and closes the disk. The stage does not use its memory afterwards.
 func (s *Stage) Close() error {
-	s.WriteOut()
+	_ = s.WriteOut() // what fails stays for the next process
 	s.mu.Lock()
 	for s.writing > 0 {
 		s.idle.Wait()

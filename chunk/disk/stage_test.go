@@ -107,7 +107,7 @@ func TestStageKeepsItsPromises(t *testing.T) {
 			case n == 3 || n == 4 && seed%2 == 0:
 				l.sync()
 			case n == 5:
-				s.WriteOut()
+				l.errs = errors.Join(l.errs, s.WriteOut())
 			case len(d.held) > 0:
 				d.complete(l.rng.IntN(len(d.held)))
 			}
@@ -167,8 +167,8 @@ func TestStageKeepsWhatTheDiskRefuses(t *testing.T) {
 		t.Fatal(err)
 	}
 	d.FailAt(1)
-	s.WriteOut()
-	for _, err := range []error{SyncAll(s), logBlock(s, 1), SyncAll(s)} {
+	_ = s.WriteOut() // it reports earlier failures
+	for _, err := range []error{s.WriteOut(), SyncAll(s), logBlock(s, 1), SyncAll(s)} {
 		if !errors.Is(err, syscall.EIO) {
 			t.Errorf("after the failure: %v", err)
 		}

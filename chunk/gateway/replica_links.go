@@ -107,7 +107,7 @@ func (h *handler) Lost(why string) {
 func (h *handler) Replies(gen uint64, rs []*wire.Reply) {
 	a := newActions()
 	a.replies = volume.Replies{Replica: h.p.replica, Gen: h.base + gen, Replies: rs}
-	h.p.v.perform(h.p.v.decide(a, &a.replies))
+	h.p.v.dispatch(h.p.v.decide(a, &a.replies))
 }
 
 // linkWorker opens and closes a volume's links in the order that the engine requested. It has its

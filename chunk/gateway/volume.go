@@ -321,7 +321,12 @@ func (v *Volume) Submit(ops []*volume.Op) {
 	v.count(ops)
 	a := newActions()
 	a.submit.Ops = ops
-	if v.decide(a, &a.submit); a.hasLargeWrite() {
+	v.dispatch(v.decide(a, &a.submit))
+}
+
+// dispatch is perform for an event loop, which a large write would hold up.
+func (v *Volume) dispatch(a *actions) {
+	if slices.ContainsFunc(a.out.Sends, func(s volume.Send) bool { return len(s.Req.Data) >= largeWriteBytes }) {
 		go v.perform(a)
 	} else {
 		v.perform(a)
@@ -331,10 +336,6 @@ func (v *Volume) Submit(ops []*volume.Op) {
 // largeWriteBytes is the size from which a write is encrypted, checksummed and sent on a goroutine of its
 // own. The submitter receives the next one meanwhile, so one volume uses several cores.
 const largeWriteBytes = 256 << 10
-
-func (a *actions) hasLargeWrite() bool {
-	return slices.ContainsFunc(a.out.Sends, func(s volume.Send) bool { return len(s.Req.Data) >= largeWriteBytes })
-}
 
 // Extents describes the allocation of a range according to the chunk map.
 func (v *Volume) Extents(off, n uint64) []volume.Extent {

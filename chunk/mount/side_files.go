@@ -127,13 +127,13 @@ func removeSideFiles(dir string, n int) error {
 	return nil
 }
 
-// Prune removes the side files of every store for which keep returns false. keep must return true
+// Prune removes the side files and the staging area of every store for which keep returns false. keep must return true
 // for open stores.
 func Prune(dir string, keep func(ids.StoreID) bool) error {
 	all, err := sightings(dir)
 	for _, n := range slices.Sorted(maps.Keys(all)) {
 		if !keep(all[n].store) {
-			err = errors.Join(err, removeSideFiles(dir, n))
+			err = errors.Join(err, removeStageFile(dir, all[n].store), removeSideFiles(dir, n))
 		}
 	}
 	return err

@@ -3,14 +3,15 @@
 package mount
 
 import (
-	"bytes"
-	"crypto/sha256"
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -21,12 +22,14 @@ import (
 // StageDir is where staging areas are kept.
 const StageDir = "/dev/shm"
 
-// A file starts with a block that holds the path of the host's state directory, so that the file can be
-// removed once that is gone. The memory of a disk.Stage follows.
+// A file starts with a block that holds the device and the path of the host's state directory, so that the
+// file can be removed once that is gone. The memory of a disk.Stage follows.
 const (
 	stageRingBytes = 8 << 20
 	stageFileBytes = 2*disk.Align + stageRingBytes
 	stagePrefix    = "cairn-stage-"
+	// After stageGrace, a state directory that cannot be found is taken to be gone, and not just unmounted.
+	stageGrace = 24 * time.Hour
 )
 
 // StageFile is the open and locked file of a staging area.
@@ -40,31 +43,54 @@ func OpenStageFile(stateDir string, id ids.StoreID) (*StageFile, error) {
 	return openStageFile(StageDir, stateDir, id)
 }
 
+// stagePath names a staging area by the store, and by its state directory under whatever path.
+func stagePath(dir, stateDir string, id ids.StoreID) (path string, device uint64, err error) {
+	var st unix.Stat_t
+	if err := unix.Stat(stateDir, &st); err != nil {
+		return "", 0, &fs.PathError{Op: "stat", Path: stateDir, Err: err}
+	}
+	return filepath.Join(dir, fmt.Sprintf("%s%x-%x-%x", stagePrefix, id[:], st.Dev, st.Ino)), st.Dev, nil
+}
+
 func openStageFile(dir, stateDir string, id ids.StoreID) (_ *StageFile, err error) {
 	if stateDir, err = filepath.Abs(stateDir); err != nil {
 		return nil, err
 	}
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil || st.Type != unix.TMPFS_MAGIC {
-		return nil, errors.Join(fmt.Errorf("%s is not a tmpfs", dir), err)
+		return nil, fmt.Errorf("cannot use %s: %w", dir, cmp.Or(err, errors.New("it is not a tmpfs")))
 	}
-	removeAbandonedStages(dir)
-	owner := sha256.Sum256([]byte(stateDir))
-	f, err := lockStageFile(filepath.Join(dir, fmt.Sprintf("%s%x-%x", stagePrefix, id[:], owner[:8])), os.O_CREATE)
+	path, device, err := stagePath(dir, stateDir, id)
 	if err != nil {
 		return nil, err
 	}
-	s := &StageFile{f: f}
-	err = unix.Fallocate(int(f.Fd()), 0, 0, stageFileBytes) // otherwise a full tmpfs would raise SIGBUS
-	if err == nil {
-		s.mapped, err = unix.Mmap(int(f.Fd()), 0, stageFileBytes, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
-	}
+	f, err := lockStageFile(path, os.O_CREATE)
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("cannot get %d MiB for %s: %w", stageRingBytes>>20, f.Name(), err), s.Close(true))
+		return nil, err
 	}
-	_ = unix.Madvise(s.mapped, unix.MADV_DONTDUMP) // only spares a core dump the data of guests
-	copy(s.mapped[:disk.Align-1], stateDir)
+	removeAbandonedStages(dir)
+	s := &StageFile{f: f}
+	if err := s.mapFile(); err != nil {
+		info, statErr := f.Stat()
+		unused := statErr == nil && info.Size() < stageFileBytes
+		return nil, errors.Join(fmt.Errorf("cannot get %d MiB for %s: %w", stageRingBytes>>20, path, err), s.Close(unused))
+	}
+	clear(s.mapped[:disk.Align])
+	copy(s.mapped[:disk.Align-1], fmt.Sprintf("%d %s", device, stateDir))
 	return s, nil
+}
+
+func (s *StageFile) mapFile() (err error) {
+	for err = unix.EINTR; err == unix.EINTR; {
+		err = unix.Fallocate(int(s.f.Fd()), 0, 0, stageFileBytes) // otherwise a full tmpfs would raise SIGBUS
+	}
+	if err == nil {
+		s.mapped, err = unix.Mmap(int(s.f.Fd()), 0, stageFileBytes, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	}
+	if err == nil {
+		_ = unix.Madvise(s.mapped, unix.MADV_DONTDUMP) // only spares a core dump the data of guests
+	}
+	return err
 }
 
 // lockStageFile opens and locks a file that only this user can have written. Anybody can create files
@@ -85,16 +111,28 @@ func lockStageFile(path string, flags int) (*os.File, error) {
 	return f, nil
 }
 
+// removeStageFile removes the staging area that a failed or killed store has left.
+func removeStageFile(stateDir string, id ids.StoreID) error {
+	path, _, err := stagePath(StageDir, stateDir, id)
+	if err == nil {
+		removeUnlocked(path)
+	}
+	return err
+}
+
+// removeUnlocked removes a file if it is this user's and not in use. Failing that only wastes memory.
+func removeUnlocked(path string) {
+	if f, err := lockStageFile(path, 0); err == nil {
+		_ = (&StageFile{f: f}).Close(true)
+	}
+}
+
 // removeAbandonedStages frees the memory that killed processes held for state directories that are gone.
-// It skips the files that it cannot handle.
 func removeAbandonedStages(dir string) {
-	paths, _ := filepath.Glob(filepath.Join(dir, stagePrefix+"*"))
+	paths, _ := filepath.Glob(filepath.Join(dir, stagePrefix+"*")) // the pattern is valid
 	for _, path := range paths {
-		if !stageIsAbandoned(path) {
-			continue // checked without the lock, which its owner may be about to take
-		}
-		if f, err := lockStageFile(path, 0); err == nil {
-			_ = (&StageFile{f: f}).Close(true)
+		if stageIsAbandoned(path) { // checked without the lock, which its owner may be about to take
+			removeUnlocked(path)
 		}
 	}
 }
@@ -105,14 +143,19 @@ func stageIsAbandoned(path string) bool {
 		return false
 	}
 	defer func() { _ = f.Close() }() // it was only read
-	var st unix.Stat_t
+	var file, parent unix.Stat_t
 	b := make([]byte, disk.Align)
-	if _, err := f.ReadAt(b, 0); err != nil || b[0] == 0 || unix.Fstat(int(f.Fd()), &st) != nil || int(st.Uid) != os.Geteuid() {
+	if _, err := f.ReadAt(b, 0); err != nil || unix.Fstat(int(f.Fd()), &file) != nil || int(file.Uid) != os.Geteuid() {
 		return false
 	}
-	stateDir, _, _ := bytes.Cut(b, []byte{0})
-	_, err = os.Lstat(string(stateDir))
-	return errors.Is(err, fs.ErrNotExist)
+	device, dir, _ := strings.Cut(strings.TrimRight(string(b), "\x00"), " ")
+	if !filepath.IsAbs(dir) || unix.Stat(dir, &parent) != unix.ENOENT {
+		return false
+	}
+	for unix.Stat(dir, &parent) != nil && dir != "/" {
+		dir = filepath.Dir(dir)
+	}
+	return device == fmt.Sprint(parent.Dev) || time.Since(time.Unix(file.Mtim.Unix())) > stageGrace
 }
 
 // Stage puts the staging area in front of d. The stage must be closed before the file.

@@ -2,10 +2,12 @@ package mount
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -45,6 +47,10 @@ func TestStageFileLastsAsLongAsItsStateDirectory(t *testing.T) {
 	if copied, _ := useStage(t, dir, other); copied == id {
 		t.Error("two state directories share a stage")
 	}
+	if err := os.Rename(own, own+"-moved"); err != nil {
+		t.Fatal(err)
+	}
+	own += "-moved"
 	if again, _ := useStage(t, dir, own); again != id {
 		t.Error("the next process gets another stage")
 	}
@@ -80,5 +86,21 @@ func TestStageFileMustBePrivate(t *testing.T) {
 		if _, err := openStageFile(dir, state, ids.StoreID{1}); err == nil || !strings.Contains(err.Error(), filepath.Base(path)) {
 			t.Errorf("a file that is %s: %v", name, err)
 		}
+	}
+}
+
+// A state directory whose file system is not mounted is not gone, for a day.
+func TestStageFileOfAnUnmountedDirectoryStays(t *testing.T) {
+	dir, state := stageDir(t), t.TempDir()
+	_, path := useStage(t, dir, state)
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err == nil {
+		_, err = fmt.Fprintf(f, "0 %s/unmounted%s", state, make([]byte, 100))
+	}
+	if err := errors.Join(err, f.Close()); err != nil || stageIsAbandoned(path) {
+		t.Fatalf("it counts as abandoned at once: %v", err)
+	}
+	if err := os.Chtimes(path, time.Time{}, time.Now().Add(-2*stageGrace)); err != nil || !stageIsAbandoned(path) {
+		t.Errorf("it is kept for ever: %v", err)
 	}
 }

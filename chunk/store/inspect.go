@@ -123,7 +123,9 @@ func recoverReadOnly(d disk.Disk, p *super) (*Store, *recovery, error) {
 	if err := s.survey(c); err != nil {
 		return nil, nil, err
 	}
-	return s, c, s.replay(c)
+	err := s.replay(c)
+	s.checkUnreadableEnd(c)
+	return s, c, err
 }
 
 // Peek performs read requests on the disk of a store that is not running, without modifying it.

@@ -22,8 +22,10 @@ import (
 type read struct {
 	c          *caller
 	id         uint64
+	left       atomic.Int32
 	flags      uint16
-	into       bool // buf belongs to the caller and is valid only during its Submit
+	into       bool       // buf belongs to the caller and is valid only during its Submit
+	loan       *wire.Loan // of the caller's buf
 	vol        ids.VolumeID
 	chunk      ids.ChunkID
 	layer      ids.LayerID
@@ -34,7 +36,6 @@ type read struct {
 	chain      []ids.LayerID
 	depth      []uint16  // per entry: 0 for layer, i for chain[i-1]; nil without a chain
 	fewDep     [4]uint16 // backing array of depth for a small read
-	left       atomic.Int32
 	failed     atomic.Pointer[error]
 	s          *Store
 	generation uint64 // of the chunk, for a frozen read
@@ -58,7 +59,7 @@ func (s *Store) read(c *caller, v *vol, q *wire.Request, out *outbox) error {
 		r.depth = make([]uint16, q.Count)
 	}
 	if n := int(q.Count) * blockBytes; len(q.Into) >= n {
-		r.buf, r.into = q.Into[:n], true
+		r.buf, r.into, r.loan = q.Into[:n], true, q.Loan
 	}
 	return s.lookup(v, r, out)
 }
@@ -256,8 +257,7 @@ func (s *Store) entries(c *chunk, b ids.Block, es []entry) error {
 
 // startRead reads the runs of a read whose segments are pinned.
 func (s *Store) startRead(r *read, out *outbox) {
-	if r.into && s.now != nil && eachRun(r.ents, r.buf, func(off int64, b []byte) bool { return s.now.ReadNow(b, off) }) {
-		s.finishRead(r, out)
+	if r.into && s.now != nil && r.loan.Use(func() bool { return s.readInto(r, out) }) {
 		return
 	}
 	asked := r.into && len(r.ents) == 1 // ReadNow has already failed for this block
@@ -277,6 +277,15 @@ func (s *Store) startRead(r *read, out *outbox) {
 	for _, op := range ops {
 		s.disk.Submit(op)
 	}
+}
+
+// readInto completes a read in the caller's buffer if its data is in memory.
+func (s *Store) readInto(r *read, out *outbox) bool {
+	ok := eachRun(r.ents, r.buf, func(off int64, b []byte) bool { return s.now.ReadNow(b, off) })
+	if ok {
+		s.finishRead(r, out)
+	}
+	return ok
 }
 
 // gotRun completes one of a read's disk operations.

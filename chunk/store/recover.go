@@ -38,21 +38,22 @@ var errDone = errors.New("done")
 
 // recovery is what has been learned about the log while opening the store.
 type recovery struct {
-	w        window
-	long     longList
-	uses     []use  // all uses found, sorted by gen
-	chain    []use  // those that belong to the log, sorted by gen
-	head     *head  // newest complete head below cut
-	bound    uint64 // the log must be complete up to here
-	cut      uint64 // first LSN that is discarded
-	top      uint64 // highest LSN seen anywhere
-	opening  uint32 // highest opening seen anywhere
-	damage   string // the first damage found
-	closed   bool   // the log ends with a clean close
-	sameBoot bool   // no reboot or loss of the stage since the newest head was written
-	roots    []root // of the checkpoints below cut, newest first
-	from     uint64 // LSN covered by the loaded checkpoint; 0 if none
-	read     int64  // bytes of log after from
+	w         window
+	long      longList
+	uses      []use  // all uses found, sorted by gen
+	chain     []use  // those that belong to the log, sorted by gen
+	head      *head  // newest complete head below cut
+	bound     uint64 // the log must be complete up to here
+	cut       uint64 // first LSN that is discarded
+	top       uint64 // highest LSN seen anywhere
+	opening   uint32 // highest opening seen anywhere
+	damage    string // the first damage found
+	closed    bool   // the log ends with a clean close
+	sameBoot  bool   // no reboot or loss of the stage since the newest head was written
+	stageLost bool   // the stage has leftovers that cannot be used
+	roots     []root // of the checkpoints below cut, newest first
+	from      uint64 // LSN covered by the loaded checkpoint; 0 if none
+	read      int64  // bytes of log after from
 
 	unsynced []unsynced // the batches above the highest durable mark, by LSN
 }
@@ -94,7 +95,11 @@ func (s *Store) recover() error {
 	if err := s.allocateFree(s.least()); err != nil {
 		return err
 	}
+	s.startStage()
 	if err := s.firstHead(); err != nil {
+		return err
+	}
+	if err := s.anchorHead(); err != nil {
 		return err
 	}
 	return s.replenish()
@@ -141,7 +146,7 @@ func (s *Store) chooseHead(c *recovery) error {
 	if c.head.beyond {
 		return status.Errorf(status.Corrupt, "the log of store %s refers to segments that its superblock does not know: rebuild it from its peers", s.super.ID)
 	}
-	c.sameBoot = s.Keeps(c.head.boot)
+	c.sameBoot = s.Keeps(c.head.boot) && !(c.stageLost && c.head.boot == s.boot)
 	later := []use{c.head.use}
 	for _, u := range c.uses {
 		if u.gen > c.head.gen && u.gen < c.cut {

@@ -527,3 +527,14 @@ func TestStoreInAFile(t *testing.T) {
 		t.Fatal(err)
 	}
 }
+
+func TestReadLeavesARecalledBufferAlone(t *testing.T) {
+	s := open(t, formatMem(t), testBoot)
+	mustOK(t, ask(s, put(1, 0, 1, ids.MakeVersion(1, 1), 7)))
+	q := readOf(1, 0, 1, 0)
+	q.Into, q.Loan = make([]byte, blockBytes), new(wire.Loan)
+	q.Loan.Recall()
+	if r := mustOK(t, ask(s, q)); !empty(q.Into) || string(r.Data) != string(blockOf(7)) {
+		t.Error("the store has filled the buffer, or has not read the block")
+	}
+}

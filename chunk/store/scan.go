@@ -31,7 +31,7 @@ type window struct {
 	hops  bool // the next read is far from the last
 
 	holes      []disk.Hole
-	unreadable []uint64        // blocks that failed, in the order of the attempts
+	unreadable []uint64        // blocks whose last read failed
 	whole      map[use][]found // cache of fully scanned uses; recovery scans the last ones three times
 	ahead      map[use][]found // see scanAhead
 }
@@ -95,6 +95,7 @@ func (w *window) block(at, end uint64) []byte {
 				return nil // recovery treats it as missing
 			}
 		}
+		w.unreadable = slices.DeleteFunc(w.unreadable, func(b uint64) bool { return b >= at && b < at+w.count })
 	}
 	i := (at - w.first) * blockBytes
 	return w.buf[i : i+blockBytes]

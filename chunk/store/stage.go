@@ -38,15 +38,14 @@ func withoutStage(boot string) string {
 	return id
 }
 
-// recoverStage completes the log from the stage, or empties the stage. It updates c.uses.
+// recoverStage completes the log from the stage if it can, and then updates c.uses.
 func (s *Store) recoverStage(c *recovery) error {
 	stage := s.cfg.Stage
 	if stage == nil {
 		return nil
 	}
 	if stage.FinishDraft(finishDraft); !s.stageContinuesLog(c) {
-		stage.Drop()
-		s.nameBoot()
+		c.stageLost = stage.Leftover() != nil
 		return nil
 	}
 	if err := stage.Restore(); err != nil {
@@ -56,6 +55,44 @@ func (s *Store) recoverStage(c *recovery) error {
 	c.w = newWindow(s.disk)
 	c.uses = s.findUses(&c.w)
 	return nil
+}
+
+// startStage gives up the leftovers that were not restored. It comes late in Open, so that they survive an
+// Open that fails because the disk is unreadable for a while.
+func (s *Store) startStage() {
+	if s.cfg.Stage != nil {
+		s.cfg.Stage.Drop()
+		s.nameBoot()
+	}
+}
+
+// anchorHead makes this opening's head part of the log, if it follows a gap: the next batch explains the
+// gap. Otherwise an Open without the stage would cut the head off, and trust the boot of an older one.
+func (s *Store) anchorHead() error {
+	if s.cfg.Stage == nil || s.open.gen == s.recovered+1 {
+		return nil
+	}
+	var out outbox
+	s.mu.Lock()
+	if err := s.makeRoom(batchRoom, 0); err != nil {
+		s.fail(err, &out)
+	}
+	return s.awaitStaged(&out, func(*outbox) {})
+}
+
+// writeOutStage starts writing what is staged, and stops the store if an earlier write has failed.
+func (s *Store) writeOutStage() {
+	if s.cfg.Stage == nil {
+		return
+	}
+	if err := s.cfg.Stage.WriteOut(); err != nil {
+		var out outbox
+		s.mu.Lock()
+		if !s.stopped() {
+			s.fail(status.Errorf(status.IO, "write to the disk: %w", err), &out)
+		}
+		s.unlock(&out)
+	}
 }
 
 // stageContinuesLog reports whether the stage has leftovers, and the disk is as their process left it.

@@ -2,6 +2,9 @@ package store
 
 import (
 	"fmt"
+	"math"
+	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/cairnstore/cairn/chunk/disk"
@@ -231,4 +234,41 @@ func TestStepWritesOutTheStage(t *testing.T) {
 	writeBlocks(t, s, want, 0, 3, 100)
 	s.Step(0)
 	verify(t, machine{m.d, nil, m.boot}.killed().open(t), want, 0, "without the stage")
+}
+
+// The store stops when the disk refuses staged data, even if no request follows.
+func TestStepReportsAFailedWriteOut(t *testing.T) {
+	m := newMachine(t, 64)
+	s := m.open(t)
+	writeBlocks(t, s, model{}, 0, 3, 100)
+	m.d.FailAt(m.d.Ops() + 1)
+	if steps(s, 2); !strings.HasPrefix(s.Usage().State, "failed") {
+		t.Errorf("the store is %q", s.Usage().State)
+	}
+}
+
+func TestLeftoversSurviveAnUnreadableDisk(t *testing.T) {
+	m, want := newMachine(t, 64), model{}
+	writeBlocks(t, m.open(t), want, 0, 3, 100)
+	m = m.killed()
+	rules := disk.Rules{{Kind: disk.Read, Effect: disk.Fails, Errno: syscall.EIO, From: offset(logStart), To: testSize, Last: math.MaxUint64}}
+	stage := disk.NewStage(disk.NewFaulty(m.d, rules, 1), m.memory, 1)
+	if _, err := Open(Config{Disk: stage, Stage: stage, BootID: m.boot}); err == nil {
+		t.Fatal("the store opens without its log")
+	}
+	verify(t, m.open(t), want, 0, "with the disk readable again")
+}
+
+// A process without a stage left a torn batch. The next one has a stage, and loses it before it has written
+// anything but its head.
+func TestLostStageIsNoticedAfterATornTail(t *testing.T) {
+	m := newMachine(t, 64)
+	s := machine{m.d, nil, m.boot}.open(t)
+	writeBlocks(t, s, model{}, 0, 3, 100)
+	m.d.Flip(offset(s.find(1, 2)), 1)
+	m = m.killed()
+	writeBlocks(t, m.open(t), model{}, 5, 8, 100)
+	if isIntact(t, machine{m.d, nil, m.boot}.killed().open(t)) {
+		t.Error("acknowledged writes are gone, but the volume is intact")
+	}
 }

@@ -418,9 +418,7 @@ func (s *Store) Step(now time.Duration) {
 		s.proceed(&out)
 	}
 	s.unlock(&out)
-	if s.cfg.Stage != nil {
-		s.cfg.Stage.WriteOut()
-	}
+	s.writeOutStage()
 }
 
 // Resting reports whether Step has no pending work, other than work that shows as growth of the

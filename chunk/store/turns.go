@@ -12,7 +12,8 @@ import (
 // While a volume spends most of its time waiting for small commits, the large writes of other volumes
 // are admitted only in the first part of each period, and in portions, each of which is durable before
 // the next begins. Periods follow the wall clock: a commit needs all its replicas, so their stores
-// have to give it the same part.
+// have to give it the same part. A disk may also take a burst at once and stall afterwards, so a commit
+// that stalls halves the portions of a period, which then grow back.
 //
 // A writer excludes a replica that is much slower than its peers, unless the replies carry
 // wire.FlagYielding. Older releases ignore that flag, so there are no turns before UpgradeFinished.
@@ -30,6 +31,9 @@ const (
 	// A volume that has written nothing for silentPeriods may write at once. Its writer takes a store
 	// that does not reply for stalled.
 	silentPeriods = 3
+	// stalledCommit is how long a commit must take to limit the portions. One more is allowed every regrowth.
+	stalledCommit = turnPeriod - bulkTurn
+	regrowth      = 8 * turnPeriod
 )
 
 // turns is the store's state of turn-taking.
@@ -39,6 +43,11 @@ type turns struct {
 	granted            bool      // the request being handled has waited, and its turn has come
 	portion            int       // bytes of the open portion
 	portionEnd         uint64    // LSN that ends the previous portion
+
+	portions  int           // completed in period
+	period    time.Duration // number of the last period that completed one
+	limit     int           // of portions, as of limitedAt; 0 if there is none
+	limitedAt time.Duration
 }
 
 // workload is what is known of how a volume writes.
@@ -85,11 +94,24 @@ func (s *Store) awaitsTurn(q *wire.Request) bool {
 		return false
 	}
 	into := s.time.now % turnPeriod
-	if into < bulkTurn && s.durable >= s.turns.portionEnd {
+	if into < bulkTurn && s.durable >= s.turns.portionEnd && s.turns.mayBegin(s.time.now) {
 		return false
 	}
 	s.wakeAt(s.time.now - into + turnPeriod)
 	return true
+}
+
+// mayBegin reports whether the current period may have another portion.
+func (t *turns) mayBegin(now time.Duration) bool {
+	return t.limit == 0 || t.period != now/turnPeriod || t.portions < t.limit+int(max(now-t.limitedAt, 0)/regrowth)
+}
+
+func (t *turns) endPortion(now time.Duration, lsn uint64) {
+	if t.period != now/turnPeriod {
+		t.period, t.portions = now/turnPeriod, 0
+	}
+	t.portion, t.portionEnd = 0, lsn
+	t.portions++
 }
 
 // noteWrite counts a request that has just been staged, and returns the flags of its reply.
@@ -103,7 +125,7 @@ func (s *Store) noteWrite(v *vol, q *wire.Request) (flags uint16) {
 	}
 	if bulk {
 		if t.portion += len(q.Data); t.portion >= portionBytes {
-			t.portion, t.portionEnd = 0, s.lsn
+			t.endPortion(s.time.now, s.lsn)
 			s.whenDurable(func(*outbox) {})
 		}
 	}
@@ -139,7 +161,10 @@ func (s *Store) noteFlush(v *vol) {
 
 // committed counts a commit that has just ended.
 func (s *Store) committed(w *workload, began time.Duration) {
-	now := s.time.now
+	now, t := s.time.now, &s.turns
+	if now-began > stalledCommit && t.portions > 1 && t.period >= began/turnPeriod-1 {
+		t.limit, t.limitedAt = t.portions/2, now
+	}
 	if w.streak++; now-began < began-w.ended {
 		w.streak = 0
 	}

@@ -20,9 +20,13 @@ type timedStore struct {
 	events   []timedEvent // by time
 	idleAt   time.Duration
 	started  bool
+	burst    int // if set, the disk stalls for burstPeriod when more bytes are written in one
+	taken    map[time.Duration]int
 	ctr      uint64
 	answered map[uint64]func(*wire.Reply)
 }
+
+const burstPeriod = 100 * time.Millisecond
 
 type timedEvent struct {
 	at time.Duration
@@ -66,6 +70,11 @@ func (w *timedStore) Submit(op *disk.Op) {
 	w.idleAt = max(w.idleAt, w.now)
 	for _, b := range op.Bufs {
 		w.idleAt += 4 * time.Duration(len(b))
+		if n := w.idleAt / burstPeriod; w.burst > 0 && op.Kind == disk.Write {
+			if w.taken[n] += len(b); w.taken[n] > w.burst {
+				w.idleAt += burstPeriod
+			}
+		}
 	}
 	if op.Kind == disk.Sync {
 		w.idleAt += time.Millisecond
@@ -149,6 +158,20 @@ func TestDatabaseAndStreamShareTheDisk(t *testing.T) {
 	}
 	if slices.Contains(*writes, 0) || slices.Contains(*writesAlone, wire.FlagYielding) {
 		t.Errorf("replies are flagged %v beside the database, and %v alone", *writes, *writesAlone)
+	}
+}
+
+// On a disk that stalls after a burst, the stream's portions shrink until the database has its turns again.
+func TestStreamBacksOffFromADiskThatStalls(t *testing.T) {
+	alone, both := newTimed(t), newTimed(t)
+	commitsAlone, commits, writes := alone.database(0), both.database(0), both.stream()
+	both.run(time.Second)
+	both.burst, both.taken = 5<<20, map[time.Duration]int{}
+	*commits, *writes = nil, nil
+	alone.run(25 * turnPeriod)
+	both.run(25 * turnPeriod)
+	if 2*len(*commits) < len(*commitsAlone) || len(*writes) < 25 {
+		t.Errorf("the database keeps %d of %d commits, and the stream has %d writes", len(*commits), len(*commitsAlone), len(*writes))
 	}
 }
 

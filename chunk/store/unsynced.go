@@ -81,13 +81,24 @@ func (s *Store) firstLost(c *recovery) (lsn uint64, found bool) {
 // checkUnreadableEnd reports damage if the log may continue in a block that could not be read. No mark
 // covers the last batches, although they may have been flushed.
 func (s *Store) checkUnreadableEnd(c *recovery) {
-	for _, loc := range c.w.unreadable {
+	if c.damage != "" || c.closed || len(c.chain) == 0 {
+		return
+	}
+	last := c.chain[len(c.chain)-1].seg
+	for _, loc := range slices.Clone(c.w.unreadable) {
 		g := s.segOf(loc)
 		at := uint32(loc - s.base(g))
-		isLast := len(c.chain) > 0 && c.chain[len(c.chain)-1].seg == g
-		isCut := slices.ContainsFunc(c.uses, func(u use) bool { return u.seg == g && u.gen >= c.cut })
-		if c.damage == "" && !c.closed && (isLast && at >= g.tail || isCut || g.state == segFree && at == 0) {
+		var lost bool
+		if g == last { // the next batch or its data
+			h, _, ok := s.valid(&c.w, g, min(g.tail, s.super.segBlocks-1))
+			lost = at == g.tail || ok && h.lsn == c.cut && at > g.tail && at <= g.tail+uint32(h.blocks)
+		} else { // the next segment, which is started only when the last one is full
+			started := slices.ContainsFunc(c.uses, func(u use) bool { return u.seg == g && u.gen >= c.cut })
+			lost = started || g.state == segFree && at == 0 && last.tail+1 >= s.super.segBlocks
+		}
+		if lost {
 			c.damage = fmt.Sprintf("the log may continue in block %d of segment %d, which cannot be read", at, g.n)
+			return
 		}
 	}
 }

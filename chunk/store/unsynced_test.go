@@ -140,3 +140,16 @@ func TestUnreadableLastBatchIsDamage(t *testing.T) {
 		}
 	}
 }
+
+// A bad sector where the log cannot continue does not cost the store its incarnation at every crash.
+func TestUnreadableUnusedBlockIsNoDamage(t *testing.T) {
+	d := formatMem(t)
+	s := open(t, d, testBoot)
+	mustOK(t, ask(s, put(1, 0, 1, ids.MakeVersion(1, 1), 1)))
+	for _, bad := range []int64{offset(s.locate(s.open, s.open.tail+5)), offset(s.base(s.free[2]))} {
+		rules := disk.Rules{{Kind: disk.Read, Effect: disk.Fails, Errno: syscall.EIO, From: bad, To: bad + blockBytes, Last: math.MaxUint64}}
+		if note := open(t, disk.NewFaulty(d.Crash(0, 100), rules, 1), testBoot).Usage().Note; note != "" {
+			t.Error(note)
+		}
+	}
+}

@@ -427,10 +427,8 @@ func (e *Engine) end(why string) {
 	if e.endedAs == status.OK {
 		e.endedAs = status.Shutdown
 	}
-	e.out.Sends = e.out.Sends[:0]        // they refer to buffers that are now returned to the clients
-	for _, j := range e.inFlight.all() { // an earlier step may not have sent it yet
-		j.payload.prepare()
-	}
+	e.out.Sends = e.out.Sends[:0] // they refer to buffers that are now returned to the clients
+	e.releaseBuffers()
 	for _, op := range e.unfinished() {
 		e.done(op, e.endedAs)
 	}

@@ -81,3 +81,18 @@ func (p *payload) fill() {
 		p.sums[i] = wire.SealedSum(p.volume, p.chunk, p.layer, p.first+ids.Block(i), p.version, data[i*ids.BlockSize:][:ids.BlockSize], tag)
 	}
 }
+
+// releaseBuffers ends the use of clients' buffers by the requests of earlier steps, which may not have been
+// sent yet.
+func (e *Engine) releaseBuffers() {
+	for _, j := range e.inFlight.all() {
+		j.payload.prepare()
+	}
+	for _, r := range e.replicas {
+		for i := range r.slots {
+			if s := &r.slots[i]; s.used && s.read != nil {
+				s.read.recall()
+			}
+		}
+	}
+}

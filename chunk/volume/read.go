@@ -31,6 +31,7 @@ type read struct {
 	shown  bool // an origin supplied data
 	again  bool // the clone was flattened meanwhile, so the read is repeated
 	req    wire.Request
+	loan   *wire.Loan // of req.Into; kept for reuse
 
 	stored []byte // the blocks as stored (encrypted), for repair
 }
@@ -47,7 +48,7 @@ func (e *Engine) newRead() *read {
 // freeRead keeps a finished read for reuse.
 func (e *Engine) freeRead(rd *read) {
 	if len(e.freeReads) < freeMax {
-		*rd = read{}
+		*rd = read{loan: rd.loan}
 		e.freeReads = append(e.freeReads, rd)
 	}
 }
@@ -90,7 +91,10 @@ func (e *Engine) sendRead(rd *read) {
 	}
 	if best.local && rd.bad == 0 && len(e.origins) == 0 && !rd.states() && rd.job == nil && rd.piece.aligned() {
 		// Only the in-process store fills Into, and only before Submit returns.
-		rd.req.Into = rd.piece.data()
+		if rd.loan == nil {
+			rd.loan = new(wire.Loan)
+		}
+		rd.req.Into, rd.req.Loan = rd.piece.data(), rd.loan
 	}
 	rd.legs[pos] = leg{sent: e.now}
 	e.send(best, &rd.req, slot{read: rd, pos: pos})
@@ -99,9 +103,17 @@ func (e *Engine) sendRead(rd *read) {
 // resendRead retries a read whose connection was lost before the reply. The old connection may
 // still hold the old request, so that is left untouched.
 func (e *Engine) resendRead(rd *read) {
+	rd.recall()
 	again := *rd
-	again.req = wire.Request{}
+	again.req, again.loan = wire.Request{}, nil
 	e.sendRead(&again)
+}
+
+// recall takes the client's buffer back from a store that has not replied.
+func (rd *read) recall() {
+	if rd.loan != nil {
+		rd.loan.Recall()
+	}
 }
 
 // readReply handles a replica's reply to a read.

@@ -4,7 +4,9 @@ package vhost
 
 import (
 	"errors"
+	"fmt"
 	"os"
+	"runtime/debug"
 	"sync/atomic"
 	"unsafe"
 
@@ -58,6 +60,22 @@ func unmap(b []byte) error {
 		return nil
 	}
 	return os.NewSyscallError("munmap", unix.Munmap(b))
+}
+
+// guarded calls f, which uses shared memory, and returns an error if that raises SIGBUS. Even a sealed file
+// does when the kernel cannot provide one of its pages, or the memory is faulty.
+func guarded(f func()) (err error) {
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+	defer func() {
+		p := recover()
+		if fault, ok := p.(interface{ Addr() uintptr }); ok {
+			err = fmt.Errorf("the guest's memory is not accessible at %#x", fault.Addr())
+		} else if p != nil {
+			panic(p)
+		}
+	}()
+	f()
+	return nil
 }
 
 // region is an entry of the memory table: a part of the guest's memory and its two addresses.

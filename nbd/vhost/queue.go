@@ -55,6 +55,7 @@ type queue struct {
 	spare     []volume.Done // swapped with inbox.done
 	now       time.Duration
 	interrupt bool // the guest must get one
+	faulted   bool // shared memory has failed, and is not used again
 	finished  bool // the worker must exit
 
 	mu    sync.Mutex // guards inbox
@@ -135,25 +136,19 @@ func (q *queue) step() (busy bool) {
 	q.mu.Unlock()
 	q.spare, q.now = in.done, linux.SinceBoot()
 
+	done := in.done
 	q.s.access.RLock()
-	connected := !q.s.ended
-	for _, d := range in.done {
-		q.finish(d, connected)
-	}
-	if connected {
-		if in.retry && !in.stop {
-			q.waiting, q.held = append(q.held, q.waiting...), nil
+	if !q.s.ended && !q.faulted {
+		if err := guarded(func() { busy = q.serve(&done, in) }); err != nil {
+			q.faulted = true
+			q.s.fail(err)
+			go q.s.disconnect() // the next connection resumes the requests from the in-flight region
 		}
-		q.publish() // before take: see the crash points in inflight.go
-		taking := !in.stop && !q.s.broken.Load()
-		if taking {
-			q.take()
-		}
-		q.prepare()
-		q.publish()
-		busy = len(q.ops) > 0 || taking && q.moreAvailable()
 	}
 	q.s.access.RUnlock()
+	for _, d := range done {
+		q.finish(d, false)
+	}
 
 	clear(in.done)
 	if q.interrupt {
@@ -164,6 +159,26 @@ func (q *queue) step() (busy bool) {
 	}
 	q.finished = in.stop && len(q.submitted) == 0 // then nothing is waiting either: see prepare
 	return busy
+}
+
+// serve is the part of step that uses shared memory. It removes each operation from done before it
+// finishes it.
+func (q *queue) serve(done *[]volume.Done, in inbox) (busy bool) {
+	for _, d := range in.done {
+		*done = (*done)[1:]
+		q.finish(d, true)
+	}
+	if in.retry && !in.stop {
+		q.waiting, q.held = append(q.held, q.waiting...), nil
+	}
+	q.publish() // before take: see the crash points in inflight.go
+	taking := !in.stop && !q.s.broken.Load()
+	if taking {
+		q.take()
+	}
+	q.prepare()
+	q.publish()
+	return len(q.ops) > 0 || taking && q.moreAvailable()
 }
 
 // moreAvailable asks for a kick, and reports whether a request came too early to cause one.
@@ -226,8 +241,8 @@ func (q *queue) prepare() {
 		if n > 0 && len(q.submitted) > 0 && (q.d.bytes.Load()+n > deviceBytes || all.Load()+n > q.d.srv.cfg.MaxHeld) {
 			break
 		}
-		q.charge(n)
 		op := r.nextOp(q, fua)
+		q.charge(n)
 		op.Waited = q.now - r.at
 		q.submitted[op], q.ops = r, append(q.ops, op)
 		count++

@@ -20,6 +20,7 @@ type vring struct {
 	call    heldFD
 
 	queue *queue // nil while it is stopped
+	bad   bool   // it was started, but its ring is invalid
 	next  uint16 // the next available index after the last stop
 	known bool   // next is valid
 	left  bool   // requests may have been taken and not answered at the last stop
@@ -105,6 +106,16 @@ func (s *session) running() bool {
 	return false
 }
 
+// started is like running, but also counts the virtqueues that failed to start.
+func (s *session) started() bool {
+	for i := range s.vrings {
+		if s.vrings[i].bad {
+			return true
+		}
+	}
+	return s.running()
+}
+
 // start starts a virtqueue if it is ready. The guest chooses its size and place, so an error in them
 // stops the device and keeps the connection.
 func (s *session) start(i int) error {
@@ -119,7 +130,7 @@ func (s *session) start(i int) error {
 	if err != nil {
 		return err
 	}
-	first := !s.running()
+	first := !s.started()
 	if first { // the whole device starts
 		s.noticed = true
 		s.broken.Store(false)
@@ -134,14 +145,12 @@ func (s *session) start(i int) error {
 	if s.ended {
 		return nil
 	}
-	r, err := newRing(s.table, v.at, v.size, s.features&featureEventIdx != 0)
-	if err != nil {
-		s.fail(err)
-		return nil
+	var q *queue
+	if err := guarded(func() { q = s.resumeQueue(i) }); err != nil {
+		return err
 	}
-	q := s.newQueue(i, r, s.inflight)
-	if err := q.resume(); err != nil {
-		s.fail(err)
+	if v.bad = q == nil; v.bad {
+		return nil
 	}
 	if err := q.start(l, v.kickFD); err != nil {
 		q.leave()
@@ -154,11 +163,26 @@ func (s *session) start(i int) error {
 	return nil
 }
 
+// resumeQueue returns virtqueue i with its unanswered requests, or nil if its ring is bad.
+func (s *session) resumeQueue(i int) *queue {
+	v := &s.vrings[i]
+	r, err := newRing(s.table, v.at, v.size, s.features&featureEventIdx != 0)
+	if err != nil {
+		s.fail(err)
+		return nil
+	}
+	q := s.newQueue(i, r, s.inflight)
+	if err := q.resume(); err != nil {
+		s.fail(err)
+	}
+	return q
+}
+
 // stop waits until the volume has returned a virtqueue's operations. It does not wait for held
 // requests, which would block QEMU for as long as the volume fails.
 func (s *session) stop(v *vring) {
 	q := v.queue
-	if q == nil {
+	if v.bad = false; q == nil {
 		return
 	}
 	s.report(true)

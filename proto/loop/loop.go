@@ -147,18 +147,28 @@ func (l *Loop) checkStall() {
 		return
 	}
 	if l.working.Load() && l.steps == l.watched {
-		if l.current != nil {
-			l.current.stalled()
-		}
-		l.current = nil
-		l.runner++
-		l.steps++
-		l.hasWork.Store(true)
-		go l.run(l.runner)
+		go l.run(l.dismissRunner())
 	} else {
 		l.watched = l.steps
 	}
 	l.watch.Reset(stallAfter)
+}
+
+// dismissRunner prepares the loop for a new runner, and returns its number. The caller must hold l.mu.
+func (l *Loop) dismissRunner() uint64 {
+	if l.current != nil {
+		l.current.stalled()
+	}
+	for l.ready.len() > 0 { // they may all be about to block on the same lock
+		t := l.ready.take()
+		t.state, t.woken = taskRunning, false
+		go t.resumeAway()
+	}
+	l.working.Store(false) // the new runner must not be replaced before it has started
+	l.hasWork.Store(true)
+	l.current = nil
+	l.runner++
+	return l.runner
 }
 
 // setParked stops or restarts the watchdog, so that an idle loop costs nothing.

@@ -166,6 +166,28 @@ func TestBlockedReaderHoldsUpNoOther(t *testing.T) {
 	}
 }
 
+// A new runner that is slow to start is not replaced in turn: two of them would then share the loop. The
+// tasks that were ready do not wait for it.
+func TestNewRunnerIsNotReplacedBeforeItStarts(t *testing.T) {
+	l := &Loop{watch: time.NewTimer(time.Hour)}
+	l.working.Store(true)
+	task, ran := l.NewTask(), make(chan struct{})
+	go task.Run(func() { close(ran) })
+	for !l.hasWork.Load() {
+		time.Sleep(time.Millisecond)
+	}
+	l.mu.Lock()
+	runner := l.dismissRunner()
+	l.mu.Unlock()
+	await(t, ran, "the task that was ready")
+	for range 3 {
+		l.checkStall()
+	}
+	if l.runner != runner {
+		t.Errorf("runner %d was replaced by %d", runner, l.runner)
+	}
+}
+
 func TestTaskThatKeepsStallingIsExiled(t *testing.T) {
 	var task Task
 	if task.stalled(); task.exiled != 0 {

@@ -35,7 +35,7 @@ func For(volume string) (*Loop, error) {
 		if err != nil {
 			return nil, err
 		}
-		runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + 1) // a busy loop never lends its processor
+		runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + 1) // a busy loop never lends its processor; see ADR 70
 		slot.Store(l)
 	}
 	return slot.Load(), nil

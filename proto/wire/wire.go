@@ -279,6 +279,7 @@ type Request struct {
 	// Into, if long enough, receives a Read's data, and Reply.Data is then a slice of it. It is not
 	// sent over the network.
 	Into []byte
+	Loan *Loan // of Into
 }
 
 // Reply answers the request with the same ID.

@@ -155,14 +155,15 @@ func benchVhostCommand() *cobra.Command {
 	var out output.Flag
 	var cfg bench.Config
 	cmd := out.On(&cobra.Command{
-		Use:   "vhost",
+		Use:   "vhost [PROGRAM]",
 		Short: "Compare a VM's disk over vhost-user-blk with one through QEMU and NBD",
 		Long: `Compare the two transports of a VM's disk on one volume with three replicas. A virtio driver in this
 process stands in for the guest, and qemu-storage-daemon for QEMU's block layer, so KVM is not needed.
-A real guest adds the cost of its interrupts to both sides.`,
+A real guest adds the cost of its interrupts to both sides. With PROGRAM, another build of cairn serves
+the NBD side.`,
 		Example: "  cairn bench vhost\n  cairn bench vhost --rounds 5 --each 3s -o json",
-		Args:    cobra.NoArgs,
-		RunE:    runBenchmark(&out, &cfg, func(ctx context.Context, _ []string) error { return bench.RunVhost(ctx, cfg) }),
+		Args:    cobra.MaximumNArgs(1),
+		RunE:    runBenchmark(&out, &cfg, func(ctx context.Context, args []string) error { return bench.RunVhost(ctx, cfg, strings.Join(args, "")) }),
 	})
 	loadFlags(cmd, &cfg, 3, 2*time.Second)
 	return cmd

@@ -260,6 +260,9 @@ func (h *Host) open(d *hostDisk) error {
 	if note := s.Usage().Note; note != "" {
 		h.log.Warn("a store is damaged", "store", s.ID().Short(), "what", note)
 	}
+	if err := s.Unstaged(); err != nil {
+		h.log.Warn("a store has no staging area, so each write waits for its disk: make room in "+mount.StageDir+" and restart the host", "store", s.ID().Short(), "err", err)
+	}
 	d.store = &hostStore{Store: s, class: d.table.Class, drives: drive.Under(d.cfg.Path)}
 	return nil
 }
