@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/loop"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -70,10 +71,11 @@ type stallMonitor struct {
 	running bool
 }
 
-// wake schedules a check if the monitor is sleeping.
+// wake schedules a check if the monitor is sleeping. That takes lookEvery on average, and coincides with the
+// process's other timers, so that the check after a ping costs no wake-up.
 func (g *stallMonitor) wake() {
 	if g.sleeping.Load() && g.sleeping.CompareAndSwap(true, false) {
-		g.timer.Reset(lookEvery)
+		g.timer.Reset(linux.UntilNext(2 * lookEvery))
 	}
 }
 
@@ -119,8 +121,10 @@ func (g *stallMonitor) run() {
 			}
 		}
 		g.sleeping.Store(true)
-		if slices.ContainsFunc(all, (*Conn).busy) { // includes a write that began before it could see that the monitor sleeps
-			g.wake()
+		// This includes a write that began before it could see that the monitor sleeps.
+		if slices.ContainsFunc(all, (*Conn).busy) {
+			g.sleeping.Store(false)
+			g.timer.Reset(lookEvery)
 		}
 		clear(all)
 	}

@@ -271,17 +271,24 @@ func TestWriterWaitsForSpace(t *testing.T) {
 
 func TestPollingStopsWhenItDoesNotPay(t *testing.T) {
 	var p poller
-	if p.adapt(maxPoll); p.window != maxPoll || !p.naps {
-		t.Errorf("after a short wait it polls for %v, and naps: %v", p.window, p.naps)
-	}
-	for range 4 {
-		p.adapt(500 * time.Microsecond)
-	}
-	if p.window != 0 || !p.naps {
-		t.Errorf("after waits for a disk it polls for %v, and naps: %v", p.window, p.naps)
-	}
-	if p.adapt(time.Second); p.window != 0 || p.naps {
-		t.Errorf("when idle it polls for %v, and naps: %v", p.window, p.naps)
+	for _, c := range []struct {
+		after      string
+		waits      int
+		each, poll time.Duration
+		naps       bool
+	}{
+		{"a ping", 3, maxPoll, 0, false},
+		{"many short waits", busyWaits, maxPoll, maxPoll, true},
+		{"waits for a disk", 4, 500 * time.Microsecond, 0, true},
+		{"another short wait", 1, maxPoll, maxPoll, true},
+		{"a pause", 1, time.Second, 0, false},
+	} {
+		for range c.waits {
+			p.adapt(c.each)
+		}
+		if naps := p.short == busyWaits; p.window != c.poll || naps != c.naps {
+			t.Errorf("after %s it polls for %v, and naps: %v", c.after, p.window, naps)
+		}
 	}
 }
 

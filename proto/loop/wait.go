@@ -24,6 +24,8 @@ const (
 	maxPoll = 50 * time.Microsecond
 	minPoll = 5 * time.Microsecond // a shorter window is closed
 	napMs   = 1
+	// busyWaits consecutive waits that are shorter than a nap mean that the loop is busy. A ping causes fewer.
+	busyWaits = 8
 
 	wakeID = 0 // the source that interrupts a wait
 )
@@ -38,7 +40,7 @@ type poller struct {
 
 	events [64]unix.EpollEvent
 	window time.Duration // how long to poll
-	naps   bool
+	short  int           // consecutive waits that were shorter than a nap; ≤ busyWaits
 }
 
 func (p *poller) open() (err error) {
@@ -101,7 +103,7 @@ func (l *Loop) wait() []unix.EpollEvent {
 	if !l.fallAsleep() {
 		return nil
 	}
-	if p.naps {
+	if p.short == busyWaits {
 		events = p.look(napMs)
 	}
 	if len(events) == 0 {
@@ -114,8 +116,9 @@ func (l *Loop) wait() []unix.EpollEvent {
 // adapt prepares the next wait after one that polling did not end. A wait includes the time to wake up,
 // so one of up to 2 × maxPoll would probably have been ended by polling.
 func (p *poller) adapt(waited time.Duration) {
-	p.naps = waited < napMs*time.Millisecond
-	if waited < 2*maxPoll {
+	if p.short = min(p.short+1, busyWaits); waited >= napMs*time.Millisecond {
+		p.short, p.window = 0, 0
+	} else if p.short == busyWaits && waited < 2*maxPoll {
 		p.window = maxPoll
 	} else if p.window /= 2; p.window < minPoll {
 		p.window = 0

@@ -73,7 +73,7 @@ func (s *hostStore) noteDamage() {
 // until ctx ends.
 func (h *Host) reportDamage(ctx context.Context) {
 	told, sums := map[ids.StoreID]scrubNews{}, map[ids.StoreID]uint64{}
-	for linux.Sleep(ctx, time.Second); ctx.Err() == nil; linux.Sleep(ctx, time.Second) {
+	for linux.Sleep(ctx, time.Second); ctx.Err() == nil; linux.Sleep(ctx, linux.UntilNext(time.Second)) {
 		for _, s := range h.stores {
 			id := s.ID()
 			s.noteDamage()

@@ -67,7 +67,7 @@ func (k *keyFiles) troubles() (out []*pb.KeyTrouble) {
 
 // watchKeyFiles tells the metadata when a key file appears, disappears or changes.
 func (h *Host) watchKeyFiles(ctx context.Context) {
-	for len(h.cfg.Wraps) > 0 && linux.Sleep(ctx, keyFilePoll) == nil {
+	for len(h.cfg.Wraps) > 0 && linux.Sleep(ctx, linux.UntilNext(keyFilePoll)) == nil {
 		if h.keyFiles.isReported(h.readKeys()) {
 			continue
 		}

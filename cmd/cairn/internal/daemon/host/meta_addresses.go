@@ -16,7 +16,7 @@ const metaAddrsPoll = 500 * time.Millisecond
 func (h *Host) saveMetaAddrs(ctx context.Context) {
 	saved, warned := h.cfg.LearnedMeta(), false
 	for ending := false; !ending; {
-		ending = linux.Sleep(ctx, metaAddrsPoll) != nil
+		ending = linux.Sleep(ctx, linux.UntilNext(metaAddrsPoll)) != nil
 		now := h.meta.Addresses()
 		if len(now) == 0 || slices.Equal(now, saved) {
 			continue
