@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cairnstore/cairn/proto/loop"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -330,6 +331,7 @@ func (d *File) enqueue(op *Op) {
 	d.queue[lane].add(op)
 	if c := &d.crews[crewOf[lane]]; d.busy[lane] < width[lane] && (c.done == 0 || total(op.Bufs) >= largeBytes) {
 		c.idle.Signal()
+		loop.HandOver()
 	}
 }
 

@@ -1,8 +1,13 @@
 package store
 
 import (
+	"bytes"
+	"compress/gzip"
+	"errors"
 	"fmt"
+	"io"
 	"math"
+	"os"
 	"strings"
 	"syscall"
 	"testing"
@@ -270,5 +275,28 @@ func TestLostStageIsNoticedAfterATornTail(t *testing.T) {
 	writeBlocks(t, m.open(t), model{}, 5, 8, 100)
 	if isIntact(t, machine{m.d, nil, m.boot}.killed().open(t)) {
 		t.Error("acknowledged writes are gone, but the volume is intact")
+	}
+}
+
+// The fixture is a disk followed by the memory of its stage, as a kill left them: block 0 is in an extent,
+// and block 1 in a draft. An upgrade after a crash has to read them.
+func TestStageOfFormat1IsRestored(t *testing.T) {
+	packed, err := os.ReadFile("testdata/stage-1.gz")
+	if err != nil {
+		t.Fatal(err)
+	}
+	z, err := gzip.NewReader(bytes.NewReader(packed))
+	if err != nil {
+		t.Fatal(err)
+	}
+	b, err := io.ReadAll(z)
+	m, want := machine{disk.NewMem(testSize), b[testSize:], testBoot}, model{}
+	if err := errors.Join(err, disk.WriteAt(m.d, b[:testSize], 0)); err != nil {
+		t.Fatal(err)
+	}
+	writeBlocks(t, open(t, formatMem(t), testBoot), want, 0, 2, 100)
+	s := m.killed().open(t)
+	if verify(t, s, want, 0, "the fixture"); !isIntact(t, s) {
+		t.Error("the volume is not intact")
 	}
 }

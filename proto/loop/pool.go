@@ -65,3 +65,7 @@ func (l *Loop) runLater(f func(*Loop)) bool {
 	l.later.add(f)
 	return true
 }
+
+// HandOver is for a caller that has woken a goroutine and may be on a loop. The goroutine is then queued
+// behind the loop, and Go takes about 50 µs to move it to another processor. So the loop gives up its own.
+func HandOver() { Later(func(*Loop) { runtime.Gosched() }) }
