@@ -59,6 +59,24 @@ func TestAllKilledAtOnce(t *testing.T) {
 	linearizable(t, l)
 }
 
+// With one replica, the last acknowledged writes are only in the staging area of the process that is killed.
+func TestOnlyReplicaKeepsUnflushedWrites(t *testing.T) {
+	c := startCluster(t)
+	if err := c.CreateVolume(t.Context(), volumeName, volumeBytes, 1); err != nil {
+		t.Fatal(err)
+	}
+	l := newLoad(t, attach(t, c, gateway), 22, 0)
+	for range 3 {
+		stop, done := start(t.Context(), l)
+		awaitOps(t, l, done, 1000)
+		if err := errors.Join(c.KillAll(), stop(), c.ReleaseAll()); err != nil {
+			t.Fatal(err)
+		}
+		readAll(t, l)
+	}
+	linearizable(t, l)
+}
+
 // A gateway that dies while one replica lags leaves its last writes on the others only. The next
 // gateway must resync them before it serves. Every replica is read after each kill, before any new
 // write.

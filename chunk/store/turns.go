@@ -47,6 +47,7 @@ type turns struct {
 	portions  int           // completed in period
 	period    time.Duration // number of the last period that completed one
 	limit     int           // of portions, as of limitedAt; 0 if there is none
+	took      time.Duration // by the last one, to become durable
 	limitedAt time.Duration
 }
 
@@ -101,9 +102,12 @@ func (s *Store) awaitsTurn(q *wire.Request) bool {
 	return true
 }
 
-// mayBegin reports whether the current period may have another portion.
+// mayBegin reports whether the current period may have another portion. It has to end within the turn.
 func (t *turns) mayBegin(now time.Duration) bool {
-	return t.limit == 0 || t.period != now/turnPeriod || t.portions < t.limit+int(max(now-t.limitedAt, 0)/regrowth)
+	if t.period != now/turnPeriod {
+		return true
+	}
+	return now%turnPeriod+t.took <= bulkTurn && (t.limit == 0 || t.portions < t.limit+int(max(now-t.limitedAt, 0)/regrowth))
 }
 
 func (t *turns) endPortion(now time.Duration, lsn uint64) {
@@ -126,7 +130,8 @@ func (s *Store) noteWrite(v *vol, q *wire.Request) (flags uint16) {
 	if bulk {
 		if t.portion += len(q.Data); t.portion >= portionBytes {
 			t.endPortion(s.time.now, s.lsn)
-			s.whenDurable(func(*outbox) {})
+			ended := s.time.now
+			s.whenDurable(func(*outbox) { t.took = s.time.now - ended })
 		}
 	}
 	w, now := &v.load, s.time.now
