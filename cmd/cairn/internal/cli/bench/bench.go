@@ -55,7 +55,7 @@ func benchPathCommand() *cobra.Command {
 	cmd := out.On(&cobra.Command{
 		Use: "path", Short: "Break down the latency of a single write, flush and read", Args: cobra.NoArgs,
 		Long: "Break down the latency and thread wake-ups of a single write, flush and read, compared with " +
-			"qemu-nbd.\nRequires root, because it uses kernel tracing.",
+			"qemu-nbd.\nWhile a thread polls, the time of the others counts as its own.\nRequires root, because it uses kernel tracing.",
 		Example: "  cairn bench path",
 		RunE:    runBenchmark(&out, &cfg, func(ctx context.Context, _ []string) error { return bench.RunPath(ctx, cfg) }),
 	})
@@ -163,7 +163,9 @@ A real guest adds the cost of its interrupts to both sides. With PROGRAM, anothe
 the NBD side.`,
 		Example: "  cairn bench vhost\n  cairn bench vhost --rounds 5 --each 3s -o json",
 		Args:    cobra.MaximumNArgs(1),
-		RunE:    runBenchmark(&out, &cfg, func(ctx context.Context, args []string) error { return bench.RunVhost(ctx, cfg, strings.Join(args, "")) }),
+		RunE: runBenchmark(&out, &cfg, func(ctx context.Context, args []string) error {
+			return bench.RunVhost(ctx, cfg, strings.Join(args, ""))
+		}),
 	})
 	loadFlags(cmd, &cfg, 3, 2*time.Second)
 	return cmd
