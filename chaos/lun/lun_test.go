@@ -46,6 +46,20 @@ func (c replies) Replies(rs []*wire.Reply) {
 // On a real kernel, a store is reopened in the same boot after a failed sync. The writes that its
 // next flush covers must be on the disk.
 func TestStoreKeepsWritesAfterFailedSync(t *testing.T) {
+	t.Run("from the staging area", func(t *testing.T) { testFailedSync(t, true) })
+	t.Run("from the page cache", func(t *testing.T) { testFailedSync(t, false) })
+}
+
+// cachedLog writes a store's log through the page cache, as older releases do.
+type cachedLog struct{ disk.Disk }
+
+func (d cachedLog) Submit(op *disk.Op) {
+	cached := *op
+	cached.Direct = op.Direct && !op.Log
+	d.Disk.Submit(&cached)
+}
+
+func testFailedSync(t *testing.T, staged bool) {
 	const blocks = 64
 	l := newLUN(t)
 	path := filepath.Join(l.Dir(), "store")
@@ -53,11 +67,17 @@ func TestStoreKeepsWritesAfterFailedSync(t *testing.T) {
 	must(t, err)
 	must(t, f.Reserve(), store.Make(f, store.Format{ID: ids.NewStoreID(), Incarnation: 1}))
 	var s *store.Store
+	memory := disk.Aligned(8 << 20)
 	restart := func() {
 		must(t, f.Close())
 		f, err = disk.Open(path)
 		must(t, err)
-		s, err = store.Open(store.Config{Disk: f, BootID: "boot"})
+		cfg := store.Config{Disk: cachedLog{f}, BootID: "boot"}
+		if staged {
+			cfg.Stage = disk.NewStage(f, memory, 1)
+			cfg.Disk = cfg.Stage
+		}
+		s, err = store.Open(cfg)
 		must(t, err)
 	}
 	in := make(replies, 1)

@@ -445,6 +445,7 @@ func (s *Store) adopt(c *recovery) {
 	s.written, s.durable = s.lsn, c.cut-1
 	s.opening = c.opening + 1
 	lost := !c.sameBoot && !c.closed
+	s.stageLost = lost && withoutStage(c.head.boot) == s.cfg.BootID
 	if c.damage != "" {
 		s.note, lost = c.damage+": the store takes a new incarnation and has to be compared with its peers", true
 		s.incarnation++

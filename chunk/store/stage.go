@@ -32,6 +32,10 @@ func (s *Store) Boot() string { return s.boot }
 // Keeps reports whether everything that was written under an earlier result of Boot has survived.
 func (s *Store) Keeps(boot string) bool { return boot == s.boot || boot == s.cfg.BootID }
 
+// StageLost reports whether Open had to treat a kill as a power loss, because it could not use the stage of
+// the killed process.
+func (s *Store) StageLost() bool { return s.stageLost }
+
 // withoutStage returns the system's boot ID in a result of Boot.
 func withoutStage(boot string) string {
 	id, _, _ := strings.Cut(boot, stageMark)

@@ -68,6 +68,9 @@ func isIntact(t *testing.T, s *Store) bool {
 func (p player) restart(m machine, models []model, intact bool, what string) {
 	t := p.t.(*testing.T)
 	p.s = m.open(t)
+	if lost := !intact && m.boot == testBoot; p.s.StageLost() != lost {
+		t.Fatalf("seed %d, %s: the stage must be reported lost: %v", p.seed, what, lost)
+	}
 	found := p.recovered(models, what)
 	if len(found) > 0 && isIntact(t, p.s) != intact {
 		t.Fatalf("seed %d, %s: the volume must be intact: %v", p.seed, what, intact)

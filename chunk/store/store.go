@@ -115,6 +115,7 @@ type Store struct {
 	recovered   uint64 // highest LSN found by Open
 	headed      uint64 // last LSN of the head that Open wrote
 	note        string
+	stageLost   bool   // see StageLost
 	boot        string // see Boot
 	previous    Runs   // the runs as Open found them, with the last one ended
 	runSeq      uint64 // sequence number of the newer copy of the runs; changes only before serving

@@ -260,6 +260,10 @@ func (h *Host) open(d *hostDisk) error {
 	if note := s.Usage().Note; note != "" {
 		h.log.Warn("a store is damaged", "store", s.ID().Short(), "what", note)
 	}
+	if s.StageLost() {
+		h.log.Warn("a store has lost its staging area in a crash, and with it any writes that were not flushed: keep the files "+mount.StageDir+"/cairn-stage-* across restarts",
+			"store", s.ID().Short())
+	}
 	if err := s.Unstaged(); err != nil {
 		h.log.Warn("a store has no staging area, so each write waits for its disk: make room in "+mount.StageDir+" and restart the host", "store", s.ID().Short(), "err", err)
 	}
