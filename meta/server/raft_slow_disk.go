@@ -87,7 +87,7 @@ func (t *transport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAd
 	if err != nil {
 		return nil, err
 	}
-	return pipeline{p, t}, nil
+	return pipeline{buffered(p), t}, nil
 }
 
 // pipeline sends nothing after a resignation.

@@ -4,6 +4,7 @@ import (
 	"net"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -85,5 +86,37 @@ func TestBackoffResumesAfterHeartbeat(t *testing.T) {
 	}
 	if err := <-sent; err != nil || !order[0] || order[1] {
 		t.Fatalf("heartbeats: %v, entries: %v", order, err)
+	}
+}
+
+// Raft may send more requests after it has stopped taking responses. They must not block.
+func TestPipelineAcceptsRequestsWhoseResponsesAreNotTaken(t *testing.T) {
+	a, b := testTransport(t), testTransport(t)
+	p, err := a.AppendEntriesPipeline("b", b.LocalAddr())
+	if err != nil {
+		t.Fatal(err)
+	}
+	const requests = 4
+	sent := make(chan error, requests)
+	go func() {
+		for range requests {
+			_, err := p.AppendEntries(&raft.AppendEntriesRequest{Term: 3, LeaderCommitIndex: 1}, &raft.AppendEntriesResponse{})
+			sent <- err
+		}
+	}()
+	for n, stuck := 0, time.After(30*time.Second); n < requests; {
+		select {
+		case rpc := <-b.Consumer():
+			rpc.Respond(&raft.AppendEntriesResponse{Term: 3}, nil)
+		case err := <-sent:
+			if n++; err != nil {
+				t.Fatal(err)
+			}
+		case <-stuck:
+			t.Fatalf("request %d blocks", n+1)
+		}
+	}
+	if err := p.Close(); err != nil {
+		t.Error(err)
 	}
 }
