@@ -8,7 +8,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"sync"
 	"testing"
 	"time"
 
@@ -201,19 +200,18 @@ func TestTaskThatKeepsStallingIsExiled(t *testing.T) {
 
 // A function that hangs, as a submission to a hung disk does, holds up no task, not even its own.
 func TestHungLaterHoldsUpNoTask(t *testing.T) {
-	var hung sync.WaitGroup
-	release := make(chan struct{})
+	hung, release := make(chan struct{}), make(chan struct{})
+	defer close(release)
 	peer := echo(t, func(_ net.Conn, b byte) {
-		if hung.Add(1); b > 0 || !Later(func(*Loop) { <-release; hung.Done() }) {
-			hung.Done()
+		if b == 0 && !Later(func(*Loop) { close(hung); <-release }) {
+			close(hung) // the runner was replaced just now
 		}
 	})
 	for i := range byte(3) {
 		send(t, peer, i)
 		expect(t, peer, i)
+		await(t, hung, "the function")
 	}
-	close(release)
-	hung.Wait()
 }
 
 func TestDeadlineAndCloseWakeTheReader(t *testing.T) {
