@@ -204,8 +204,13 @@ func TestDroppedStageCountsAsPowerLoss(t *testing.T) {
 	if err := disk.WriteAt(m.d, b, offset(h.at)); err != nil {
 		t.Fatal(err)
 	}
-	if isIntact(t, m.open(t)) {
-		t.Error("acknowledged writes are gone, but the volume is intact")
+	for cut, failed := 1, true; failed; cut++ { // also if the Open that gives them up is killed
+		next := m.killed()
+		next.d.CutAt(next.d.Ops() + cut)
+		_, err := next.tryOpen()
+		if failed = err != nil; isIntact(t, next.killed().open(t)) {
+			t.Errorf("killed at operation %d: acknowledged writes are gone, but the volume is intact", cut)
+		}
 	}
 }
 
