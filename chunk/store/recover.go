@@ -434,6 +434,7 @@ func (s *Store) applyVolume(r *record) {
 
 // adopt installs the result of recovery as the store's state.
 func (s *Store) adopt(c *recovery) {
+	s.stageLost = !c.sameBoot && !c.closed && withoutStage(c.head.boot) == s.cfg.BootID
 	s.replayed = c.read
 	s.ckpt.loggedBefore = -c.read
 	if c.from == 0 { // no checkpoint was loaded, so take one soon
@@ -445,7 +446,6 @@ func (s *Store) adopt(c *recovery) {
 	s.written, s.durable = s.lsn, c.cut-1
 	s.opening = c.opening + 1
 	lost := !c.sameBoot && !c.closed
-	s.stageLost = lost && withoutStage(c.head.boot) == s.cfg.BootID
 	if c.damage != "" {
 		s.note, lost = c.damage+": the store takes a new incarnation and has to be compared with its peers", true
 		s.incarnation++
