@@ -101,6 +101,6 @@ func TestStageFileOfAnUnmountedDirectoryStays(t *testing.T) {
 		t.Fatalf("it counts as abandoned at once: %v", err)
 	}
 	if err := os.Chtimes(path, time.Time{}, time.Now().Add(-2*stageGrace)); err != nil || !stageIsAbandoned(path) {
-		t.Errorf("it is kept for ever: %v", err)
+		t.Errorf("it is never removed: %v", err)
 	}
 }

@@ -1,4 +1,4 @@
-// This file keeps raft's pipelined replication from blocking for ever.
+// This file keeps raft's pipelined replication from blocking permanently.
 //
 // Raft stops taking a pipeline's responses after the first failure, but may send two more requests before
 // it notices. The transport does not accept the second until the response to the first has been taken. The

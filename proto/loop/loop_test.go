@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"runtime"
 	"testing"
 	"time"
 
@@ -173,7 +174,7 @@ func TestNewRunnerIsNotReplacedBeforeItStarts(t *testing.T) {
 	task, ran := l.NewTask(), make(chan struct{})
 	go task.Run(func() { close(ran) })
 	for !l.hasWork.Load() {
-		time.Sleep(time.Millisecond)
+		runtime.Gosched()
 	}
 	l.mu.Lock()
 	runner := l.dismissRunner()
