@@ -164,6 +164,9 @@ func (p *page) expanded() *slots {
 		return p.slots
 	}
 	s := &slots{}
+	if p.uniform() && p.one == (entry{}) {
+		return s
+	}
 	for i := range uint32(pageBlocks) {
 		s.put(i, p.at(i))
 	}

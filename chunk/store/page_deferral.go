@@ -127,6 +127,34 @@ func (x *index) applyDeferred(p *page, changes []pageChange) {
 	}
 }
 
+// deferredAbove reports whether the page at position i of c is a stub whose changes include all its
+// entries above a version.
+func (x *index) deferredAbove(c *chunk, i int, than ids.Version) bool {
+	if c.pages[i].form != inMemory {
+		return false
+	}
+	t := x.table[c.pages[i].ref].stub
+	return t != nil && t.top <= than
+}
+
+// pageAbove returns a page that has the entries above a version of the page at position i of c. It fetches
+// none if the deferred changes suffice, and is then valid until *scratch is used again. That is the
+// case after a kill, when the next writer lists the most recent writes while its guest waits.
+func (x *index) pageAbove(c *chunk, i int, than ids.Version, scratch **slots) (*page, error) {
+	if !x.deferredAbove(c, i, than) {
+		return x.page(c, uint32(c.pages[i].n), false)
+	}
+	if *scratch == nil {
+		*scratch = new(slots)
+	}
+	**scratch = slots{}
+	p, changes := &page{c: c, slots: *scratch}, x.table[c.pages[i].ref].stub.changes
+	for k := range changes {
+		p.apply(&changes[k])
+	}
+	return p, nil
+}
+
 // fetchDeferred starts fetching the pages with the oldest deferred changes.
 func (s *Store) fetchDeferred() {
 	x := &s.idx

@@ -3,6 +3,7 @@ package store
 import (
 	"bytes"
 	"runtime/debug"
+	"slices"
 	"testing"
 
 	"github.com/cairnstore/cairn/proto/ids"
@@ -262,6 +263,31 @@ func TestNewerFetchesInParts(t *testing.T) {
 	}
 	if entries != chunks*chunkPages {
 		t.Errorf("%d entries", entries)
+	}
+}
+
+// After a kill, the next writer lists the most recent writes while its guest waits.
+func TestNewerListsDeferredWritesWithoutTheirPages(t *testing.T) {
+	e := newEvicted(t)
+	since := e.s.vols[1].high
+	e.write(1, 8, 4, 500)
+	e.write(1, 11, 1, encrypted|600)
+	e.write(3, 2, 1, 700)
+	newer := func(than ids.Version) func() *wire.Reply {
+		return e.send(wire.Request{Kind: wire.Newer, Volume: 1, Version: than})
+	}
+	deferred := newer(since)()
+	if deferred == nil || len(e.pending) > 0 || len(deferred.Entries) != 5 || deferred.Flags&wire.FlagMore != 0 {
+		t.Fatalf("%d fetches, and the reply is %v", len(e.pending), deferred)
+	}
+	older := newer(since - 1) // includes the last write to the saved page of chunk 3
+	if e.deliver(); len(older().Entries) != 5+9 {
+		t.Errorf("%d entries above an older version", len(older().Entries))
+	}
+	e.step(1)
+	e.settle()
+	if fetched := newer(since)(); e.s.idx.deferred > 0 || !slices.Equal(fetched.Entries, deferred.Entries) {
+		t.Errorf("the deferred changes list %v, and their pages %v", deferred.Entries, fetched.Entries)
 	}
 }
 

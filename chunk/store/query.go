@@ -48,12 +48,13 @@ func (s *Store) query(c *caller, v *vol, q *wire.Request, out *outbox) error {
 // eachEntry calls f for each entry of c in blocks [from, to) whose version is above than, until f
 // returns false. Blocks that were reset to holes are skipped.
 func (s *Store) eachEntry(c *chunk, from, to ids.Block, than ids.Version, f func(wire.Entry) bool) (bool, error) {
+	var scratch *slots
 	for at, end := c.span(from, uint32(to-from)); at < end; at++ {
 		if s.idx.topAt(c, at) <= than {
 			continue
 		}
 		n, evicted := uint32(c.pages[at].n), s.idx.evictedAt(c, at)
-		p, err := s.idx.page(c, n, false)
+		p, err := s.idx.pageAbove(c, at, than, &scratch)
 		if err != nil {
 			return false, err
 		}
@@ -74,14 +75,16 @@ func (s *Store) eachEntry(c *chunk, from, to ids.Block, than ids.Version, f func
 }
 
 // wantEntries names the pages that eachEntry reads, but leaves half of the pins to guests. It returns
-// the most entries that they can have.
+// an estimate of their entries: the most that a fetched page can have, and the least for any other.
 func (s *Store) wantEntries(c *chunk, from, to ids.Block, than ids.Version) (most int) {
 	x := &s.idx
 	for at, end := c.span(from, uint32(to-from)); at < end && x.mayMiss(); at++ {
 		if x.topAt(c, at) <= than {
 			continue
 		}
-		if most += pageBlocks; x.pinned < MaxFetches/2 {
+		if !x.evictedAt(c, at) || x.deferredAbove(c, at, than) {
+			most++
+		} else if most += pageBlocks; x.pinned < MaxFetches/2 {
 			x.wantAt(c, at)
 		}
 	}

@@ -57,6 +57,11 @@ func (s *Store) persistUnsynced(c *recovery) error {
 			extents = append(extents, e)
 		}
 	}
+	if d, ok := s.disk.(disk.Prefetcher); ok { // they are read piece by piece, here and in survey
+		for _, e := range extents {
+			d.Prefetch(e.Off, e.Len)
+		}
+	}
 	if err := disk.Persist(s.disk, extents...); err != nil {
 		return status.Errorf(status.IO, "write what a failed sync left in the page cache: %w", err)
 	}
