@@ -12,8 +12,8 @@ import (
 // While a volume spends most of its time waiting for small commits, the large writes of other volumes
 // are admitted only in the first part of each period, and in portions, each of which is durable before
 // the next begins. Periods follow the wall clock: a commit needs all its replicas, so their stores
-// have to give it the same part. A disk may also take a burst at once and stall afterwards, so a commit
-// that stalls halves the portions of a period, which then grow back.
+// have to give it the same part. A disk may also take a burst at once and stall afterwards, so a database's
+// commit that stalls halves the portions of a period, which then grow back.
 //
 // A writer excludes a replica that is much slower than its peers, unless the replies carry
 // wire.FlagYielding. Older releases ignore that flag, so there are no turns before UpgradeFinished.
@@ -107,7 +107,8 @@ func (t *turns) mayBegin(now time.Duration) bool {
 	if t.period != now/turnPeriod {
 		return true
 	}
-	return now%turnPeriod+t.took <= bulkTurn && (t.limit == 0 || t.portions < t.limit+int(max(now-t.limitedAt, 0)/regrowth))
+	limited := t.limit > 0 && t.limitedAt <= now // after the clock has jumped back, the limit would not grow
+	return now%turnPeriod+t.took <= bulkTurn && (!limited || t.portions < t.limit+int((now-t.limitedAt)/regrowth))
 }
 
 func (t *turns) endPortion(now time.Duration, lsn uint64) {
@@ -167,11 +168,12 @@ func (s *Store) noteFlush(v *vol) {
 // committed counts a commit that has just ended.
 func (s *Store) committed(w *workload, began time.Duration) {
 	now, t := s.time.now, &s.turns
-	if now-began > stalledCommit && t.portions > 1 && t.period >= began/turnPeriod-1 {
-		t.limit, t.limitedAt = t.portions/2, now
-	}
 	if w.streak++; now-began < began-w.ended {
 		w.streak = 0
+	}
+	// Other guests may flush seconds after they have written, which says nothing about the disk.
+	if w.streak >= busyCommits && now-began > stalledCommit && t.portions > 1 && t.period >= began/turnPeriod-1 {
+		t.limit, t.limitedAt = t.portions/2, now
 	}
 	if w.ended = now; w.streak >= busyCommits && s.upgraded.Load() {
 		s.markBusy(w)

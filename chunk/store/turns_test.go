@@ -175,6 +175,38 @@ func TestStreamBacksOffFromADiskThatStalls(t *testing.T) {
 	}
 }
 
+// A guest that flushes long after it has written has not met a stall.
+func TestLateFlushDoesNotLimitTheStream(t *testing.T) {
+	writes := map[bool]int{}
+	for _, flushes := range []bool{false, true} {
+		w := newTimed(t)
+		w.database(0)
+		replies := w.stream()
+		w.run(time.Second)
+		*replies = nil
+		for range 3 {
+			w.write(3, 0, 1, func(*wire.Reply) {})
+			if w.run(2 * turnPeriod); flushes {
+				w.send(wire.Request{Kind: wire.Flush, Volume: 3}, func(*wire.Reply) {})
+			}
+			w.run(3 * turnPeriod)
+		}
+		writes[flushes] = len(*replies)
+	}
+	if writes[true]*10 < writes[false]*9 {
+		t.Errorf("the stream has %d writes beside three late flushes, and %d without them", writes[true], writes[false])
+	}
+}
+
+func TestLimitOfPortionsEndsWhenTheClockJumpsBack(t *testing.T) {
+	limited := turns{limit: 1, limitedAt: 2 * time.Hour}
+	for now, want := range map[time.Duration]bool{2 * time.Hour: false, time.Hour: true} {
+		if limited.endPortion(now, 0); limited.mayBegin(now) != want {
+			t.Errorf("at %v, a second portion may begin: %v", now, !want)
+		}
+	}
+}
+
 func TestNoTurnsWithoutABusyDatabase(t *testing.T) {
 	light, old := newTimed(t), newTimed(t)
 	old.s.upgraded.Store(false)
