@@ -12,17 +12,25 @@ import (
 	"github.com/cairnstore/cairn/proto/loop"
 )
 
-// Guest memory that raises SIGBUS ends the device's connection, and not the host's process.
-func TestFaultInGuestMemory(t *testing.T) {
+// faultyMemory returns two pages of memory, of which the second raises SIGBUS.
+func faultyMemory(t *testing.T) []byte {
 	f, err := os.Create(filepath.Join(t.TempDir(), "memory"))
 	must(t, err)
 	must(t, f.Truncate(2*pageBytes))
 	mem, err := unix.Mmap(int(f.Fd()), 0, 2*pageBytes, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	must(t, err)
+	t.Cleanup(func() { must(t, unix.Munmap(mem)) })
+	must(t, f.Truncate(pageBytes))
+	must(t, f.Close())
+	return mem
+}
+
+// Guest memory that raises SIGBUS ends the device's connection, and not the host's process.
+func TestFaultInGuestMemory(t *testing.T) {
+	mem := faultyMemory(t) // the read's buffer is in the second page
 	copy(mem, words(fuzzData, 16|descNext<<32|1<<48, pageBytes, 512|(descNext|descWrite)<<32|2<<48, fuzzData+16, 1|descWrite<<32))
 	copy(mem[fuzzAvail:], words(1<<16))
 	copy(mem[fuzzData:], words(typeRead, 1))
-	must(t, f.Truncate(pageBytes)) // the read's buffer is gone
 
 	d, _ := fuzzDevice(t)
 	disconnected := make(chan struct{})
@@ -42,8 +50,20 @@ func TestFaultInGuestMemory(t *testing.T) {
 	if why := d.Status().Trouble; !strings.Contains(why, "memory is not accessible") || d.bytes.Load() != 0 {
 		t.Errorf("the device reports %q, and holds %d bytes", why, d.bytes.Load())
 	}
-	must(t, unix.Munmap(mem))
-	must(t, f.Close())
+}
+
+// A virtqueue that faults while it resumes its requests leaves none of them counted.
+func TestFaultWhileResuming(t *testing.T) {
+	mem := faultyMemory(t) // the request's header is in the second page
+	copy(mem, words(pageBytes, 16|descNext<<32|1<<48, fuzzData, 1|descWrite<<32))
+	d, _ := fuzzDevice(t)
+	s := &session{d: d, features: features, table: table{{mem: mem}}, inflight: make([]byte, inflightBytes)}
+	copy(s.inflight, words(inflightVersion, 1))
+	v := &s.vrings[0]
+	v.size, v.at, v.enabled, v.hasKick = 8, ringAddrs{avail: fuzzAvail, used: fuzzUsed}, true, true
+	if err := s.start(0); err == nil || !strings.Contains(err.Error(), "memory is not accessible") || d.requests.Load() != 0 {
+		t.Errorf("the start returns %v, and leaves %d requests in flight", err, d.requests.Load())
+	}
 }
 
 // The start of a second virtqueue does not erase the error of the first.

@@ -145,8 +145,8 @@ func (s *session) start(i int) error {
 	if s.ended {
 		return nil
 	}
-	var q *queue
-	if err := guarded(func() { q = s.resumeQueue(i) }); err != nil {
+	q, err := s.resumeQueue(i)
+	if err != nil {
 		return err
 	}
 	if v.bad = q == nil; v.bad {
@@ -163,19 +163,25 @@ func (s *session) start(i int) error {
 	return nil
 }
 
-// resumeQueue returns virtqueue i with its unanswered requests, or nil if its ring is bad.
-func (s *session) resumeQueue(i int) *queue {
+// resumeQueue returns virtqueue i with its unanswered requests, or nil if its ring is bad. An error
+// means that shared memory has failed.
+func (s *session) resumeQueue(i int) (q *queue, err error) {
 	v := &s.vrings[i]
-	r, err := newRing(s.table, v.at, v.size, s.features&featureEventIdx != 0)
-	if err != nil {
-		s.fail(err)
-		return nil
+	err = guarded(func() {
+		r, bad := newRing(s.table, v.at, v.size, s.features&featureEventIdx != 0)
+		if bad == nil {
+			q = s.newQueue(i, r, s.inflight)
+			bad = q.resume()
+		}
+		if bad != nil {
+			s.fail(bad)
+		}
+	})
+	if err != nil && q != nil {
+		q.leave()
+		return nil, err
 	}
-	q := s.newQueue(i, r, s.inflight)
-	if err := q.resume(); err != nil {
-		s.fail(err)
-	}
-	return q
+	return q, err
 }
 
 // stop waits until the volume has returned a virtqueue's operations. It does not wait for held
