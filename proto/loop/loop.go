@@ -31,8 +31,9 @@ type Loop struct {
 	aio    aio
 	watch  *time.Timer
 
-	hasWork atomic.Bool // ready is not empty
-	working atomic.Bool // the runner will look at later before it waits; changed under mu
+	hasWork  atomic.Bool // ready is not empty
+	working  atomic.Bool // the runner will look at later before it waits; changed under mu
+	yielding atomic.Bool // the function of handOver is queued or running
 
 	mu      sync.Mutex // guards the fields below, and the state of the tasks
 	sources map[int32]source

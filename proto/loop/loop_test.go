@@ -268,6 +268,24 @@ func TestWriterWaitsForSpace(t *testing.T) {
 	}
 }
 
+// A loop does not look at its sockets while it has functions to run, so they must not pile up.
+func TestHandOversAreCombined(t *testing.T) {
+	l, err := For("")
+	must(t, err)
+	queued := 0
+	l.NewTask().Run(func() {
+		for range 100 {
+			HandOver()
+		}
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		queued = l.later.len()
+	})
+	if queued > 1 {
+		t.Errorf("the loop will give up its processor %d times", queued)
+	}
+}
+
 func TestPollingStopsWhenItDoesNotPay(t *testing.T) {
 	var p poller
 	for _, c := range []struct {

@@ -44,12 +44,17 @@ func For(volume string) (*Loop, error) {
 // Later runs f on a loop that is working right now, after its ready tasks. That is the caller's own loop
 // unless several are working. It returns false, and does nothing, if none is.
 func Later(f func(*Loop)) bool {
+	return offer(func(l *Loop) bool { return l.runLater(f) })
+}
+
+// offer calls accepts for the loops that are working until it returns true, and reports whether it has.
+func offer(accepts func(*Loop) bool) bool {
 	first := 0
 	if len(pool.loops) > 1 {
 		first = int(pool.turn.Add(1) % maxLoops)
 	}
 	for i := range pool.loops {
-		if l := pool.loops[(first+i)%len(pool.loops)].Load(); l != nil && l.working.Load() && l.runLater(f) {
+		if l := pool.loops[(first+i)%len(pool.loops)].Load(); l != nil && l.working.Load() && accepts(l) {
 			return true
 		}
 	}
@@ -68,4 +73,21 @@ func (l *Loop) runLater(f func(*Loop)) bool {
 
 // HandOver is for a caller that has woken a goroutine and may be on a loop. The goroutine is then queued
 // behind the loop, and Go takes about 50 µs to move it to another processor. So the loop gives up its own.
-func HandOver() { Later(func(*Loop) { runtime.Gosched() }) }
+func HandOver() { offer((*Loop).handOver) }
+
+// handOver queues one yield for any number of calls. A loop does not poll while it has functions to run,
+// so goroutines that queued another during each yield would keep it from its sockets.
+func (l *Loop) handOver() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.working.Load() {
+		return false
+	}
+	if !l.yielding.Swap(true) {
+		l.later.add(func(l *Loop) {
+			runtime.Gosched()
+			l.yielding.Store(false)
+		})
+	}
+	return true
+}
