@@ -119,6 +119,7 @@ var layers = map[string]int{
 	"vmhook/cage":                   1,
 	"vmhook/kvm":                    1,
 
+	"proto/fifo":        0,
 	"proto/ids":         0,
 	"proto/linux":       0,
 	"proto/loop":        0,

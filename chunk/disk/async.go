@@ -5,6 +5,7 @@ package disk
 import (
 	"time"
 
+	"github.com/cairnstore/cairn/proto/fifo"
 	"github.com/cairnstore/cairn/proto/loop"
 )
 
@@ -20,7 +21,7 @@ type async struct {
 	// asynchronous direct write but not after it, so a concurrent readahead would leave stale ones.
 	possible  bool
 	submit    func(*loop.Loop) // File.submitAsync
-	waiting   fifo             // for submit
+	waiting   fifo.Queue[*Op]  // for submit
 	scheduled bool             // submit is queued or running
 	inFlight  int              // from offerToLoop to the end of Done; the workers outlive them
 	pause     time.Time
@@ -30,13 +31,13 @@ type async struct {
 func (d *File) offerToLoop(op *Op) bool {
 	a := &d.async
 	suits := op.Kind == Sync || op.Kind == Write && op.Direct && len(op.Bufs) == 1 && len(op.Bufs[0]) > 0 && op.aligned()
-	if !suits || !a.possible || a.waiting.len() >= maxQueued[laneWrite] || !a.pause.IsZero() && time.Now().Before(a.pause) {
+	if !suits || !a.possible || a.waiting.Len() >= maxQueued[laneWrite] || !a.pause.IsZero() && time.Now().Before(a.pause) {
 		return false
 	}
 	if a.scheduled = a.scheduled || loop.Later(a.submit); !a.scheduled {
 		return false
 	}
-	a.waiting.add(op)
+	a.waiting.Add(op)
 	a.inFlight++
 	return true
 }
@@ -47,8 +48,8 @@ func (d *File) submitAsync(l *loop.Loop) {
 	a := &d.async
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for a.waiting.len() > 0 {
-		op := a.waiting.take()
+	for a.waiting.Len() > 0 {
+		op := a.waiting.Take()
 		d.mu.Unlock()
 		began := time.Now()
 		err := l.Submit(d.asyncIO(op))

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cairnstore/cairn/proto/fifo"
 	"github.com/cairnstore/cairn/proto/loop"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -51,7 +52,7 @@ type File struct {
 	mu     sync.Mutex // guards the fields below, and the crews
 	keep   bool       // see Reserve
 	crews  [crews]crew
-	queue  [lanes]fifo
+	queue  [lanes]fifo.Queue[*Op]
 	busy   [lanes]int // operations in progress
 	async  async
 	closed bool
@@ -90,25 +91,6 @@ var (
 	_ Disk      = (*File)(nil)
 	_ Immediate = (*File)(nil)
 )
-
-// fifo is a queue of operations. take is amortized O(1).
-type fifo struct {
-	ops  []*Op
-	next int
-}
-
-func (q *fifo) len() int { return len(q.ops) - q.next }
-
-func (q *fifo) add(op *Op) { q.ops = append(q.ops, op) }
-
-func (q *fifo) take() *Op {
-	op := q.ops[q.next]
-	q.ops[q.next] = nil
-	if q.next++; q.next*2 >= len(q.ops) {
-		q.ops, q.next = q.ops[:copy(q.ops, q.ops[q.next:])], 0
-	}
-	return op
-}
 
 // Create durably creates a sparse file of size bytes and opens it. If the file exists, the error
 // matches os.ErrExist.
@@ -314,7 +296,7 @@ func (d *File) Submit(op *Op) {
 	}
 	lane := laneOf[op.Kind]
 	d.mu.Lock()
-	if d.closed || d.queue[lane].len() >= maxQueued[lane] {
+	if d.closed || d.queue[lane].Len() >= maxQueued[lane] {
 		d.mu.Unlock()
 		op.Done(status.Errorf(status.Unavailable, "the disk is closed or has %d operations of this kind waiting", maxQueued[lane]))
 		return
@@ -328,7 +310,7 @@ func (d *File) Submit(op *Op) {
 // enqueue leaves op to the workers. The caller must hold d.mu.
 func (d *File) enqueue(op *Op) {
 	lane := laneOf[op.Kind]
-	d.queue[lane].add(op)
+	d.queue[lane].Add(op)
 	if c := &d.crews[crewOf[lane]]; d.busy[lane] < width[lane] && (c.done == 0 || total(op.Bufs) >= largeBytes) {
 		c.idle.Signal()
 		loop.HandOver()
@@ -338,7 +320,7 @@ func (d *File) enqueue(op *Op) {
 // ready returns a lane of the crew in which an operation can start.
 func (d *File) ready(crew int) (lane int, ok bool) {
 	for lane := range d.queue {
-		if crewOf[lane] == crew && d.queue[lane].len() > 0 && d.busy[lane] < width[lane] {
+		if crewOf[lane] == crew && d.queue[lane].Len() > 0 && d.busy[lane] < width[lane] {
 			return lane, true
 		}
 	}
@@ -372,7 +354,7 @@ func (d *File) work(crew int) {
 
 // perform runs the next operation of a lane. It releases d.mu during the I/O.
 func (d *File) perform(lane int) (*Op, error) {
-	op, keep := d.queue[lane].take(), d.keep
+	op, keep := d.queue[lane].Take(), d.keep
 	d.busy[lane]++
 	if _, more := d.ready(crewOf[lane]); more {
 		d.crews[crewOf[lane]].idle.Signal()

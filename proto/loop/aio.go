@@ -125,9 +125,9 @@ func (l *Loop) reap() {
 			done := l.aio.inFlight[e.tag].io.Done
 			delete(l.aio.inFlight, e.tag)
 			if e.result < 0 {
-				l.later.add(func(*Loop) { done(0, unix.Errno(-e.result)) })
+				l.later.Add(func(*Loop) { done(0, unix.Errno(-e.result)) })
 			} else {
-				l.later.add(func(*Loop) { done(int(e.result), nil) })
+				l.later.Add(func(*Loop) { done(int(e.result), nil) })
 			}
 		}
 		if int(n) < len(events) {

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cairnstore/cairn/proto/fifo"
 )
 
 const (
@@ -38,8 +40,8 @@ type Loop struct {
 	mu      sync.Mutex // guards the fields below, and the state of the tasks
 	sources map[int32]source
 	lastID  int32
-	ready   queue[*Task]
-	later   queue[func(*Loop)]
+	ready   fifo.Queue[*Task]
+	later   fifo.Queue[func(*Loop)]
 	asleep  bool   // new work has to wake the runner
 	parked  bool   // the watchdog is stopped
 	runner  uint64 // number of the goroutine that runs the loop
@@ -109,12 +111,12 @@ func (l *Loop) run(runner uint64) {
 // work resumes the tasks that are ready, once each, and then runs the functions queued by Later. It
 // releases l.mu meanwhile, and returns false if the runner was replaced.
 func (l *Loop) work(runner uint64) bool {
-	for n := l.ready.len(); n > 0 || l.later.len() > 0; n-- {
+	for n := l.ready.Len(); n > 0 || l.later.Len() > 0; n-- {
 		l.steps++
 		if n > 0 {
-			l.resume(l.ready.take())
+			l.resume(l.ready.Take())
 		} else {
-			f := l.later.take()
+			f := l.later.Take()
 			l.mu.Unlock()
 			f(l)
 			l.mu.Lock()
@@ -125,14 +127,14 @@ func (l *Loop) work(runner uint64) bool {
 		l.current = nil
 	}
 	l.working.Store(false)
-	l.hasWork.Store(l.ready.len() > 0)
+	l.hasWork.Store(l.ready.Len() > 0)
 	return true
 }
 
 // enqueue makes a task ready. The caller must hold l.mu.
 func (l *Loop) enqueue(t *Task) {
 	t.state = taskReady
-	l.ready.add(t)
+	l.ready.Add(t)
 	l.hasWork.Store(true)
 	if l.asleep {
 		l.asleep = false
@@ -160,8 +162,8 @@ func (l *Loop) dismissRunner() uint64 {
 	if l.current != nil {
 		l.current.stalled()
 	}
-	for l.ready.len() > 0 { // they may all be about to block on the same lock
-		t := l.ready.take()
+	for l.ready.Len() > 0 { // they may all be about to block on the same lock
+		t := l.ready.Take()
 		t.state, t.woken = taskRunning, false
 		go t.resumeAway()
 	}
@@ -196,23 +198,4 @@ func closeAll(fds ...int) (err error) {
 		}
 	}
 	return err
-}
-
-// queue is a FIFO queue.
-type queue[T any] struct {
-	items []T
-	next  int
-}
-
-func (q *queue[T]) len() int   { return len(q.items) - q.next }
-func (q *queue[T]) add(item T) { q.items = append(q.items, item) }
-
-func (q *queue[T]) take() T {
-	item := q.items[q.next]
-	if q.next++; q.next*2 >= len(q.items) {
-		n := copy(q.items, q.items[q.next:])
-		clear(q.items[n:])
-		q.items, q.next = q.items[:n], 0
-	}
-	return item
 }

@@ -279,7 +279,7 @@ func TestHandOversAreCombined(t *testing.T) {
 		}
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		queued = l.later.len()
+		queued = l.later.Len()
 	})
 	if queued > 1 {
 		t.Errorf("the loop will give up its processor %d times", queued)

@@ -67,7 +67,7 @@ func (l *Loop) runLater(f func(*Loop)) bool {
 	if !l.working.Load() {
 		return false
 	}
-	l.later.add(f)
+	l.later.Add(f)
 	return true
 }
 
@@ -84,7 +84,7 @@ func (l *Loop) handOver() bool {
 		return false
 	}
 	if !l.yielding.Swap(true) {
-		l.later.add(func(l *Loop) {
+		l.later.Add(func(l *Loop) {
 			runtime.Gosched()
 			l.yielding.Store(false)
 		})

@@ -129,7 +129,7 @@ func (p *poller) adapt(waited time.Duration) {
 func (l *Loop) fallAsleep() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.asleep = l.ready.len() == 0
+	l.asleep = l.ready.Len() == 0
 	return l.asleep
 }
 
