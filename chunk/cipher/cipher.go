@@ -50,8 +50,7 @@ type Ring struct {
 	at     int               // most recently used row
 
 	blockName
-	sealer Sealer
-	buf    [ids.BlockSize + tagBytes]byte
+	buf [ids.BlockSize + tagBytes]byte
 }
 
 // NewRing returns the ring of a volume, given its unwrapped keys. The rows may be in any order.
@@ -194,15 +193,6 @@ func (s *Sealer) Seal(dst []byte, tags []wire.Tag, c ids.ChunkID, first ids.Bloc
 		s.aead.Seal(dst[at:at], s.nonce[:], data[at:at+ids.BlockSize], s.about[:])
 		copy(tags[i][:], dst[at+ids.BlockSize:]) // the next block overwrites the tag in dst
 	}
-}
-
-// Seal is Sealer followed by its Seal.
-func (r *Ring) Seal(dst []byte, tags []wire.Tag, c ids.ChunkID, first ids.Block, v ids.Version, data []byte) bool {
-	if !r.Sealer(&r.sealer, v) {
-		return false
-	}
-	r.sealer.Seal(dst, tags, c, first, data)
-	return true
 }
 
 // Open decrypts one block in place. It returns false if authentication fails, and b is then
