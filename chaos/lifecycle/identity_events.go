@@ -120,7 +120,7 @@ func reinstall(ctx context.Context, r *round, a []string) error {
 	if err != nil {
 		return err
 	}
-	if err := inOrder(ctx, r.returnToService, r.undeleteAll, r.discardLeftovers, r.settle); err != nil {
+	if err := inOrder(ctx, r.returnToService, r.undeleteAll, r.discardIncomplete, r.settle); err != nil {
 		return err
 	}
 	stop(syscall.SIGTERM, d)
@@ -148,12 +148,14 @@ func reinstall(ctx context.Context, r *round, a []string) error {
 	return r.verifyAll(ctx, d.name)
 }
 
-// leftovers names the volumes that interrupted imports and restores have left.
-func (r *round) leftovers() []string {
+// incompleteVolumes names the volumes that interrupted imports and restores have left.
+func (r *round) incompleteVolumes() []string {
 	return slices.DeleteFunc(sortedKeys(r.volumes), func(name string) bool { return !strings.HasSuffix(name, ".part") })
 }
 
-func (r *round) discardLeftovers(ctx context.Context) error { return r.discard(ctx, r.leftovers()...) }
+func (r *round) discardIncomplete(ctx context.Context) error {
+	return r.discard(ctx, r.incompleteVolumes()...)
+}
 
 // recoverIfNeeded recovers a volume that has a chunk without a replica in sync.
 func (r *round) recoverIfNeeded(ctx context.Context, v *pb.Volume) error {

@@ -90,7 +90,7 @@ func restoreMetadata(ctx context.Context, r *round, _ []string) error {
 	if err := r.afterMetadataRestore(ctx); err != nil {
 		return err
 	}
-	unpredictable := r.leftovers()
+	unpredictable := r.incompleteVolumes()
 	for id, v := range r.model.volumes {
 		if !predictable[id] {
 			unpredictable = append(unpredictable, v.name)

@@ -76,7 +76,7 @@ func (r *Repo) Sweep(ctx context.Context, o SweepOptions) (Swept, error) {
 		return Swept{}, err
 	}
 	s := &sweepRun{r: r, SweepOptions: o}
-	if err := s.removeLeftovers(ctx); err != nil {
+	if err := s.removeAbandoned(ctx); err != nil {
 		return s.Swept, err
 	}
 	names, err := s.unreferenced(ctx)
@@ -97,9 +97,9 @@ func (s *sweepRun) progress(f func()) {
 	}
 }
 
-// removeLeftovers drops the backups of tasks that have ended, and removes the files of earlier
+// removeAbandoned drops the backups of tasks that have ended, and removes the files of earlier
 // attempts, sweeps and probes.
-func (s *sweepRun) removeLeftovers(ctx context.Context) error {
+func (s *sweepRun) removeAbandoned(ctx context.Context) error {
 	r := s.r
 	if _, err := s.running(ctx); err != nil {
 		return err

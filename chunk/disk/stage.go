@@ -110,7 +110,7 @@ func (s *Stage) Buffer() []byte {
 	if !s.active || s.failed != nil {
 		return nil
 	}
-	s.mem.draft.state.Store(0) // still set only if an injected fault took its write
+	s.mem.partial.state.Store(0) // still set only if an injected fault took its write
 	at, bytes := s.mem.room(2 * s.extentSize)
 	return s.mem.ring[at : at : at+bytes]
 }
@@ -161,7 +161,7 @@ func (s *Stage) write(op *Op) bool {
 			return false
 		}
 		previous, full = s.add(op.Off, at, total(op.Bufs))
-		s.mem.draft.state.Store(0)
+		s.mem.partial.state.Store(0)
 	}
 	s.mu.Unlock()
 	s.submit(previous)
@@ -179,7 +179,7 @@ func (s *Stage) place(op *Op) (at int64, fits bool) {
 	if at, ok := s.position(data); ok {
 		return at, true
 	}
-	s.mem.draft.state.Store(0) // see Buffer
+	s.mem.partial.state.Store(0) // see Buffer
 	at, bytes := s.mem.room(int64(len(data)))
 	if int64(len(data)) > bytes {
 		return 0, false

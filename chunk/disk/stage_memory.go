@@ -10,10 +10,10 @@ import (
 // stageMemory is memory that outlives the process, but not the boot. All numbers are 64 bits wide, in
 // the machine's byte order.
 //
-//	 0       8    16      24     32      56                  4096
-//	+-------+----+-------+------+-------+-------------------+------+
-//	| magic | id | first | next | draft | stageSlots × slot | ring |
-//	+-------+----+-------+------+-------+-------------------+------+
+//	 0       8    16      24     32        56                  4096
+//	+-------+----+-------+------+---------+-------------------+------+
+//	| magic | id | first | next | partial | stageSlots × slot | ring |
+//	+-------+----+-------+------+---------+-------------------+------+
 //
 // Slot n%stageSlots describes extent n. The extents from first up to, but not including, next are not
 // known to be on the disk. The process may die after any store to this memory, so each change becomes
@@ -25,20 +25,20 @@ type stageMemory struct {
 
 type stageHeader struct {
 	magic, id, first, next atomic.Uint64
-	draft                  stageDraft
+	partial                stagePartial
 	slots                  [stageSlots]stageSlot
 }
 
 // stageSlot says that the disk must get bytes from position at of the ring, at offset off.
 type stageSlot struct{ off, at, bytes atomic.Int64 }
 
-// stageDraft is a write that is still being built after the newest extent (stage_draft.go).
-type stageDraft struct {
+// stagePartial is a write that is still being built after the newest extent (stage_partial.go).
+type stagePartial struct {
 	off, at atomic.Int64
-	state   atomic.Uint64 // bytes<<32 | note; 0 if there is no draft
+	state   atomic.Uint64 // bytes<<32 | note; 0 if there is no partial write
 }
 
-func (d *stageDraft) load() (off, at, bytes int64, note uint32) {
+func (d *stagePartial) load() (off, at, bytes int64, note uint32) {
 	state := d.state.Load()
 	return d.off.Load(), d.at.Load(), int64(state >> 32), uint32(state)
 }
@@ -57,7 +57,7 @@ func openStageMemory(b []byte, diskBytes int64, newID uint64) stageMemory {
 		m.id.Store(newID)
 		m.first.Store(0)
 		m.next.Store(0)
-		m.draft.state.Store(0)
+		m.partial.state.Store(0)
 		m.magic.Store(stageMagic)
 	}
 	return m
@@ -75,7 +75,7 @@ func (m stageMemory) valid(diskBytes int64) bool {
 			return false
 		}
 	}
-	off, at, bytes, _ := m.draft.load()
+	off, at, bytes, _ := m.partial.load()
 	return bytes == 0 || fits(off, at, bytes)
 }
 

@@ -189,7 +189,7 @@ func TestStageRejectsDamagedMemory(t *testing.T) {
 		"beyond the disk": func(m stageMemory) { m.slots[0].off.Store(1 << 20) },
 		"beyond the ring": func(m stageMemory) { m.slots[0].at.Store(testStageBytes) },
 		"unaligned":       func(m stageMemory) { m.slots[0].bytes.Add(1) },
-		"draft":           func(m stageMemory) { m.draft.state.Store(1 << 62) },
+		"partial write":   func(m stageMemory) { m.partial.state.Store(1 << 62) },
 	} {
 		d := NewMem(1 << 20)
 		s, memory := emptyStage(d)
@@ -203,14 +203,14 @@ func TestStageRejectsDamagedMemory(t *testing.T) {
 	}
 }
 
-// A rule about writes applies to each acknowledged write, so it rules out drafts.
-func TestFaultyAllowsDraftsWithoutWriteRules(t *testing.T) {
+// A rule about writes applies to each acknowledged write, so it rules out partial writes.
+func TestFaultyAllowsPartialWritesWithoutWriteRules(t *testing.T) {
 	s, _ := emptyStage(NewMem(1 << 20))
 	f := NewFaulty(s, Rules{{Kind: Read, Effect: Lost}}, 1)
-	if !f.KeepDraft(0, s.Buffer()[:Align], 1) || f.KeepDraft(0, Aligned(Align), 1) {
-		t.Error("only a draft in the stage's memory must be kept")
+	if !f.KeepPartial(0, s.Buffer()[:Align], 1) || f.KeepPartial(0, Aligned(Align), 1) {
+		t.Error("only a partial write in the stage's memory must be kept")
 	}
-	if f.SetRules(Rules{{Kind: Write, Effect: Lost}}); f.KeepDraft(0, s.Buffer()[:Align], 1) {
-		t.Error("a draft bypasses the rule")
+	if f.SetRules(Rules{{Kind: Write, Effect: Lost}}); f.KeepPartial(0, s.Buffer()[:Align], 1) {
+		t.Error("a partial write bypasses the rule")
 	}
 }

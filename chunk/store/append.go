@@ -40,7 +40,7 @@ type group struct {
 	own     []byte // a buffer that is not the stage's, and may be buf
 	heads   []int  // offsets of its batches in buf
 	last    uint64 // LSN of its last batch
-	drafted uint16 // records that a draft has kept (draft.go)
+	kept    uint16 // records that a partial write has kept (partial_batch.go)
 	done    []answer
 	waiting []*read // reads waiting for its data
 	op      disk.Op
@@ -132,7 +132,7 @@ func (s *Store) makeRoom(size int, blocks uint32) error {
 
 // beginBatch starts a batch in the open segment and logs the durable versions that have changed.
 func (s *Store) beginBatch() {
-	if s.group != nil && (len(s.group.buf) >= groupBytes || s.group.drafted > 0) {
+	if s.group != nil && (len(s.group.buf) >= groupBytes || s.group.kept > 0) {
 		s.group = nil
 	}
 	if s.group == nil {
@@ -224,7 +224,7 @@ func (s *Store) newGroup() *group {
 		g = &group{}
 		g.op = disk.Op{Kind: disk.Write, Direct: true, Bufs: g.bufs[:], Done: func(err error) { s.wrote(g, err) }}
 	}
-	g.seg, g.start, g.drafted = s.open, s.open.tail, 0
+	g.seg, g.start, g.kept = s.open, s.open.tail, 0
 	if s.cfg.Stage != nil && s.idx.serving && !s.stopped() && s.writing == nil && len(s.queue) == 0 {
 		g.buf = s.cfg.Stage.Buffer()
 	}
@@ -239,10 +239,10 @@ func (s *Store) pump(out *outbox) {
 	if s.failed != nil {
 		return
 	}
-	if s.writing == nil && len(s.queue) > 0 && !(out.drafts && s.keepDraft(out)) {
+	if s.writing == nil && len(s.queue) > 0 && !(out.keepOpen && s.keepPartial(out)) {
 		g := s.queue[0]
 		s.queue = slices.Delete(s.queue, 0, 1)
-		if g != s.group || g.drafted == 0 || g.drafted != s.batch.records {
+		if g != s.group || g.kept == 0 || g.kept != s.batch.records {
 			s.habit.wrote()
 		}
 		if g == s.group {

@@ -29,12 +29,12 @@ func (s *Store) callerOf(sink wire.Sink) *caller {
 
 // outbox collects the work to do once the lock is released.
 type outbox struct {
-	ops     []*disk.Op
-	reads   []*read
-	saves   []func() // batches of index pages to save
-	callers []*caller
-	replies []*wire.Reply // replies[i] is for callers[i]
-	drafts  bool          // the open batch may stay open (draft.go)
+	ops      []*disk.Op
+	reads    []*read
+	saves    []func() // batches of index pages to save
+	callers  []*caller
+	replies  []*wire.Reply // replies[i] is for callers[i]
+	keepOpen bool          // the open batch may stay open (partial_batch.go)
 }
 
 // outboxes spares the frequent paths their allocations.

@@ -141,7 +141,7 @@ func writeBlocks(t *testing.T, s *Store, want model, from, to ids.Block, value u
 }
 
 // Single writes share a batch, and a kill in the middle of the next one loses none of them.
-func TestDraftSharesABatch(t *testing.T) {
+func TestPartialWriteSharesABatch(t *testing.T) {
 	m, want := newMachine(t, 64), model{}
 	s := m.open(t)
 	lsn := s.lsn
@@ -158,9 +158,9 @@ func TestDraftSharesABatch(t *testing.T) {
 	verify(t, m.killed().open(t), want, 0, "killed with the batch closed")
 }
 
-// A write that does not fit behind a draft starts a new group. The draft must not move: the larger group
+// A write that does not fit behind a partial write starts a new group. The partial write must not move: the larger group
 // would be copied over it.
-func TestDraftStaysInPlace(t *testing.T) {
+func TestPartialWriteStaysInPlace(t *testing.T) {
 	m, want := newMachine(t, 16), model{}
 	s := m.open(t)
 	writeBlocks(t, s, want, 0, 4, 100)
@@ -287,7 +287,7 @@ func TestLostStageIsNoticedAfterATornTail(t *testing.T) {
 }
 
 // The fixture is a disk followed by the memory of its stage, as a kill left them: block 0 is in an extent,
-// and block 1 in a draft. An upgrade after a crash has to read them.
+// and block 1 in a partial write. An upgrade after a crash has to read them.
 func TestStageOfFormat1IsRestored(t *testing.T) {
 	packed, err := os.ReadFile("testdata/stage-1.gz")
 	if err != nil {

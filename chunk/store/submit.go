@@ -123,7 +123,7 @@ func (s *Store) Submit(reqs []*wire.Request, sink wire.Sink) {
 			s.mu.Unlock()
 		}
 	}
-	out.drafts = true
+	out.keepOpen = true
 	s.proceed(out)
 	s.unlock(out)
 	out.recycle()

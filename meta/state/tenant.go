@@ -39,11 +39,11 @@ func (a *apply) checkTenant(name string) error {
 func (a *apply) removeTenant(op *pb.RemoveTenant) (*pb.Result, error) {
 	k := key(tTenant, op.Tenant)
 	t := one[pb.Tenant](a.kv, k)
-	who, leftovers := a.usersOfTenant(op.Tenant), a.leftoversOf(t)
+	who, purgeable := a.usersOfTenant(op.Tenant), a.purgeableOf(t)
 	switch {
 	case t == nil || op.Tenant == "":
 		return nil, status.Errorf(status.NotFound, "there is no tenant %q: `cairn tenant ls` lists them", op.Tenant)
-	case t.Volumes > uint64(len(leftovers)):
+	case t.Volumes > uint64(len(purgeable)):
 		return nil, status.Errorf(status.Held, "tenant %s has %s, including deleted ones: remove and purge them first, or move them to "+
 			"another tenant with `cairn volume set --tenant`", t.Name, counted(t.Volumes, "volume"))
 	case len(who) > 0:
@@ -55,7 +55,7 @@ func (a *apply) removeTenant(op *pb.RemoveTenant) (*pb.Result, error) {
 	if err := a.checkNoPolicy("tenant "+t.Name, func(p *pb.ProtectionPolicy) bool { return p.Tenant == t.Name }); err != nil {
 		return nil, err
 	}
-	a.purgeLeftovers(leftovers)
+	a.purgeEarly(purgeable)
 	a.kv.Delete(k)
 	a.event("tenant %s removed", t.Name)
 	return &pb.Result{}, nil

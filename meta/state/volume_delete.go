@@ -79,16 +79,16 @@ func (a *apply) deleteVolume(op *pb.DeleteVolume) (*pb.Result, error) {
 	if err := a.checkNotInUse(v); err != nil {
 		return nil, err
 	}
-	leftovers := a.leftoverClones(v)
-	if err := a.checkNoClones(v); err != nil && leftovers == nil {
+	purgeable := a.purgeableClones(v)
+	if err := a.checkNoClones(v); err != nil && purgeable == nil {
 		return nil, err
 	}
 	keep, err := keepNs(op.KeepSeconds)
 	if err := cmp.Or(checkNoUsersHolds(v), err); err != nil {
 		return nil, err
 	}
-	if leftovers != nil {
-		a.purgeLeftovers(leftovers)
+	if purgeable != nil {
+		a.purgeEarly(purgeable)
 		v = VolumeByID(a.kv, v.Id) // it may have lost a snapshot with its last clone
 	}
 	a.kv.Delete(key(tName, v.Name))

@@ -22,9 +22,9 @@ import (
 const (
 	// stallAfter is how long one piece of work may hold up a loop.
 	stallAfter = 10 * time.Millisecond
-	// A task that holds up its loop twice within exilePeriod runs on goroutines of its own for that long.
+	// A task that holds up its loop twice within offloadPeriod runs on goroutines of its own for that long.
 	// Once is not enough, because the kernel may just have preempted the thread.
-	exilePeriod = 20 * stallAfter
+	offloadPeriod = 20 * stallAfter
 )
 
 // Loop is an event loop. It lasts as long as the process.

@@ -155,7 +155,7 @@ func TestBlockedReaderHoldsUpNoOther(t *testing.T) {
 			<-release
 		})
 		other := echo(t, func(net.Conn, byte) {})
-		for i := range byte(4) { // enough to be exiled
+		for i := range byte(4) { // enough to be offloaded
 			send(t, slow, i)
 			await(t, blocked, "the slow reader")
 			send(t, other, i)
@@ -188,14 +188,14 @@ func TestNewRunnerIsNotReplacedBeforeItStarts(t *testing.T) {
 	}
 }
 
-func TestTaskThatKeepsStallingIsExiled(t *testing.T) {
+func TestTaskThatKeepsStallingIsOffloaded(t *testing.T) {
 	var task Task
-	if task.stalled(); task.exiled != 0 {
-		t.Error("one stall exiles a task")
+	if task.stalled(); task.offloaded != 0 {
+		t.Error("one stall offloads a task")
 	}
 	task.suspect += time.Hour // however slow this test is
-	if task.stalled(); task.exiled == 0 || task.suspect <= task.exiled {
-		t.Errorf("after two stalls it is exiled until %v, and suspected until %v", task.exiled, task.suspect)
+	if task.stalled(); task.offloaded == 0 || task.suspect <= task.offloaded {
+		t.Errorf("after two stalls it is offloaded until %v, and suspected until %v", task.offloaded, task.suspect)
 	}
 }
 
@@ -292,7 +292,7 @@ func TestPollingStopsWhenItDoesNotPay(t *testing.T) {
 		after      string
 		waits      int
 		each, poll time.Duration
-		naps       bool
+		sleeps     bool
 	}{
 		{"a ping", 3, maxPoll, 0, false},
 		{"many short waits", busyWaits, maxPoll, maxPoll, true},
@@ -303,8 +303,8 @@ func TestPollingStopsWhenItDoesNotPay(t *testing.T) {
 		for range c.waits {
 			p.adapt(c.each)
 		}
-		if naps := p.short == busyWaits; p.window != c.poll || naps != c.naps {
-			t.Errorf("after %s it polls for %v, and naps: %v", c.after, p.window, naps)
+		if sleeps := p.short == busyWaits; p.window != c.poll || sleeps != c.sleeps {
+			t.Errorf("after %s it polls for %v, and sleeps: %v", c.after, p.window, sleeps)
 		}
 	}
 }

@@ -36,9 +36,9 @@ type Task struct {
 	away  bool // it runs on a goroutine of its own
 
 	// guarded by l.mu
-	state           taskState
-	woken           bool          // Wake was called since it was last resumed
-	suspect, exiled time.Duration // until when; see exilePeriod
+	state              taskState
+	woken              bool          // Wake was called since it was last resumed
+	suspect, offloaded time.Duration // until when; see offloadPeriod
 }
 
 // NewTask returns a task that Run can start.
@@ -100,19 +100,19 @@ func (t *Task) wake() {
 func (t *Task) stalled() {
 	at := now()
 	if at < t.suspect {
-		t.exiled = at + exilePeriod
+		t.offloaded = at + offloadPeriod
 	}
-	t.suspect = max(at, t.exiled) + exilePeriod
+	t.suspect = max(at, t.offloaded) + offloadPeriod
 }
 
 // resume runs a task until it pauses. It releases l.mu meanwhile.
 func (l *Loop) resume(t *Task) {
 	t.state, t.woken = taskRunning, false
-	if t.exiled != 0 && now() < t.exiled {
+	if t.offloaded != 0 && now() < t.offloaded {
 		go t.resumeAway()
 		return
 	}
-	t.exiled, t.away, l.current = 0, false, t
+	t.offloaded, t.away, l.current = 0, false, t
 	l.mu.Unlock()
 	why, more := t.next()
 	l.mu.Lock()

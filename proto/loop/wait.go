@@ -2,7 +2,7 @@
 // time than the one before and takes longer to leave:
 //
 //  1. It polls, and offers its CPU to other threads between polls.
-//  2. It naps: the thread sleeps in the kernel, but keeps its processor of the Go runtime.
+//  2. It sleeps: the thread blocks in the kernel, but keeps its processor of the Go runtime.
 //  3. It parks in Go's network poller, like any idle goroutine.
 //
 // A loop skips the phases that its recent waits have outlasted, so it does not poll when it is idle.
@@ -23,8 +23,8 @@ import (
 const (
 	maxPoll = 50 * time.Microsecond
 	minPoll = 5 * time.Microsecond // a shorter window is closed
-	napMs   = 1
-	// busyWaits consecutive waits that are shorter than a nap mean that the loop is busy. A ping causes fewer.
+	sleepMs = 1
+	// busyWaits consecutive waits that are shorter than sleepMs mean that the loop is busy. A ping causes fewer.
 	busyWaits = 8
 
 	wakeID = 0 // the source that interrupts a wait
@@ -40,7 +40,7 @@ type poller struct {
 
 	events [64]unix.EpollEvent
 	window time.Duration // how long to poll
-	short  int           // consecutive waits that were shorter than a nap; ≤ busyWaits
+	short  int           // consecutive waits that were shorter than sleepMs; ≤ busyWaits
 }
 
 func (p *poller) open() (err error) {
@@ -69,7 +69,7 @@ func (p *poller) control(op, fd int, id int32, events uint32) error {
 	return os.NewSyscallError("epoll_ctl", unix.EpollCtl(p.epoll, op, fd, &unix.EpollEvent{Events: events, Fd: id}))
 }
 
-// wake interrupts a nap or parking. The counter is never read: each write is an edge.
+// wake interrupts sleeping or parking. The counter is never read: each write is an edge.
 func (p *poller) wake() {
 	one := uint64(1)
 	_, _ = unix.Write(p.wakeFD, (*[8]byte)(unsafe.Pointer(&one))[:]) // fails after 2^64 writes
@@ -104,7 +104,7 @@ func (l *Loop) wait() []unix.EpollEvent {
 		return nil
 	}
 	if p.short == busyWaits {
-		events = p.look(napMs)
+		events = p.look(sleepMs)
 	}
 	if len(events) == 0 {
 		events = l.park()
@@ -116,7 +116,7 @@ func (l *Loop) wait() []unix.EpollEvent {
 // adapt prepares the next wait after one that polling did not end. A wait includes the time to wake up,
 // so one of up to 2 × maxPoll would probably have been ended by polling.
 func (p *poller) adapt(waited time.Duration) {
-	if p.short = min(p.short+1, busyWaits); waited >= napMs*time.Millisecond {
+	if p.short = min(p.short+1, busyWaits); waited >= sleepMs*time.Millisecond {
 		p.short, p.window = 0, 0
 	} else if p.short == busyWaits && waited < 2*maxPoll {
 		p.window = maxPoll
@@ -146,7 +146,7 @@ func (l *Loop) park() (events []unix.EpollEvent) {
 		}), p.reportToGo(0))
 	}
 	if err != nil && len(events) == 0 { // no known cause; keep serving without spinning
-		return p.look(napMs)
+		return p.look(sleepMs)
 	}
 	return events
 }

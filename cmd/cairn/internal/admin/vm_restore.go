@@ -178,7 +178,7 @@ func (s VMService) Restore(ctx context.Context, repo *backup.Repo, r RestoreVM) 
 		vm, err = s.assembleRestored(ctx, p, vm)
 	}
 	if err != nil {
-		return nil, s.explainLeftovers(ctx, p, err)
+		return nil, s.explainRemainingVolumes(ctx, p, err)
 	}
 	return vm, s.renewSeed(ctx, vm)
 }
@@ -256,8 +256,8 @@ func (s VMService) disksToRestore(ctx context.Context, p *vmRestore) (todo []man
 	return todo, nil
 }
 
-// explainLeftovers adds to the error of a command's restore which volumes it leaves.
-func (s VMService) explainLeftovers(ctx context.Context, p *vmRestore, cause error) error {
+// explainRemainingVolumes adds to the error of a command's restore which volumes it leaves.
+func (s VMService) explainRemainingVolumes(ctx context.Context, p *vmRestore, cause error) error {
 	if s.run != nil {
 		return cause
 	}

@@ -80,18 +80,18 @@ func editFile[T any](path string, load func(string) (T, error), edit func(string
 	if err := cmp.Or(err, unix.Stat(path, &st)); err != nil {
 		return err
 	}
-	text, draft := edit(string(old)), path+".draft"
+	text, temp := edit(string(old)), path+".draft"
 	if text == string(old) {
 		return nil
 	}
-	if err := linux.Replace(draft, []byte(text)); err != nil {
+	if err := linux.Replace(temp, []byte(text)); err != nil {
 		return err
 	}
-	_, err = load(draft)
-	if err := cmp.Or(err, os.Chown(draft, int(st.Uid), int(st.Gid)), os.Chmod(draft, os.FileMode(st.Mode).Perm())); err != nil {
-		return errors.Join(fmt.Errorf("cannot change %s: %w", path, err), os.Remove(draft))
+	_, err = load(temp)
+	if err := cmp.Or(err, os.Chown(temp, int(st.Uid), int(st.Gid)), os.Chmod(temp, os.FileMode(st.Mode).Perm())); err != nil {
+		return errors.Join(fmt.Errorf("cannot change %s: %w", path, err), os.Remove(temp))
 	}
-	return linux.Rename(draft, path)
+	return linux.Rename(temp, path)
 }
 
 // checkListen checks that this machine can listen on addresses. It skips those in freed, whose

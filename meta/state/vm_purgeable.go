@@ -12,19 +12,19 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// maxPurgedForQuota bounds the leftovers that one command purges to make room.
+// maxPurgedForQuota bounds the purgeable volumes that one command purges to make room.
 const maxPurgedForQuota = 64
 
-// isLeftover reports whether v is a deleted auxiliary volume that one command can purge.
-func (a *apply) isLeftover(v *pb.Volume) bool {
+// isPurgeable reports whether v is a deleted auxiliary volume that one command can purge.
+func (a *apply) isPurgeable(v *pb.Volume) bool {
 	_, auxiliary := v.GetTags()[AuxiliaryTag]
 	return auxiliary && v.DeletedUnixNs > 0 && v.ChunkCount < purgeChunks && FormatOf(a.kv) >= wholeVMFormat
 }
 
-// leftoverClones returns the clones of a volume if all of them are leftovers, and otherwise nil.
-func (a *apply) leftoverClones(v *pb.Volume) (clones []*pb.Volume) {
+// purgeableClones returns the clones of a volume if all of them are purgeable, and otherwise nil.
+func (a *apply) purgeableClones(v *pb.Volume) (clones []*pb.Volume) {
 	a.kv.Scan(key(tOrigin, v.Id), nil, func(k, _ []byte) bool {
-		if clones = append(clones, VolumeByID(a.kv, u64(k[9:]))); !a.isLeftover(clones[len(clones)-1]) {
+		if clones = append(clones, VolumeByID(a.kv, u64(k[9:]))); !a.isPurgeable(clones[len(clones)-1]) {
 			clones = nil
 		}
 		return clones != nil
@@ -32,15 +32,15 @@ func (a *apply) leftoverClones(v *pb.Volume) (clones []*pb.Volume) {
 	return clones
 }
 
-// leftoversOf returns a tenant's leftovers.
-func (a *apply) leftoversOf(t *pb.Tenant) []*pb.Volume {
+// purgeableOf returns a tenant's purgeable volumes.
+func (a *apply) purgeableOf(t *pb.Tenant) []*pb.Volume {
 	if t.GetDeletedBytes() == 0 {
 		return nil
 	}
-	return slices.DeleteFunc(DeletedVolumes(a.kv), func(v *pb.Volume) bool { return v.Tenant != t.Name || !a.isLeftover(v) })
+	return slices.DeleteFunc(DeletedVolumes(a.kv), func(v *pb.Volume) bool { return v.Tenant != t.Name || !a.isPurgeable(v) })
 }
 
-func (a *apply) purgeLeftovers(volumes []*pb.Volume) {
+func (a *apply) purgeEarly(volumes []*pb.Volume) {
 	for _, v := range volumes {
 		a.event("volume %s purged", v.Name)
 		a.purgeSome(VolumeByID(a.kv, v.Id))
@@ -48,14 +48,14 @@ func (a *apply) purgeLeftovers(volumes []*pb.Volume) {
 }
 
 // doWithinQuota is do. If a new or larger volume, or a new chunk, fits into its tenant's quota only
-// without some leftovers, it purges those: the largest first, which are discs, and then the oldest.
+// without some purgeable volumes, it purges those: the largest first, which are discs, and then the oldest.
 // It spares those that are kept for longer than the default.
 func (a *apply) doWithinQuota(cmd *pb.Command) (*pb.Result, error) {
 	res, refusal := a.do(cmd)
 	if status.Of(refusal) != status.NoSpace {
 		return res, refusal
 	}
-	spare := slices.DeleteFunc(a.leftoversInTheWay(cmd), func(v *pb.Volume) bool { return v.PurgeUnixNs-v.DeletedUnixNs > retiredKeepSeconds*1e9 })
+	spare := slices.DeleteFunc(a.purgeableInQuota(cmd), func(v *pb.Volume) bool { return v.PurgeUnixNs-v.DeletedUnixNs > retiredKeepSeconds*1e9 })
 	slices.SortStableFunc(spare, func(x, y *pb.Volume) int {
 		return cmp.Or(cmp.Compare(y.SizeBytes, x.SizeBytes), cmp.Compare(x.DeletedUnixNs, y.DeletedUnixNs))
 	})
@@ -65,7 +65,7 @@ func (a *apply) doWithinQuota(cmd *pb.Command) (*pb.Result, error) {
 	err := a.atomically(func(a *apply) error {
 		err := refusal
 		for i := 0; i < min(len(spare), maxPurgedForQuota) && status.Of(err) == status.NoSpace; i++ {
-			a.purgeLeftovers(spare[i : i+1])
+			a.purgeEarly(spare[i : i+1])
 			res, err = a.do(cmd)
 		}
 		return err
@@ -76,16 +76,16 @@ func (a *apply) doWithinQuota(cmd *pb.Command) (*pb.Result, error) {
 	return res, nil
 }
 
-// leftoversInTheWay returns the leftovers that count towards the quota for which cmd may have been
+// purgeableInQuota returns the purgeable volumes that count towards the quota for which cmd may have been
 // refused. They never give way to the scratch volumes of a policy's drill.
-func (a *apply) leftoversInTheWay(cmd *pb.Command) []*pb.Volume {
+func (a *apply) purgeableInQuota(cmd *pb.Command) []*pb.Volume {
 	if a.task.GetPolicy() != "" {
 		return nil
 	}
 	id, chunks := ChunksWanted(cmd)
 	if chunks == 0 {
 		if t := one[pb.Tenant](a.kv, key(tTenant, a.chargedFor(cmd))); t.GetLogicalQuotaBytes() > 0 {
-			return a.leftoversOf(t)
+			return a.purgeableOf(t)
 		}
 		return nil
 	}
@@ -93,7 +93,7 @@ func (a *apply) leftoversInTheWay(cmd *pb.Command) []*pb.Volume {
 	if a.checkQuota(v.GetTenant(), 0, uint64(chunks)*v.GetChunkBytes()*uint64(v.GetReplicas())) == nil || owningTask(a.kv, v.Owner).GetPolicy() != "" {
 		return nil
 	}
-	return slices.DeleteFunc(a.leftoversOf(one[pb.Tenant](a.kv, key(tTenant, v.Tenant))), func(v *pb.Volume) bool { return placed(v) == 0 })
+	return slices.DeleteFunc(a.purgeableOf(one[pb.Tenant](a.kv, key(tTenant, v.Tenant))), func(v *pb.Volume) bool { return placed(v) == 0 })
 }
 
 // chargedFor returns the tenant for which a command creates or grows a volume, or "".
