@@ -75,14 +75,14 @@ func (s *Store) eachEntry(c *chunk, from, to ids.Block, than ids.Version, f func
 }
 
 // wantEntries names the pages that eachEntry reads, but leaves half of the pins to guests. It returns
-// an estimate of their entries: the most that a fetched page can have, and the least for any other.
+// the most entries that they can have, but counts only one for a stub that needs no fetch.
 func (s *Store) wantEntries(c *chunk, from, to ids.Block, than ids.Version) (most int) {
 	x := &s.idx
 	for at, end := c.span(from, uint32(to-from)); at < end && x.mayMiss(); at++ {
 		if x.topAt(c, at) <= than {
 			continue
 		}
-		if !x.evictedAt(c, at) || x.deferredAbove(c, at, than) {
+		if x.deferredAbove(c, at, than) {
 			most++
 		} else if most += pageBlocks; x.pinned < MaxFetches/2 {
 			x.wantAt(c, at)
