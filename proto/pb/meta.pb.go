@@ -327,6 +327,7 @@ type Host struct {
 	Wraps           map[string]string      `protobuf:"bytes,231,rep,name=wraps,proto3" json:"wraps,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // fingerprints of its wrapping keys, by name
 	Features        []string               `protobuf:"bytes,800,rep,name=features,proto3" json:"features,omitempty"`                                                                     // what its version can do beyond the second release
 	WrongKeys       []string               `protobuf:"bytes,740,rep,name=wrong_keys,json=wrongKeys,proto3" json:"wrong_keys,omitempty"`                                                  // names in wraps whose fingerprint is not the cluster's; set by the state
+	Platform        *HostPlatform          `protobuf:"bytes,1200,opt,name=platform,proto3" json:"platform,omitempty"`                                                                    // unset if its version does not report it
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -483,6 +484,13 @@ func (x *Host) GetFeatures() []string {
 func (x *Host) GetWrongKeys() []string {
 	if x != nil {
 		return x.WrongKeys
+	}
+	return nil
+}
+
+func (x *Host) GetPlatform() *HostPlatform {
+	if x != nil {
+		return x.Platform
 	}
 	return nil
 }
@@ -1777,6 +1785,7 @@ type VM struct {
 	Id            uint64            `protobuf:"varint,830,opt,name=id,proto3" json:"id,omitempty"`                                                                                          // set by the state at the VM's first snapshot or its deletion; never reused
 	StaleSeed     *SeedChange       `protobuf:"bytes,831,opt,name=stale_seed,json=staleSeed,proto3" json:"stale_seed,omitempty"`                                                            // the cloud-init seed does not match the VM yet; until it does, the VM cannot start
 	Transports    map[string]string `protobuf:"bytes,910,rep,name=transports,proto3" json:"transports,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // by volume, for the disks that do not use NBD: vhost-user
+	Hardware      *VMHardware       `protobuf:"bytes,1000,opt,name=hardware,proto3" json:"hardware,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2003,6 +2012,13 @@ func (x *VM) GetStaleSeed() *SeedChange {
 func (x *VM) GetTransports() map[string]string {
 	if x != nil {
 		return x.Transports
+	}
+	return nil
+}
+
+func (x *VM) GetHardware() *VMHardware {
+	if x != nil {
+		return x.Hardware
 	}
 	return nil
 }
@@ -11888,7 +11904,7 @@ var File_proto_pb_meta_proto protoreflect.FileDescriptor
 
 const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x13proto/pb/disk.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\x1a\x19proto/pb/repository.proto\x1a\x15proto/pb/policy.proto\"\xfc\x01\n" +
+	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x13proto/pb/disk.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\x1a\x19proto/pb/repository.proto\x1a\x15proto/pb/policy.proto\x1a\x17proto/pb/hardware.proto\"\xfc\x01\n" +
 	"\x05Store\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -11898,7 +11914,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04life\x18Z \x01(\x04R\x04life\x12\x14\n" +
 	"\x05class\x18P \x01(\tR\x05class\x12#\n" +
 	"\x04disk\x18\xd6\b \x01(\v2\x0e.cairn.v1.DiskR\x04disk\x12\x1d\n" +
-	"\tsuccessor\x18\xd7\b \x01(\fR\tsuccessor\"\xb6\x05\n" +
+	"\tsuccessor\x18\xd7\b \x01(\fR\tsuccessor\"\xeb\x05\n" +
 	"\x04Host\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\tdata_addr\x18\x02 \x01(\tR\bdataAddr\x12!\n" +
@@ -11919,7 +11935,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05wraps\x18\xe7\x01 \x03(\v2\x19.cairn.v1.Host.WrapsEntryR\x05wraps\x12\x1b\n" +
 	"\bfeatures\x18\xa0\x06 \x03(\tR\bfeatures\x12\x1e\n" +
 	"\n" +
-	"wrong_keys\x18\xe4\x05 \x03(\tR\twrongKeys\x1a9\n" +
+	"wrong_keys\x18\xe4\x05 \x03(\tR\twrongKeys\x123\n" +
+	"\bplatform\x18\xb0\t \x01(\v2\x16.cairn.v1.HostPlatformR\bplatform\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a8\n" +
@@ -12082,7 +12099,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04name\x18\xc8\x01 \x01(\tR\x04name\x12\x13\n" +
 	"\x04role\x18\xc9\x01 \x01(\tR\x04role\x12 \n" +
 	"\vkey_seconds\x18\xca\x01 \x01(\x03R\n" +
-	"keySeconds\"\xff\a\n" +
+	"keySeconds\"\xb2\b\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04cpus\x18\x02 \x01(\rR\x04cpus\x12!\n" +
@@ -12117,7 +12134,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"stale_seed\x18\xbf\x06 \x01(\v2\x14.cairn.v1.SeedChangeR\tstaleSeed\x12=\n" +
 	"\n" +
 	"transports\x18\x8e\a \x03(\v2\x1c.cairn.v1.VM.TransportsEntryR\n" +
-	"transports\x1a8\n" +
+	"transports\x121\n" +
+	"\bhardware\x18\xe8\a \x01(\v2\x14.cairn.v1.VMHardwareR\bhardware\x1a8\n" +
 	"\n" +
 	"RolesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -13162,340 +13180,344 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	nil,                          // 129: cairn.v1.QueryReply.KeyFingerprintsEntry
 	(*Disk)(nil),                 // 130: cairn.v1.Disk
 	(*HostPromise)(nil),          // 131: cairn.v1.HostPromise
-	(*ReplicaMark)(nil),          // 132: cairn.v1.ReplicaMark
-	(*Layer)(nil),                // 133: cairn.v1.Layer
-	(*Origin)(nil),               // 134: cairn.v1.Origin
-	(*VMNeeds)(nil),              // 135: cairn.v1.VMNeeds
-	(*VMQueue)(nil),              // 136: cairn.v1.VMQueue
-	(*NIC)(nil),                  // 137: cairn.v1.NIC
-	(*TaskAttempt)(nil),          // 138: cairn.v1.TaskAttempt
-	(*TaskProgress)(nil),         // 139: cairn.v1.TaskProgress
-	(*PrepareSnapshot)(nil),      // 140: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),        // 141: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),       // 142: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),          // 143: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),       // 144: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),        // 145: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),           // 146: cairn.v1.PruneLayer
-	(*KeepLayer)(nil),            // 147: cairn.v1.KeepLayer
-	(*BindVM)(nil),               // 148: cairn.v1.BindVM
-	(*SetPlacement)(nil),         // 149: cairn.v1.SetPlacement
-	(*DescribeStore)(nil),        // 150: cairn.v1.DescribeStore
-	(*ChangeTrust)(nil),          // 151: cairn.v1.ChangeTrust
-	(*PutNetwork)(nil),           // 152: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),        // 153: cairn.v1.DeleteNetwork
-	(*UpdateSnapshot)(nil),       // 154: cairn.v1.UpdateSnapshot
-	(*CreateTask)(nil),           // 155: cairn.v1.CreateTask
-	(*UpdateTask)(nil),           // 156: cairn.v1.UpdateTask
-	(*CancelTask)(nil),           // 157: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),          // 158: cairn.v1.ResumeTasks
-	(*AssignTasks)(nil),          // 159: cairn.v1.AssignTasks
-	(*PutRepository)(nil),        // 160: cairn.v1.PutRepository
-	(*DeleteRepository)(nil),     // 161: cairn.v1.DeleteRepository
-	(*SweepRepository)(nil),      // 162: cairn.v1.SweepRepository
-	(*PutPolicy)(nil),            // 163: cairn.v1.PutPolicy
-	(*DeletePolicy)(nil),         // 164: cairn.v1.DeletePolicy
-	(*RequestRun)(nil),           // 165: cairn.v1.RequestRun
-	(*ReportRun)(nil),            // 166: cairn.v1.ReportRun
-	(*SchedulePolicy)(nil),       // 167: cairn.v1.SchedulePolicy
-	(*Join)(nil),                 // 168: cairn.v1.Join
-	(*KeyChange)(nil),            // 169: cairn.v1.KeyChange
-	(*Trust)(nil),                // 170: cairn.v1.Trust
-	(*Cut)(nil),                  // 171: cairn.v1.Cut
-	(*Grant)(nil),                // 172: cairn.v1.Grant
-	(*Task)(nil),                 // 173: cairn.v1.Task
-	(*Protection)(nil),           // 174: cairn.v1.Protection
-	(*ProtectionPolicy)(nil),     // 175: cairn.v1.ProtectionPolicy
-	(*LayersOf)(nil),             // 176: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),        // 177: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),            // 178: cairn.v1.TaskQuery
-	(*TaskCall)(nil),             // 179: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),      // 180: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),          // 181: cairn.v1.PolicyQuery
-	(*VolumeLayers)(nil),         // 182: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),          // 183: cairn.v1.PlaceAnswer
-	(*Network)(nil),              // 184: cairn.v1.Network
-	(*Repository)(nil),           // 185: cairn.v1.Repository
-	(*PolicyReport)(nil),         // 186: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),     // 187: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),            // 188: cairn.v1.Witnesses
-	(*DiskHealth)(nil),           // 189: cairn.v1.DiskHealth
-	(*VolumeHeat)(nil),           // 190: cairn.v1.VolumeHeat
-	(*VolumeWishes)(nil),         // 191: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),          // 192: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),     // 193: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),            // 194: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),       // 195: cairn.v1.ChangeKeyReply
+	(*HostPlatform)(nil),         // 132: cairn.v1.HostPlatform
+	(*ReplicaMark)(nil),          // 133: cairn.v1.ReplicaMark
+	(*Layer)(nil),                // 134: cairn.v1.Layer
+	(*Origin)(nil),               // 135: cairn.v1.Origin
+	(*VMNeeds)(nil),              // 136: cairn.v1.VMNeeds
+	(*VMQueue)(nil),              // 137: cairn.v1.VMQueue
+	(*NIC)(nil),                  // 138: cairn.v1.NIC
+	(*VMHardware)(nil),           // 139: cairn.v1.VMHardware
+	(*TaskAttempt)(nil),          // 140: cairn.v1.TaskAttempt
+	(*TaskProgress)(nil),         // 141: cairn.v1.TaskProgress
+	(*PrepareSnapshot)(nil),      // 142: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),        // 143: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),       // 144: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),          // 145: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),       // 146: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),        // 147: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),           // 148: cairn.v1.PruneLayer
+	(*KeepLayer)(nil),            // 149: cairn.v1.KeepLayer
+	(*BindVM)(nil),               // 150: cairn.v1.BindVM
+	(*SetPlacement)(nil),         // 151: cairn.v1.SetPlacement
+	(*DescribeStore)(nil),        // 152: cairn.v1.DescribeStore
+	(*ChangeTrust)(nil),          // 153: cairn.v1.ChangeTrust
+	(*PutNetwork)(nil),           // 154: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),        // 155: cairn.v1.DeleteNetwork
+	(*UpdateSnapshot)(nil),       // 156: cairn.v1.UpdateSnapshot
+	(*CreateTask)(nil),           // 157: cairn.v1.CreateTask
+	(*UpdateTask)(nil),           // 158: cairn.v1.UpdateTask
+	(*CancelTask)(nil),           // 159: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),          // 160: cairn.v1.ResumeTasks
+	(*AssignTasks)(nil),          // 161: cairn.v1.AssignTasks
+	(*PutRepository)(nil),        // 162: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),     // 163: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),      // 164: cairn.v1.SweepRepository
+	(*PutPolicy)(nil),            // 165: cairn.v1.PutPolicy
+	(*DeletePolicy)(nil),         // 166: cairn.v1.DeletePolicy
+	(*RequestRun)(nil),           // 167: cairn.v1.RequestRun
+	(*ReportRun)(nil),            // 168: cairn.v1.ReportRun
+	(*SchedulePolicy)(nil),       // 169: cairn.v1.SchedulePolicy
+	(*Join)(nil),                 // 170: cairn.v1.Join
+	(*KeyChange)(nil),            // 171: cairn.v1.KeyChange
+	(*Trust)(nil),                // 172: cairn.v1.Trust
+	(*Cut)(nil),                  // 173: cairn.v1.Cut
+	(*Grant)(nil),                // 174: cairn.v1.Grant
+	(*Task)(nil),                 // 175: cairn.v1.Task
+	(*Protection)(nil),           // 176: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),     // 177: cairn.v1.ProtectionPolicy
+	(*LayersOf)(nil),             // 178: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),        // 179: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),            // 180: cairn.v1.TaskQuery
+	(*TaskCall)(nil),             // 181: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),      // 182: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),          // 183: cairn.v1.PolicyQuery
+	(*VolumeLayers)(nil),         // 184: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),          // 185: cairn.v1.PlaceAnswer
+	(*Network)(nil),              // 186: cairn.v1.Network
+	(*Repository)(nil),           // 187: cairn.v1.Repository
+	(*PolicyReport)(nil),         // 188: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),     // 189: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),            // 190: cairn.v1.Witnesses
+	(*DiskHealth)(nil),           // 191: cairn.v1.DiskHealth
+	(*VolumeHeat)(nil),           // 192: cairn.v1.VolumeHeat
+	(*VolumeWishes)(nil),         // 193: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),          // 194: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 195: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 196: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 197: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
 	130, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
 	122, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
 	131, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
 	123, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
-	132, // 4: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
-	0,   // 5: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
-	7,   // 6: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
-	5,   // 7: cairn.v1.Volume.members:type_name -> cairn.v1.Member
-	124, // 8: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
-	11,  // 9: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	133, // 10: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	134, // 11: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
-	10,  // 12: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
-	9,   // 13: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
-	1,   // 14: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
-	135, // 15: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	136, // 16: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	137, // 17: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	125, // 18: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
-	16,  // 19: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
-	126, // 20: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
-	15,  // 21: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
-	18,  // 22: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
-	15,  // 23: cairn.v1.DeletedVM.vm:type_name -> cairn.v1.VM
-	18,  // 24: cairn.v1.DeletedVM.volumes:type_name -> cairn.v1.VMVolume
-	21,  // 25: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
-	22,  // 26: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
-	23,  // 27: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
-	23,  // 28: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	138, // 29: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
-	139, // 30: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
-	56,  // 31: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
-	57,  // 32: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
-	59,  // 33: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
-	63,  // 34: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
-	65,  // 35: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
-	66,  // 36: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
-	67,  // 37: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
-	68,  // 38: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
-	75,  // 39: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
-	77,  // 40: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
-	80,  // 41: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
-	81,  // 42: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
-	82,  // 43: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
-	55,  // 44: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
-	33,  // 45: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
-	34,  // 46: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
-	35,  // 47: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
-	36,  // 48: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
-	37,  // 49: cairn.v1.Command.note:type_name -> cairn.v1.Note
-	38,  // 50: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
-	40,  // 51: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
-	41,  // 52: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
-	42,  // 53: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
-	43,  // 54: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
-	46,  // 55: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
-	51,  // 56: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
-	52,  // 57: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
-	45,  // 58: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
-	73,  // 59: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
-	74,  // 60: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
-	71,  // 61: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	140, // 62: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	141, // 63: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	142, // 64: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	143, // 65: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	144, // 66: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	145, // 67: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	146, // 68: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	147, // 69: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
-	78,  // 70: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
-	148, // 71: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	149, // 72: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
-	31,  // 73: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
-	32,  // 74: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
-	62,  // 75: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	150, // 76: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
-	64,  // 77: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
-	70,  // 78: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
-	29,  // 79: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
-	76,  // 80: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
-	30,  // 81: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
-	50,  // 82: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	151, // 83: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	152, // 84: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	153, // 85: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
-	27,  // 86: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
-	28,  // 87: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
-	26,  // 88: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
-	25,  // 89: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
-	47,  // 90: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
-	48,  // 91: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
-	58,  // 92: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	154, // 93: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
-	155, // 94: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	156, // 95: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	157, // 96: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	158, // 97: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	159, // 98: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
-	84,  // 99: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
-	85,  // 100: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
-	86,  // 101: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
-	87,  // 102: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
-	83,  // 103: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
-	160, // 104: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	161, // 105: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	162, // 106: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	163, // 107: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
-	164, // 108: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
-	165, // 109: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
-	166, // 110: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
-	167, // 111: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
-	21,  // 112: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	61,  // 113: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	39,  // 114: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	168, // 115: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	169, // 116: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	170, // 117: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	44,  // 118: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	127, // 119: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	11,  // 120: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	49,  // 121: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	54,  // 122: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	53,  // 123: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	133, // 124: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	6,   // 125: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	4,   // 126: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	3,   // 127: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	60,  // 128: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	61,  // 129: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	128, // 130: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	11,  // 131: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	63,  // 132: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	138, // 133: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
-	69,  // 134: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	6,   // 135: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	132, // 136: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	71,  // 137: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	148, // 138: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	2,   // 139: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	72,  // 140: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	132, // 141: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	132, // 142: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	6,   // 143: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	6,   // 144: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
-	6,   // 145: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
-	6,   // 146: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
-	132, // 147: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	79,  // 148: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	15,  // 149: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	141, // 150: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	171, // 151: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	143, // 152: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	63,  // 153: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	46,  // 154: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	81,  // 155: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
-	8,   // 156: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	6,   // 157: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	90,  // 158: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	15,  // 159: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	8,   // 160: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	172, // 161: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	173, // 162: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	17,  // 163: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
-	19,  // 164: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	174, // 165: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	175, // 166: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
-	93,  // 167: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	94,  // 168: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	95,  // 169: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	176, // 170: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	177, // 171: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	92,  // 172: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	88,  // 173: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	178, // 174: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	179, // 175: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	180, // 176: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	181, // 177: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	138, // 178: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	172, // 179: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	8,   // 180: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	6,   // 181: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	103, // 182: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	15,  // 183: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	20,  // 184: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	109, // 185: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	12,  // 186: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	13,  // 187: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	14,  // 188: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	44,  // 189: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	182, // 190: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	100, // 191: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	183, // 192: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	99,  // 193: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	97,  // 194: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	170, // 195: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	172, // 196: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	184, // 197: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	17,  // 198: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
-	19,  // 199: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	173, // 200: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	185, // 201: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	186, // 202: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	187, // 203: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	188, // 204: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	129, // 205: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	6,   // 206: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	8,   // 207: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	6,   // 208: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	130, // 209: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
-	189, // 210: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
-	3,   // 211: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	101, // 212: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	4,   // 213: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	102, // 214: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	104, // 215: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	104, // 216: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	101, // 217: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	190, // 218: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	105, // 219: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	138, // 220: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	104, // 221: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	8,   // 222: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	15,  // 223: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	191, // 224: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	170, // 225: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	172, // 226: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	104, // 227: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	138, // 228: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	5,   // 229: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	109, // 230: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	109, // 231: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	110, // 232: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	114, // 233: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	112, // 234: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	109, // 235: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	138, // 236: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	24,  // 237: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	91,  // 238: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	91,  // 239: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	106, // 240: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	108, // 241: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	111, // 242: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	115, // 243: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	116, // 244: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	117, // 245: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	118, // 246: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	192, // 247: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	193, // 248: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	120, // 249: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	89,  // 250: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	96,  // 251: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	98,  // 252: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	107, // 253: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	109, // 254: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	113, // 255: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	119, // 256: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	119, // 257: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	119, // 258: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	119, // 259: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	194, // 260: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	195, // 261: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	121, // 262: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	250, // [250:263] is the sub-list for method output_type
-	237, // [237:250] is the sub-list for method input_type
-	237, // [237:237] is the sub-list for extension type_name
-	237, // [237:237] is the sub-list for extension extendee
-	0,   // [0:237] is the sub-list for field type_name
+	132, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
+	133, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
+	0,   // 6: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
+	7,   // 7: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
+	5,   // 8: cairn.v1.Volume.members:type_name -> cairn.v1.Member
+	124, // 9: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
+	11,  // 10: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
+	134, // 11: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	135, // 12: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	10,  // 13: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
+	9,   // 14: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
+	1,   // 15: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
+	136, // 16: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	137, // 17: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	138, // 18: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	125, // 19: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	16,  // 20: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
+	126, // 21: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
+	139, // 22: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
+	15,  // 23: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
+	18,  // 24: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
+	15,  // 25: cairn.v1.DeletedVM.vm:type_name -> cairn.v1.VM
+	18,  // 26: cairn.v1.DeletedVM.volumes:type_name -> cairn.v1.VMVolume
+	21,  // 27: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
+	22,  // 28: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
+	23,  // 29: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
+	23,  // 30: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
+	140, // 31: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
+	141, // 32: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
+	56,  // 33: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
+	57,  // 34: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
+	59,  // 35: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
+	63,  // 36: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
+	65,  // 37: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
+	66,  // 38: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
+	67,  // 39: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
+	68,  // 40: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
+	75,  // 41: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
+	77,  // 42: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
+	80,  // 43: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
+	81,  // 44: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
+	82,  // 45: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
+	55,  // 46: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
+	33,  // 47: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
+	34,  // 48: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
+	35,  // 49: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
+	36,  // 50: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
+	37,  // 51: cairn.v1.Command.note:type_name -> cairn.v1.Note
+	38,  // 52: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
+	40,  // 53: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
+	41,  // 54: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
+	42,  // 55: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
+	43,  // 56: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
+	46,  // 57: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
+	51,  // 58: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
+	52,  // 59: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
+	45,  // 60: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
+	73,  // 61: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
+	74,  // 62: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
+	71,  // 63: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
+	142, // 64: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	143, // 65: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	144, // 66: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	145, // 67: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	146, // 68: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	147, // 69: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	148, // 70: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	149, // 71: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
+	78,  // 72: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
+	150, // 73: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	151, // 74: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	31,  // 75: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
+	32,  // 76: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
+	62,  // 77: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
+	152, // 78: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
+	64,  // 79: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
+	70,  // 80: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
+	29,  // 81: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
+	76,  // 82: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
+	30,  // 83: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
+	50,  // 84: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
+	153, // 85: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	154, // 86: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	155, // 87: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	27,  // 88: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
+	28,  // 89: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
+	26,  // 90: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
+	25,  // 91: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
+	47,  // 92: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
+	48,  // 93: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
+	58,  // 94: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
+	156, // 95: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
+	157, // 96: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	158, // 97: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	159, // 98: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	160, // 99: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	161, // 100: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
+	84,  // 101: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
+	85,  // 102: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
+	86,  // 103: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
+	87,  // 104: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
+	83,  // 105: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
+	162, // 106: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	163, // 107: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	164, // 108: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	165, // 109: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
+	166, // 110: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
+	167, // 111: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
+	168, // 112: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
+	169, // 113: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
+	21,  // 114: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	61,  // 115: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	39,  // 116: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	170, // 117: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	171, // 118: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	172, // 119: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	44,  // 120: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	127, // 121: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	11,  // 122: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	49,  // 123: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	54,  // 124: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	53,  // 125: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	134, // 126: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	6,   // 127: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	4,   // 128: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	3,   // 129: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	60,  // 130: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	61,  // 131: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	128, // 132: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	11,  // 133: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	63,  // 134: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	140, // 135: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	69,  // 136: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	6,   // 137: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	133, // 138: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	71,  // 139: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	150, // 140: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	2,   // 141: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	72,  // 142: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	133, // 143: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	133, // 144: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	6,   // 145: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	6,   // 146: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
+	6,   // 147: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
+	6,   // 148: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
+	133, // 149: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	79,  // 150: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	15,  // 151: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	143, // 152: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	173, // 153: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	145, // 154: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	63,  // 155: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	46,  // 156: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	81,  // 157: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	8,   // 158: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	6,   // 159: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	90,  // 160: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	15,  // 161: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	8,   // 162: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	174, // 163: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	175, // 164: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	17,  // 165: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
+	19,  // 166: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
+	176, // 167: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	177, // 168: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	93,  // 169: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	94,  // 170: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	95,  // 171: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	178, // 172: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	179, // 173: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	92,  // 174: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	88,  // 175: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	180, // 176: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	181, // 177: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	182, // 178: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	183, // 179: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	140, // 180: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	174, // 181: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	8,   // 182: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	6,   // 183: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	103, // 184: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	15,  // 185: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	20,  // 186: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	109, // 187: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	12,  // 188: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	13,  // 189: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	14,  // 190: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	44,  // 191: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	184, // 192: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	100, // 193: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	185, // 194: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	99,  // 195: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	97,  // 196: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	172, // 197: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	174, // 198: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	186, // 199: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	17,  // 200: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	19,  // 201: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	175, // 202: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	187, // 203: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	188, // 204: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	189, // 205: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	190, // 206: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	129, // 207: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	6,   // 208: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	8,   // 209: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	6,   // 210: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	130, // 211: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
+	191, // 212: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
+	3,   // 213: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	101, // 214: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	4,   // 215: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	102, // 216: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	104, // 217: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	104, // 218: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	101, // 219: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	192, // 220: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	105, // 221: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	140, // 222: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	104, // 223: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	8,   // 224: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	15,  // 225: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	193, // 226: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	172, // 227: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	174, // 228: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	104, // 229: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	140, // 230: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	5,   // 231: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	109, // 232: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	109, // 233: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	110, // 234: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	114, // 235: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	112, // 236: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	109, // 237: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	140, // 238: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	24,  // 239: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	91,  // 240: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	91,  // 241: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	106, // 242: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	108, // 243: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	111, // 244: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	115, // 245: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	116, // 246: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	117, // 247: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	118, // 248: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	194, // 249: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	195, // 250: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	120, // 251: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	89,  // 252: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	96,  // 253: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	98,  // 254: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	107, // 255: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	109, // 256: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	113, // 257: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	119, // 258: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	119, // 259: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	119, // 260: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	119, // 261: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	196, // 262: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	197, // 263: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	121, // 264: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	252, // [252:265] is the sub-list for method output_type
+	239, // [239:252] is the sub-list for method input_type
+	239, // [239:239] is the sub-list for extension type_name
+	239, // [239:239] is the sub-list for extension extendee
+	0,   // [0:239] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -13512,6 +13534,7 @@ func file_proto_pb_meta_proto_init() {
 	file_proto_pb_task_proto_init()
 	file_proto_pb_repository_proto_init()
 	file_proto_pb_policy_proto_init()
+	file_proto_pb_hardware_proto_init()
 	file_proto_pb_meta_proto_msgTypes[18].OneofWrappers = []any{
 		(*Noticed_SilentHost)(nil),
 		(*Noticed_BackHost)(nil),
