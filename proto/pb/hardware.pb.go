@@ -96,6 +96,7 @@ type HostPlatform struct {
 	HostCpu       string                 `protobuf:"bytes,6,opt,name=host_cpu,json=hostCpu,proto3" json:"host_cpu,omitempty"`                // equal on hosts between which a guest with the model "host" can migrate
 	Firmware      []string               `protobuf:"bytes,7,rep,name=firmware,proto3" json:"firmware,omitempty"`                             // as in VM.firmware
 	Tpm           bool                   `protobuf:"varint,8,opt,name=tpm,proto3" json:"tpm,omitempty"`                                      // swtpm is installed
+	QemuPath      string                 `protobuf:"bytes,1200,opt,name=qemu_path,json=qemuPath,proto3" json:"qemu_path,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -186,6 +187,13 @@ func (x *HostPlatform) GetTpm() bool {
 	return false
 }
 
+func (x *HostPlatform) GetQemuPath() string {
+	if x != nil {
+		return x.QemuPath
+	}
+	return ""
+}
+
 var File_proto_pb_hardware_proto protoreflect.FileDescriptor
 
 const file_proto_pb_hardware_proto_rawDesc = "" +
@@ -195,7 +203,7 @@ const file_proto_pb_hardware_proto_rawDesc = "" +
 	"VMHardware\x12!\n" +
 	"\fmachine_type\x18\x01 \x01(\tR\vmachineType\x12\x1b\n" +
 	"\tcpu_model\x18\x02 \x01(\tR\bcpuModel\x12\x12\n" +
-	"\x04uuid\x18\x03 \x01(\tR\x04uuid\"\xfa\x01\n" +
+	"\x04uuid\x18\x03 \x01(\tR\x04uuid\"\x98\x02\n" +
 	"\fHostPlatform\x12\x18\n" +
 	"\aproblem\x18\x01 \x01(\tR\aproblem\x12!\n" +
 	"\fqemu_version\x18\x02 \x01(\tR\vqemuVersion\x12 \n" +
@@ -205,7 +213,8 @@ const file_proto_pb_hardware_proto_rawDesc = "" +
 	"cpu_models\x18\x05 \x03(\tR\tcpuModels\x12\x19\n" +
 	"\bhost_cpu\x18\x06 \x01(\tR\ahostCpu\x12\x1a\n" +
 	"\bfirmware\x18\a \x03(\tR\bfirmware\x12\x10\n" +
-	"\x03tpm\x18\b \x01(\bR\x03tpmB&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
+	"\x03tpm\x18\b \x01(\bR\x03tpm\x12\x1c\n" +
+	"\tqemu_path\x18\xb0\t \x01(\tR\bqemuPathB&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
 
 var (
 	file_proto_pb_hardware_proto_rawDescOnce sync.Once

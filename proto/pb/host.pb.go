@@ -849,6 +849,7 @@ type HostReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
 	Detail        string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
+	HostFault     bool                   `protobuf:"varint,1200,opt,name=host_fault,json=hostFault,proto3" json:"host_fault,omitempty"` // StartVM failed because of this host, so another may succeed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -895,6 +896,13 @@ func (x *HostReply) GetDetail() string {
 		return x.Detail
 	}
 	return ""
+}
+
+func (x *HostReply) GetHostFault() bool {
+	if x != nil {
+		return x.HostFault
+	}
+	return false
 }
 
 type BorrowRequest struct {
@@ -1637,6 +1645,8 @@ type VMReply struct {
 	Nics          []*NICState            `protobuf:"bytes,260,rep,name=nics,proto3" json:"nics,omitempty"`
 	Addresses     []string               `protobuf:"bytes,240,rep,name=addresses,proto3" json:"addresses,omitempty"`                            // as reported by the guest agent
 	SharedMemory  bool                   `protobuf:"varint,910,opt,name=shared_memory,json=sharedMemory,proto3" json:"shared_memory,omitempty"` // it was started with a vhost-user-blk disk, so more can be hot-plugged
+	ReadBlocks    uint64                 `protobuf:"varint,1200,opt,name=read_blocks,json=readBlocks,proto3" json:"read_blocks,omitempty"`      // recently read from its disks' replicas
+	LocalBlocks   uint64                 `protobuf:"varint,1201,opt,name=local_blocks,json=localBlocks,proto3" json:"local_blocks,omitempty"`   // those among them from this host's replicas
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1774,6 +1784,20 @@ func (x *VMReply) GetSharedMemory() bool {
 		return x.SharedMemory
 	}
 	return false
+}
+
+func (x *VMReply) GetReadBlocks() uint64 {
+	if x != nil {
+		return x.ReadBlocks
+	}
+	return 0
+}
+
+func (x *VMReply) GetLocalBlocks() uint64 {
+	if x != nil {
+		return x.LocalBlocks
+	}
+	return 0
 }
 
 type InspectVMReply struct {
@@ -5287,10 +5311,12 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12!\n" +
 	"\fdiscard_tail\x18\x03 \x01(\bR\vdiscardTail\x12!\n" +
 	"\fkeep_seconds\x18\x04 \x01(\x03R\vkeepSeconds\x12\x15\n" +
-	"\x05force\x18\xbe\x01 \x01(\bR\x05force\";\n" +
+	"\x05force\x18\xbe\x01 \x01(\bR\x05force\"[\n" +
 	"\tHostReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
-	"\x06detail\x18\x02 \x01(\tR\x06detail\"7\n" +
+	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1e\n" +
+	"\n" +
+	"host_fault\x18\xb0\t \x01(\bR\thostFault\"7\n" +
 	"\rBorrowRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x0e\n" +
 	"\x02by\x18\x02 \x01(\tR\x02by\"O\n" +
@@ -5347,7 +5373,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\areached\x18\x03 \x01(\bR\areached\x12\x17\n" +
 	"\ain_sync\x18\x04 \x01(\bR\x06inSync\x12\x1e\n" +
 	"\vout_unix_ns\x18\x05 \x01(\x03R\toutUnixNs\x12\x16\n" +
-	"\x06behind\x18\x06 \x01(\bR\x06behind\"\x9d\x03\n" +
+	"\x06behind\x18\x06 \x01(\bR\x06behind\"\xe3\x03\n" +
 	"\aVMReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
@@ -5365,7 +5391,10 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"last_lines\x18\f \x03(\tR\tlastLines\x12'\n" +
 	"\x04nics\x18\x84\x02 \x03(\v2\x12.cairn.v1.NICStateR\x04nics\x12\x1d\n" +
 	"\taddresses\x18\xf0\x01 \x03(\tR\taddresses\x12$\n" +
-	"\rshared_memory\x18\x8e\a \x01(\bR\fsharedMemory\"\xcb\x01\n" +
+	"\rshared_memory\x18\x8e\a \x01(\bR\fsharedMemory\x12 \n" +
+	"\vread_blocks\x18\xb0\t \x01(\x04R\n" +
+	"readBlocks\x12\"\n" +
+	"\flocal_blocks\x18\xb1\t \x01(\x04R\vlocalBlocks\"\xcb\x01\n" +
 	"\x0eInspectVMReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x18\n" +

@@ -273,13 +273,14 @@ type VMQueue struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One of "", queued, starting (its host must start it) and evicting (its host must stop it), or
 	// a step of a live migration: migrating, switched, landed, returning.
-	Step          string `protobuf:"bytes,1,opt,name=step,proto3" json:"step,omitempty"`
-	SinceUnixNs   int64  `protobuf:"varint,2,opt,name=since_unix_ns,json=sinceUnixNs,proto3" json:"since_unix_ns,omitempty"` // in the queue
-	Reason        string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`                                 // one sentence
-	Sliced        bool   `protobuf:"varint,4,opt,name=sliced,proto3" json:"sliced,omitempty"`                                // paused until its next time slice; it keeps its memory but not its vCPUs
-	NextHost      string `protobuf:"bytes,5,opt,name=next_host,json=nextHost,proto3" json:"next_host,omitempty"`             // evicting: the next host, or "" to requeue; migrating: the target; switched, landed: the source; returning: the abandoned target
-	Cold          bool   `protobuf:"varint,6,opt,name=cold,proto3" json:"cold,omitempty"`                                    // evicting: move only by stop and start; migrating: do so if live migration is impossible
-	CrashedOn     string `protobuf:"bytes,7,opt,name=crashed_on,json=crashedOn,proto3" json:"crashed_on,omitempty"`          // stopped because it crashed too often on this host
+	Step          string          `protobuf:"bytes,1,opt,name=step,proto3" json:"step,omitempty"`
+	SinceUnixNs   int64           `protobuf:"varint,2,opt,name=since_unix_ns,json=sinceUnixNs,proto3" json:"since_unix_ns,omitempty"`    // in the queue
+	Reason        string          `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`                                    // one sentence
+	Sliced        bool            `protobuf:"varint,4,opt,name=sliced,proto3" json:"sliced,omitempty"`                                   // paused until its next time slice; it keeps its memory but not its vCPUs
+	NextHost      string          `protobuf:"bytes,5,opt,name=next_host,json=nextHost,proto3" json:"next_host,omitempty"`                // evicting: the next host, or "" to requeue; migrating: the target; switched, landed: the source; returning: the abandoned target
+	Cold          bool            `protobuf:"varint,6,opt,name=cold,proto3" json:"cold,omitempty"`                                       // evicting: move only by stop and start; migrating: do so if live migration is impossible
+	CrashedOn     string          `protobuf:"bytes,7,opt,name=crashed_on,json=crashedOn,proto3" json:"crashed_on,omitempty"`             // stopped because it crashed too often on this host
+	FailedStarts  []*StartFailure `protobuf:"bytes,1200,rep,name=failed_starts,json=failedStarts,proto3" json:"failed_starts,omitempty"` // queued, starting: the hosts that could not start it; from state version 7 on
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -363,6 +364,66 @@ func (x *VMQueue) GetCrashedOn() string {
 	return ""
 }
 
+func (x *VMQueue) GetFailedStarts() []*StartFailure {
+	if x != nil {
+		return x.FailedStarts
+	}
+	return nil
+}
+
+// StartFailure is a start that failed because of its host.
+type StartFailure struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Host          string                 `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
+	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StartFailure) Reset() {
+	*x = StartFailure{}
+	mi := &file_proto_pb_place_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StartFailure) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StartFailure) ProtoMessage() {}
+
+func (x *StartFailure) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_place_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StartFailure.ProtoReflect.Descriptor instead.
+func (*StartFailure) Descriptor() ([]byte, []int) {
+	return file_proto_pb_place_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *StartFailure) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *StartFailure) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 // BindVM changes a VM's host and desired state, if the VM still has this revision and the host has
 // room. However stale the scheduler's view, no resource is ever reserved twice.
 type BindVM struct {
@@ -378,7 +439,7 @@ type BindVM struct {
 
 func (x *BindVM) Reset() {
 	*x = BindVM{}
-	mi := &file_proto_pb_place_proto_msgTypes[3]
+	mi := &file_proto_pb_place_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -390,7 +451,7 @@ func (x *BindVM) String() string {
 func (*BindVM) ProtoMessage() {}
 
 func (x *BindVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_place_proto_msgTypes[3]
+	mi := &file_proto_pb_place_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -403,7 +464,7 @@ func (x *BindVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BindVM.ProtoReflect.Descriptor instead.
 func (*BindVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_place_proto_rawDescGZIP(), []int{3}
+	return file_proto_pb_place_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *BindVM) GetVm() string {
@@ -443,26 +504,27 @@ func (x *BindVM) GetQueue() *VMQueue {
 
 // Placement is the cluster's scheduling policy.
 type Placement struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Policy        string                 `protobuf:"bytes,1,opt,name=policy,proto3" json:"policy,omitempty"`                                                                               // local, min, max, balanced
-	Order         string                 `protobuf:"bytes,2,opt,name=order,proto3" json:"order,omitempty"`                                                                                 // fifo, sjf, round-robin, priority
-	AgeMs         int64                  `protobuf:"varint,3,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`                                                                   // sjf: the longest wait behind shorter jobs; 0 means an hour
-	Weights       map[string]float64     `protobuf:"bytes,4,rep,name=weights,proto3" json:"weights,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"fixed64,2,opt,name=value"` // round-robin, by tenant; absent: 1
-	QuantumMs     int64                  `protobuf:"varint,5,opt,name=quantum_ms,json=quantumMs,proto3" json:"quantum_ms,omitempty"`                                                       // time slice of a batch VM; 0 means a minute
-	DelayMs       int64                  `protobuf:"varint,6,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`                                                             // how long a VM waits for a host with its data; 0 means 5 s; -1 not at all
-	RestartMs     int64                  `protobuf:"varint,7,opt,name=restart_ms,json=restartMs,proto3" json:"restart_ms,omitempty"`                                                       // VMs of a host that is silent this long restart elsewhere; 0 means 30 s; -1 never
-	Rebalance     string                 `protobuf:"bytes,8,opt,name=rebalance,proto3" json:"rebalance,omitempty"`                                                                         // what moves automatically: off, data, all (VMs too); "" means off
-	MovesAtOnce   uint32                 `protobuf:"varint,9,opt,name=moves_at_once,json=movesAtOnce,proto3" json:"moves_at_once,omitempty"`                                               // concurrent VM migrations; 0 means 4
-	BytesAtOnce   uint64                 `protobuf:"varint,10,opt,name=bytes_at_once,json=bytesAtOnce,proto3" json:"bytes_at_once,omitempty"`                                              // size of the chunks in transit; 0 means 1 GiB
-	CoolMs        int64                  `protobuf:"varint,11,opt,name=cool_ms,json=coolMs,proto3" json:"cool_ms,omitempty"`                                                               // chunks idle this long may move to slow stores; 0 means an hour; -1 never
-	CoolPercent   uint32                 `protobuf:"varint,12,opt,name=cool_percent,json=coolPercent,proto3" json:"cool_percent,omitempty"`                                                // they move when fast stores are fuller than this; 0 means 70
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Policy         string                 `protobuf:"bytes,1,opt,name=policy,proto3" json:"policy,omitempty"`                                                                               // local, min, max, balanced
+	Order          string                 `protobuf:"bytes,2,opt,name=order,proto3" json:"order,omitempty"`                                                                                 // fifo, sjf, round-robin, priority
+	AgeMs          int64                  `protobuf:"varint,3,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`                                                                   // sjf: the longest wait behind shorter jobs; 0 means an hour
+	Weights        map[string]float64     `protobuf:"bytes,4,rep,name=weights,proto3" json:"weights,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"fixed64,2,opt,name=value"` // round-robin, by tenant; absent: 1
+	QuantumMs      int64                  `protobuf:"varint,5,opt,name=quantum_ms,json=quantumMs,proto3" json:"quantum_ms,omitempty"`                                                       // time slice of a batch VM; 0 means a minute
+	DelayMs        int64                  `protobuf:"varint,6,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`                                                             // how long a VM waits for a host with its data; 0 means 5 s; -1 not at all
+	RestartMs      int64                  `protobuf:"varint,7,opt,name=restart_ms,json=restartMs,proto3" json:"restart_ms,omitempty"`                                                       // VMs of a host that is silent this long restart elsewhere; 0 means 30 s; -1 never
+	Rebalance      string                 `protobuf:"bytes,8,opt,name=rebalance,proto3" json:"rebalance,omitempty"`                                                                         // what moves automatically: off, follow (hot chunks to their VMs; from state version 7 on), data, all (VMs too); "" means off
+	MovesAtOnce    uint32                 `protobuf:"varint,9,opt,name=moves_at_once,json=movesAtOnce,proto3" json:"moves_at_once,omitempty"`                                               // concurrent VM migrations; 0 means 4
+	BytesAtOnce    uint64                 `protobuf:"varint,10,opt,name=bytes_at_once,json=bytesAtOnce,proto3" json:"bytes_at_once,omitempty"`                                              // size of the chunks in transit; 0 means 1 GiB
+	CoolMs         int64                  `protobuf:"varint,11,opt,name=cool_ms,json=coolMs,proto3" json:"cool_ms,omitempty"`                                                               // chunks idle this long may move to slow stores; 0 means an hour; -1 never
+	CoolPercent    uint32                 `protobuf:"varint,12,opt,name=cool_percent,json=coolPercent,proto3" json:"cool_percent,omitempty"`                                                // they move when fast stores are fuller than this; 0 means 70
+	BytesPerSecond uint64                 `protobuf:"varint,1200,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"`                                   // average rate of automatic chunk moves in the cluster; 0 means 64 MiB; from state version 7 on
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_proto_pb_place_proto_msgTypes[4]
+	mi := &file_proto_pb_place_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -474,7 +536,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_place_proto_msgTypes[4]
+	mi := &file_proto_pb_place_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -487,7 +549,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_proto_pb_place_proto_rawDescGZIP(), []int{4}
+	return file_proto_pb_place_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Placement) GetPolicy() string {
@@ -574,6 +636,13 @@ func (x *Placement) GetCoolPercent() uint32 {
 	return 0
 }
 
+func (x *Placement) GetBytesPerSecond() uint64 {
+	if x != nil {
+		return x.BytesPerSecond
+	}
+	return 0
+}
+
 type SetPlacement struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Placement     *Placement             `protobuf:"bytes,1,opt,name=placement,proto3" json:"placement,omitempty"`
@@ -583,7 +652,7 @@ type SetPlacement struct {
 
 func (x *SetPlacement) Reset() {
 	*x = SetPlacement{}
-	mi := &file_proto_pb_place_proto_msgTypes[5]
+	mi := &file_proto_pb_place_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -595,7 +664,7 @@ func (x *SetPlacement) String() string {
 func (*SetPlacement) ProtoMessage() {}
 
 func (x *SetPlacement) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_place_proto_msgTypes[5]
+	mi := &file_proto_pb_place_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -608,7 +677,7 @@ func (x *SetPlacement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlacement.ProtoReflect.Descriptor instead.
 func (*SetPlacement) Descriptor() ([]byte, []int) {
-	return file_proto_pb_place_proto_rawDescGZIP(), []int{5}
+	return file_proto_pb_place_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *SetPlacement) GetPlacement() *Placement {
@@ -630,7 +699,7 @@ type ChunkHeat struct {
 
 func (x *ChunkHeat) Reset() {
 	*x = ChunkHeat{}
-	mi := &file_proto_pb_place_proto_msgTypes[6]
+	mi := &file_proto_pb_place_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -642,7 +711,7 @@ func (x *ChunkHeat) String() string {
 func (*ChunkHeat) ProtoMessage() {}
 
 func (x *ChunkHeat) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_place_proto_msgTypes[6]
+	mi := &file_proto_pb_place_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -655,7 +724,7 @@ func (x *ChunkHeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkHeat.ProtoReflect.Descriptor instead.
 func (*ChunkHeat) Descriptor() ([]byte, []int) {
-	return file_proto_pb_place_proto_rawDescGZIP(), []int{6}
+	return file_proto_pb_place_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ChunkHeat) GetIndex() uint32 {
@@ -692,7 +761,7 @@ type VolumeHeat struct {
 
 func (x *VolumeHeat) Reset() {
 	*x = VolumeHeat{}
-	mi := &file_proto_pb_place_proto_msgTypes[7]
+	mi := &file_proto_pb_place_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -704,7 +773,7 @@ func (x *VolumeHeat) String() string {
 func (*VolumeHeat) ProtoMessage() {}
 
 func (x *VolumeHeat) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_place_proto_msgTypes[7]
+	mi := &file_proto_pb_place_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -717,7 +786,7 @@ func (x *VolumeHeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeHeat.ProtoReflect.Descriptor instead.
 func (*VolumeHeat) Descriptor() ([]byte, []int) {
-	return file_proto_pb_place_proto_rawDescGZIP(), []int{7}
+	return file_proto_pb_place_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *VolumeHeat) GetVolumeId() uint64 {
@@ -766,7 +835,7 @@ type PlaceQuestion struct {
 
 func (x *PlaceQuestion) Reset() {
 	*x = PlaceQuestion{}
-	mi := &file_proto_pb_place_proto_msgTypes[8]
+	mi := &file_proto_pb_place_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -778,7 +847,7 @@ func (x *PlaceQuestion) String() string {
 func (*PlaceQuestion) ProtoMessage() {}
 
 func (x *PlaceQuestion) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_place_proto_msgTypes[8]
+	mi := &file_proto_pb_place_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -791,7 +860,7 @@ func (x *PlaceQuestion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceQuestion.ProtoReflect.Descriptor instead.
 func (*PlaceQuestion) Descriptor() ([]byte, []int) {
-	return file_proto_pb_place_proto_rawDescGZIP(), []int{8}
+	return file_proto_pb_place_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *PlaceQuestion) GetVm() string {
@@ -870,7 +939,7 @@ type ChunkWish struct {
 
 func (x *ChunkWish) Reset() {
 	*x = ChunkWish{}
-	mi := &file_proto_pb_place_proto_msgTypes[9]
+	mi := &file_proto_pb_place_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -882,7 +951,7 @@ func (x *ChunkWish) String() string {
 func (*ChunkWish) ProtoMessage() {}
 
 func (x *ChunkWish) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_place_proto_msgTypes[9]
+	mi := &file_proto_pb_place_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -895,7 +964,7 @@ func (x *ChunkWish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkWish.ProtoReflect.Descriptor instead.
 func (*ChunkWish) Descriptor() ([]byte, []int) {
-	return file_proto_pb_place_proto_rawDescGZIP(), []int{9}
+	return file_proto_pb_place_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ChunkWish) GetIndex() uint32 {
@@ -938,7 +1007,7 @@ type VolumeWishes struct {
 
 func (x *VolumeWishes) Reset() {
 	*x = VolumeWishes{}
-	mi := &file_proto_pb_place_proto_msgTypes[10]
+	mi := &file_proto_pb_place_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -950,7 +1019,7 @@ func (x *VolumeWishes) String() string {
 func (*VolumeWishes) ProtoMessage() {}
 
 func (x *VolumeWishes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_place_proto_msgTypes[10]
+	mi := &file_proto_pb_place_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -963,7 +1032,7 @@ func (x *VolumeWishes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeWishes.ProtoReflect.Descriptor instead.
 func (*VolumeWishes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_place_proto_rawDescGZIP(), []int{10}
+	return file_proto_pb_place_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *VolumeWishes) GetVolumeId() uint64 {
@@ -997,7 +1066,7 @@ type PlaceMove struct {
 
 func (x *PlaceMove) Reset() {
 	*x = PlaceMove{}
-	mi := &file_proto_pb_place_proto_msgTypes[11]
+	mi := &file_proto_pb_place_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1009,7 +1078,7 @@ func (x *PlaceMove) String() string {
 func (*PlaceMove) ProtoMessage() {}
 
 func (x *PlaceMove) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_place_proto_msgTypes[11]
+	mi := &file_proto_pb_place_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1022,7 +1091,7 @@ func (x *PlaceMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceMove.ProtoReflect.Descriptor instead.
 func (*PlaceMove) Descriptor() ([]byte, []int) {
-	return file_proto_pb_place_proto_rawDescGZIP(), []int{11}
+	return file_proto_pb_place_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *PlaceMove) GetVm() string {
@@ -1105,7 +1174,7 @@ type PlaceAnswer struct {
 
 func (x *PlaceAnswer) Reset() {
 	*x = PlaceAnswer{}
-	mi := &file_proto_pb_place_proto_msgTypes[12]
+	mi := &file_proto_pb_place_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1117,7 +1186,7 @@ func (x *PlaceAnswer) String() string {
 func (*PlaceAnswer) ProtoMessage() {}
 
 func (x *PlaceAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_place_proto_msgTypes[12]
+	mi := &file_proto_pb_place_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1130,7 +1199,7 @@ func (x *PlaceAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceAnswer.ProtoReflect.Descriptor instead.
 func (*PlaceAnswer) Descriptor() ([]byte, []int) {
-	return file_proto_pb_place_proto_rawDescGZIP(), []int{12}
+	return file_proto_pb_place_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *PlaceAnswer) GetText() string {
@@ -1209,7 +1278,7 @@ type PlaceScore struct {
 
 func (x *PlaceScore) Reset() {
 	*x = PlaceScore{}
-	mi := &file_proto_pb_place_proto_msgTypes[13]
+	mi := &file_proto_pb_place_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1221,7 +1290,7 @@ func (x *PlaceScore) String() string {
 func (*PlaceScore) ProtoMessage() {}
 
 func (x *PlaceScore) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_place_proto_msgTypes[13]
+	mi := &file_proto_pb_place_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1234,7 +1303,7 @@ func (x *PlaceScore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceScore.ProtoReflect.Descriptor instead.
 func (*PlaceScore) Descriptor() ([]byte, []int) {
-	return file_proto_pb_place_proto_rawDescGZIP(), []int{13}
+	return file_proto_pb_place_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *PlaceScore) GetHost() string {
@@ -1276,7 +1345,7 @@ type PlaceTerm struct {
 
 func (x *PlaceTerm) Reset() {
 	*x = PlaceTerm{}
-	mi := &file_proto_pb_place_proto_msgTypes[14]
+	mi := &file_proto_pb_place_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1288,7 +1357,7 @@ func (x *PlaceTerm) String() string {
 func (*PlaceTerm) ProtoMessage() {}
 
 func (x *PlaceTerm) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_place_proto_msgTypes[14]
+	mi := &file_proto_pb_place_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1301,7 +1370,7 @@ func (x *PlaceTerm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceTerm.ProtoReflect.Descriptor instead.
 func (*PlaceTerm) Descriptor() ([]byte, []int) {
-	return file_proto_pb_place_proto_rawDescGZIP(), []int{14}
+	return file_proto_pb_place_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PlaceTerm) GetName() string {
@@ -1340,7 +1409,7 @@ type PlaceStep struct {
 
 func (x *PlaceStep) Reset() {
 	*x = PlaceStep{}
-	mi := &file_proto_pb_place_proto_msgTypes[15]
+	mi := &file_proto_pb_place_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1352,7 +1421,7 @@ func (x *PlaceStep) String() string {
 func (*PlaceStep) ProtoMessage() {}
 
 func (x *PlaceStep) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_place_proto_msgTypes[15]
+	mi := &file_proto_pb_place_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1365,7 +1434,7 @@ func (x *PlaceStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceStep.ProtoReflect.Descriptor instead.
 func (*PlaceStep) Descriptor() ([]byte, []int) {
-	return file_proto_pb_place_proto_rawDescGZIP(), []int{15}
+	return file_proto_pb_place_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *PlaceStep) GetStep() string {
@@ -1445,7 +1514,7 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	"\arestart\x18\r \x01(\tR\arestart\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc1\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xff\x01\n" +
 	"\aVMQueue\x12\x12\n" +
 	"\x04step\x18\x01 \x01(\tR\x04step\x12\"\n" +
 	"\rsince_unix_ns\x18\x02 \x01(\x03R\vsinceUnixNs\x12\x16\n" +
@@ -1454,13 +1523,17 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	"\tnext_host\x18\x05 \x01(\tR\bnextHost\x12\x12\n" +
 	"\x04cold\x18\x06 \x01(\bR\x04cold\x12\x1d\n" +
 	"\n" +
-	"crashed_on\x18\a \x01(\tR\tcrashedOn\"\x8b\x01\n" +
+	"crashed_on\x18\a \x01(\tR\tcrashedOn\x12<\n" +
+	"\rfailed_starts\x18\xb0\t \x03(\v2\x16.cairn.v1.StartFailureR\ffailedStarts\":\n" +
+	"\fStartFailure\x12\x12\n" +
+	"\x04host\x18\x01 \x01(\tR\x04host\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\x8b\x01\n" +
 	"\x06BindVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x12\n" +
 	"\x04host\x18\x03 \x01(\tR\x04host\x12\x18\n" +
 	"\adesired\x18\x04 \x01(\tR\adesired\x12'\n" +
-	"\x05queue\x18\x05 \x01(\v2\x11.cairn.v1.VMQueueR\x05queue\"\xc3\x03\n" +
+	"\x05queue\x18\x05 \x01(\v2\x11.cairn.v1.VMQueueR\x05queue\"\xee\x03\n" +
 	"\tPlacement\x12\x16\n" +
 	"\x06policy\x18\x01 \x01(\tR\x06policy\x12\x14\n" +
 	"\x05order\x18\x02 \x01(\tR\x05order\x12\x15\n" +
@@ -1476,7 +1549,8 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	"\rbytes_at_once\x18\n" +
 	" \x01(\x04R\vbytesAtOnce\x12\x17\n" +
 	"\acool_ms\x18\v \x01(\x03R\x06coolMs\x12!\n" +
-	"\fcool_percent\x18\f \x01(\rR\vcoolPercent\x1a:\n" +
+	"\fcool_percent\x18\f \x01(\rR\vcoolPercent\x12)\n" +
+	"\x10bytes_per_second\x18\xb0\t \x01(\x04R\x0ebytesPerSecond\x1a:\n" +
 	"\fWeightsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\"A\n" +
@@ -1565,46 +1639,48 @@ func file_proto_pb_place_proto_rawDescGZIP() []byte {
 	return file_proto_pb_place_proto_rawDescData
 }
 
-var file_proto_pb_place_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_proto_pb_place_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_proto_pb_place_proto_goTypes = []any{
 	(*HostPromise)(nil),   // 0: cairn.v1.HostPromise
 	(*VMNeeds)(nil),       // 1: cairn.v1.VMNeeds
 	(*VMQueue)(nil),       // 2: cairn.v1.VMQueue
-	(*BindVM)(nil),        // 3: cairn.v1.BindVM
-	(*Placement)(nil),     // 4: cairn.v1.Placement
-	(*SetPlacement)(nil),  // 5: cairn.v1.SetPlacement
-	(*ChunkHeat)(nil),     // 6: cairn.v1.ChunkHeat
-	(*VolumeHeat)(nil),    // 7: cairn.v1.VolumeHeat
-	(*PlaceQuestion)(nil), // 8: cairn.v1.PlaceQuestion
-	(*ChunkWish)(nil),     // 9: cairn.v1.ChunkWish
-	(*VolumeWishes)(nil),  // 10: cairn.v1.VolumeWishes
-	(*PlaceMove)(nil),     // 11: cairn.v1.PlaceMove
-	(*PlaceAnswer)(nil),   // 12: cairn.v1.PlaceAnswer
-	(*PlaceScore)(nil),    // 13: cairn.v1.PlaceScore
-	(*PlaceTerm)(nil),     // 14: cairn.v1.PlaceTerm
-	(*PlaceStep)(nil),     // 15: cairn.v1.PlaceStep
-	nil,                   // 16: cairn.v1.VMNeeds.LabelsEntry
-	nil,                   // 17: cairn.v1.Placement.WeightsEntry
+	(*StartFailure)(nil),  // 3: cairn.v1.StartFailure
+	(*BindVM)(nil),        // 4: cairn.v1.BindVM
+	(*Placement)(nil),     // 5: cairn.v1.Placement
+	(*SetPlacement)(nil),  // 6: cairn.v1.SetPlacement
+	(*ChunkHeat)(nil),     // 7: cairn.v1.ChunkHeat
+	(*VolumeHeat)(nil),    // 8: cairn.v1.VolumeHeat
+	(*PlaceQuestion)(nil), // 9: cairn.v1.PlaceQuestion
+	(*ChunkWish)(nil),     // 10: cairn.v1.ChunkWish
+	(*VolumeWishes)(nil),  // 11: cairn.v1.VolumeWishes
+	(*PlaceMove)(nil),     // 12: cairn.v1.PlaceMove
+	(*PlaceAnswer)(nil),   // 13: cairn.v1.PlaceAnswer
+	(*PlaceScore)(nil),    // 14: cairn.v1.PlaceScore
+	(*PlaceTerm)(nil),     // 15: cairn.v1.PlaceTerm
+	(*PlaceStep)(nil),     // 16: cairn.v1.PlaceStep
+	nil,                   // 17: cairn.v1.VMNeeds.LabelsEntry
+	nil,                   // 18: cairn.v1.Placement.WeightsEntry
 }
 var file_proto_pb_place_proto_depIdxs = []int32{
-	16, // 0: cairn.v1.VMNeeds.labels:type_name -> cairn.v1.VMNeeds.LabelsEntry
-	2,  // 1: cairn.v1.BindVM.queue:type_name -> cairn.v1.VMQueue
-	17, // 2: cairn.v1.Placement.weights:type_name -> cairn.v1.Placement.WeightsEntry
-	4,  // 3: cairn.v1.SetPlacement.placement:type_name -> cairn.v1.Placement
-	6,  // 4: cairn.v1.VolumeHeat.chunks:type_name -> cairn.v1.ChunkHeat
-	9,  // 5: cairn.v1.VolumeWishes.wishes:type_name -> cairn.v1.ChunkWish
-	9,  // 6: cairn.v1.PlaceMove.chunk:type_name -> cairn.v1.ChunkWish
-	11, // 7: cairn.v1.PlaceAnswer.moves:type_name -> cairn.v1.PlaceMove
-	4,  // 8: cairn.v1.PlaceAnswer.settings:type_name -> cairn.v1.Placement
-	13, // 9: cairn.v1.PlaceAnswer.scores:type_name -> cairn.v1.PlaceScore
-	15, // 10: cairn.v1.PlaceAnswer.steps:type_name -> cairn.v1.PlaceStep
-	7,  // 11: cairn.v1.PlaceAnswer.heat:type_name -> cairn.v1.VolumeHeat
-	14, // 12: cairn.v1.PlaceScore.terms:type_name -> cairn.v1.PlaceTerm
-	13, // [13:13] is the sub-list for method output_type
-	13, // [13:13] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	17, // 0: cairn.v1.VMNeeds.labels:type_name -> cairn.v1.VMNeeds.LabelsEntry
+	3,  // 1: cairn.v1.VMQueue.failed_starts:type_name -> cairn.v1.StartFailure
+	2,  // 2: cairn.v1.BindVM.queue:type_name -> cairn.v1.VMQueue
+	18, // 3: cairn.v1.Placement.weights:type_name -> cairn.v1.Placement.WeightsEntry
+	5,  // 4: cairn.v1.SetPlacement.placement:type_name -> cairn.v1.Placement
+	7,  // 5: cairn.v1.VolumeHeat.chunks:type_name -> cairn.v1.ChunkHeat
+	10, // 6: cairn.v1.VolumeWishes.wishes:type_name -> cairn.v1.ChunkWish
+	10, // 7: cairn.v1.PlaceMove.chunk:type_name -> cairn.v1.ChunkWish
+	12, // 8: cairn.v1.PlaceAnswer.moves:type_name -> cairn.v1.PlaceMove
+	5,  // 9: cairn.v1.PlaceAnswer.settings:type_name -> cairn.v1.Placement
+	14, // 10: cairn.v1.PlaceAnswer.scores:type_name -> cairn.v1.PlaceScore
+	16, // 11: cairn.v1.PlaceAnswer.steps:type_name -> cairn.v1.PlaceStep
+	8,  // 12: cairn.v1.PlaceAnswer.heat:type_name -> cairn.v1.VolumeHeat
+	15, // 13: cairn.v1.PlaceScore.terms:type_name -> cairn.v1.PlaceTerm
+	14, // [14:14] is the sub-list for method output_type
+	14, // [14:14] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_place_proto_init() }
@@ -1618,7 +1694,7 @@ func file_proto_pb_place_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_place_proto_rawDesc), len(file_proto_pb_place_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   18,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
