@@ -3190,20 +3190,21 @@ type HostStatusReply struct {
 	Session           string                 `protobuf:"bytes,7,opt,name=session,proto3" json:"session,omitempty"` // of its gateway
 	DiskProblems      []*DiskProblem         `protobuf:"bytes,730,rep,name=disk_problems,json=diskProblems,proto3" json:"disk_problems,omitempty"`
 	AttachedSnapshots uint32                 `protobuf:"varint,820,opt,name=attached_snapshots,json=attachedSnapshots,proto3" json:"attached_snapshots,omitempty"`
-	UnixNs            int64                  `protobuf:"varint,110,opt,name=unix_ns,json=unixNs,proto3" json:"unix_ns,omitempty"`                      // its clock
-	Program           string                 `protobuf:"bytes,111,opt,name=program,proto3" json:"program,omitempty"`                                   // the commit it was built from
-	Version           string                 `protobuf:"bytes,1130,opt,name=version,proto3" json:"version,omitempty"`                                  // as in NodeReply
-	Trust             uint64                 `protobuf:"varint,201,opt,name=trust,proto3" json:"trust,omitempty"`                                      // the number of its trust list
-	Plain             []string               `protobuf:"bytes,200,rep,name=plain,proto3" json:"plain,omitempty"`                                       // addresses of peers that are connected without a key
-	Bad               []*BadCount            `protobuf:"bytes,112,rep,name=bad,proto3" json:"bad,omitempty"`                                           // unreadable blocks of each volume and store
-	VmsOpen           string                 `protobuf:"bytes,113,opt,name=vms_open,json=vmsOpen,proto3" json:"vms_open,omitempty"`                    // why its VMs are not isolated from it; empty if they are
-	Machines          []string               `protobuf:"bytes,114,rep,name=machines,proto3" json:"machines,omitempty"`                                 // VMs that run here
-	KnowsMachines     bool                   `protobuf:"varint,115,opt,name=knows_machines,json=knowsMachines,proto3" json:"knows_machines,omitempty"` // false for an older host, or while it is still adopting its VMs
-	Nbd               string                 `protobuf:"bytes,210,opt,name=nbd,proto3" json:"nbd,omitempty"`                                           // the unix socket of its NBD server
-	Armed             []string               `protobuf:"bytes,211,rep,name=armed,proto3" json:"armed,omitempty"`                                       // volumes with an armed attachment here
-	Keys              []*KeyTrouble          `protobuf:"bytes,290,rep,name=keys,proto3" json:"keys,omitempty"`                                         // keys that it cannot use
-	VmsTrouble        string                 `protobuf:"bytes,212,opt,name=vms_trouble,json=vmsTrouble,proto3" json:"vms_trouble,omitempty"`           // how its fencing agent restricts its VMs, and why; empty if it does not
-	Retries           []*Retry               `protobuf:"bytes,740,rep,name=retries,proto3" json:"retries,omitempty"`                                   // start-up work that has failed so far
+	UnixNs            int64                  `protobuf:"varint,110,opt,name=unix_ns,json=unixNs,proto3" json:"unix_ns,omitempty"`                         // its clock
+	Program           string                 `protobuf:"bytes,111,opt,name=program,proto3" json:"program,omitempty"`                                      // the commit it was built from
+	Version           string                 `protobuf:"bytes,1130,opt,name=version,proto3" json:"version,omitempty"`                                     // as in NodeReply
+	Trust             uint64                 `protobuf:"varint,201,opt,name=trust,proto3" json:"trust,omitempty"`                                         // the number of its trust list
+	Plain             []string               `protobuf:"bytes,200,rep,name=plain,proto3" json:"plain,omitempty"`                                          // addresses of peers that are connected without a key
+	Bad               []*BadCount            `protobuf:"bytes,112,rep,name=bad,proto3" json:"bad,omitempty"`                                              // unreadable blocks of each volume and store
+	VmsOpen           string                 `protobuf:"bytes,113,opt,name=vms_open,json=vmsOpen,proto3" json:"vms_open,omitempty"`                       // why its VMs are not isolated from it; empty if they are
+	Machines          []string               `protobuf:"bytes,114,rep,name=machines,proto3" json:"machines,omitempty"`                                    // VMs that run here
+	KnowsMachines     bool                   `protobuf:"varint,115,opt,name=knows_machines,json=knowsMachines,proto3" json:"knows_machines,omitempty"`    // false for an older host, or while it is still adopting its VMs
+	Nbd               string                 `protobuf:"bytes,210,opt,name=nbd,proto3" json:"nbd,omitempty"`                                              // the unix socket of its NBD server
+	Armed             []string               `protobuf:"bytes,211,rep,name=armed,proto3" json:"armed,omitempty"`                                          // volumes with an armed attachment here
+	Keys              []*KeyTrouble          `protobuf:"bytes,290,rep,name=keys,proto3" json:"keys,omitempty"`                                            // keys that it cannot use
+	VmsTrouble        string                 `protobuf:"bytes,212,opt,name=vms_trouble,json=vmsTrouble,proto3" json:"vms_trouble,omitempty"`              // how its fencing agent restricts its VMs, and why; empty if it does not
+	Retries           []*Retry               `protobuf:"bytes,740,rep,name=retries,proto3" json:"retries,omitempty"`                                      // start-up work that has failed so far
+	MachineReports    *MachineReports        `protobuf:"bytes,1500,opt,name=machine_reports,json=machineReports,proto3" json:"machine_reports,omitempty"` // as in RenewRequest
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -3395,6 +3396,13 @@ func (x *HostStatusReply) GetVmsTrouble() string {
 func (x *HostStatusReply) GetRetries() []*Retry {
 	if x != nil {
 		return x.Retries
+	}
+	return nil
+}
+
+func (x *HostStatusReply) GetMachineReports() *MachineReports {
+	if x != nil {
+		return x.MachineReports
 	}
 	return nil
 }
@@ -5519,7 +5527,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\vVolumeUsage\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x1d\n" +
 	"\n" +
-	"live_bytes\x18\x02 \x01(\x04R\tliveBytes\"\x9c\x06\n" +
+	"live_bytes\x18\x02 \x01(\x04R\tliveBytes\"\xe0\x06\n" +
 	"\x0fHostStatusReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
@@ -5544,7 +5552,8 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x04keys\x18\xa2\x02 \x03(\v2\x14.cairn.v1.KeyTroubleR\x04keys\x12 \n" +
 	"\vvms_trouble\x18\xd4\x01 \x01(\tR\n" +
 	"vmsTrouble\x12*\n" +
-	"\aretries\x18\xe4\x05 \x03(\v2\x0f.cairn.v1.RetryR\aretries\"c\n" +
+	"\aretries\x18\xe4\x05 \x03(\v2\x0f.cairn.v1.RetryR\aretries\x12B\n" +
+	"\x0fmachine_reports\x18\xdc\v \x01(\v2\x18.cairn.v1.MachineReportsR\x0emachineReports\"c\n" +
 	"\rSurveyRequest\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05store\x18\x02 \x01(\fR\x05store\x12\x1f\n" +
@@ -5849,20 +5858,21 @@ var file_proto_pb_host_proto_goTypes = []any{
 	(*StoreUsage)(nil),            // 70: cairn.v1.StoreUsage
 	(*NICState)(nil),              // 71: cairn.v1.NICState
 	(*VM)(nil),                    // 72: cairn.v1.VM
-	(*VolumeLayers)(nil),          // 73: cairn.v1.VolumeLayers
-	(*Header)(nil),                // 74: cairn.v1.Header
-	(*ReplicaMark)(nil),           // 75: cairn.v1.ReplicaMark
-	(*NICRequest)(nil),            // 76: cairn.v1.NICRequest
-	(*PermitKeyRequest)(nil),      // 77: cairn.v1.PermitKeyRequest
-	(*KeyPermit)(nil),             // 78: cairn.v1.KeyPermit
-	(*AddStoreRequest)(nil),       // 79: cairn.v1.AddStoreRequest
-	(*GrowStoreRequest)(nil),      // 80: cairn.v1.GrowStoreRequest
-	(*RepositoryCall)(nil),        // 81: cairn.v1.RepositoryCall
-	(*PermitKeyReply)(nil),        // 82: cairn.v1.PermitKeyReply
-	(*FetchKeyReply)(nil),         // 83: cairn.v1.FetchKeyReply
-	(*AddStoreReply)(nil),         // 84: cairn.v1.AddStoreReply
-	(*GrowStoreReply)(nil),        // 85: cairn.v1.GrowStoreReply
-	(*RepositoryReply)(nil),       // 86: cairn.v1.RepositoryReply
+	(*MachineReports)(nil),        // 73: cairn.v1.MachineReports
+	(*VolumeLayers)(nil),          // 74: cairn.v1.VolumeLayers
+	(*Header)(nil),                // 75: cairn.v1.Header
+	(*ReplicaMark)(nil),           // 76: cairn.v1.ReplicaMark
+	(*NICRequest)(nil),            // 77: cairn.v1.NICRequest
+	(*PermitKeyRequest)(nil),      // 78: cairn.v1.PermitKeyRequest
+	(*KeyPermit)(nil),             // 79: cairn.v1.KeyPermit
+	(*AddStoreRequest)(nil),       // 80: cairn.v1.AddStoreRequest
+	(*GrowStoreRequest)(nil),      // 81: cairn.v1.GrowStoreRequest
+	(*RepositoryCall)(nil),        // 82: cairn.v1.RepositoryCall
+	(*PermitKeyReply)(nil),        // 83: cairn.v1.PermitKeyReply
+	(*FetchKeyReply)(nil),         // 84: cairn.v1.FetchKeyReply
+	(*AddStoreReply)(nil),         // 85: cairn.v1.AddStoreReply
+	(*GrowStoreReply)(nil),        // 86: cairn.v1.GrowStoreReply
+	(*RepositoryReply)(nil),       // 87: cairn.v1.RepositoryReply
 }
 var file_proto_pb_host_proto_depIdxs = []int32{
 	69, // 0: cairn.v1.DiskProblem.disk:type_name -> cairn.v1.Disk
@@ -5888,136 +5898,137 @@ var file_proto_pb_host_proto_depIdxs = []int32{
 	50, // 20: cairn.v1.HostStatusReply.bad:type_name -> cairn.v1.BadCount
 	49, // 21: cairn.v1.HostStatusReply.keys:type_name -> cairn.v1.KeyTrouble
 	48, // 22: cairn.v1.HostStatusReply.retries:type_name -> cairn.v1.Retry
-	44, // 23: cairn.v1.SurveyReply.survey:type_name -> cairn.v1.StoreSurvey
-	73, // 24: cairn.v1.StoreSurvey.layers:type_name -> cairn.v1.VolumeLayers
-	45, // 25: cairn.v1.StoreSurvey.chunks:type_name -> cairn.v1.ChunkSurvey
-	46, // 26: cairn.v1.ChunkSurvey.layers:type_name -> cairn.v1.LayerSurvey
-	74, // 27: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
-	75, // 28: cairn.v1.CutReply.marks:type_name -> cairn.v1.ReplicaMark
-	55, // 29: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
-	56, // 30: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
-	57, // 31: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
-	59, // 32: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
-	60, // 33: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
-	14, // 34: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
-	8,  // 35: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
-	16, // 36: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
-	12, // 37: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
-	7,  // 38: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
-	7,  // 39: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
-	10, // 40: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
-	9,  // 41: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
-	9,  // 42: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
-	9,  // 43: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
-	9,  // 44: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
-	9,  // 45: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
-	9,  // 46: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
-	76, // 47: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
-	76, // 48: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
-	9,  // 49: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
-	9,  // 50: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
-	25, // 51: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
-	26, // 52: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
-	28, // 53: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
-	66, // 54: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
-	31, // 55: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
-	9,  // 56: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
-	33, // 57: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
-	9,  // 58: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
-	9,  // 59: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
-	34, // 60: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
-	36, // 61: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
-	37, // 62: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
-	62, // 63: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
-	62, // 64: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
-	64, // 65: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
-	64, // 66: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
-	51, // 67: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
-	51, // 68: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
-	51, // 69: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
-	18, // 70: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
-	7,  // 71: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
-	65, // 72: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
-	65, // 73: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
-	77, // 74: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
-	78, // 75: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
-	7,  // 76: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
-	42, // 77: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
-	7,  // 78: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
-	53, // 79: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
-	7,  // 80: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
-	7,  // 81: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
-	2,  // 82: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
-	3,  // 83: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
-	0,  // 84: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
-	79, // 85: cairn.v1.HostControl.AddStore:input_type -> cairn.v1.AddStoreRequest
-	80, // 86: cairn.v1.HostControl.GrowStore:input_type -> cairn.v1.GrowStoreRequest
-	2,  // 87: cairn.v1.HostControl.ReleaseStore:input_type -> cairn.v1.StoreRef
-	81, // 88: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
-	81, // 89: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
-	81, // 90: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
-	15, // 91: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
-	11, // 92: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
-	17, // 93: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
-	13, // 94: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
-	11, // 95: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
-	11, // 96: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
-	11, // 97: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
-	11, // 98: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
-	11, // 99: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
-	11, // 100: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
-	11, // 101: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
-	11, // 102: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
-	22, // 103: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
-	11, // 104: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
-	11, // 105: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
-	23, // 106: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
-	24, // 107: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
-	11, // 108: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
-	27, // 109: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
-	29, // 110: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
-	67, // 111: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
-	32, // 112: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
-	11, // 113: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
-	11, // 114: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
-	11, // 115: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
-	11, // 116: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
-	35, // 117: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
-	11, // 118: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
-	41, // 119: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
-	63, // 120: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
-	63, // 121: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
-	11, // 122: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
-	11, // 123: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
-	52, // 124: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
-	52, // 125: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
-	52, // 126: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
-	19, // 127: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
-	11, // 128: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
-	11, // 129: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
-	11, // 130: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
-	82, // 131: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
-	83, // 132: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
-	47, // 133: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
-	43, // 134: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
-	11, // 135: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
-	54, // 136: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
-	58, // 137: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
-	61, // 138: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
-	4,  // 139: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
-	11, // 140: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
-	4,  // 141: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
-	84, // 142: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
-	85, // 143: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
-	11, // 144: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
-	86, // 145: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
-	86, // 146: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
-	86, // 147: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
-	91, // [91:148] is the sub-list for method output_type
-	34, // [34:91] is the sub-list for method input_type
-	34, // [34:34] is the sub-list for extension type_name
-	34, // [34:34] is the sub-list for extension extendee
-	0,  // [0:34] is the sub-list for field type_name
+	73, // 23: cairn.v1.HostStatusReply.machine_reports:type_name -> cairn.v1.MachineReports
+	44, // 24: cairn.v1.SurveyReply.survey:type_name -> cairn.v1.StoreSurvey
+	74, // 25: cairn.v1.StoreSurvey.layers:type_name -> cairn.v1.VolumeLayers
+	45, // 26: cairn.v1.StoreSurvey.chunks:type_name -> cairn.v1.ChunkSurvey
+	46, // 27: cairn.v1.ChunkSurvey.layers:type_name -> cairn.v1.LayerSurvey
+	75, // 28: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
+	76, // 29: cairn.v1.CutReply.marks:type_name -> cairn.v1.ReplicaMark
+	55, // 30: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
+	56, // 31: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
+	57, // 32: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
+	59, // 33: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
+	60, // 34: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
+	14, // 35: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
+	8,  // 36: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
+	16, // 37: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
+	12, // 38: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
+	7,  // 39: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
+	7,  // 40: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
+	10, // 41: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
+	9,  // 42: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
+	9,  // 43: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
+	9,  // 44: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
+	9,  // 45: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
+	9,  // 46: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
+	9,  // 47: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
+	77, // 48: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
+	77, // 49: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
+	9,  // 50: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
+	9,  // 51: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
+	25, // 52: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
+	26, // 53: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
+	28, // 54: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
+	66, // 55: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
+	31, // 56: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
+	9,  // 57: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
+	33, // 58: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
+	9,  // 59: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
+	9,  // 60: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
+	34, // 61: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
+	36, // 62: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
+	37, // 63: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
+	62, // 64: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
+	62, // 65: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
+	64, // 66: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
+	64, // 67: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
+	51, // 68: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
+	51, // 69: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
+	51, // 70: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
+	18, // 71: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
+	7,  // 72: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
+	65, // 73: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
+	65, // 74: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
+	78, // 75: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
+	79, // 76: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
+	7,  // 77: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
+	42, // 78: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
+	7,  // 79: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
+	53, // 80: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
+	7,  // 81: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
+	7,  // 82: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
+	2,  // 83: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
+	3,  // 84: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
+	0,  // 85: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
+	80, // 86: cairn.v1.HostControl.AddStore:input_type -> cairn.v1.AddStoreRequest
+	81, // 87: cairn.v1.HostControl.GrowStore:input_type -> cairn.v1.GrowStoreRequest
+	2,  // 88: cairn.v1.HostControl.ReleaseStore:input_type -> cairn.v1.StoreRef
+	82, // 89: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
+	82, // 90: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
+	82, // 91: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
+	15, // 92: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
+	11, // 93: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
+	17, // 94: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
+	13, // 95: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
+	11, // 96: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
+	11, // 97: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
+	11, // 98: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
+	11, // 99: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
+	11, // 100: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
+	11, // 101: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
+	11, // 102: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
+	11, // 103: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
+	22, // 104: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
+	11, // 105: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
+	11, // 106: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
+	23, // 107: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
+	24, // 108: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
+	11, // 109: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
+	27, // 110: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
+	29, // 111: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
+	67, // 112: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
+	32, // 113: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
+	11, // 114: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
+	11, // 115: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
+	11, // 116: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
+	11, // 117: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
+	35, // 118: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
+	11, // 119: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
+	41, // 120: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
+	63, // 121: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
+	63, // 122: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
+	11, // 123: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
+	11, // 124: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
+	52, // 125: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
+	52, // 126: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
+	52, // 127: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
+	19, // 128: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
+	11, // 129: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
+	11, // 130: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
+	11, // 131: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
+	83, // 132: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
+	84, // 133: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
+	47, // 134: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
+	43, // 135: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
+	11, // 136: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
+	54, // 137: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
+	58, // 138: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
+	61, // 139: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
+	4,  // 140: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
+	11, // 141: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
+	4,  // 142: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
+	85, // 143: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
+	86, // 144: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
+	11, // 145: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
+	87, // 146: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
+	87, // 147: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
+	87, // 148: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
+	92, // [92:149] is the sub-list for method output_type
+	35, // [35:92] is the sub-list for method input_type
+	35, // [35:35] is the sub-list for extension type_name
+	35, // [35:35] is the sub-list for extension extendee
+	0,  // [0:35] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_host_proto_init() }

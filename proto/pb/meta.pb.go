@@ -10306,22 +10306,23 @@ func (x *VolumeTrouble) GetEpoch() uint32 {
 }
 
 type RenewRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Host          string                 `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
-	Session       string                 `protobuf:"bytes,2,opt,name=session,proto3" json:"session,omitempty"`
-	Leases        []*Lease               `protobuf:"bytes,3,rep,name=leases,proto3" json:"leases,omitempty"`
-	Release       []*Lease               `protobuf:"bytes,4,rep,name=release,proto3" json:"release,omitempty"`
-	Usage         []*StoreUsage          `protobuf:"bytes,5,rep,name=usage,proto3" json:"usage,omitempty"`
-	Heat          []*VolumeHeat          `protobuf:"bytes,80,rep,name=heat,proto3" json:"heat,omitempty"`                                // of the leased volumes
-	Machines      []string               `protobuf:"bytes,81,rep,name=machines,proto3" json:"machines,omitempty"`                        // VMs that run on this host
-	Stopping      bool                   `protobuf:"varint,190,opt,name=stopping,proto3" json:"stopping,omitempty"`                      // the host is about to stop, and only asks which other hosts are stopping
-	Trust         uint64                 `protobuf:"varint,200,opt,name=trust,proto3" json:"trust,omitempty"`                            // the number of its trust list, plus one; 0 if it keeps none
-	AuditEnd      string                 `protobuf:"bytes,290,opt,name=audit_end,json=auditEnd,proto3" json:"audit_end,omitempty"`       // as AuditEnd.sha256, for the host's audit log
-	Troubles      []*VolumeTrouble       `protobuf:"bytes,760,rep,name=troubles,proto3" json:"troubles,omitempty"`                       // volumes of this host that it does not serve, or not with all replicas
-	Tasks         []*TaskAttempt         `protobuf:"bytes,800,rep,name=tasks,proto3" json:"tasks,omitempty"`                             // those that its worker is running
-	LostStores    [][]byte               `protobuf:"bytes,750,rep,name=lost_stores,json=lostStores,proto3" json:"lost_stores,omitempty"` // stores that its gateway cannot reach
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Host           string                 `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
+	Session        string                 `protobuf:"bytes,2,opt,name=session,proto3" json:"session,omitempty"`
+	Leases         []*Lease               `protobuf:"bytes,3,rep,name=leases,proto3" json:"leases,omitempty"`
+	Release        []*Lease               `protobuf:"bytes,4,rep,name=release,proto3" json:"release,omitempty"`
+	Usage          []*StoreUsage          `protobuf:"bytes,5,rep,name=usage,proto3" json:"usage,omitempty"`
+	Heat           []*VolumeHeat          `protobuf:"bytes,80,rep,name=heat,proto3" json:"heat,omitempty"`                                             // of the leased volumes
+	Machines       []string               `protobuf:"bytes,81,rep,name=machines,proto3" json:"machines,omitempty"`                                     // VMs that run on this host
+	Stopping       bool                   `protobuf:"varint,190,opt,name=stopping,proto3" json:"stopping,omitempty"`                                   // the host is about to stop, and only asks which other hosts are stopping
+	Trust          uint64                 `protobuf:"varint,200,opt,name=trust,proto3" json:"trust,omitempty"`                                         // the number of its trust list, plus one; 0 if it keeps none
+	AuditEnd       string                 `protobuf:"bytes,290,opt,name=audit_end,json=auditEnd,proto3" json:"audit_end,omitempty"`                    // as AuditEnd.sha256, for the host's audit log
+	Troubles       []*VolumeTrouble       `protobuf:"bytes,760,rep,name=troubles,proto3" json:"troubles,omitempty"`                                    // volumes of this host that it does not serve, or not with all replicas
+	Tasks          []*TaskAttempt         `protobuf:"bytes,800,rep,name=tasks,proto3" json:"tasks,omitempty"`                                          // those that its worker is running
+	LostStores     [][]byte               `protobuf:"bytes,750,rep,name=lost_stores,json=lostStores,proto3" json:"lost_stores,omitempty"`              // stores that its gateway cannot reach
+	MachineReports *MachineReports        `protobuf:"bytes,1500,opt,name=machine_reports,json=machineReports,proto3" json:"machine_reports,omitempty"` // unset for an older host, or while it is still adopting its VMs
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *RenewRequest) Reset() {
@@ -10445,6 +10446,126 @@ func (x *RenewRequest) GetLostStores() [][]byte {
 	return nil
 }
 
+func (x *RenewRequest) GetMachineReports() *MachineReports {
+	if x != nil {
+		return x.MachineReports
+	}
+	return nil
+}
+
+// MachineReports describes all QEMU processes of a host.
+type MachineReports struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Machines      []*MachineReport       `protobuf:"bytes,1,rep,name=machines,proto3" json:"machines,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MachineReports) Reset() {
+	*x = MachineReports{}
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MachineReports) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MachineReports) ProtoMessage() {}
+
+func (x *MachineReports) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MachineReports.ProtoReflect.Descriptor instead.
+func (*MachineReports) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
+}
+
+func (x *MachineReports) GetMachines() []*MachineReport {
+	if x != nil {
+		return x.Machines
+	}
+	return nil
+}
+
+type MachineReport struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vm            string                 `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
+	Pid           int64                  `protobuf:"varint,2,opt,name=pid,proto3" json:"pid,omitempty"`
+	Cpus          uint32                 `protobuf:"varint,3,opt,name=cpus,proto3" json:"cpus,omitempty"` // including the hot-plugged ones
+	MemoryBytes   uint64                 `protobuf:"varint,4,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MachineReport) Reset() {
+	*x = MachineReport{}
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MachineReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MachineReport) ProtoMessage() {}
+
+func (x *MachineReport) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MachineReport.ProtoReflect.Descriptor instead.
+func (*MachineReport) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{105}
+}
+
+func (x *MachineReport) GetVm() string {
+	if x != nil {
+		return x.Vm
+	}
+	return ""
+}
+
+func (x *MachineReport) GetPid() int64 {
+	if x != nil {
+		return x.Pid
+	}
+	return 0
+}
+
+func (x *MachineReport) GetCpus() uint32 {
+	if x != nil {
+		return x.Cpus
+	}
+	return 0
+}
+
+func (x *MachineReport) GetMemoryBytes() uint64 {
+	if x != nil {
+		return x.MemoryBytes
+	}
+	return 0
+}
+
 type RenewReply struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Status         uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
@@ -10474,7 +10595,7 @@ type RenewReply struct {
 
 func (x *RenewReply) Reset() {
 	*x = RenewReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10486,7 +10607,7 @@ func (x *RenewReply) String() string {
 func (*RenewReply) ProtoMessage() {}
 
 func (x *RenewReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10499,7 +10620,7 @@ func (x *RenewReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
 func (*RenewReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *RenewReply) GetStatus() uint32 {
@@ -10661,7 +10782,7 @@ type NodeRequest struct {
 
 func (x *NodeRequest) Reset() {
 	*x = NodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	mi := &file_proto_pb_meta_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10673,7 +10794,7 @@ func (x *NodeRequest) String() string {
 func (*NodeRequest) ProtoMessage() {}
 
 func (x *NodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	mi := &file_proto_pb_meta_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10686,7 +10807,7 @@ func (x *NodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeRequest.ProtoReflect.Descriptor instead.
 func (*NodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{105}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *NodeRequest) GetTermOnly() bool {
@@ -10762,7 +10883,7 @@ type NodeReply struct {
 
 func (x *NodeReply) Reset() {
 	*x = NodeReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[106]
+	mi := &file_proto_pb_meta_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10774,7 +10895,7 @@ func (x *NodeReply) String() string {
 func (*NodeReply) ProtoMessage() {}
 
 func (x *NodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[106]
+	mi := &file_proto_pb_meta_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10787,7 +10908,7 @@ func (x *NodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReply.ProtoReflect.Descriptor instead.
 func (*NodeReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{106}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *NodeReply) GetId() string {
@@ -11066,7 +11187,7 @@ type Work struct {
 
 func (x *Work) Reset() {
 	*x = Work{}
-	mi := &file_proto_pb_meta_proto_msgTypes[107]
+	mi := &file_proto_pb_meta_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11078,7 +11199,7 @@ func (x *Work) String() string {
 func (*Work) ProtoMessage() {}
 
 func (x *Work) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[107]
+	mi := &file_proto_pb_meta_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11091,7 +11212,7 @@ func (x *Work) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Work.ProtoReflect.Descriptor instead.
 func (*Work) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{107}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *Work) GetWhat() string {
@@ -11160,7 +11281,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[108]
+	mi := &file_proto_pb_meta_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11172,7 +11293,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[108]
+	mi := &file_proto_pb_meta_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11185,7 +11306,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{108}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -11216,7 +11337,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_proto_pb_meta_proto_msgTypes[109]
+	mi := &file_proto_pb_meta_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11228,7 +11349,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[109]
+	mi := &file_proto_pb_meta_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11241,7 +11362,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{109}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *Change) GetWhat() isChange_What {
@@ -11395,7 +11516,7 @@ type WatchReply struct {
 
 func (x *WatchReply) Reset() {
 	*x = WatchReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[110]
+	mi := &file_proto_pb_meta_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11407,7 +11528,7 @@ func (x *WatchReply) String() string {
 func (*WatchReply) ProtoMessage() {}
 
 func (x *WatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[110]
+	mi := &file_proto_pb_meta_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11420,7 +11541,7 @@ func (x *WatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchReply.ProtoReflect.Descriptor instead.
 func (*WatchReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{110}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *WatchReply) GetRevision() uint64 {
@@ -11464,7 +11585,7 @@ type Lineage struct {
 
 func (x *Lineage) Reset() {
 	*x = Lineage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[111]
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11476,7 +11597,7 @@ func (x *Lineage) String() string {
 func (*Lineage) ProtoMessage() {}
 
 func (x *Lineage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[111]
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11489,7 +11610,7 @@ func (x *Lineage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lineage.ProtoReflect.Descriptor instead.
 func (*Lineage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{111}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *Lineage) GetRestore() string {
@@ -11531,7 +11652,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[112]
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11543,7 +11664,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[112]
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11556,7 +11677,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{112}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *AddNodeRequest) GetApiAddr() string {
@@ -11591,7 +11712,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11603,7 +11724,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11616,7 +11737,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -11648,7 +11769,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	mi := &file_proto_pb_meta_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11660,7 +11781,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	mi := &file_proto_pb_meta_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11673,7 +11794,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{116}
 }
 
 type ElectRequest struct {
@@ -11685,7 +11806,7 @@ type ElectRequest struct {
 
 func (x *ElectRequest) Reset() {
 	*x = ElectRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[115]
+	mi := &file_proto_pb_meta_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11697,7 +11818,7 @@ func (x *ElectRequest) String() string {
 func (*ElectRequest) ProtoMessage() {}
 
 func (x *ElectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[115]
+	mi := &file_proto_pb_meta_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11710,7 +11831,7 @@ func (x *ElectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ElectRequest.ProtoReflect.Descriptor instead.
 func (*ElectRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{115}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *ElectRequest) GetName() string {
@@ -11732,7 +11853,7 @@ type NodesReply struct {
 
 func (x *NodesReply) Reset() {
 	*x = NodesReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[116]
+	mi := &file_proto_pb_meta_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11744,7 +11865,7 @@ func (x *NodesReply) String() string {
 func (*NodesReply) ProtoMessage() {}
 
 func (x *NodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[116]
+	mi := &file_proto_pb_meta_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11757,7 +11878,7 @@ func (x *NodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesReply.ProtoReflect.Descriptor instead.
 func (*NodesReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{116}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *NodesReply) GetStatus() uint32 {
@@ -11797,7 +11918,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[117]
+	mi := &file_proto_pb_meta_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11809,7 +11930,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[117]
+	mi := &file_proto_pb_meta_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11822,7 +11943,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{117}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *BackupRequest) GetTask() *TaskAttempt {
@@ -11844,7 +11965,7 @@ type BackupPiece struct {
 
 func (x *BackupPiece) Reset() {
 	*x = BackupPiece{}
-	mi := &file_proto_pb_meta_proto_msgTypes[118]
+	mi := &file_proto_pb_meta_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11856,7 +11977,7 @@ func (x *BackupPiece) String() string {
 func (*BackupPiece) ProtoMessage() {}
 
 func (x *BackupPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[118]
+	mi := &file_proto_pb_meta_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11869,7 +11990,7 @@ func (x *BackupPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPiece.ProtoReflect.Descriptor instead.
 func (*BackupPiece) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{118}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *BackupPiece) GetStatus() uint32 {
@@ -12861,7 +12982,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\vnot_serving\x18\x02 \x01(\tR\n" +
 	"notServing\x12 \n" +
 	"\vunreachable\x18\x03 \x03(\fR\vunreachable\x12\x14\n" +
-	"\x05epoch\x18\x04 \x01(\rR\x05epoch\"\xda\x03\n" +
+	"\x05epoch\x18\x04 \x01(\rR\x05epoch\"\x9e\x04\n" +
 	"\fRenewRequest\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x18\n" +
 	"\asession\x18\x02 \x01(\tR\asession\x12'\n" +
@@ -12876,7 +12997,15 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\btroubles\x18\xf8\x05 \x03(\v2\x17.cairn.v1.VolumeTroubleR\btroubles\x12,\n" +
 	"\x05tasks\x18\xa0\x06 \x03(\v2\x15.cairn.v1.TaskAttemptR\x05tasks\x12 \n" +
 	"\vlost_stores\x18\xee\x05 \x03(\fR\n" +
-	"lostStores\"\xd0\x05\n" +
+	"lostStores\x12B\n" +
+	"\x0fmachine_reports\x18\xdc\v \x01(\v2\x18.cairn.v1.MachineReportsR\x0emachineReports\"E\n" +
+	"\x0eMachineReports\x123\n" +
+	"\bmachines\x18\x01 \x03(\v2\x17.cairn.v1.MachineReportR\bmachines\"h\n" +
+	"\rMachineReport\x12\x0e\n" +
+	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x10\n" +
+	"\x03pid\x18\x02 \x01(\x03R\x03pid\x12\x12\n" +
+	"\x04cpus\x18\x03 \x01(\rR\x04cpus\x12!\n" +
+	"\fmemory_bytes\x18\x04 \x01(\x04R\vmemoryBytes\"\xd0\x05\n" +
 	"\n" +
 	"RenewReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
@@ -13046,7 +13175,7 @@ func file_proto_pb_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 127)
+var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 129)
 var file_proto_pb_meta_proto_goTypes = []any{
 	(ChunkState)(0),              // 0: cairn.v1.ChunkState
 	(VolumeHealth_Cause)(0),      // 1: cairn.v1.VolumeHealth.Cause
@@ -13155,122 +13284,124 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*Lease)(nil),                // 104: cairn.v1.Lease
 	(*VolumeTrouble)(nil),        // 105: cairn.v1.VolumeTrouble
 	(*RenewRequest)(nil),         // 106: cairn.v1.RenewRequest
-	(*RenewReply)(nil),           // 107: cairn.v1.RenewReply
-	(*NodeRequest)(nil),          // 108: cairn.v1.NodeRequest
-	(*NodeReply)(nil),            // 109: cairn.v1.NodeReply
-	(*Work)(nil),                 // 110: cairn.v1.Work
-	(*WatchRequest)(nil),         // 111: cairn.v1.WatchRequest
-	(*Change)(nil),               // 112: cairn.v1.Change
-	(*WatchReply)(nil),           // 113: cairn.v1.WatchReply
-	(*Lineage)(nil),              // 114: cairn.v1.Lineage
-	(*AddNodeRequest)(nil),       // 115: cairn.v1.AddNodeRequest
-	(*RemoveNodeRequest)(nil),    // 116: cairn.v1.RemoveNodeRequest
-	(*FinishUpgradeRequest)(nil), // 117: cairn.v1.FinishUpgradeRequest
-	(*ElectRequest)(nil),         // 118: cairn.v1.ElectRequest
-	(*NodesReply)(nil),           // 119: cairn.v1.NodesReply
-	(*BackupRequest)(nil),        // 120: cairn.v1.BackupRequest
-	(*BackupPiece)(nil),          // 121: cairn.v1.BackupPiece
-	nil,                          // 122: cairn.v1.Host.LabelsEntry
-	nil,                          // 123: cairn.v1.Host.WrapsEntry
-	nil,                          // 124: cairn.v1.Volume.TagsEntry
-	nil,                          // 125: cairn.v1.VM.RolesEntry
-	nil,                          // 126: cairn.v1.VM.TransportsEntry
-	nil,                          // 127: cairn.v1.UpdateVolume.SetTagsEntry
-	nil,                          // 128: cairn.v1.CreateVolume.TagsEntry
-	nil,                          // 129: cairn.v1.QueryReply.KeyFingerprintsEntry
-	(*Disk)(nil),                 // 130: cairn.v1.Disk
-	(*HostPromise)(nil),          // 131: cairn.v1.HostPromise
-	(*HostPlatform)(nil),         // 132: cairn.v1.HostPlatform
-	(*ReplicaMark)(nil),          // 133: cairn.v1.ReplicaMark
-	(*Layer)(nil),                // 134: cairn.v1.Layer
-	(*Origin)(nil),               // 135: cairn.v1.Origin
-	(*VMNeeds)(nil),              // 136: cairn.v1.VMNeeds
-	(*VMQueue)(nil),              // 137: cairn.v1.VMQueue
-	(*NIC)(nil),                  // 138: cairn.v1.NIC
-	(*VMHardware)(nil),           // 139: cairn.v1.VMHardware
-	(*TaskAttempt)(nil),          // 140: cairn.v1.TaskAttempt
-	(*TaskProgress)(nil),         // 141: cairn.v1.TaskProgress
-	(*PrepareSnapshot)(nil),      // 142: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),        // 143: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),       // 144: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),          // 145: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),       // 146: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),        // 147: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),           // 148: cairn.v1.PruneLayer
-	(*KeepLayer)(nil),            // 149: cairn.v1.KeepLayer
-	(*BindVM)(nil),               // 150: cairn.v1.BindVM
-	(*SetPlacement)(nil),         // 151: cairn.v1.SetPlacement
-	(*DescribeStore)(nil),        // 152: cairn.v1.DescribeStore
-	(*ChangeTrust)(nil),          // 153: cairn.v1.ChangeTrust
-	(*PutNetwork)(nil),           // 154: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),        // 155: cairn.v1.DeleteNetwork
-	(*UpdateSnapshot)(nil),       // 156: cairn.v1.UpdateSnapshot
-	(*CreateTask)(nil),           // 157: cairn.v1.CreateTask
-	(*UpdateTask)(nil),           // 158: cairn.v1.UpdateTask
-	(*CancelTask)(nil),           // 159: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),          // 160: cairn.v1.ResumeTasks
-	(*AssignTasks)(nil),          // 161: cairn.v1.AssignTasks
-	(*PutRepository)(nil),        // 162: cairn.v1.PutRepository
-	(*DeleteRepository)(nil),     // 163: cairn.v1.DeleteRepository
-	(*SweepRepository)(nil),      // 164: cairn.v1.SweepRepository
-	(*PutPolicy)(nil),            // 165: cairn.v1.PutPolicy
-	(*DeletePolicy)(nil),         // 166: cairn.v1.DeletePolicy
-	(*RequestRun)(nil),           // 167: cairn.v1.RequestRun
-	(*ReportRun)(nil),            // 168: cairn.v1.ReportRun
-	(*SchedulePolicy)(nil),       // 169: cairn.v1.SchedulePolicy
-	(*Join)(nil),                 // 170: cairn.v1.Join
-	(*KeyChange)(nil),            // 171: cairn.v1.KeyChange
-	(*Trust)(nil),                // 172: cairn.v1.Trust
-	(*Cut)(nil),                  // 173: cairn.v1.Cut
-	(*Grant)(nil),                // 174: cairn.v1.Grant
-	(*Task)(nil),                 // 175: cairn.v1.Task
-	(*Protection)(nil),           // 176: cairn.v1.Protection
-	(*ProtectionPolicy)(nil),     // 177: cairn.v1.ProtectionPolicy
-	(*LayersOf)(nil),             // 178: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),        // 179: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),            // 180: cairn.v1.TaskQuery
-	(*TaskCall)(nil),             // 181: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),      // 182: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),          // 183: cairn.v1.PolicyQuery
-	(*VolumeLayers)(nil),         // 184: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),          // 185: cairn.v1.PlaceAnswer
-	(*Network)(nil),              // 186: cairn.v1.Network
-	(*Repository)(nil),           // 187: cairn.v1.Repository
-	(*PolicyReport)(nil),         // 188: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),     // 189: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),            // 190: cairn.v1.Witnesses
-	(*DiskHealth)(nil),           // 191: cairn.v1.DiskHealth
-	(*VolumeHeat)(nil),           // 192: cairn.v1.VolumeHeat
-	(*VolumeWishes)(nil),         // 193: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),          // 194: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),     // 195: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),            // 196: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),       // 197: cairn.v1.ChangeKeyReply
+	(*MachineReports)(nil),       // 107: cairn.v1.MachineReports
+	(*MachineReport)(nil),        // 108: cairn.v1.MachineReport
+	(*RenewReply)(nil),           // 109: cairn.v1.RenewReply
+	(*NodeRequest)(nil),          // 110: cairn.v1.NodeRequest
+	(*NodeReply)(nil),            // 111: cairn.v1.NodeReply
+	(*Work)(nil),                 // 112: cairn.v1.Work
+	(*WatchRequest)(nil),         // 113: cairn.v1.WatchRequest
+	(*Change)(nil),               // 114: cairn.v1.Change
+	(*WatchReply)(nil),           // 115: cairn.v1.WatchReply
+	(*Lineage)(nil),              // 116: cairn.v1.Lineage
+	(*AddNodeRequest)(nil),       // 117: cairn.v1.AddNodeRequest
+	(*RemoveNodeRequest)(nil),    // 118: cairn.v1.RemoveNodeRequest
+	(*FinishUpgradeRequest)(nil), // 119: cairn.v1.FinishUpgradeRequest
+	(*ElectRequest)(nil),         // 120: cairn.v1.ElectRequest
+	(*NodesReply)(nil),           // 121: cairn.v1.NodesReply
+	(*BackupRequest)(nil),        // 122: cairn.v1.BackupRequest
+	(*BackupPiece)(nil),          // 123: cairn.v1.BackupPiece
+	nil,                          // 124: cairn.v1.Host.LabelsEntry
+	nil,                          // 125: cairn.v1.Host.WrapsEntry
+	nil,                          // 126: cairn.v1.Volume.TagsEntry
+	nil,                          // 127: cairn.v1.VM.RolesEntry
+	nil,                          // 128: cairn.v1.VM.TransportsEntry
+	nil,                          // 129: cairn.v1.UpdateVolume.SetTagsEntry
+	nil,                          // 130: cairn.v1.CreateVolume.TagsEntry
+	nil,                          // 131: cairn.v1.QueryReply.KeyFingerprintsEntry
+	(*Disk)(nil),                 // 132: cairn.v1.Disk
+	(*HostPromise)(nil),          // 133: cairn.v1.HostPromise
+	(*HostPlatform)(nil),         // 134: cairn.v1.HostPlatform
+	(*ReplicaMark)(nil),          // 135: cairn.v1.ReplicaMark
+	(*Layer)(nil),                // 136: cairn.v1.Layer
+	(*Origin)(nil),               // 137: cairn.v1.Origin
+	(*VMNeeds)(nil),              // 138: cairn.v1.VMNeeds
+	(*VMQueue)(nil),              // 139: cairn.v1.VMQueue
+	(*NIC)(nil),                  // 140: cairn.v1.NIC
+	(*VMHardware)(nil),           // 141: cairn.v1.VMHardware
+	(*TaskAttempt)(nil),          // 142: cairn.v1.TaskAttempt
+	(*TaskProgress)(nil),         // 143: cairn.v1.TaskProgress
+	(*PrepareSnapshot)(nil),      // 144: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),        // 145: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),       // 146: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),          // 147: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),       // 148: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),        // 149: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),           // 150: cairn.v1.PruneLayer
+	(*KeepLayer)(nil),            // 151: cairn.v1.KeepLayer
+	(*BindVM)(nil),               // 152: cairn.v1.BindVM
+	(*SetPlacement)(nil),         // 153: cairn.v1.SetPlacement
+	(*DescribeStore)(nil),        // 154: cairn.v1.DescribeStore
+	(*ChangeTrust)(nil),          // 155: cairn.v1.ChangeTrust
+	(*PutNetwork)(nil),           // 156: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),        // 157: cairn.v1.DeleteNetwork
+	(*UpdateSnapshot)(nil),       // 158: cairn.v1.UpdateSnapshot
+	(*CreateTask)(nil),           // 159: cairn.v1.CreateTask
+	(*UpdateTask)(nil),           // 160: cairn.v1.UpdateTask
+	(*CancelTask)(nil),           // 161: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),          // 162: cairn.v1.ResumeTasks
+	(*AssignTasks)(nil),          // 163: cairn.v1.AssignTasks
+	(*PutRepository)(nil),        // 164: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),     // 165: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),      // 166: cairn.v1.SweepRepository
+	(*PutPolicy)(nil),            // 167: cairn.v1.PutPolicy
+	(*DeletePolicy)(nil),         // 168: cairn.v1.DeletePolicy
+	(*RequestRun)(nil),           // 169: cairn.v1.RequestRun
+	(*ReportRun)(nil),            // 170: cairn.v1.ReportRun
+	(*SchedulePolicy)(nil),       // 171: cairn.v1.SchedulePolicy
+	(*Join)(nil),                 // 172: cairn.v1.Join
+	(*KeyChange)(nil),            // 173: cairn.v1.KeyChange
+	(*Trust)(nil),                // 174: cairn.v1.Trust
+	(*Cut)(nil),                  // 175: cairn.v1.Cut
+	(*Grant)(nil),                // 176: cairn.v1.Grant
+	(*Task)(nil),                 // 177: cairn.v1.Task
+	(*Protection)(nil),           // 178: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),     // 179: cairn.v1.ProtectionPolicy
+	(*LayersOf)(nil),             // 180: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),        // 181: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),            // 182: cairn.v1.TaskQuery
+	(*TaskCall)(nil),             // 183: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),      // 184: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),          // 185: cairn.v1.PolicyQuery
+	(*VolumeLayers)(nil),         // 186: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),          // 187: cairn.v1.PlaceAnswer
+	(*Network)(nil),              // 188: cairn.v1.Network
+	(*Repository)(nil),           // 189: cairn.v1.Repository
+	(*PolicyReport)(nil),         // 190: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),     // 191: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),            // 192: cairn.v1.Witnesses
+	(*DiskHealth)(nil),           // 193: cairn.v1.DiskHealth
+	(*VolumeHeat)(nil),           // 194: cairn.v1.VolumeHeat
+	(*VolumeWishes)(nil),         // 195: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),          // 196: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 197: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 198: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 199: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
-	130, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
-	122, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
-	131, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
-	123, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
-	132, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
-	133, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
+	132, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
+	124, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
+	133, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
+	125, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
+	134, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
+	135, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
 	0,   // 6: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
 	7,   // 7: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
 	5,   // 8: cairn.v1.Volume.members:type_name -> cairn.v1.Member
-	124, // 9: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
+	126, // 9: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
 	11,  // 10: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	134, // 11: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	135, // 12: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	136, // 11: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	137, // 12: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
 	10,  // 13: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
 	9,   // 14: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
 	1,   // 15: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
-	136, // 16: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	137, // 17: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	138, // 18: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	125, // 19: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	138, // 16: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	139, // 17: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	140, // 18: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	127, // 19: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
 	16,  // 20: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
-	126, // 21: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
-	139, // 22: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
+	128, // 21: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
+	141, // 22: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
 	15,  // 23: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
 	18,  // 24: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
 	15,  // 25: cairn.v1.DeletedVM.vm:type_name -> cairn.v1.VM
@@ -13279,8 +13410,8 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	22,  // 28: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
 	23,  // 29: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
 	23,  // 30: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	140, // 31: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
-	141, // 32: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
+	142, // 31: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
+	143, // 32: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
 	56,  // 33: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
 	57,  // 34: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
 	59,  // 35: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
@@ -13312,30 +13443,30 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	73,  // 61: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
 	74,  // 62: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
 	71,  // 63: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	142, // 64: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	143, // 65: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	144, // 66: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	145, // 67: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	146, // 68: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	147, // 69: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	148, // 70: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	149, // 71: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
+	144, // 64: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	145, // 65: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	146, // 66: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	147, // 67: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	148, // 68: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	149, // 69: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	150, // 70: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	151, // 71: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
 	78,  // 72: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
-	150, // 73: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	151, // 74: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	152, // 73: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	153, // 74: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
 	31,  // 75: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
 	32,  // 76: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
 	62,  // 77: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	152, // 78: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
+	154, // 78: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
 	64,  // 79: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
 	70,  // 80: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
 	29,  // 81: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
 	76,  // 82: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
 	30,  // 83: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
 	50,  // 84: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	153, // 85: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	154, // 86: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	155, // 87: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	155, // 85: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	156, // 86: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	157, // 87: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
 	27,  // 88: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
 	28,  // 89: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
 	26,  // 90: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
@@ -13343,66 +13474,66 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	47,  // 92: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
 	48,  // 93: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
 	58,  // 94: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	156, // 95: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
-	157, // 96: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	158, // 97: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	159, // 98: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	160, // 99: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	161, // 100: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
+	158, // 95: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
+	159, // 96: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	160, // 97: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	161, // 98: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	162, // 99: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	163, // 100: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
 	84,  // 101: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
 	85,  // 102: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
 	86,  // 103: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
 	87,  // 104: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
 	83,  // 105: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
-	162, // 106: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	163, // 107: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	164, // 108: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	165, // 109: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
-	166, // 110: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
-	167, // 111: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
-	168, // 112: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
-	169, // 113: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
+	164, // 106: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	165, // 107: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	166, // 108: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	167, // 109: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
+	168, // 110: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
+	169, // 111: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
+	170, // 112: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
+	171, // 113: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
 	21,  // 114: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
 	61,  // 115: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
 	39,  // 116: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	170, // 117: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	171, // 118: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	172, // 119: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	172, // 117: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	173, // 118: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	174, // 119: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
 	44,  // 120: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	127, // 121: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	129, // 121: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
 	11,  // 122: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
 	49,  // 123: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
 	54,  // 124: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
 	53,  // 125: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	134, // 126: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	136, // 126: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
 	6,   // 127: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
 	4,   // 128: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
 	3,   // 129: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
 	60,  // 130: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
 	61,  // 131: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	128, // 132: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	130, // 132: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
 	11,  // 133: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
 	63,  // 134: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	140, // 135: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	142, // 135: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
 	69,  // 136: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
 	6,   // 137: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	133, // 138: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	135, // 138: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
 	71,  // 139: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	150, // 140: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	152, // 140: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
 	2,   // 141: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
 	72,  // 142: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	133, // 143: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	133, // 144: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	135, // 143: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	135, // 144: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
 	6,   // 145: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
 	6,   // 146: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
 	6,   // 147: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
 	6,   // 148: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
-	133, // 149: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	135, // 149: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
 	79,  // 150: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
 	15,  // 151: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	143, // 152: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	173, // 153: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	145, // 154: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	145, // 152: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	175, // 153: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	147, // 154: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
 	63,  // 155: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
 	46,  // 156: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
 	81,  // 157: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
@@ -13411,56 +13542,56 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	90,  // 160: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
 	15,  // 161: cairn.v1.Result.vm:type_name -> cairn.v1.VM
 	8,   // 162: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	174, // 163: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	175, // 164: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	176, // 163: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	177, // 164: cairn.v1.Result.task:type_name -> cairn.v1.Task
 	17,  // 165: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
 	19,  // 166: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	176, // 167: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	177, // 168: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	178, // 167: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	179, // 168: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
 	93,  // 169: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
 	94,  // 170: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
 	95,  // 171: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	178, // 172: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	179, // 173: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	180, // 172: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	181, // 173: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
 	92,  // 174: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
 	88,  // 175: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	180, // 176: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	181, // 177: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	182, // 178: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	183, // 179: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	140, // 180: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	174, // 181: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	182, // 176: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	183, // 177: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	184, // 178: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	185, // 179: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	142, // 180: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	176, // 181: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
 	8,   // 182: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
 	6,   // 183: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
 	103, // 184: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
 	15,  // 185: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
 	20,  // 186: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	109, // 187: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	111, // 187: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
 	12,  // 188: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
 	13,  // 189: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
 	14,  // 190: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
 	44,  // 191: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	184, // 192: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	186, // 192: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
 	100, // 193: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	185, // 194: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	187, // 194: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
 	99,  // 195: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
 	97,  // 196: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	172, // 197: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	174, // 198: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	186, // 199: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	174, // 197: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	176, // 198: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	188, // 199: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
 	17,  // 200: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
 	19,  // 201: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	175, // 202: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	187, // 203: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	188, // 204: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	189, // 205: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	190, // 206: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	129, // 207: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	177, // 202: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	189, // 203: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	190, // 204: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	191, // 205: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	192, // 206: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	131, // 207: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
 	6,   // 208: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
 	8,   // 209: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
 	6,   // 210: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	130, // 211: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
-	191, // 212: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
+	132, // 211: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
+	193, // 212: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
 	3,   // 213: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
 	101, // 214: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
 	4,   // 215: cairn.v1.HostState.host:type_name -> cairn.v1.Host
@@ -13468,56 +13599,58 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	104, // 217: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
 	104, // 218: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
 	101, // 219: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	192, // 220: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	194, // 220: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
 	105, // 221: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	140, // 222: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	104, // 223: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	8,   // 224: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	15,  // 225: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	193, // 226: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	172, // 227: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	174, // 228: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	104, // 229: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	140, // 230: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	5,   // 231: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	109, // 232: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	109, // 233: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	110, // 234: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	114, // 235: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	112, // 236: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	109, // 237: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	140, // 238: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	24,  // 239: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	91,  // 240: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	91,  // 241: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	106, // 242: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	108, // 243: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	111, // 244: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	115, // 245: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	116, // 246: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	117, // 247: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	118, // 248: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	194, // 249: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	195, // 250: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	120, // 251: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	89,  // 252: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	96,  // 253: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	98,  // 254: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	107, // 255: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	109, // 256: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	113, // 257: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	119, // 258: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	119, // 259: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	119, // 260: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	119, // 261: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	196, // 262: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	197, // 263: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	121, // 264: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	252, // [252:265] is the sub-list for method output_type
-	239, // [239:252] is the sub-list for method input_type
-	239, // [239:239] is the sub-list for extension type_name
-	239, // [239:239] is the sub-list for extension extendee
-	0,   // [0:239] is the sub-list for field type_name
+	142, // 222: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	107, // 223: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
+	108, // 224: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
+	104, // 225: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	8,   // 226: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	15,  // 227: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	195, // 228: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	174, // 229: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	176, // 230: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	104, // 231: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	142, // 232: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	5,   // 233: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	111, // 234: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	111, // 235: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	112, // 236: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	116, // 237: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	114, // 238: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	111, // 239: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	142, // 240: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	24,  // 241: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	91,  // 242: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	91,  // 243: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	106, // 244: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	110, // 245: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	113, // 246: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	117, // 247: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	118, // 248: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	119, // 249: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	120, // 250: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	196, // 251: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	197, // 252: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	122, // 253: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	89,  // 254: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	96,  // 255: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	98,  // 256: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	109, // 257: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	111, // 258: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	115, // 259: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	121, // 260: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	121, // 261: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	121, // 262: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	121, // 263: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	198, // 264: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	199, // 265: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	123, // 266: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	254, // [254:267] is the sub-list for method output_type
+	241, // [241:254] is the sub-list for method input_type
+	241, // [241:241] is the sub-list for extension type_name
+	241, // [241:241] is the sub-list for extension extendee
+	0,   // [0:241] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -13653,7 +13786,7 @@ func file_proto_pb_meta_proto_init() {
 		(*QueryRequest_Policies)(nil),
 	}
 	file_proto_pb_meta_proto_msgTypes[98].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[109].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[111].OneofWrappers = []any{
 		(*Change_Volume)(nil),
 		(*Change_Host)(nil),
 		(*Change_Store)(nil),
@@ -13669,7 +13802,7 @@ func file_proto_pb_meta_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_meta_proto_rawDesc), len(file_proto_pb_meta_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   127,
+			NumMessages:   129,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
