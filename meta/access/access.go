@@ -224,6 +224,7 @@ var rights = map[string]Role{
 	"HostControl/ReachVM":         own,
 	"HostControl/ExecVM":          own,
 	"HostControl/ResumeVM":        own,
+	"HostControl/CancelMigration": own,
 	"HostControl/LookNow":         Host | work,
 	"HostControl/ScrubStore":      work,
 	"HostControl/FormatStore":     Admin,
@@ -236,11 +237,12 @@ var rights = map[string]Role{
 	"HostControl/PermitKey": Admin,
 	"HostControl/FetchKey":  Host, // with a permit
 
-	"HostControl/ReceiveVM":  Host,
-	"HostControl/ArriveVM":   Host,
-	"HostControl/LandVM":     Host,
-	"HostControl/AbandonVM":  Host,
-	"HostControl/ReadVolume": Host,
+	"HostControl/ReceiveVM":      Host,
+	"HostControl/ArriveVM":       Host,
+	"HostControl/LandVM":         Host,
+	"HostControl/AbandonVM":      Host,
+	"HostControl/ReadVolume":     Host,
+	"HostControl/ExplainArrival": Host,
 
 	"Meta/Do/put_repository":      Admin,
 	"Meta/Do/delete_repository":   Admin,

@@ -2239,15 +2239,19 @@ func (x *ReachVMReply) GetData() []byte {
 // VMMigration is the progress of a VM's outgoing migration, or the result of its last incoming
 // one.
 type VMMigration struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	State          string                 `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"` // QEMU's status, or landed after a completed incoming migration
-	SentBytes      uint64                 `protobuf:"varint,2,opt,name=sent_bytes,json=sentBytes,proto3" json:"sent_bytes,omitempty"`
-	TotalBytes     uint64                 `protobuf:"varint,3,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"`
-	RemainingBytes uint64                 `protobuf:"varint,4,opt,name=remaining_bytes,json=remainingBytes,proto3" json:"remaining_bytes,omitempty"`
-	TotalUs        uint64                 `protobuf:"varint,5,opt,name=total_us,json=totalUs,proto3" json:"total_us,omitempty"` // landed: time since the first byte
-	StillUs        uint64                 `protobuf:"varint,6,opt,name=still_us,json=stillUs,proto3" json:"still_us,omitempty"` // landed: how long the guest was paused
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	State           string                 `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"` // QEMU's status, or landed after a completed incoming migration
+	SentBytes       uint64                 `protobuf:"varint,2,opt,name=sent_bytes,json=sentBytes,proto3" json:"sent_bytes,omitempty"`
+	TotalBytes      uint64                 `protobuf:"varint,3,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"`
+	RemainingBytes  uint64                 `protobuf:"varint,4,opt,name=remaining_bytes,json=remainingBytes,proto3" json:"remaining_bytes,omitempty"`
+	TotalUs         uint64                 `protobuf:"varint,5,opt,name=total_us,json=totalUs,proto3" json:"total_us,omitempty"`                            // landed: time since the first byte
+	StillUs         uint64                 `protobuf:"varint,6,opt,name=still_us,json=stillUs,proto3" json:"still_us,omitempty"`                            // landed: how long the guest was paused
+	Pass            uint32                 `protobuf:"varint,1100,opt,name=pass,proto3" json:"pass,omitempty"`                                              // over the memory, from 1; 0 if the host does not report it
+	ThrottlePercent uint32                 `protobuf:"varint,1101,opt,name=throttle_percent,json=throttlePercent,proto3" json:"throttle_percent,omitempty"` // of the vCPUs' time that is withheld
+	DowntimeLimitMs uint32                 `protobuf:"varint,1102,opt,name=downtime_limit_ms,json=downtimeLimitMs,proto3" json:"downtime_limit_ms,omitempty"`
+	BytesPerSecond  uint64                 `protobuf:"varint,1103,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *VMMigration) Reset() {
@@ -2322,6 +2326,34 @@ func (x *VMMigration) GetStillUs() uint64 {
 	return 0
 }
 
+func (x *VMMigration) GetPass() uint32 {
+	if x != nil {
+		return x.Pass
+	}
+	return 0
+}
+
+func (x *VMMigration) GetThrottlePercent() uint32 {
+	if x != nil {
+		return x.ThrottlePercent
+	}
+	return 0
+}
+
+func (x *VMMigration) GetDowntimeLimitMs() uint32 {
+	if x != nil {
+		return x.DowntimeLimitMs
+	}
+	return 0
+}
+
+func (x *VMMigration) GetBytesPerSecond() uint64 {
+	if x != nil {
+		return x.BytesPerSecond
+	}
+	return 0
+}
+
 type ReceiveVMRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vm            *VM                    `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`               // as it was started
@@ -2329,6 +2361,7 @@ type ReceiveVMRequest struct {
 	Features      string                 `protobuf:"bytes,3,opt,name=features,proto3" json:"features,omitempty"`   // of the source's QEMU and CPU
 	Sizes         []uint64               `protobuf:"varint,4,rep,packed,name=sizes,proto3" json:"sizes,omitempty"` // of each disk, in bytes
 	Layout        []byte                 `protobuf:"bytes,240,opt,name=layout,proto3" json:"layout,omitempty"`     // its device layout; empty for the layout of older versions
+	Running       *RunningVM             `protobuf:"bytes,1100,opt,name=running,proto3" json:"running,omitempty"`  // replaces features; not set by older versions
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2394,6 +2427,13 @@ func (x *ReceiveVMRequest) GetSizes() []uint64 {
 func (x *ReceiveVMRequest) GetLayout() []byte {
 	if x != nil {
 		return x.Layout
+	}
+	return nil
+}
+
+func (x *ReceiveVMRequest) GetRunning() *RunningVM {
+	if x != nil {
+		return x.Running
 	}
 	return nil
 }
@@ -2474,6 +2514,58 @@ func (x *ReceiveVMReply) GetSession() string {
 	return ""
 }
 
+type CancelMigrationRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vm            string                 `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
+	Who           string                 `protobuf:"bytes,2,opt,name=who,proto3" json:"who,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CancelMigrationRequest) Reset() {
+	*x = CancelMigrationRequest{}
+	mi := &file_proto_pb_host_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CancelMigrationRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CancelMigrationRequest) ProtoMessage() {}
+
+func (x *CancelMigrationRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_host_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CancelMigrationRequest.ProtoReflect.Descriptor instead.
+func (*CancelMigrationRequest) Descriptor() ([]byte, []int) {
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *CancelMigrationRequest) GetVm() string {
+	if x != nil {
+		return x.Vm
+	}
+	return ""
+}
+
+func (x *CancelMigrationRequest) GetWho() string {
+	if x != nil {
+		return x.Who
+	}
+	return ""
+}
+
 type LandVMRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vm            *VM                    `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
@@ -2485,7 +2577,7 @@ type LandVMRequest struct {
 
 func (x *LandVMRequest) Reset() {
 	*x = LandVMRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[33]
+	mi := &file_proto_pb_host_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2497,7 +2589,7 @@ func (x *LandVMRequest) String() string {
 func (*LandVMRequest) ProtoMessage() {}
 
 func (x *LandVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[33]
+	mi := &file_proto_pb_host_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2510,7 +2602,7 @@ func (x *LandVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LandVMRequest.ProtoReflect.Descriptor instead.
 func (*LandVMRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{33}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *LandVMRequest) GetVm() *VM {
@@ -2547,7 +2639,7 @@ type ReadVolumeRequest struct {
 
 func (x *ReadVolumeRequest) Reset() {
 	*x = ReadVolumeRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[34]
+	mi := &file_proto_pb_host_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2559,7 +2651,7 @@ func (x *ReadVolumeRequest) String() string {
 func (*ReadVolumeRequest) ProtoMessage() {}
 
 func (x *ReadVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[34]
+	mi := &file_proto_pb_host_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2572,7 +2664,7 @@ func (x *ReadVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ReadVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{34}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ReadVolumeRequest) GetVolume() string {
@@ -2621,7 +2713,7 @@ type ReadVolumeReply struct {
 
 func (x *ReadVolumeReply) Reset() {
 	*x = ReadVolumeReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[35]
+	mi := &file_proto_pb_host_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2633,7 +2725,7 @@ func (x *ReadVolumeReply) String() string {
 func (*ReadVolumeReply) ProtoMessage() {}
 
 func (x *ReadVolumeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[35]
+	mi := &file_proto_pb_host_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2646,7 +2738,7 @@ func (x *ReadVolumeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadVolumeReply.ProtoReflect.Descriptor instead.
 func (*ReadVolumeReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{35}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ReadVolumeReply) GetStatus() uint32 {
@@ -2684,7 +2776,7 @@ type HandOverVolumeRequest struct {
 
 func (x *HandOverVolumeRequest) Reset() {
 	*x = HandOverVolumeRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[36]
+	mi := &file_proto_pb_host_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2696,7 +2788,7 @@ func (x *HandOverVolumeRequest) String() string {
 func (*HandOverVolumeRequest) ProtoMessage() {}
 
 func (x *HandOverVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[36]
+	mi := &file_proto_pb_host_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2709,7 +2801,7 @@ func (x *HandOverVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOverVolumeRequest.ProtoReflect.Descriptor instead.
 func (*HandOverVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{36}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *HandOverVolumeRequest) GetVolume() string {
@@ -2762,7 +2854,7 @@ type HostStatusRequest struct {
 
 func (x *HostStatusRequest) Reset() {
 	*x = HostStatusRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[37]
+	mi := &file_proto_pb_host_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2774,7 +2866,7 @@ func (x *HostStatusRequest) String() string {
 func (*HostStatusRequest) ProtoMessage() {}
 
 func (x *HostStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[37]
+	mi := &file_proto_pb_host_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2787,7 +2879,7 @@ func (x *HostStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostStatusRequest.ProtoReflect.Descriptor instead.
 func (*HostStatusRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{37}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{38}
 }
 
 type ReplicaStatus struct {
@@ -2805,7 +2897,7 @@ type ReplicaStatus struct {
 
 func (x *ReplicaStatus) Reset() {
 	*x = ReplicaStatus{}
-	mi := &file_proto_pb_host_proto_msgTypes[38]
+	mi := &file_proto_pb_host_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2817,7 +2909,7 @@ func (x *ReplicaStatus) String() string {
 func (*ReplicaStatus) ProtoMessage() {}
 
 func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[38]
+	mi := &file_proto_pb_host_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2830,7 +2922,7 @@ func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStatus.ProtoReflect.Descriptor instead.
 func (*ReplicaStatus) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{38}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ReplicaStatus) GetStore() []byte {
@@ -2917,7 +3009,7 @@ type AttachmentStatus struct {
 
 func (x *AttachmentStatus) Reset() {
 	*x = AttachmentStatus{}
-	mi := &file_proto_pb_host_proto_msgTypes[39]
+	mi := &file_proto_pb_host_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2929,7 +3021,7 @@ func (x *AttachmentStatus) String() string {
 func (*AttachmentStatus) ProtoMessage() {}
 
 func (x *AttachmentStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[39]
+	mi := &file_proto_pb_host_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2942,7 +3034,7 @@ func (x *AttachmentStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachmentStatus.ProtoReflect.Descriptor instead.
 func (*AttachmentStatus) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{39}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *AttachmentStatus) GetVolumeId() uint64 {
@@ -3137,7 +3229,7 @@ type VolumeUsage struct {
 
 func (x *VolumeUsage) Reset() {
 	*x = VolumeUsage{}
-	mi := &file_proto_pb_host_proto_msgTypes[40]
+	mi := &file_proto_pb_host_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3149,7 +3241,7 @@ func (x *VolumeUsage) String() string {
 func (*VolumeUsage) ProtoMessage() {}
 
 func (x *VolumeUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[40]
+	mi := &file_proto_pb_host_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3162,7 +3254,7 @@ func (x *VolumeUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeUsage.ProtoReflect.Descriptor instead.
 func (*VolumeUsage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{40}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *VolumeUsage) GetVolumeId() uint64 {
@@ -3211,7 +3303,7 @@ type HostStatusReply struct {
 
 func (x *HostStatusReply) Reset() {
 	*x = HostStatusReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[41]
+	mi := &file_proto_pb_host_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3223,7 +3315,7 @@ func (x *HostStatusReply) String() string {
 func (*HostStatusReply) ProtoMessage() {}
 
 func (x *HostStatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[41]
+	mi := &file_proto_pb_host_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3236,7 +3328,7 @@ func (x *HostStatusReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostStatusReply.ProtoReflect.Descriptor instead.
 func (*HostStatusReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{41}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *HostStatusReply) GetStatus() uint32 {
@@ -3418,7 +3510,7 @@ type SurveyRequest struct {
 
 func (x *SurveyRequest) Reset() {
 	*x = SurveyRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[42]
+	mi := &file_proto_pb_host_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3430,7 +3522,7 @@ func (x *SurveyRequest) String() string {
 func (*SurveyRequest) ProtoMessage() {}
 
 func (x *SurveyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[42]
+	mi := &file_proto_pb_host_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3443,7 +3535,7 @@ func (x *SurveyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SurveyRequest.ProtoReflect.Descriptor instead.
 func (*SurveyRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{42}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SurveyRequest) GetVolumeId() uint64 {
@@ -3478,7 +3570,7 @@ type SurveyReply struct {
 
 func (x *SurveyReply) Reset() {
 	*x = SurveyReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[43]
+	mi := &file_proto_pb_host_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3490,7 +3582,7 @@ func (x *SurveyReply) String() string {
 func (*SurveyReply) ProtoMessage() {}
 
 func (x *SurveyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[43]
+	mi := &file_proto_pb_host_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3503,7 +3595,7 @@ func (x *SurveyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SurveyReply.ProtoReflect.Descriptor instead.
 func (*SurveyReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{43}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SurveyReply) GetStatus() uint32 {
@@ -3540,7 +3632,7 @@ type StoreSurvey struct {
 
 func (x *StoreSurvey) Reset() {
 	*x = StoreSurvey{}
-	mi := &file_proto_pb_host_proto_msgTypes[44]
+	mi := &file_proto_pb_host_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3552,7 +3644,7 @@ func (x *StoreSurvey) String() string {
 func (*StoreSurvey) ProtoMessage() {}
 
 func (x *StoreSurvey) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[44]
+	mi := &file_proto_pb_host_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3565,7 +3657,7 @@ func (x *StoreSurvey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreSurvey.ProtoReflect.Descriptor instead.
 func (*StoreSurvey) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{44}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *StoreSurvey) GetDurable() uint64 {
@@ -3607,7 +3699,7 @@ type ChunkSurvey struct {
 
 func (x *ChunkSurvey) Reset() {
 	*x = ChunkSurvey{}
-	mi := &file_proto_pb_host_proto_msgTypes[45]
+	mi := &file_proto_pb_host_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3619,7 +3711,7 @@ func (x *ChunkSurvey) String() string {
 func (*ChunkSurvey) ProtoMessage() {}
 
 func (x *ChunkSurvey) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[45]
+	mi := &file_proto_pb_host_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3632,7 +3724,7 @@ func (x *ChunkSurvey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkSurvey.ProtoReflect.Descriptor instead.
 func (*ChunkSurvey) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{45}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ChunkSurvey) GetId() uint64 {
@@ -3670,7 +3762,7 @@ type LayerSurvey struct {
 
 func (x *LayerSurvey) Reset() {
 	*x = LayerSurvey{}
-	mi := &file_proto_pb_host_proto_msgTypes[46]
+	mi := &file_proto_pb_host_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3682,7 +3774,7 @@ func (x *LayerSurvey) String() string {
 func (*LayerSurvey) ProtoMessage() {}
 
 func (x *LayerSurvey) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[46]
+	mi := &file_proto_pb_host_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3695,7 +3787,7 @@ func (x *LayerSurvey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LayerSurvey.ProtoReflect.Descriptor instead.
 func (*LayerSurvey) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{46}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *LayerSurvey) GetId() uint32 {
@@ -3744,7 +3836,7 @@ type FindHeaderReply struct {
 
 func (x *FindHeaderReply) Reset() {
 	*x = FindHeaderReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[47]
+	mi := &file_proto_pb_host_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3756,7 +3848,7 @@ func (x *FindHeaderReply) String() string {
 func (*FindHeaderReply) ProtoMessage() {}
 
 func (x *FindHeaderReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[47]
+	mi := &file_proto_pb_host_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3769,7 +3861,7 @@ func (x *FindHeaderReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindHeaderReply.ProtoReflect.Descriptor instead.
 func (*FindHeaderReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{47}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *FindHeaderReply) GetStatus() uint32 {
@@ -3806,7 +3898,7 @@ type Retry struct {
 
 func (x *Retry) Reset() {
 	*x = Retry{}
-	mi := &file_proto_pb_host_proto_msgTypes[48]
+	mi := &file_proto_pb_host_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3818,7 +3910,7 @@ func (x *Retry) String() string {
 func (*Retry) ProtoMessage() {}
 
 func (x *Retry) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[48]
+	mi := &file_proto_pb_host_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3831,7 +3923,7 @@ func (x *Retry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retry.ProtoReflect.Descriptor instead.
 func (*Retry) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{48}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Retry) GetKind() string {
@@ -3874,7 +3966,7 @@ type KeyTrouble struct {
 
 func (x *KeyTrouble) Reset() {
 	*x = KeyTrouble{}
-	mi := &file_proto_pb_host_proto_msgTypes[49]
+	mi := &file_proto_pb_host_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3886,7 +3978,7 @@ func (x *KeyTrouble) String() string {
 func (*KeyTrouble) ProtoMessage() {}
 
 func (x *KeyTrouble) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[49]
+	mi := &file_proto_pb_host_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3899,7 +3991,7 @@ func (x *KeyTrouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyTrouble.ProtoReflect.Descriptor instead.
 func (*KeyTrouble) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{49}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *KeyTrouble) GetName() string {
@@ -3934,7 +4026,7 @@ type BadCount struct {
 
 func (x *BadCount) Reset() {
 	*x = BadCount{}
-	mi := &file_proto_pb_host_proto_msgTypes[50]
+	mi := &file_proto_pb_host_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3946,7 +4038,7 @@ func (x *BadCount) String() string {
 func (*BadCount) ProtoMessage() {}
 
 func (x *BadCount) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[50]
+	mi := &file_proto_pb_host_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3959,7 +4051,7 @@ func (x *BadCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BadCount.ProtoReflect.Descriptor instead.
 func (*BadCount) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{50}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *BadCount) GetStore() []byte {
@@ -3994,7 +4086,7 @@ type CutRequest struct {
 
 func (x *CutRequest) Reset() {
 	*x = CutRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[51]
+	mi := &file_proto_pb_host_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4006,7 +4098,7 @@ func (x *CutRequest) String() string {
 func (*CutRequest) ProtoMessage() {}
 
 func (x *CutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[51]
+	mi := &file_proto_pb_host_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4019,7 +4111,7 @@ func (x *CutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutRequest.ProtoReflect.Descriptor instead.
 func (*CutRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{51}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *CutRequest) GetVolume() string {
@@ -4060,7 +4152,7 @@ type CutReply struct {
 
 func (x *CutReply) Reset() {
 	*x = CutReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[52]
+	mi := &file_proto_pb_host_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4072,7 +4164,7 @@ func (x *CutReply) String() string {
 func (*CutReply) ProtoMessage() {}
 
 func (x *CutReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[52]
+	mi := &file_proto_pb_host_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4085,7 +4177,7 @@ func (x *CutReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutReply.ProtoReflect.Descriptor instead.
 func (*CutReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{52}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CutReply) GetStatus() uint32 {
@@ -4162,7 +4254,7 @@ type DiffRequest struct {
 
 func (x *DiffRequest) Reset() {
 	*x = DiffRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[53]
+	mi := &file_proto_pb_host_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4174,7 +4266,7 @@ func (x *DiffRequest) String() string {
 func (*DiffRequest) ProtoMessage() {}
 
 func (x *DiffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[53]
+	mi := &file_proto_pb_host_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4187,7 +4279,7 @@ func (x *DiffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRequest.ProtoReflect.Descriptor instead.
 func (*DiffRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{53}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DiffRequest) GetVolume() string {
@@ -4223,7 +4315,7 @@ type DiffReply struct {
 
 func (x *DiffReply) Reset() {
 	*x = DiffReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[54]
+	mi := &file_proto_pb_host_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4235,7 +4327,7 @@ func (x *DiffReply) String() string {
 func (*DiffReply) ProtoMessage() {}
 
 func (x *DiffReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[54]
+	mi := &file_proto_pb_host_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4248,7 +4340,7 @@ func (x *DiffReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffReply.ProtoReflect.Descriptor instead.
 func (*DiffReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{54}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DiffReply) GetStatus() uint32 {
@@ -4283,7 +4375,7 @@ type Range struct {
 
 func (x *Range) Reset() {
 	*x = Range{}
-	mi := &file_proto_pb_host_proto_msgTypes[55]
+	mi := &file_proto_pb_host_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4295,7 +4387,7 @@ func (x *Range) String() string {
 func (*Range) ProtoMessage() {}
 
 func (x *Range) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[55]
+	mi := &file_proto_pb_host_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4308,7 +4400,7 @@ func (x *Range) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Range.ProtoReflect.Descriptor instead.
 func (*Range) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{55}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Range) GetOffset() uint64 {
@@ -4343,7 +4435,7 @@ type LatencyBucket struct {
 
 func (x *LatencyBucket) Reset() {
 	*x = LatencyBucket{}
-	mi := &file_proto_pb_host_proto_msgTypes[56]
+	mi := &file_proto_pb_host_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4355,7 +4447,7 @@ func (x *LatencyBucket) String() string {
 func (*LatencyBucket) ProtoMessage() {}
 
 func (x *LatencyBucket) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[56]
+	mi := &file_proto_pb_host_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4368,7 +4460,7 @@ func (x *LatencyBucket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LatencyBucket.ProtoReflect.Descriptor instead.
 func (*LatencyBucket) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{56}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *LatencyBucket) GetMaxUs() uint64 {
@@ -4403,7 +4495,7 @@ type OpStats struct {
 
 func (x *OpStats) Reset() {
 	*x = OpStats{}
-	mi := &file_proto_pb_host_proto_msgTypes[57]
+	mi := &file_proto_pb_host_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4415,7 +4507,7 @@ func (x *OpStats) String() string {
 func (*OpStats) ProtoMessage() {}
 
 func (x *OpStats) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[57]
+	mi := &file_proto_pb_host_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4428,7 +4520,7 @@ func (x *OpStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpStats.ProtoReflect.Descriptor instead.
 func (*OpStats) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{57}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *OpStats) GetOp() string {
@@ -4516,7 +4608,7 @@ type VolumeStatsReply struct {
 
 func (x *VolumeStatsReply) Reset() {
 	*x = VolumeStatsReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[58]
+	mi := &file_proto_pb_host_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4528,7 +4620,7 @@ func (x *VolumeStatsReply) String() string {
 func (*VolumeStatsReply) ProtoMessage() {}
 
 func (x *VolumeStatsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[58]
+	mi := &file_proto_pb_host_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4541,7 +4633,7 @@ func (x *VolumeStatsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeStatsReply.ProtoReflect.Descriptor instead.
 func (*VolumeStatsReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{58}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *VolumeStatsReply) GetStatus() uint32 {
@@ -4607,7 +4699,7 @@ type SlowLeg struct {
 
 func (x *SlowLeg) Reset() {
 	*x = SlowLeg{}
-	mi := &file_proto_pb_host_proto_msgTypes[59]
+	mi := &file_proto_pb_host_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4619,7 +4711,7 @@ func (x *SlowLeg) String() string {
 func (*SlowLeg) ProtoMessage() {}
 
 func (x *SlowLeg) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[59]
+	mi := &file_proto_pb_host_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4632,7 +4724,7 @@ func (x *SlowLeg) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowLeg.ProtoReflect.Descriptor instead.
 func (*SlowLeg) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{59}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *SlowLeg) GetHost() string {
@@ -4691,7 +4783,7 @@ type SlowRequest struct {
 
 func (x *SlowRequest) Reset() {
 	*x = SlowRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[60]
+	mi := &file_proto_pb_host_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4703,7 +4795,7 @@ func (x *SlowRequest) String() string {
 func (*SlowRequest) ProtoMessage() {}
 
 func (x *SlowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[60]
+	mi := &file_proto_pb_host_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4716,7 +4808,7 @@ func (x *SlowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowRequest.ProtoReflect.Descriptor instead.
 func (*SlowRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{60}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *SlowRequest) GetOp() string {
@@ -4807,7 +4899,7 @@ type SlowRequestsReply struct {
 
 func (x *SlowRequestsReply) Reset() {
 	*x = SlowRequestsReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[61]
+	mi := &file_proto_pb_host_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4819,7 +4911,7 @@ func (x *SlowRequestsReply) String() string {
 func (*SlowRequestsReply) ProtoMessage() {}
 
 func (x *SlowRequestsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[61]
+	mi := &file_proto_pb_host_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4832,7 +4924,7 @@ func (x *SlowRequestsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowRequestsReply.ProtoReflect.Descriptor instead.
 func (*SlowRequestsReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{61}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *SlowRequestsReply) GetStatus() uint32 {
@@ -4865,7 +4957,7 @@ type NetRequest struct {
 
 func (x *NetRequest) Reset() {
 	*x = NetRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[62]
+	mi := &file_proto_pb_host_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4877,7 +4969,7 @@ func (x *NetRequest) String() string {
 func (*NetRequest) ProtoMessage() {}
 
 func (x *NetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[62]
+	mi := &file_proto_pb_host_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4890,7 +4982,7 @@ func (x *NetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetRequest.ProtoReflect.Descriptor instead.
 func (*NetRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{62}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *NetRequest) GetAfter() uint64 {
@@ -4911,7 +5003,7 @@ type NetReply struct {
 
 func (x *NetReply) Reset() {
 	*x = NetReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[63]
+	mi := &file_proto_pb_host_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4923,7 +5015,7 @@ func (x *NetReply) String() string {
 func (*NetReply) ProtoMessage() {}
 
 func (x *NetReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[63]
+	mi := &file_proto_pb_host_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4936,7 +5028,7 @@ func (x *NetReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetReply.ProtoReflect.Descriptor instead.
 func (*NetReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{63}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *NetReply) GetStatus() uint32 {
@@ -4969,7 +5061,7 @@ type RouteRequest struct {
 
 func (x *RouteRequest) Reset() {
 	*x = RouteRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[64]
+	mi := &file_proto_pb_host_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4981,7 +5073,7 @@ func (x *RouteRequest) String() string {
 func (*RouteRequest) ProtoMessage() {}
 
 func (x *RouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[64]
+	mi := &file_proto_pb_host_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4994,7 +5086,7 @@ func (x *RouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRequest.ProtoReflect.Descriptor instead.
 func (*RouteRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{64}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RouteRequest) GetRoute() string {
@@ -5017,7 +5109,7 @@ type RekeyRequest struct {
 
 func (x *RekeyRequest) Reset() {
 	*x = RekeyRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[65]
+	mi := &file_proto_pb_host_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5029,7 +5121,7 @@ func (x *RekeyRequest) String() string {
 func (*RekeyRequest) ProtoMessage() {}
 
 func (x *RekeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[65]
+	mi := &file_proto_pb_host_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5042,7 +5134,7 @@ func (x *RekeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RekeyRequest.ProtoReflect.Descriptor instead.
 func (*RekeyRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{65}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RekeyRequest) GetVolume() string {
@@ -5086,7 +5178,7 @@ type ExecVMRequest struct {
 
 func (x *ExecVMRequest) Reset() {
 	*x = ExecVMRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[66]
+	mi := &file_proto_pb_host_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5098,7 +5190,7 @@ func (x *ExecVMRequest) String() string {
 func (*ExecVMRequest) ProtoMessage() {}
 
 func (x *ExecVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[66]
+	mi := &file_proto_pb_host_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5111,7 +5203,7 @@ func (x *ExecVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecVMRequest.ProtoReflect.Descriptor instead.
 func (*ExecVMRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{66}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ExecVMRequest) GetVm() string {
@@ -5164,7 +5256,7 @@ type ExecVMReply struct {
 
 func (x *ExecVMReply) Reset() {
 	*x = ExecVMReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[67]
+	mi := &file_proto_pb_host_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5176,7 +5268,7 @@ func (x *ExecVMReply) String() string {
 func (*ExecVMReply) ProtoMessage() {}
 
 func (x *ExecVMReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[67]
+	mi := &file_proto_pb_host_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5189,7 +5281,7 @@ func (x *ExecVMReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecVMReply.ProtoReflect.Descriptor instead.
 func (*ExecVMReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{67}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ExecVMReply) GetStatus() uint32 {
@@ -5245,7 +5337,7 @@ var File_proto_pb_host_proto protoreflect.FileDescriptor
 
 const file_proto_pb_host_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/host.proto\x12\bcairn.v1\x1a\x13proto/pb/meta.proto\x1a\x14proto/pb/trust.proto\x1a\x17proto/pb/snapshot.proto\x1a\x12proto/pb/nic.proto\x1a\x13proto/pb/disk.proto\x1a\x19proto/pb/repository.proto\">\n" +
+	"\x13proto/pb/host.proto\x12\bcairn.v1\x1a\x13proto/pb/meta.proto\x1a\x14proto/pb/trust.proto\x1a\x17proto/pb/snapshot.proto\x1a\x12proto/pb/nic.proto\x1a\x18proto/pb/migration.proto\x1a\x13proto/pb/disk.proto\x1a\x19proto/pb/repository.proto\">\n" +
 	"\x12FormatStoreRequest\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
 	"\x05erase\x18\x02 \x01(\bR\x05erase\"\xaa\x01\n" +
@@ -5436,7 +5528,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\fReachVMReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
-	"\x04data\x18\x03 \x01(\fR\x04data\"\xc2\x01\n" +
+	"\x04data\x18\x03 \x01(\fR\x04data\"\xdb\x02\n" +
 	"\vVMMigration\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x1d\n" +
 	"\n" +
@@ -5445,19 +5537,27 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"totalBytes\x12'\n" +
 	"\x0fremaining_bytes\x18\x04 \x01(\x04R\x0eremainingBytes\x12\x19\n" +
 	"\btotal_us\x18\x05 \x01(\x04R\atotalUs\x12\x19\n" +
-	"\bstill_us\x18\x06 \x01(\x04R\astillUs\"\x8f\x01\n" +
+	"\bstill_us\x18\x06 \x01(\x04R\astillUs\x12\x13\n" +
+	"\x04pass\x18\xcc\b \x01(\rR\x04pass\x12*\n" +
+	"\x10throttle_percent\x18\xcd\b \x01(\rR\x0fthrottlePercent\x12+\n" +
+	"\x11downtime_limit_ms\x18\xce\b \x01(\rR\x0fdowntimeLimitMs\x12)\n" +
+	"\x10bytes_per_second\x18\xcf\b \x01(\x04R\x0ebytesPerSecond\"\xbf\x01\n" +
 	"\x10ReceiveVMRequest\x12\x1c\n" +
 	"\x02vm\x18\x01 \x01(\v2\f.cairn.v1.VMR\x02vm\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\tR\x04from\x12\x1a\n" +
 	"\bfeatures\x18\x03 \x01(\tR\bfeatures\x12\x14\n" +
 	"\x05sizes\x18\x04 \x03(\x04R\x05sizes\x12\x17\n" +
-	"\x06layout\x18\xf0\x01 \x01(\fR\x06layout\"\x84\x01\n" +
+	"\x06layout\x18\xf0\x01 \x01(\fR\x06layout\x12.\n" +
+	"\arunning\x18\xcc\b \x01(\v2\x13.cairn.v1.RunningVMR\arunning\"\x84\x01\n" +
 	"\x0eReceiveVMReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
 	"\x04addr\x18\x03 \x01(\tR\x04addr\x12\x14\n" +
 	"\x05token\x18\x04 \x01(\fR\x05token\x12\x18\n" +
-	"\asession\x18\x05 \x01(\tR\asession\"p\n" +
+	"\asession\x18\x05 \x01(\tR\asession\":\n" +
+	"\x16CancelMigrationRequest\x12\x0e\n" +
+	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x10\n" +
+	"\x03who\x18\x02 \x01(\tR\x03who\"p\n" +
 	"\rLandVMRequest\x12\x1c\n" +
 	"\x02vm\x18\x01 \x01(\v2\f.cairn.v1.VMR\x02vm\x12,\n" +
 	"\x06so_far\x18\x02 \x01(\v2\x15.cairn.v1.VMMigrationR\x05soFar\x12\x13\n" +
@@ -5704,7 +5804,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x06signal\x18\x04 \x01(\x05R\x06signal\x12\x10\n" +
 	"\x03out\x18\x05 \x01(\fR\x03out\x12\x10\n" +
 	"\x03err\x18\x06 \x01(\fR\x03err\x12\x1a\n" +
-	"\bwithheld\x18\a \x01(\bR\bwithheld2\x8e\x1b\n" +
+	"\bwithheld\x18\a \x01(\bR\bwithheld2\x90\x1c\n" +
 	"\vHostControl\x12J\n" +
 	"\fAttachVolume\x12\x1d.cairn.v1.AttachVolumeRequest\x1a\x1b.cairn.v1.AttachVolumeReply\x12B\n" +
 	"\fDetachVolume\x12\x1d.cairn.v1.DetachVolumeRequest\x1a\x13.cairn.v1.HostReply\x12J\n" +
@@ -5730,7 +5830,9 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\tReceiveVM\x12\x1a.cairn.v1.ReceiveVMRequest\x1a\x18.cairn.v1.ReceiveVMReply\x120\n" +
 	"\bArriveVM\x12\x0f.cairn.v1.VMRef\x1a\x13.cairn.v1.HostReply\x126\n" +
 	"\x06LandVM\x12\x17.cairn.v1.LandVMRequest\x1a\x13.cairn.v1.HostReply\x121\n" +
-	"\tAbandonVM\x12\x0f.cairn.v1.VMRef\x1a\x13.cairn.v1.HostReply\x12/\n" +
+	"\tAbandonVM\x12\x0f.cairn.v1.VMRef\x1a\x13.cairn.v1.HostReply\x126\n" +
+	"\x0eExplainArrival\x12\x0f.cairn.v1.VMRef\x1a\x13.cairn.v1.HostReply\x12H\n" +
+	"\x0fCancelMigration\x12 .cairn.v1.CancelMigrationRequest\x1a\x13.cairn.v1.HostReply\x12/\n" +
 	"\aLookNow\x12\x0f.cairn.v1.VMRef\x1a\x13.cairn.v1.HostReply\x12D\n" +
 	"\n" +
 	"ReadVolume\x12\x1b.cairn.v1.ReadVolumeRequest\x1a\x19.cairn.v1.ReadVolumeReply\x12F\n" +
@@ -5783,252 +5885,259 @@ func file_proto_pb_host_proto_rawDescGZIP() []byte {
 	return file_proto_pb_host_proto_rawDescData
 }
 
-var file_proto_pb_host_proto_msgTypes = make([]protoimpl.MessageInfo, 69)
+var file_proto_pb_host_proto_msgTypes = make([]protoimpl.MessageInfo, 70)
 var file_proto_pb_host_proto_goTypes = []any{
-	(*FormatStoreRequest)(nil),    // 0: cairn.v1.FormatStoreRequest
-	(*DiskProblem)(nil),           // 1: cairn.v1.DiskProblem
-	(*StoreRef)(nil),              // 2: cairn.v1.StoreRef
-	(*ScrubStoreRequest)(nil),     // 3: cairn.v1.ScrubStoreRequest
-	(*StoreReply)(nil),            // 4: cairn.v1.StoreReply
-	(*ScrubState)(nil),            // 5: cairn.v1.ScrubState
-	(*BadBlock)(nil),              // 6: cairn.v1.BadBlock
-	(*VolumeRef)(nil),             // 7: cairn.v1.VolumeRef
-	(*DetachVolumeRequest)(nil),   // 8: cairn.v1.DetachVolumeRequest
-	(*VMRef)(nil),                 // 9: cairn.v1.VMRef
-	(*ShrinkVolumeRequest)(nil),   // 10: cairn.v1.ShrinkVolumeRequest
-	(*HostReply)(nil),             // 11: cairn.v1.HostReply
-	(*BorrowRequest)(nil),         // 12: cairn.v1.BorrowRequest
-	(*BorrowReply)(nil),           // 13: cairn.v1.BorrowReply
-	(*AttachVolumeRequest)(nil),   // 14: cairn.v1.AttachVolumeRequest
-	(*AttachVolumeReply)(nil),     // 15: cairn.v1.AttachVolumeReply
-	(*VolumeDeviceRequest)(nil),   // 16: cairn.v1.VolumeDeviceRequest
-	(*VolumeDeviceReply)(nil),     // 17: cairn.v1.VolumeDeviceReply
-	(*RecoverVolumeRequest)(nil),  // 18: cairn.v1.RecoverVolumeRequest
-	(*RecoverVolumeReply)(nil),    // 19: cairn.v1.RecoverVolumeReply
-	(*RecoveryReport)(nil),        // 20: cairn.v1.RecoveryReport
-	(*RecoveryCopy)(nil),          // 21: cairn.v1.RecoveryCopy
-	(*VMReply)(nil),               // 22: cairn.v1.VMReply
-	(*InspectVMReply)(nil),        // 23: cairn.v1.InspectVMReply
-	(*ChangeVMReply)(nil),         // 24: cairn.v1.ChangeVMReply
-	(*UnplugVMRequest)(nil),       // 25: cairn.v1.UnplugVMRequest
-	(*VMLogRequest)(nil),          // 26: cairn.v1.VMLogRequest
-	(*VMLogReply)(nil),            // 27: cairn.v1.VMLogReply
-	(*ReachVMRequest)(nil),        // 28: cairn.v1.ReachVMRequest
-	(*ReachVMReply)(nil),          // 29: cairn.v1.ReachVMReply
-	(*VMMigration)(nil),           // 30: cairn.v1.VMMigration
-	(*ReceiveVMRequest)(nil),      // 31: cairn.v1.ReceiveVMRequest
-	(*ReceiveVMReply)(nil),        // 32: cairn.v1.ReceiveVMReply
-	(*LandVMRequest)(nil),         // 33: cairn.v1.LandVMRequest
-	(*ReadVolumeRequest)(nil),     // 34: cairn.v1.ReadVolumeRequest
-	(*ReadVolumeReply)(nil),       // 35: cairn.v1.ReadVolumeReply
-	(*HandOverVolumeRequest)(nil), // 36: cairn.v1.HandOverVolumeRequest
-	(*HostStatusRequest)(nil),     // 37: cairn.v1.HostStatusRequest
-	(*ReplicaStatus)(nil),         // 38: cairn.v1.ReplicaStatus
-	(*AttachmentStatus)(nil),      // 39: cairn.v1.AttachmentStatus
-	(*VolumeUsage)(nil),           // 40: cairn.v1.VolumeUsage
-	(*HostStatusReply)(nil),       // 41: cairn.v1.HostStatusReply
-	(*SurveyRequest)(nil),         // 42: cairn.v1.SurveyRequest
-	(*SurveyReply)(nil),           // 43: cairn.v1.SurveyReply
-	(*StoreSurvey)(nil),           // 44: cairn.v1.StoreSurvey
-	(*ChunkSurvey)(nil),           // 45: cairn.v1.ChunkSurvey
-	(*LayerSurvey)(nil),           // 46: cairn.v1.LayerSurvey
-	(*FindHeaderReply)(nil),       // 47: cairn.v1.FindHeaderReply
-	(*Retry)(nil),                 // 48: cairn.v1.Retry
-	(*KeyTrouble)(nil),            // 49: cairn.v1.KeyTrouble
-	(*BadCount)(nil),              // 50: cairn.v1.BadCount
-	(*CutRequest)(nil),            // 51: cairn.v1.CutRequest
-	(*CutReply)(nil),              // 52: cairn.v1.CutReply
-	(*DiffRequest)(nil),           // 53: cairn.v1.DiffRequest
-	(*DiffReply)(nil),             // 54: cairn.v1.DiffReply
-	(*Range)(nil),                 // 55: cairn.v1.Range
-	(*LatencyBucket)(nil),         // 56: cairn.v1.LatencyBucket
-	(*OpStats)(nil),               // 57: cairn.v1.OpStats
-	(*VolumeStatsReply)(nil),      // 58: cairn.v1.VolumeStatsReply
-	(*SlowLeg)(nil),               // 59: cairn.v1.SlowLeg
-	(*SlowRequest)(nil),           // 60: cairn.v1.SlowRequest
-	(*SlowRequestsReply)(nil),     // 61: cairn.v1.SlowRequestsReply
-	(*NetRequest)(nil),            // 62: cairn.v1.NetRequest
-	(*NetReply)(nil),              // 63: cairn.v1.NetReply
-	(*RouteRequest)(nil),          // 64: cairn.v1.RouteRequest
-	(*RekeyRequest)(nil),          // 65: cairn.v1.RekeyRequest
-	(*ExecVMRequest)(nil),         // 66: cairn.v1.ExecVMRequest
-	(*ExecVMReply)(nil),           // 67: cairn.v1.ExecVMReply
-	nil,                           // 68: cairn.v1.InspectVMReply.SaysEntry
-	(*Disk)(nil),                  // 69: cairn.v1.Disk
-	(*StoreUsage)(nil),            // 70: cairn.v1.StoreUsage
-	(*NICState)(nil),              // 71: cairn.v1.NICState
-	(*VM)(nil),                    // 72: cairn.v1.VM
-	(*MachineReports)(nil),        // 73: cairn.v1.MachineReports
-	(*VolumeLayers)(nil),          // 74: cairn.v1.VolumeLayers
-	(*Header)(nil),                // 75: cairn.v1.Header
-	(*ReplicaMark)(nil),           // 76: cairn.v1.ReplicaMark
-	(*NICRequest)(nil),            // 77: cairn.v1.NICRequest
-	(*PermitKeyRequest)(nil),      // 78: cairn.v1.PermitKeyRequest
-	(*KeyPermit)(nil),             // 79: cairn.v1.KeyPermit
-	(*AddStoreRequest)(nil),       // 80: cairn.v1.AddStoreRequest
-	(*GrowStoreRequest)(nil),      // 81: cairn.v1.GrowStoreRequest
-	(*RepositoryCall)(nil),        // 82: cairn.v1.RepositoryCall
-	(*PermitKeyReply)(nil),        // 83: cairn.v1.PermitKeyReply
-	(*FetchKeyReply)(nil),         // 84: cairn.v1.FetchKeyReply
-	(*AddStoreReply)(nil),         // 85: cairn.v1.AddStoreReply
-	(*GrowStoreReply)(nil),        // 86: cairn.v1.GrowStoreReply
-	(*RepositoryReply)(nil),       // 87: cairn.v1.RepositoryReply
+	(*FormatStoreRequest)(nil),     // 0: cairn.v1.FormatStoreRequest
+	(*DiskProblem)(nil),            // 1: cairn.v1.DiskProblem
+	(*StoreRef)(nil),               // 2: cairn.v1.StoreRef
+	(*ScrubStoreRequest)(nil),      // 3: cairn.v1.ScrubStoreRequest
+	(*StoreReply)(nil),             // 4: cairn.v1.StoreReply
+	(*ScrubState)(nil),             // 5: cairn.v1.ScrubState
+	(*BadBlock)(nil),               // 6: cairn.v1.BadBlock
+	(*VolumeRef)(nil),              // 7: cairn.v1.VolumeRef
+	(*DetachVolumeRequest)(nil),    // 8: cairn.v1.DetachVolumeRequest
+	(*VMRef)(nil),                  // 9: cairn.v1.VMRef
+	(*ShrinkVolumeRequest)(nil),    // 10: cairn.v1.ShrinkVolumeRequest
+	(*HostReply)(nil),              // 11: cairn.v1.HostReply
+	(*BorrowRequest)(nil),          // 12: cairn.v1.BorrowRequest
+	(*BorrowReply)(nil),            // 13: cairn.v1.BorrowReply
+	(*AttachVolumeRequest)(nil),    // 14: cairn.v1.AttachVolumeRequest
+	(*AttachVolumeReply)(nil),      // 15: cairn.v1.AttachVolumeReply
+	(*VolumeDeviceRequest)(nil),    // 16: cairn.v1.VolumeDeviceRequest
+	(*VolumeDeviceReply)(nil),      // 17: cairn.v1.VolumeDeviceReply
+	(*RecoverVolumeRequest)(nil),   // 18: cairn.v1.RecoverVolumeRequest
+	(*RecoverVolumeReply)(nil),     // 19: cairn.v1.RecoverVolumeReply
+	(*RecoveryReport)(nil),         // 20: cairn.v1.RecoveryReport
+	(*RecoveryCopy)(nil),           // 21: cairn.v1.RecoveryCopy
+	(*VMReply)(nil),                // 22: cairn.v1.VMReply
+	(*InspectVMReply)(nil),         // 23: cairn.v1.InspectVMReply
+	(*ChangeVMReply)(nil),          // 24: cairn.v1.ChangeVMReply
+	(*UnplugVMRequest)(nil),        // 25: cairn.v1.UnplugVMRequest
+	(*VMLogRequest)(nil),           // 26: cairn.v1.VMLogRequest
+	(*VMLogReply)(nil),             // 27: cairn.v1.VMLogReply
+	(*ReachVMRequest)(nil),         // 28: cairn.v1.ReachVMRequest
+	(*ReachVMReply)(nil),           // 29: cairn.v1.ReachVMReply
+	(*VMMigration)(nil),            // 30: cairn.v1.VMMigration
+	(*ReceiveVMRequest)(nil),       // 31: cairn.v1.ReceiveVMRequest
+	(*ReceiveVMReply)(nil),         // 32: cairn.v1.ReceiveVMReply
+	(*CancelMigrationRequest)(nil), // 33: cairn.v1.CancelMigrationRequest
+	(*LandVMRequest)(nil),          // 34: cairn.v1.LandVMRequest
+	(*ReadVolumeRequest)(nil),      // 35: cairn.v1.ReadVolumeRequest
+	(*ReadVolumeReply)(nil),        // 36: cairn.v1.ReadVolumeReply
+	(*HandOverVolumeRequest)(nil),  // 37: cairn.v1.HandOverVolumeRequest
+	(*HostStatusRequest)(nil),      // 38: cairn.v1.HostStatusRequest
+	(*ReplicaStatus)(nil),          // 39: cairn.v1.ReplicaStatus
+	(*AttachmentStatus)(nil),       // 40: cairn.v1.AttachmentStatus
+	(*VolumeUsage)(nil),            // 41: cairn.v1.VolumeUsage
+	(*HostStatusReply)(nil),        // 42: cairn.v1.HostStatusReply
+	(*SurveyRequest)(nil),          // 43: cairn.v1.SurveyRequest
+	(*SurveyReply)(nil),            // 44: cairn.v1.SurveyReply
+	(*StoreSurvey)(nil),            // 45: cairn.v1.StoreSurvey
+	(*ChunkSurvey)(nil),            // 46: cairn.v1.ChunkSurvey
+	(*LayerSurvey)(nil),            // 47: cairn.v1.LayerSurvey
+	(*FindHeaderReply)(nil),        // 48: cairn.v1.FindHeaderReply
+	(*Retry)(nil),                  // 49: cairn.v1.Retry
+	(*KeyTrouble)(nil),             // 50: cairn.v1.KeyTrouble
+	(*BadCount)(nil),               // 51: cairn.v1.BadCount
+	(*CutRequest)(nil),             // 52: cairn.v1.CutRequest
+	(*CutReply)(nil),               // 53: cairn.v1.CutReply
+	(*DiffRequest)(nil),            // 54: cairn.v1.DiffRequest
+	(*DiffReply)(nil),              // 55: cairn.v1.DiffReply
+	(*Range)(nil),                  // 56: cairn.v1.Range
+	(*LatencyBucket)(nil),          // 57: cairn.v1.LatencyBucket
+	(*OpStats)(nil),                // 58: cairn.v1.OpStats
+	(*VolumeStatsReply)(nil),       // 59: cairn.v1.VolumeStatsReply
+	(*SlowLeg)(nil),                // 60: cairn.v1.SlowLeg
+	(*SlowRequest)(nil),            // 61: cairn.v1.SlowRequest
+	(*SlowRequestsReply)(nil),      // 62: cairn.v1.SlowRequestsReply
+	(*NetRequest)(nil),             // 63: cairn.v1.NetRequest
+	(*NetReply)(nil),               // 64: cairn.v1.NetReply
+	(*RouteRequest)(nil),           // 65: cairn.v1.RouteRequest
+	(*RekeyRequest)(nil),           // 66: cairn.v1.RekeyRequest
+	(*ExecVMRequest)(nil),          // 67: cairn.v1.ExecVMRequest
+	(*ExecVMReply)(nil),            // 68: cairn.v1.ExecVMReply
+	nil,                            // 69: cairn.v1.InspectVMReply.SaysEntry
+	(*Disk)(nil),                   // 70: cairn.v1.Disk
+	(*StoreUsage)(nil),             // 71: cairn.v1.StoreUsage
+	(*NICState)(nil),               // 72: cairn.v1.NICState
+	(*VM)(nil),                     // 73: cairn.v1.VM
+	(*RunningVM)(nil),              // 74: cairn.v1.RunningVM
+	(*MachineReports)(nil),         // 75: cairn.v1.MachineReports
+	(*VolumeLayers)(nil),           // 76: cairn.v1.VolumeLayers
+	(*Header)(nil),                 // 77: cairn.v1.Header
+	(*ReplicaMark)(nil),            // 78: cairn.v1.ReplicaMark
+	(*NICRequest)(nil),             // 79: cairn.v1.NICRequest
+	(*PermitKeyRequest)(nil),       // 80: cairn.v1.PermitKeyRequest
+	(*KeyPermit)(nil),              // 81: cairn.v1.KeyPermit
+	(*AddStoreRequest)(nil),        // 82: cairn.v1.AddStoreRequest
+	(*GrowStoreRequest)(nil),       // 83: cairn.v1.GrowStoreRequest
+	(*RepositoryCall)(nil),         // 84: cairn.v1.RepositoryCall
+	(*PermitKeyReply)(nil),         // 85: cairn.v1.PermitKeyReply
+	(*FetchKeyReply)(nil),          // 86: cairn.v1.FetchKeyReply
+	(*AddStoreReply)(nil),          // 87: cairn.v1.AddStoreReply
+	(*GrowStoreReply)(nil),         // 88: cairn.v1.GrowStoreReply
+	(*RepositoryReply)(nil),        // 89: cairn.v1.RepositoryReply
 }
 var file_proto_pb_host_proto_depIdxs = []int32{
-	69, // 0: cairn.v1.DiskProblem.disk:type_name -> cairn.v1.Disk
-	70, // 1: cairn.v1.StoreReply.usage:type_name -> cairn.v1.StoreUsage
+	70, // 0: cairn.v1.DiskProblem.disk:type_name -> cairn.v1.Disk
+	71, // 1: cairn.v1.StoreReply.usage:type_name -> cairn.v1.StoreUsage
 	5,  // 2: cairn.v1.StoreReply.scrub:type_name -> cairn.v1.ScrubState
 	6,  // 3: cairn.v1.StoreReply.bad:type_name -> cairn.v1.BadBlock
-	40, // 4: cairn.v1.StoreReply.volumes:type_name -> cairn.v1.VolumeUsage
+	41, // 4: cairn.v1.StoreReply.volumes:type_name -> cairn.v1.VolumeUsage
 	20, // 5: cairn.v1.RecoverVolumeReply.report:type_name -> cairn.v1.RecoveryReport
 	21, // 6: cairn.v1.RecoveryReport.copies:type_name -> cairn.v1.RecoveryCopy
-	55, // 7: cairn.v1.RecoveryReport.lost:type_name -> cairn.v1.Range
-	55, // 8: cairn.v1.RecoveryReport.unlike:type_name -> cairn.v1.Range
+	56, // 7: cairn.v1.RecoveryReport.lost:type_name -> cairn.v1.Range
+	56, // 8: cairn.v1.RecoveryReport.unlike:type_name -> cairn.v1.Range
 	30, // 9: cairn.v1.VMReply.migration:type_name -> cairn.v1.VMMigration
-	71, // 10: cairn.v1.VMReply.nics:type_name -> cairn.v1.NICState
-	68, // 11: cairn.v1.InspectVMReply.says:type_name -> cairn.v1.InspectVMReply.SaysEntry
-	72, // 12: cairn.v1.ReceiveVMRequest.vm:type_name -> cairn.v1.VM
-	72, // 13: cairn.v1.LandVMRequest.vm:type_name -> cairn.v1.VM
-	30, // 14: cairn.v1.LandVMRequest.so_far:type_name -> cairn.v1.VMMigration
-	38, // 15: cairn.v1.AttachmentStatus.replicas:type_name -> cairn.v1.ReplicaStatus
-	39, // 16: cairn.v1.HostStatusReply.attachments:type_name -> cairn.v1.AttachmentStatus
-	70, // 17: cairn.v1.HostStatusReply.stores:type_name -> cairn.v1.StoreUsage
-	40, // 18: cairn.v1.HostStatusReply.volumes:type_name -> cairn.v1.VolumeUsage
-	1,  // 19: cairn.v1.HostStatusReply.disk_problems:type_name -> cairn.v1.DiskProblem
-	50, // 20: cairn.v1.HostStatusReply.bad:type_name -> cairn.v1.BadCount
-	49, // 21: cairn.v1.HostStatusReply.keys:type_name -> cairn.v1.KeyTrouble
-	48, // 22: cairn.v1.HostStatusReply.retries:type_name -> cairn.v1.Retry
-	73, // 23: cairn.v1.HostStatusReply.machine_reports:type_name -> cairn.v1.MachineReports
-	44, // 24: cairn.v1.SurveyReply.survey:type_name -> cairn.v1.StoreSurvey
-	74, // 25: cairn.v1.StoreSurvey.layers:type_name -> cairn.v1.VolumeLayers
-	45, // 26: cairn.v1.StoreSurvey.chunks:type_name -> cairn.v1.ChunkSurvey
-	46, // 27: cairn.v1.ChunkSurvey.layers:type_name -> cairn.v1.LayerSurvey
-	75, // 28: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
-	76, // 29: cairn.v1.CutReply.marks:type_name -> cairn.v1.ReplicaMark
-	55, // 30: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
-	56, // 31: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
-	57, // 32: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
-	59, // 33: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
-	60, // 34: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
-	14, // 35: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
-	8,  // 36: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
-	16, // 37: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
-	12, // 38: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
-	7,  // 39: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
-	7,  // 40: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
-	10, // 41: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
-	9,  // 42: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
-	9,  // 43: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
-	9,  // 44: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
-	9,  // 45: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
-	9,  // 46: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
-	9,  // 47: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
-	77, // 48: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
-	77, // 49: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
-	9,  // 50: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
-	9,  // 51: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
-	25, // 52: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
-	26, // 53: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
-	28, // 54: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
-	66, // 55: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
-	31, // 56: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
-	9,  // 57: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
-	33, // 58: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
-	9,  // 59: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
-	9,  // 60: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
-	34, // 61: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
-	36, // 62: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
-	37, // 63: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
-	62, // 64: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
-	62, // 65: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
-	64, // 66: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
-	64, // 67: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
-	51, // 68: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
-	51, // 69: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
-	51, // 70: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
-	18, // 71: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
-	7,  // 72: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
-	65, // 73: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
-	65, // 74: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
-	78, // 75: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
-	79, // 76: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
-	7,  // 77: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
-	42, // 78: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
-	7,  // 79: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
-	53, // 80: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
-	7,  // 81: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
-	7,  // 82: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
-	2,  // 83: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
-	3,  // 84: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
-	0,  // 85: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
-	80, // 86: cairn.v1.HostControl.AddStore:input_type -> cairn.v1.AddStoreRequest
-	81, // 87: cairn.v1.HostControl.GrowStore:input_type -> cairn.v1.GrowStoreRequest
-	2,  // 88: cairn.v1.HostControl.ReleaseStore:input_type -> cairn.v1.StoreRef
-	82, // 89: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
-	82, // 90: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
-	82, // 91: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
-	15, // 92: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
-	11, // 93: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
-	17, // 94: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
-	13, // 95: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
-	11, // 96: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
-	11, // 97: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
-	11, // 98: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
-	11, // 99: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
-	11, // 100: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
-	11, // 101: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
-	11, // 102: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
-	11, // 103: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
-	22, // 104: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
-	11, // 105: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
-	11, // 106: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
-	23, // 107: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
-	24, // 108: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
-	11, // 109: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
-	27, // 110: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
-	29, // 111: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
-	67, // 112: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
-	32, // 113: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
-	11, // 114: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
-	11, // 115: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
-	11, // 116: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
-	11, // 117: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
-	35, // 118: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
-	11, // 119: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
-	41, // 120: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
-	63, // 121: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
-	63, // 122: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
-	11, // 123: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
-	11, // 124: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
-	52, // 125: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
-	52, // 126: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
-	52, // 127: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
-	19, // 128: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
-	11, // 129: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
-	11, // 130: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
-	11, // 131: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
-	83, // 132: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
-	84, // 133: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
-	47, // 134: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
-	43, // 135: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
-	11, // 136: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
-	54, // 137: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
-	58, // 138: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
-	61, // 139: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
-	4,  // 140: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
-	11, // 141: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
-	4,  // 142: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
-	85, // 143: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
-	86, // 144: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
-	11, // 145: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
-	87, // 146: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
-	87, // 147: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
-	87, // 148: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
-	92, // [92:149] is the sub-list for method output_type
-	35, // [35:92] is the sub-list for method input_type
-	35, // [35:35] is the sub-list for extension type_name
-	35, // [35:35] is the sub-list for extension extendee
-	0,  // [0:35] is the sub-list for field type_name
+	72, // 10: cairn.v1.VMReply.nics:type_name -> cairn.v1.NICState
+	69, // 11: cairn.v1.InspectVMReply.says:type_name -> cairn.v1.InspectVMReply.SaysEntry
+	73, // 12: cairn.v1.ReceiveVMRequest.vm:type_name -> cairn.v1.VM
+	74, // 13: cairn.v1.ReceiveVMRequest.running:type_name -> cairn.v1.RunningVM
+	73, // 14: cairn.v1.LandVMRequest.vm:type_name -> cairn.v1.VM
+	30, // 15: cairn.v1.LandVMRequest.so_far:type_name -> cairn.v1.VMMigration
+	39, // 16: cairn.v1.AttachmentStatus.replicas:type_name -> cairn.v1.ReplicaStatus
+	40, // 17: cairn.v1.HostStatusReply.attachments:type_name -> cairn.v1.AttachmentStatus
+	71, // 18: cairn.v1.HostStatusReply.stores:type_name -> cairn.v1.StoreUsage
+	41, // 19: cairn.v1.HostStatusReply.volumes:type_name -> cairn.v1.VolumeUsage
+	1,  // 20: cairn.v1.HostStatusReply.disk_problems:type_name -> cairn.v1.DiskProblem
+	51, // 21: cairn.v1.HostStatusReply.bad:type_name -> cairn.v1.BadCount
+	50, // 22: cairn.v1.HostStatusReply.keys:type_name -> cairn.v1.KeyTrouble
+	49, // 23: cairn.v1.HostStatusReply.retries:type_name -> cairn.v1.Retry
+	75, // 24: cairn.v1.HostStatusReply.machine_reports:type_name -> cairn.v1.MachineReports
+	45, // 25: cairn.v1.SurveyReply.survey:type_name -> cairn.v1.StoreSurvey
+	76, // 26: cairn.v1.StoreSurvey.layers:type_name -> cairn.v1.VolumeLayers
+	46, // 27: cairn.v1.StoreSurvey.chunks:type_name -> cairn.v1.ChunkSurvey
+	47, // 28: cairn.v1.ChunkSurvey.layers:type_name -> cairn.v1.LayerSurvey
+	77, // 29: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
+	78, // 30: cairn.v1.CutReply.marks:type_name -> cairn.v1.ReplicaMark
+	56, // 31: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
+	57, // 32: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
+	58, // 33: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
+	60, // 34: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
+	61, // 35: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
+	14, // 36: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
+	8,  // 37: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
+	16, // 38: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
+	12, // 39: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
+	7,  // 40: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
+	7,  // 41: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
+	10, // 42: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
+	9,  // 43: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
+	9,  // 44: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
+	9,  // 45: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
+	9,  // 46: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
+	9,  // 47: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
+	9,  // 48: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
+	79, // 49: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
+	79, // 50: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
+	9,  // 51: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
+	9,  // 52: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
+	25, // 53: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
+	26, // 54: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
+	28, // 55: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
+	67, // 56: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
+	31, // 57: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
+	9,  // 58: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
+	34, // 59: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
+	9,  // 60: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
+	9,  // 61: cairn.v1.HostControl.ExplainArrival:input_type -> cairn.v1.VMRef
+	33, // 62: cairn.v1.HostControl.CancelMigration:input_type -> cairn.v1.CancelMigrationRequest
+	9,  // 63: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
+	35, // 64: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
+	37, // 65: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
+	38, // 66: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
+	63, // 67: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
+	63, // 68: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
+	65, // 69: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
+	65, // 70: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
+	52, // 71: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
+	52, // 72: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
+	52, // 73: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
+	18, // 74: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
+	7,  // 75: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
+	66, // 76: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
+	66, // 77: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
+	80, // 78: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
+	81, // 79: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
+	7,  // 80: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
+	43, // 81: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
+	7,  // 82: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
+	54, // 83: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
+	7,  // 84: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
+	7,  // 85: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
+	2,  // 86: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
+	3,  // 87: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
+	0,  // 88: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
+	82, // 89: cairn.v1.HostControl.AddStore:input_type -> cairn.v1.AddStoreRequest
+	83, // 90: cairn.v1.HostControl.GrowStore:input_type -> cairn.v1.GrowStoreRequest
+	2,  // 91: cairn.v1.HostControl.ReleaseStore:input_type -> cairn.v1.StoreRef
+	84, // 92: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
+	84, // 93: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
+	84, // 94: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
+	15, // 95: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
+	11, // 96: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
+	17, // 97: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
+	13, // 98: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
+	11, // 99: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
+	11, // 100: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
+	11, // 101: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
+	11, // 102: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
+	11, // 103: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
+	11, // 104: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
+	11, // 105: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
+	11, // 106: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
+	22, // 107: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
+	11, // 108: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
+	11, // 109: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
+	23, // 110: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
+	24, // 111: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
+	11, // 112: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
+	27, // 113: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
+	29, // 114: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
+	68, // 115: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
+	32, // 116: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
+	11, // 117: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
+	11, // 118: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
+	11, // 119: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
+	11, // 120: cairn.v1.HostControl.ExplainArrival:output_type -> cairn.v1.HostReply
+	11, // 121: cairn.v1.HostControl.CancelMigration:output_type -> cairn.v1.HostReply
+	11, // 122: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
+	36, // 123: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
+	11, // 124: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
+	42, // 125: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
+	64, // 126: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
+	64, // 127: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
+	11, // 128: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
+	11, // 129: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
+	53, // 130: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
+	53, // 131: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
+	53, // 132: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
+	19, // 133: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
+	11, // 134: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
+	11, // 135: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
+	11, // 136: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
+	85, // 137: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
+	86, // 138: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
+	48, // 139: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
+	44, // 140: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
+	11, // 141: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
+	55, // 142: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
+	59, // 143: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
+	62, // 144: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
+	4,  // 145: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
+	11, // 146: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
+	4,  // 147: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
+	87, // 148: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
+	88, // 149: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
+	11, // 150: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
+	89, // 151: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
+	89, // 152: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
+	89, // 153: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
+	95, // [95:154] is the sub-list for method output_type
+	36, // [36:95] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_host_proto_init() }
@@ -6040,17 +6149,18 @@ func file_proto_pb_host_proto_init() {
 	file_proto_pb_trust_proto_init()
 	file_proto_pb_snapshot_proto_init()
 	file_proto_pb_nic_proto_init()
+	file_proto_pb_migration_proto_init()
 	file_proto_pb_disk_proto_init()
 	file_proto_pb_repository_proto_init()
-	file_proto_pb_host_proto_msgTypes[45].OneofWrappers = []any{}
-	file_proto_pb_host_proto_msgTypes[51].OneofWrappers = []any{}
+	file_proto_pb_host_proto_msgTypes[46].OneofWrappers = []any{}
+	file_proto_pb_host_proto_msgTypes[52].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_host_proto_rawDesc), len(file_proto_pb_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   69,
+			NumMessages:   70,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -46,6 +46,8 @@ const (
 	HostControl_ArriveVM_FullMethodName        = "/cairn.v1.HostControl/ArriveVM"
 	HostControl_LandVM_FullMethodName          = "/cairn.v1.HostControl/LandVM"
 	HostControl_AbandonVM_FullMethodName       = "/cairn.v1.HostControl/AbandonVM"
+	HostControl_ExplainArrival_FullMethodName  = "/cairn.v1.HostControl/ExplainArrival"
+	HostControl_CancelMigration_FullMethodName = "/cairn.v1.HostControl/CancelMigration"
 	HostControl_LookNow_FullMethodName         = "/cairn.v1.HostControl/LookNow"
 	HostControl_ReadVolume_FullMethodName      = "/cairn.v1.HostControl/ReadVolume"
 	HostControl_HandOverVolume_FullMethodName  = "/cairn.v1.HostControl/HandOverVolume"
@@ -127,6 +129,10 @@ type HostControlClient interface {
 	ArriveVM(ctx context.Context, in *VMRef, opts ...grpc.CallOption) (*HostReply, error)
 	LandVM(ctx context.Context, in *LandVMRequest, opts ...grpc.CallOption) (*HostReply, error)
 	AbandonVM(ctx context.Context, in *VMRef, opts ...grpc.CallOption) (*HostReply, error)
+	// ExplainArrival returns, as an error, the last messages of a migration target that has exited.
+	ExplainArrival(ctx context.Context, in *VMRef, opts ...grpc.CallOption) (*HostReply, error)
+	// CancelMigration makes the source host give up a live migration that has not switched over yet.
+	CancelMigration(ctx context.Context, in *CancelMigrationRequest, opts ...grpc.CallOption) (*HostReply, error)
 	// LookNow makes a host fetch the pending actions for its VMs from the metadata immediately.
 	LookNow(ctx context.Context, in *VMRef, opts ...grpc.CallOption) (*HostReply, error)
 	ReadVolume(ctx context.Context, in *ReadVolumeRequest, opts ...grpc.CallOption) (*ReadVolumeReply, error)
@@ -460,6 +466,26 @@ func (c *hostControlClient) AbandonVM(ctx context.Context, in *VMRef, opts ...gr
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(HostReply)
 	err := c.cc.Invoke(ctx, HostControl_AbandonVM_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *hostControlClient) ExplainArrival(ctx context.Context, in *VMRef, opts ...grpc.CallOption) (*HostReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(HostReply)
+	err := c.cc.Invoke(ctx, HostControl_ExplainArrival_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *hostControlClient) CancelMigration(ctx context.Context, in *CancelMigrationRequest, opts ...grpc.CallOption) (*HostReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(HostReply)
+	err := c.cc.Invoke(ctx, HostControl_CancelMigration_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -869,6 +895,10 @@ type HostControlServer interface {
 	ArriveVM(context.Context, *VMRef) (*HostReply, error)
 	LandVM(context.Context, *LandVMRequest) (*HostReply, error)
 	AbandonVM(context.Context, *VMRef) (*HostReply, error)
+	// ExplainArrival returns, as an error, the last messages of a migration target that has exited.
+	ExplainArrival(context.Context, *VMRef) (*HostReply, error)
+	// CancelMigration makes the source host give up a live migration that has not switched over yet.
+	CancelMigration(context.Context, *CancelMigrationRequest) (*HostReply, error)
 	// LookNow makes a host fetch the pending actions for its VMs from the metadata immediately.
 	LookNow(context.Context, *VMRef) (*HostReply, error)
 	ReadVolume(context.Context, *ReadVolumeRequest) (*ReadVolumeReply, error)
@@ -1017,6 +1047,12 @@ func (UnimplementedHostControlServer) LandVM(context.Context, *LandVMRequest) (*
 }
 func (UnimplementedHostControlServer) AbandonVM(context.Context, *VMRef) (*HostReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method AbandonVM not implemented")
+}
+func (UnimplementedHostControlServer) ExplainArrival(context.Context, *VMRef) (*HostReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method ExplainArrival not implemented")
+}
+func (UnimplementedHostControlServer) CancelMigration(context.Context, *CancelMigrationRequest) (*HostReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method CancelMigration not implemented")
 }
 func (UnimplementedHostControlServer) LookNow(context.Context, *VMRef) (*HostReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method LookNow not implemented")
@@ -1552,6 +1588,42 @@ func _HostControl_AbandonVM_Handler(srv interface{}, ctx context.Context, dec fu
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(HostControlServer).AbandonVM(ctx, req.(*VMRef))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _HostControl_ExplainArrival_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(VMRef)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HostControlServer).ExplainArrival(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HostControl_ExplainArrival_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HostControlServer).ExplainArrival(ctx, req.(*VMRef))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _HostControl_CancelMigration_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CancelMigrationRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HostControlServer).CancelMigration(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HostControl_CancelMigration_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HostControlServer).CancelMigration(ctx, req.(*CancelMigrationRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2198,6 +2270,14 @@ var HostControl_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "AbandonVM",
 			Handler:    _HostControl_AbandonVM_Handler,
+		},
+		{
+			MethodName: "ExplainArrival",
+			Handler:    _HostControl_ExplainArrival_Handler,
+		},
+		{
+			MethodName: "CancelMigration",
+			Handler:    _HostControl_CancelMigration_Handler,
 		},
 		{
 			MethodName: "LookNow",

@@ -328,6 +328,7 @@ type Host struct {
 	Features        []string               `protobuf:"bytes,800,rep,name=features,proto3" json:"features,omitempty"`                                                                     // what its version can do beyond the second release
 	WrongKeys       []string               `protobuf:"bytes,740,rep,name=wrong_keys,json=wrongKeys,proto3" json:"wrong_keys,omitempty"`                                                  // names in wraps whose fingerprint is not the cluster's; set by the state
 	Platform        *HostPlatform          `protobuf:"bytes,1200,opt,name=platform,proto3" json:"platform,omitempty"`                                                                    // unset if its version does not report it
+	RestartsVms     bool                   `protobuf:"varint,1100,opt,name=restarts_vms,json=restartsVms,proto3" json:"restarts_vms,omitempty"`                                          // during its drain or maintenance, VMs that cannot migrate live restart elsewhere; from state version 7 on
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -493,6 +494,13 @@ func (x *Host) GetPlatform() *HostPlatform {
 		return x.Platform
 	}
 	return nil
+}
+
+func (x *Host) GetRestartsVms() bool {
+	if x != nil {
+		return x.RestartsVms
+	}
+	return false
 }
 
 type Member struct {
@@ -4326,6 +4334,7 @@ type MaintainHost struct {
 	Host          string                 `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
 	Seconds       int64                  `protobuf:"varint,2,opt,name=seconds,proto3" json:"seconds,omitempty"`
 	KeepVms       bool                   `protobuf:"varint,3,opt,name=keep_vms,json=keepVms,proto3" json:"keep_vms,omitempty"`
+	RestartVms    bool                   `protobuf:"varint,1100,opt,name=restart_vms,json=restartVms,proto3" json:"restart_vms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4377,6 +4386,13 @@ func (x *MaintainHost) GetSeconds() int64 {
 func (x *MaintainHost) GetKeepVms() bool {
 	if x != nil {
 		return x.KeepVms
+	}
+	return false
+}
+
+func (x *MaintainHost) GetRestartVms() bool {
+	if x != nil {
+		return x.RestartVms
 	}
 	return false
 }
@@ -4494,6 +4510,7 @@ type SetHost struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Host          string                 `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
 	Drained       bool                   `protobuf:"varint,2,opt,name=drained,proto3" json:"drained,omitempty"`
+	RestartVms    bool                   `protobuf:"varint,1100,opt,name=restart_vms,json=restartVms,proto3" json:"restart_vms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4538,6 +4555,13 @@ func (x *SetHost) GetHost() string {
 func (x *SetHost) GetDrained() bool {
 	if x != nil {
 		return x.Drained
+	}
+	return false
+}
+
+func (x *SetHost) GetRestartVms() bool {
+	if x != nil {
+		return x.RestartVms
 	}
 	return false
 }
@@ -9194,6 +9218,7 @@ type PlaceVM struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vm            string                 `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
 	ExceptHosts   []string               `protobuf:"bytes,2,rep,name=except_hosts,json=exceptHosts,proto3" json:"except_hosts,omitempty"`
+	Live          bool                   `protobuf:"varint,1100,opt,name=live,proto3" json:"live,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9240,6 +9265,13 @@ func (x *PlaceVM) GetExceptHosts() []string {
 		return x.ExceptHosts
 	}
 	return nil
+}
+
+func (x *PlaceVM) GetLive() bool {
+	if x != nil {
+		return x.Live
+	}
+	return false
 }
 
 type QueryReply struct {
@@ -10321,6 +10353,7 @@ type RenewRequest struct {
 	Tasks          []*TaskAttempt         `protobuf:"bytes,800,rep,name=tasks,proto3" json:"tasks,omitempty"`                                          // those that its worker is running
 	LostStores     [][]byte               `protobuf:"bytes,750,rep,name=lost_stores,json=lostStores,proto3" json:"lost_stores,omitempty"`              // stores that its gateway cannot reach
 	MachineReports *MachineReports        `protobuf:"bytes,1500,opt,name=machine_reports,json=machineReports,proto3" json:"machine_reports,omitempty"` // unset for an older host, or while it is still adopting its VMs
+	Running        []*RunningVM           `protobuf:"bytes,1100,rep,name=running,proto3" json:"running,omitempty"`                                     // describes the machines
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -10449,6 +10482,13 @@ func (x *RenewRequest) GetLostStores() [][]byte {
 func (x *RenewRequest) GetMachineReports() *MachineReports {
 	if x != nil {
 		return x.MachineReports
+	}
+	return nil
+}
+
+func (x *RenewRequest) GetRunning() []*RunningVM {
+	if x != nil {
+		return x.Running
 	}
 	return nil
 }
@@ -12025,7 +12065,7 @@ var File_proto_pb_meta_proto protoreflect.FileDescriptor
 
 const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x13proto/pb/disk.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\x1a\x19proto/pb/repository.proto\x1a\x15proto/pb/policy.proto\x1a\x17proto/pb/hardware.proto\"\xfc\x01\n" +
+	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x18proto/pb/migration.proto\x1a\x13proto/pb/disk.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\x1a\x19proto/pb/repository.proto\x1a\x15proto/pb/policy.proto\x1a\x17proto/pb/hardware.proto\"\xfc\x01\n" +
 	"\x05Store\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -12035,7 +12075,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04life\x18Z \x01(\x04R\x04life\x12\x14\n" +
 	"\x05class\x18P \x01(\tR\x05class\x12#\n" +
 	"\x04disk\x18\xd6\b \x01(\v2\x0e.cairn.v1.DiskR\x04disk\x12\x1d\n" +
-	"\tsuccessor\x18\xd7\b \x01(\fR\tsuccessor\"\xeb\x05\n" +
+	"\tsuccessor\x18\xd7\b \x01(\fR\tsuccessor\"\x8f\x06\n" +
 	"\x04Host\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\tdata_addr\x18\x02 \x01(\tR\bdataAddr\x12!\n" +
@@ -12057,7 +12097,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\bfeatures\x18\xa0\x06 \x03(\tR\bfeatures\x12\x1e\n" +
 	"\n" +
 	"wrong_keys\x18\xe4\x05 \x03(\tR\twrongKeys\x123\n" +
-	"\bplatform\x18\xb0\t \x01(\v2\x16.cairn.v1.HostPlatformR\bplatform\x1a9\n" +
+	"\bplatform\x18\xb0\t \x01(\v2\x16.cairn.v1.HostPlatformR\bplatform\x12\"\n" +
+	"\frestarts_vms\x18\xcc\b \x01(\bR\vrestartsVms\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a8\n" +
@@ -12445,20 +12486,24 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x1a\n" +
 	"\bborrowed\x18\x03 \x01(\bR\bborrowed\x12\x1b\n" +
-	"\bunleased\x18\xac\x02 \x01(\bR\bunleased\"W\n" +
+	"\bunleased\x18\xac\x02 \x01(\bR\bunleased\"y\n" +
 	"\fMaintainHost\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x18\n" +
 	"\aseconds\x18\x02 \x01(\x03R\aseconds\x12\x19\n" +
-	"\bkeep_vms\x18\x03 \x01(\bR\akeepVms\"\\\n" +
+	"\bkeep_vms\x18\x03 \x01(\bR\akeepVms\x12 \n" +
+	"\vrestart_vms\x18\xcc\b \x01(\bR\n" +
+	"restartVms\"\\\n" +
 	"\vRetireStore\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\x18\n" +
 	"\aretired\x18\x02 \x01(\bR\aretired\x12\x1d\n" +
 	"\tsuccessor\x18\xd6\b \x01(\fR\tsuccessor\"#\n" +
 	"\vRemoveStore\x12\x14\n" +
-	"\x05store\x18\x01 \x01(\fR\x05store\"7\n" +
+	"\x05store\x18\x01 \x01(\fR\x05store\"Y\n" +
 	"\aSetHost\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x18\n" +
-	"\adrained\x18\x02 \x01(\bR\adrained\" \n" +
+	"\adrained\x18\x02 \x01(\bR\adrained\x12 \n" +
+	"\vrestart_vms\x18\xcc\b \x01(\bR\n" +
+	"restartVms\" \n" +
 	"\n" +
 	"RemoveHost\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\"\xb5\x01\n" +
@@ -12860,10 +12905,11 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"volume_ids\x18\x01 \x03(\x04R\tvolumeIds\"4\n" +
 	"\x06Events\x12\x14\n" +
 	"\x05after\x18\x01 \x01(\x04R\x05after\x12\x14\n" +
-	"\x05limit\x18\x02 \x01(\rR\x05limit\"<\n" +
+	"\x05limit\x18\x02 \x01(\rR\x05limit\"Q\n" +
 	"\aPlaceVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12!\n" +
-	"\fexcept_hosts\x18\x02 \x03(\tR\vexceptHosts\"\xfa\f\n" +
+	"\fexcept_hosts\x18\x02 \x03(\tR\vexceptHosts\x12\x13\n" +
+	"\x04live\x18\xcc\b \x01(\bR\x04live\"\xfa\f\n" +
 	"\n" +
 	"QueryReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
@@ -12982,7 +13028,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\vnot_serving\x18\x02 \x01(\tR\n" +
 	"notServing\x12 \n" +
 	"\vunreachable\x18\x03 \x03(\fR\vunreachable\x12\x14\n" +
-	"\x05epoch\x18\x04 \x01(\rR\x05epoch\"\x9e\x04\n" +
+	"\x05epoch\x18\x04 \x01(\rR\x05epoch\"\xce\x04\n" +
 	"\fRenewRequest\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x18\n" +
 	"\asession\x18\x02 \x01(\tR\asession\x12'\n" +
@@ -12998,7 +13044,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05tasks\x18\xa0\x06 \x03(\v2\x15.cairn.v1.TaskAttemptR\x05tasks\x12 \n" +
 	"\vlost_stores\x18\xee\x05 \x03(\fR\n" +
 	"lostStores\x12B\n" +
-	"\x0fmachine_reports\x18\xdc\v \x01(\v2\x18.cairn.v1.MachineReportsR\x0emachineReports\"E\n" +
+	"\x0fmachine_reports\x18\xdc\v \x01(\v2\x18.cairn.v1.MachineReportsR\x0emachineReports\x12.\n" +
+	"\arunning\x18\xcc\b \x03(\v2\x13.cairn.v1.RunningVMR\arunning\"E\n" +
 	"\x0eMachineReports\x123\n" +
 	"\bmachines\x18\x01 \x03(\v2\x17.cairn.v1.MachineReportR\bmachines\"h\n" +
 	"\rMachineReport\x12\x0e\n" +
@@ -13372,11 +13419,12 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*Witnesses)(nil),            // 192: cairn.v1.Witnesses
 	(*DiskHealth)(nil),           // 193: cairn.v1.DiskHealth
 	(*VolumeHeat)(nil),           // 194: cairn.v1.VolumeHeat
-	(*VolumeWishes)(nil),         // 195: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),          // 196: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),     // 197: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),            // 198: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),       // 199: cairn.v1.ChangeKeyReply
+	(*RunningVM)(nil),            // 195: cairn.v1.RunningVM
+	(*VolumeWishes)(nil),         // 196: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),          // 197: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 198: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 199: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 200: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
 	132, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
@@ -13603,54 +13651,55 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	105, // 221: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
 	142, // 222: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
 	107, // 223: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
-	108, // 224: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
-	104, // 225: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	8,   // 226: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	15,  // 227: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	195, // 228: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	174, // 229: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	176, // 230: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	104, // 231: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	142, // 232: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	5,   // 233: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	111, // 234: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	111, // 235: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	112, // 236: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	116, // 237: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	114, // 238: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	111, // 239: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	142, // 240: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	24,  // 241: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	91,  // 242: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	91,  // 243: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	106, // 244: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	110, // 245: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	113, // 246: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	117, // 247: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	118, // 248: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	119, // 249: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	120, // 250: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	196, // 251: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	197, // 252: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	122, // 253: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	89,  // 254: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	96,  // 255: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	98,  // 256: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	109, // 257: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	111, // 258: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	115, // 259: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	121, // 260: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	121, // 261: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	121, // 262: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	121, // 263: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	198, // 264: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	199, // 265: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	123, // 266: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	254, // [254:267] is the sub-list for method output_type
-	241, // [241:254] is the sub-list for method input_type
-	241, // [241:241] is the sub-list for extension type_name
-	241, // [241:241] is the sub-list for extension extendee
-	0,   // [0:241] is the sub-list for field type_name
+	195, // 224: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
+	108, // 225: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
+	104, // 226: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	8,   // 227: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	15,  // 228: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	196, // 229: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	174, // 230: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	176, // 231: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	104, // 232: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	142, // 233: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	5,   // 234: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	111, // 235: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	111, // 236: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	112, // 237: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	116, // 238: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	114, // 239: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	111, // 240: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	142, // 241: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	24,  // 242: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	91,  // 243: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	91,  // 244: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	106, // 245: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	110, // 246: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	113, // 247: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	117, // 248: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	118, // 249: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	119, // 250: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	120, // 251: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	197, // 252: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	198, // 253: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	122, // 254: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	89,  // 255: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	96,  // 256: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	98,  // 257: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	109, // 258: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	111, // 259: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	115, // 260: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	121, // 261: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	121, // 262: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	121, // 263: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	121, // 264: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	199, // 265: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	200, // 266: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	123, // 267: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	255, // [255:268] is the sub-list for method output_type
+	242, // [242:255] is the sub-list for method input_type
+	242, // [242:242] is the sub-list for extension type_name
+	242, // [242:242] is the sub-list for extension extendee
+	0,   // [0:242] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -13662,6 +13711,7 @@ func file_proto_pb_meta_proto_init() {
 	file_proto_pb_place_proto_init()
 	file_proto_pb_trust_proto_init()
 	file_proto_pb_nic_proto_init()
+	file_proto_pb_migration_proto_init()
 	file_proto_pb_disk_proto_init()
 	file_proto_pb_guard_proto_init()
 	file_proto_pb_task_proto_init()

@@ -273,16 +273,17 @@ type VMQueue struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One of "", queued, starting (its host must start it) and evicting (its host must stop it), or
 	// a step of a live migration: migrating, switched, landed, returning.
-	Step          string          `protobuf:"bytes,1,opt,name=step,proto3" json:"step,omitempty"`
-	SinceUnixNs   int64           `protobuf:"varint,2,opt,name=since_unix_ns,json=sinceUnixNs,proto3" json:"since_unix_ns,omitempty"`    // in the queue
-	Reason        string          `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`                                    // one sentence
-	Sliced        bool            `protobuf:"varint,4,opt,name=sliced,proto3" json:"sliced,omitempty"`                                   // paused until its next time slice; it keeps its memory but not its vCPUs
-	NextHost      string          `protobuf:"bytes,5,opt,name=next_host,json=nextHost,proto3" json:"next_host,omitempty"`                // evicting: the next host, or "" to requeue; migrating: the target; switched, landed: the source; returning: the abandoned target
-	Cold          bool            `protobuf:"varint,6,opt,name=cold,proto3" json:"cold,omitempty"`                                       // evicting: move only by stop and start; migrating: do so if live migration is impossible
-	CrashedOn     string          `protobuf:"bytes,7,opt,name=crashed_on,json=crashedOn,proto3" json:"crashed_on,omitempty"`             // stopped because it crashed too often on this host
-	FailedStarts  []*StartFailure `protobuf:"bytes,1200,rep,name=failed_starts,json=failedStarts,proto3" json:"failed_starts,omitempty"` // queued, starting: the hosts that could not start it; from state version 7 on
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Step           string          `protobuf:"bytes,1,opt,name=step,proto3" json:"step,omitempty"`
+	SinceUnixNs    int64           `protobuf:"varint,2,opt,name=since_unix_ns,json=sinceUnixNs,proto3" json:"since_unix_ns,omitempty"`           // in the queue
+	Reason         string          `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`                                           // one sentence
+	Sliced         bool            `protobuf:"varint,4,opt,name=sliced,proto3" json:"sliced,omitempty"`                                          // paused until its next time slice; it keeps its memory but not its vCPUs
+	NextHost       string          `protobuf:"bytes,5,opt,name=next_host,json=nextHost,proto3" json:"next_host,omitempty"`                       // evicting: the next host, or "" to requeue; migrating: the target; switched, landed: the source; returning: the abandoned target
+	Cold           bool            `protobuf:"varint,6,opt,name=cold,proto3" json:"cold,omitempty"`                                              // evicting: move only by stop and start; migrating: do so if live migration is impossible
+	CrashedOn      string          `protobuf:"bytes,7,opt,name=crashed_on,json=crashedOn,proto3" json:"crashed_on,omitempty"`                    // stopped because it crashed too often on this host
+	FailedStarts   []*StartFailure `protobuf:"bytes,1200,rep,name=failed_starts,json=failedStarts,proto3" json:"failed_starts,omitempty"`        // queued, starting: the hosts that could not start it; from state version 7 on
+	BandwidthBytes uint64          `protobuf:"varint,1100,opt,name=bandwidth_bytes,json=bandwidthBytes,proto3" json:"bandwidth_bytes,omitempty"` // migrating: limit per second; 0 for none; from state version 7 on
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *VMQueue) Reset() {
@@ -369,6 +370,13 @@ func (x *VMQueue) GetFailedStarts() []*StartFailure {
 		return x.FailedStarts
 	}
 	return nil
+}
+
+func (x *VMQueue) GetBandwidthBytes() uint64 {
+	if x != nil {
+		return x.BandwidthBytes
+	}
+	return 0
 }
 
 // StartFailure is a start that failed because of its host.
@@ -504,22 +512,23 @@ func (x *BindVM) GetQueue() *VMQueue {
 
 // Placement is the cluster's scheduling policy.
 type Placement struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	Policy         string                 `protobuf:"bytes,1,opt,name=policy,proto3" json:"policy,omitempty"`                                                                               // local, min, max, balanced
-	Order          string                 `protobuf:"bytes,2,opt,name=order,proto3" json:"order,omitempty"`                                                                                 // fifo, sjf, round-robin, priority
-	AgeMs          int64                  `protobuf:"varint,3,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`                                                                   // sjf: the longest wait behind shorter jobs; 0 means an hour
-	Weights        map[string]float64     `protobuf:"bytes,4,rep,name=weights,proto3" json:"weights,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"fixed64,2,opt,name=value"` // round-robin, by tenant; absent: 1
-	QuantumMs      int64                  `protobuf:"varint,5,opt,name=quantum_ms,json=quantumMs,proto3" json:"quantum_ms,omitempty"`                                                       // time slice of a batch VM; 0 means a minute
-	DelayMs        int64                  `protobuf:"varint,6,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`                                                             // how long a VM waits for a host with its data; 0 means 5 s; -1 not at all
-	RestartMs      int64                  `protobuf:"varint,7,opt,name=restart_ms,json=restartMs,proto3" json:"restart_ms,omitempty"`                                                       // VMs of a host that is silent this long restart elsewhere; 0 means 30 s; -1 never
-	Rebalance      string                 `protobuf:"bytes,8,opt,name=rebalance,proto3" json:"rebalance,omitempty"`                                                                         // what moves automatically: off, follow (hot chunks to their VMs; from state version 7 on), data, all (VMs too); "" means off
-	MovesAtOnce    uint32                 `protobuf:"varint,9,opt,name=moves_at_once,json=movesAtOnce,proto3" json:"moves_at_once,omitempty"`                                               // concurrent VM migrations; 0 means 4
-	BytesAtOnce    uint64                 `protobuf:"varint,10,opt,name=bytes_at_once,json=bytesAtOnce,proto3" json:"bytes_at_once,omitempty"`                                              // size of the chunks in transit; 0 means 1 GiB
-	CoolMs         int64                  `protobuf:"varint,11,opt,name=cool_ms,json=coolMs,proto3" json:"cool_ms,omitempty"`                                                               // chunks idle this long may move to slow stores; 0 means an hour; -1 never
-	CoolPercent    uint32                 `protobuf:"varint,12,opt,name=cool_percent,json=coolPercent,proto3" json:"cool_percent,omitempty"`                                                // they move when fast stores are fuller than this; 0 means 70
-	BytesPerSecond uint64                 `protobuf:"varint,1200,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"`                                   // average rate of automatic chunk moves in the cluster; 0 means 64 MiB; from state version 7 on
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	state                   protoimpl.MessageState `protogen:"open.v1"`
+	Policy                  string                 `protobuf:"bytes,1,opt,name=policy,proto3" json:"policy,omitempty"`                                                                               // local, min, max, balanced
+	Order                   string                 `protobuf:"bytes,2,opt,name=order,proto3" json:"order,omitempty"`                                                                                 // fifo, sjf, round-robin, priority
+	AgeMs                   int64                  `protobuf:"varint,3,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`                                                                   // sjf: the longest wait behind shorter jobs; 0 means an hour
+	Weights                 map[string]float64     `protobuf:"bytes,4,rep,name=weights,proto3" json:"weights,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"fixed64,2,opt,name=value"` // round-robin, by tenant; absent: 1
+	QuantumMs               int64                  `protobuf:"varint,5,opt,name=quantum_ms,json=quantumMs,proto3" json:"quantum_ms,omitempty"`                                                       // time slice of a batch VM; 0 means a minute
+	DelayMs                 int64                  `protobuf:"varint,6,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`                                                             // how long a VM waits for a host with its data; 0 means 5 s; -1 not at all
+	RestartMs               int64                  `protobuf:"varint,7,opt,name=restart_ms,json=restartMs,proto3" json:"restart_ms,omitempty"`                                                       // VMs of a host that is silent this long restart elsewhere; 0 means 30 s; -1 never
+	Rebalance               string                 `protobuf:"bytes,8,opt,name=rebalance,proto3" json:"rebalance,omitempty"`                                                                         // what moves automatically: off, follow (hot chunks to their VMs; from state version 7 on), data, all (VMs too); "" means off
+	MovesAtOnce             uint32                 `protobuf:"varint,9,opt,name=moves_at_once,json=movesAtOnce,proto3" json:"moves_at_once,omitempty"`                                               // concurrent VM migrations; 0 means 4
+	BytesAtOnce             uint64                 `protobuf:"varint,10,opt,name=bytes_at_once,json=bytesAtOnce,proto3" json:"bytes_at_once,omitempty"`                                              // size of the chunks in transit; 0 means 1 GiB
+	CoolMs                  int64                  `protobuf:"varint,11,opt,name=cool_ms,json=coolMs,proto3" json:"cool_ms,omitempty"`                                                               // chunks idle this long may move to slow stores; 0 means an hour; -1 never
+	CoolPercent             uint32                 `protobuf:"varint,12,opt,name=cool_percent,json=coolPercent,proto3" json:"cool_percent,omitempty"`                                                // they move when fast stores are fuller than this; 0 means 70
+	BytesPerSecond          uint64                 `protobuf:"varint,1200,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"`                                   // average rate of automatic chunk moves in the cluster; 0 means 64 MiB; from state version 7 on
+	MigrationBandwidthBytes uint64                 `protobuf:"varint,1100,opt,name=migration_bandwidth_bytes,json=migrationBandwidthBytes,proto3" json:"migration_bandwidth_bytes,omitempty"`        // default limit per second of each live migration; 0 for none; from state version 7 on
+	unknownFields           protoimpl.UnknownFields
+	sizeCache               protoimpl.SizeCache
 }
 
 func (x *Placement) Reset() {
@@ -639,6 +648,13 @@ func (x *Placement) GetCoolPercent() uint32 {
 func (x *Placement) GetBytesPerSecond() uint64 {
 	if x != nil {
 		return x.BytesPerSecond
+	}
+	return 0
+}
+
+func (x *Placement) GetMigrationBandwidthBytes() uint64 {
+	if x != nil {
+		return x.MigrationBandwidthBytes
 	}
 	return 0
 }
@@ -824,11 +840,13 @@ type PlaceQuestion struct {
 	Rebalance     bool                   `protobuf:"varint,2,opt,name=rebalance,proto3" json:"rebalance,omitempty"` // which moves bring VMs to their data
 	MovesMax      uint32                 `protobuf:"varint,3,opt,name=moves_max,json=movesMax,proto3" json:"moves_max,omitempty"`
 	Settings      bool                   `protobuf:"varint,4,opt,name=settings,proto3" json:"settings,omitempty"`
-	CarryOut      bool                   `protobuf:"varint,5,opt,name=carry_out,json=carryOut,proto3" json:"carry_out,omitempty"` // rebalance: also start the moves
-	NoVms         bool                   `protobuf:"varint,6,opt,name=no_vms,json=noVms,proto3" json:"no_vms,omitempty"`          // rebalance: data only
-	BytesMax      uint64                 `protobuf:"varint,7,opt,name=bytes_max,json=bytesMax,proto3" json:"bytes_max,omitempty"` // rebalance: limit for chunk moves; 0 uses the policy's
-	Heat          bool                   `protobuf:"varint,320,opt,name=heat,proto3" json:"heat,omitempty"`                       // return only the chunks of the hottest volumes
-	HeatOf        uint64                 `protobuf:"varint,321,opt,name=heat_of,json=heatOf,proto3" json:"heat_of,omitempty"`     // heat: only for this volume
+	CarryOut      bool                   `protobuf:"varint,5,opt,name=carry_out,json=carryOut,proto3" json:"carry_out,omitempty"`          // rebalance: also start the moves
+	NoVms         bool                   `protobuf:"varint,6,opt,name=no_vms,json=noVms,proto3" json:"no_vms,omitempty"`                   // rebalance: data only
+	BytesMax      uint64                 `protobuf:"varint,7,opt,name=bytes_max,json=bytesMax,proto3" json:"bytes_max,omitempty"`          // rebalance: limit for chunk moves; 0 uses the policy's
+	Heat          bool                   `protobuf:"varint,320,opt,name=heat,proto3" json:"heat,omitempty"`                                // return only the chunks of the hottest volumes
+	HeatOf        uint64                 `protobuf:"varint,321,opt,name=heat_of,json=heatOf,proto3" json:"heat_of,omitempty"`              // heat: only for this volume
+	Evacuate      string                 `protobuf:"bytes,1100,opt,name=evacuate,proto3" json:"evacuate,omitempty"`                        // what becomes of the VMs of this host if it is evacuated
+	RestartVms    bool                   `protobuf:"varint,1101,opt,name=restart_vms,json=restartVms,proto3" json:"restart_vms,omitempty"` // evacuate: as in MaintainHost
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -924,6 +942,20 @@ func (x *PlaceQuestion) GetHeatOf() uint64 {
 		return x.HeatOf
 	}
 	return 0
+}
+
+func (x *PlaceQuestion) GetEvacuate() string {
+	if x != nil {
+		return x.Evacuate
+	}
+	return ""
+}
+
+func (x *PlaceQuestion) GetRestartVms() bool {
+	if x != nil {
+		return x.RestartVms
+	}
+	return false
 }
 
 // ChunkWish is a replica that the scheduler wants moved to another store.
@@ -1158,18 +1190,20 @@ func (x *PlaceMove) GetChunk() *ChunkWish {
 }
 
 type PlaceAnswer struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Text          string                 `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`
-	Moves         []*PlaceMove           `protobuf:"bytes,2,rep,name=moves,proto3" json:"moves,omitempty"`
-	Settings      *Placement             `protobuf:"bytes,3,opt,name=settings,proto3" json:"settings,omitempty"`
-	Host          string                 `protobuf:"bytes,4,opt,name=host,proto3" json:"host,omitempty"`                            // for one VM: where it would be placed now; "" if it would wait
-	Reason        string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`                        // why there, or what it would wait for
-	Scores        []*PlaceScore          `protobuf:"bytes,6,rep,name=scores,proto3" json:"scores,omitempty"`                        // best first; hosts that do not fit come last
-	Steps         []*PlaceStep           `protobuf:"bytes,7,rep,name=steps,proto3" json:"steps,omitempty"`                          // for a placed VM: the costs of staying and moving, cheapest first
-	Heat          []*VolumeHeat          `protobuf:"bytes,320,rep,name=heat,proto3" json:"heat,omitempty"`                          // hottest volume first, its chunks by index
-	HeatSaid      bool                   `protobuf:"varint,321,opt,name=heat_said,json=heatSaid,proto3" json:"heat_said,omitempty"` // false if an older leader does not support the query
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Text           string                 `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`
+	Moves          []*PlaceMove           `protobuf:"bytes,2,rep,name=moves,proto3" json:"moves,omitempty"`
+	Settings       *Placement             `protobuf:"bytes,3,opt,name=settings,proto3" json:"settings,omitempty"`
+	Host           string                 `protobuf:"bytes,4,opt,name=host,proto3" json:"host,omitempty"`                            // for one VM: where it would be placed now; "" if it would wait
+	Reason         string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`                        // why there, or what it would wait for
+	Scores         []*PlaceScore          `protobuf:"bytes,6,rep,name=scores,proto3" json:"scores,omitempty"`                        // best first; hosts that do not fit come last
+	Steps          []*PlaceStep           `protobuf:"bytes,7,rep,name=steps,proto3" json:"steps,omitempty"`                          // for a placed VM: the costs of staying and moving, cheapest first
+	Heat           []*VolumeHeat          `protobuf:"bytes,320,rep,name=heat,proto3" json:"heat,omitempty"`                          // hottest volume first, its chunks by index
+	HeatSaid       bool                   `protobuf:"varint,321,opt,name=heat_said,json=heatSaid,proto3" json:"heat_said,omitempty"` // false if an older leader does not support the query
+	Departures     []*Departure           `protobuf:"bytes,1100,rep,name=departures,proto3" json:"departures,omitempty"`
+	DeparturesSaid bool                   `protobuf:"varint,1101,opt,name=departures_said,json=departuresSaid,proto3" json:"departures_said,omitempty"` // as heat_said
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *PlaceAnswer) Reset() {
@@ -1261,6 +1295,20 @@ func (x *PlaceAnswer) GetHeat() []*VolumeHeat {
 func (x *PlaceAnswer) GetHeatSaid() bool {
 	if x != nil {
 		return x.HeatSaid
+	}
+	return false
+}
+
+func (x *PlaceAnswer) GetDepartures() []*Departure {
+	if x != nil {
+		return x.Departures
+	}
+	return nil
+}
+
+func (x *PlaceAnswer) GetDeparturesSaid() bool {
+	if x != nil {
+		return x.DeparturesSaid
 	}
 	return false
 }
@@ -1483,7 +1531,7 @@ var File_proto_pb_place_proto protoreflect.FileDescriptor
 
 const file_proto_pb_place_proto_rawDesc = "" +
 	"\n" +
-	"\x14proto/pb/place.proto\x12\bcairn.v1\"\xa4\x02\n" +
+	"\x14proto/pb/place.proto\x12\bcairn.v1\x1a\x18proto/pb/migration.proto\"\xa4\x02\n" +
 	"\vHostPromise\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x01 \x01(\x04R\tdiskBytes\x12'\n" +
@@ -1514,7 +1562,7 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	"\arestart\x18\r \x01(\tR\arestart\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xff\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa9\x02\n" +
 	"\aVMQueue\x12\x12\n" +
 	"\x04step\x18\x01 \x01(\tR\x04step\x12\"\n" +
 	"\rsince_unix_ns\x18\x02 \x01(\x03R\vsinceUnixNs\x12\x16\n" +
@@ -1524,7 +1572,8 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	"\x04cold\x18\x06 \x01(\bR\x04cold\x12\x1d\n" +
 	"\n" +
 	"crashed_on\x18\a \x01(\tR\tcrashedOn\x12<\n" +
-	"\rfailed_starts\x18\xb0\t \x03(\v2\x16.cairn.v1.StartFailureR\ffailedStarts\":\n" +
+	"\rfailed_starts\x18\xb0\t \x03(\v2\x16.cairn.v1.StartFailureR\ffailedStarts\x12(\n" +
+	"\x0fbandwidth_bytes\x18\xcc\b \x01(\x04R\x0ebandwidthBytes\":\n" +
 	"\fStartFailure\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"\x8b\x01\n" +
@@ -1533,7 +1582,7 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x12\n" +
 	"\x04host\x18\x03 \x01(\tR\x04host\x12\x18\n" +
 	"\adesired\x18\x04 \x01(\tR\adesired\x12'\n" +
-	"\x05queue\x18\x05 \x01(\v2\x11.cairn.v1.VMQueueR\x05queue\"\xee\x03\n" +
+	"\x05queue\x18\x05 \x01(\v2\x11.cairn.v1.VMQueueR\x05queue\"\xab\x04\n" +
 	"\tPlacement\x12\x16\n" +
 	"\x06policy\x18\x01 \x01(\tR\x06policy\x12\x14\n" +
 	"\x05order\x18\x02 \x01(\tR\x05order\x12\x15\n" +
@@ -1550,7 +1599,8 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	" \x01(\x04R\vbytesAtOnce\x12\x17\n" +
 	"\acool_ms\x18\v \x01(\x03R\x06coolMs\x12!\n" +
 	"\fcool_percent\x18\f \x01(\rR\vcoolPercent\x12)\n" +
-	"\x10bytes_per_second\x18\xb0\t \x01(\x04R\x0ebytesPerSecond\x1a:\n" +
+	"\x10bytes_per_second\x18\xb0\t \x01(\x04R\x0ebytesPerSecond\x12;\n" +
+	"\x19migration_bandwidth_bytes\x18\xcc\b \x01(\x04R\x17migrationBandwidthBytes\x1a:\n" +
 	"\fWeightsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\"A\n" +
@@ -1565,7 +1615,7 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12+\n" +
 	"\x06chunks\x18\x02 \x03(\v2\x13.cairn.v1.ChunkHeatR\x06chunks\x12\x12\n" +
 	"\x04used\x18\x03 \x01(\fR\x04used\x12\x12\n" +
-	"\x04said\x18\x04 \x01(\bR\x04said\"\xf6\x01\n" +
+	"\x04said\x18\x04 \x01(\bR\x04said\"\xb5\x02\n" +
 	"\rPlaceQuestion\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x1c\n" +
 	"\trebalance\x18\x02 \x01(\bR\trebalance\x12\x1b\n" +
@@ -1575,7 +1625,10 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	"\x06no_vms\x18\x06 \x01(\bR\x05noVms\x12\x1b\n" +
 	"\tbytes_max\x18\a \x01(\x04R\bbytesMax\x12\x13\n" +
 	"\x04heat\x18\xc0\x02 \x01(\bR\x04heat\x12\x18\n" +
-	"\aheat_of\x18\xc1\x02 \x01(\x04R\x06heatOf\"W\n" +
+	"\aheat_of\x18\xc1\x02 \x01(\x04R\x06heatOf\x12\x1b\n" +
+	"\bevacuate\x18\xcc\b \x01(\tR\bevacuate\x12 \n" +
+	"\vrestart_vms\x18\xcd\b \x01(\bR\n" +
+	"restartVms\"W\n" +
 	"\tChunkWish\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\fR\x04from\x12\x0e\n" +
@@ -1595,7 +1648,7 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	"move_bytes\x18\x06 \x01(\x01R\tmoveBytes\x12\x12\n" +
 	"\x04step\x18\a \x01(\tR\x04step\x12\x16\n" +
 	"\x06volume\x18\b \x01(\tR\x06volume\x12)\n" +
-	"\x05chunk\x18\t \x01(\v2\x13.cairn.v1.ChunkWishR\x05chunk\"\xcb\x02\n" +
+	"\x05chunk\x18\t \x01(\v2\x13.cairn.v1.ChunkWishR\x05chunk\"\xab\x03\n" +
 	"\vPlaceAnswer\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12)\n" +
 	"\x05moves\x18\x02 \x03(\v2\x13.cairn.v1.PlaceMoveR\x05moves\x12/\n" +
@@ -1605,7 +1658,11 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	"\x06scores\x18\x06 \x03(\v2\x14.cairn.v1.PlaceScoreR\x06scores\x12)\n" +
 	"\x05steps\x18\a \x03(\v2\x13.cairn.v1.PlaceStepR\x05steps\x12)\n" +
 	"\x04heat\x18\xc0\x02 \x03(\v2\x14.cairn.v1.VolumeHeatR\x04heat\x12\x1c\n" +
-	"\theat_said\x18\xc1\x02 \x01(\bR\bheatSaid\"w\n" +
+	"\theat_said\x18\xc1\x02 \x01(\bR\bheatSaid\x124\n" +
+	"\n" +
+	"departures\x18\xcc\b \x03(\v2\x13.cairn.v1.DepartureR\n" +
+	"departures\x12(\n" +
+	"\x0fdepartures_said\x18\xcd\b \x01(\bR\x0edeparturesSaid\"w\n" +
 	"\n" +
 	"PlaceScore\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x18\n" +
@@ -1660,6 +1717,7 @@ var file_proto_pb_place_proto_goTypes = []any{
 	(*PlaceStep)(nil),     // 16: cairn.v1.PlaceStep
 	nil,                   // 17: cairn.v1.VMNeeds.LabelsEntry
 	nil,                   // 18: cairn.v1.Placement.WeightsEntry
+	(*Departure)(nil),     // 19: cairn.v1.Departure
 }
 var file_proto_pb_place_proto_depIdxs = []int32{
 	17, // 0: cairn.v1.VMNeeds.labels:type_name -> cairn.v1.VMNeeds.LabelsEntry
@@ -1675,12 +1733,13 @@ var file_proto_pb_place_proto_depIdxs = []int32{
 	14, // 10: cairn.v1.PlaceAnswer.scores:type_name -> cairn.v1.PlaceScore
 	16, // 11: cairn.v1.PlaceAnswer.steps:type_name -> cairn.v1.PlaceStep
 	8,  // 12: cairn.v1.PlaceAnswer.heat:type_name -> cairn.v1.VolumeHeat
-	15, // 13: cairn.v1.PlaceScore.terms:type_name -> cairn.v1.PlaceTerm
-	14, // [14:14] is the sub-list for method output_type
-	14, // [14:14] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	19, // 13: cairn.v1.PlaceAnswer.departures:type_name -> cairn.v1.Departure
+	15, // 14: cairn.v1.PlaceScore.terms:type_name -> cairn.v1.PlaceTerm
+	15, // [15:15] is the sub-list for method output_type
+	15, // [15:15] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_place_proto_init() }
@@ -1688,6 +1747,7 @@ func file_proto_pb_place_proto_init() {
 	if File_proto_pb_place_proto != nil {
 		return
 	}
+	file_proto_pb_migration_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
