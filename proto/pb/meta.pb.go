@@ -193,7 +193,7 @@ func (x ChunkMove_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChunkMove_Step.Descriptor instead.
 func (ChunkMove_Step) EnumDescriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69, 0}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70, 0}
 }
 
 type Store struct {
@@ -1780,7 +1780,7 @@ type VM struct {
 	NextEpoch     uint64                 `protobuf:"varint,221,opt,name=next_epoch,json=nextEpoch,proto3" json:"next_epoch,omitempty"` // the same for the other host of a migration
 	// From state version 6 on:
 	Roles    map[string]string `protobuf:"bytes,240,rep,name=roles,proto3" json:"roles,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // special roles of its disks, by volume: cdrom, seed, firmware, tpm
-	Boot     []string          `protobuf:"bytes,241,rep,name=boot,proto3" json:"boot,omitempty"`                                                                             // volumes to boot from, in this order, before the others
+	Boot     []string          `protobuf:"bytes,241,rep,name=boot,proto3" json:"boot,omitempty"`                                                                             // volumes to boot from, in this order, before the others; from state version 7 on also devices, as :nic0 and :cdrom0
 	Firmware string            `protobuf:"bytes,242,opt,name=firmware,proto3" json:"firmware,omitempty"`                                                                     // uefi, uefi-secure; "": BIOS
 	Display  string            `protobuf:"bytes,243,opt,name=display,proto3" json:"display,omitempty"`                                                                       // vnc; "": no screen
 	// The resources of the running VM, if they exceed those configured for its next start. Its host
@@ -1794,6 +1794,10 @@ type VM struct {
 	StaleSeed     *SeedChange       `protobuf:"bytes,831,opt,name=stale_seed,json=staleSeed,proto3" json:"stale_seed,omitempty"`                                                            // the cloud-init seed does not match the VM yet; until it does, the VM cannot start
 	Transports    map[string]string `protobuf:"bytes,910,rep,name=transports,proto3" json:"transports,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // by volume, for the disks that do not use NBD: vhost-user
 	Hardware      *VMHardware       `protobuf:"bytes,1000,opt,name=hardware,proto3" json:"hardware,omitempty"`
+	Sata          []*SATADevice     `protobuf:"bytes,1050,rep,name=sata,proto3" json:"sata,omitempty"`                                     // its CD-ROM drives and SATA disks
+	Profile       string            `protobuf:"bytes,1051,opt,name=profile,proto3" json:"profile,omitempty"`                               // windows; "": none
+	Timezone      string            `protobuf:"bytes,1052,opt,name=timezone,proto3" json:"timezone,omitempty"`                             // of its hardware clock, as Europe/Paris; "": UTC
+	GenerationId  string            `protobuf:"bytes,1053,opt,name=generation_id,json=generationId,proto3" json:"generation_id,omitempty"` // a UUID, with the profile windows; the state renews it when the disks go back in time
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2031,6 +2035,95 @@ func (x *VM) GetHardware() *VMHardware {
 	return nil
 }
 
+func (x *VM) GetSata() []*SATADevice {
+	if x != nil {
+		return x.Sata
+	}
+	return nil
+}
+
+func (x *VM) GetProfile() string {
+	if x != nil {
+		return x.Profile
+	}
+	return ""
+}
+
+func (x *VM) GetTimezone() string {
+	if x != nil {
+		return x.Timezone
+	}
+	return ""
+}
+
+func (x *VM) GetGenerationId() string {
+	if x != nil {
+		return x.GenerationId
+	}
+	return ""
+}
+
+// SATADevice is a CD-ROM drive or a disk on a port of a VM's SATA controller.
+type SATADevice struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Port          uint32                 `protobuf:"varint,1,opt,name=port,proto3" json:"port,omitempty"`
+	Cdrom         bool                   `protobuf:"varint,2,opt,name=cdrom,proto3" json:"cdrom,omitempty"`
+	Volume        string                 `protobuf:"bytes,3,opt,name=volume,proto3" json:"volume,omitempty"` // the disk, or the disc in the drive; "": the drive is empty
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SATADevice) Reset() {
+	*x = SATADevice{}
+	mi := &file_proto_pb_meta_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SATADevice) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SATADevice) ProtoMessage() {}
+
+func (x *SATADevice) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SATADevice.ProtoReflect.Descriptor instead.
+func (*SATADevice) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *SATADevice) GetPort() uint32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+func (x *SATADevice) GetCdrom() bool {
+	if x != nil {
+		return x.Cdrom
+	}
+	return false
+}
+
+func (x *SATADevice) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
 // SeedChange asks for a new instance ID, and for a network configuration that matches the NICs.
 type SeedChange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2041,7 +2134,7 @@ type SeedChange struct {
 
 func (x *SeedChange) Reset() {
 	*x = SeedChange{}
-	mi := &file_proto_pb_meta_proto_msgTypes[13]
+	mi := &file_proto_pb_meta_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2053,7 +2146,7 @@ func (x *SeedChange) String() string {
 func (*SeedChange) ProtoMessage() {}
 
 func (x *SeedChange) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[13]
+	mi := &file_proto_pb_meta_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2066,7 +2159,7 @@ func (x *SeedChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SeedChange.ProtoReflect.Descriptor instead.
 func (*SeedChange) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{13}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SeedChange) GetHostname() string {
@@ -2092,7 +2185,7 @@ type VMSnapshot struct {
 
 func (x *VMSnapshot) Reset() {
 	*x = VMSnapshot{}
-	mi := &file_proto_pb_meta_proto_msgTypes[14]
+	mi := &file_proto_pb_meta_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2104,7 +2197,7 @@ func (x *VMSnapshot) String() string {
 func (*VMSnapshot) ProtoMessage() {}
 
 func (x *VMSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[14]
+	mi := &file_proto_pb_meta_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2117,7 +2210,7 @@ func (x *VMSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMSnapshot.ProtoReflect.Descriptor instead.
 func (*VMSnapshot) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{14}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *VMSnapshot) GetName() string {
@@ -2176,7 +2269,7 @@ type VMVolume struct {
 
 func (x *VMVolume) Reset() {
 	*x = VMVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[15]
+	mi := &file_proto_pb_meta_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2188,7 +2281,7 @@ func (x *VMVolume) String() string {
 func (*VMVolume) ProtoMessage() {}
 
 func (x *VMVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[15]
+	mi := &file_proto_pb_meta_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2201,7 +2294,7 @@ func (x *VMVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMVolume.ProtoReflect.Descriptor instead.
 func (*VMVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{15}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *VMVolume) GetName() string {
@@ -2253,7 +2346,7 @@ type DeletedVM struct {
 
 func (x *DeletedVM) Reset() {
 	*x = DeletedVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[16]
+	mi := &file_proto_pb_meta_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2265,7 +2358,7 @@ func (x *DeletedVM) String() string {
 func (*DeletedVM) ProtoMessage() {}
 
 func (x *DeletedVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[16]
+	mi := &file_proto_pb_meta_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2278,7 +2371,7 @@ func (x *DeletedVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletedVM.ProtoReflect.Descriptor instead.
 func (*DeletedVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{16}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DeletedVM) GetVm() *VM {
@@ -2330,7 +2423,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_proto_pb_meta_proto_msgTypes[17]
+	mi := &file_proto_pb_meta_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2342,7 +2435,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[17]
+	mi := &file_proto_pb_meta_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2355,7 +2448,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{17}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Event) GetSeq() uint64 {
@@ -2417,7 +2510,7 @@ type Noticed struct {
 
 func (x *Noticed) Reset() {
 	*x = Noticed{}
-	mi := &file_proto_pb_meta_proto_msgTypes[18]
+	mi := &file_proto_pb_meta_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2429,7 +2522,7 @@ func (x *Noticed) String() string {
 func (*Noticed) ProtoMessage() {}
 
 func (x *Noticed) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[18]
+	mi := &file_proto_pb_meta_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2442,7 +2535,7 @@ func (x *Noticed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Noticed.ProtoReflect.Descriptor instead.
 func (*Noticed) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{18}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Noticed) GetWhat() isNoticed_What {
@@ -2528,7 +2621,7 @@ type AuditEnds struct {
 
 func (x *AuditEnds) Reset() {
 	*x = AuditEnds{}
-	mi := &file_proto_pb_meta_proto_msgTypes[19]
+	mi := &file_proto_pb_meta_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2540,7 +2633,7 @@ func (x *AuditEnds) String() string {
 func (*AuditEnds) ProtoMessage() {}
 
 func (x *AuditEnds) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[19]
+	mi := &file_proto_pb_meta_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2553,7 +2646,7 @@ func (x *AuditEnds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEnds.ProtoReflect.Descriptor instead.
 func (*AuditEnds) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{19}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AuditEnds) GetNodes() []*AuditEnd {
@@ -2580,7 +2673,7 @@ type AuditEnd struct {
 
 func (x *AuditEnd) Reset() {
 	*x = AuditEnd{}
-	mi := &file_proto_pb_meta_proto_msgTypes[20]
+	mi := &file_proto_pb_meta_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2592,7 +2685,7 @@ func (x *AuditEnd) String() string {
 func (*AuditEnd) ProtoMessage() {}
 
 func (x *AuditEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[20]
+	mi := &file_proto_pb_meta_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2605,7 +2698,7 @@ func (x *AuditEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEnd.ProtoReflect.Descriptor instead.
 func (*AuditEnd) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{20}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AuditEnd) GetNode() string {
@@ -2722,7 +2815,7 @@ type Command struct {
 
 func (x *Command) Reset() {
 	*x = Command{}
-	mi := &file_proto_pb_meta_proto_msgTypes[21]
+	mi := &file_proto_pb_meta_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2734,7 +2827,7 @@ func (x *Command) String() string {
 func (*Command) ProtoMessage() {}
 
 func (x *Command) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[21]
+	mi := &file_proto_pb_meta_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2747,7 +2840,7 @@ func (x *Command) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Command.ProtoReflect.Descriptor instead.
 func (*Command) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{21}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Command) GetSession() string {
@@ -4043,7 +4136,7 @@ type LoseWitnesses struct {
 
 func (x *LoseWitnesses) Reset() {
 	*x = LoseWitnesses{}
-	mi := &file_proto_pb_meta_proto_msgTypes[22]
+	mi := &file_proto_pb_meta_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4055,7 +4148,7 @@ func (x *LoseWitnesses) String() string {
 func (*LoseWitnesses) ProtoMessage() {}
 
 func (x *LoseWitnesses) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[22]
+	mi := &file_proto_pb_meta_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4068,7 +4161,7 @@ func (x *LoseWitnesses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoseWitnesses.ProtoReflect.Descriptor instead.
 func (*LoseWitnesses) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{22}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *LoseWitnesses) GetHosts() []string {
@@ -4091,7 +4184,7 @@ type NameWitnesses struct {
 
 func (x *NameWitnesses) Reset() {
 	*x = NameWitnesses{}
-	mi := &file_proto_pb_meta_proto_msgTypes[23]
+	mi := &file_proto_pb_meta_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4103,7 +4196,7 @@ func (x *NameWitnesses) String() string {
 func (*NameWitnesses) ProtoMessage() {}
 
 func (x *NameWitnesses) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[23]
+	mi := &file_proto_pb_meta_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4116,7 +4209,7 @@ func (x *NameWitnesses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameWitnesses.ProtoReflect.Descriptor instead.
 func (*NameWitnesses) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{23}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *NameWitnesses) GetNumber() uint64 {
@@ -4154,7 +4247,7 @@ type BeginEpoch struct {
 
 func (x *BeginEpoch) Reset() {
 	*x = BeginEpoch{}
-	mi := &file_proto_pb_meta_proto_msgTypes[24]
+	mi := &file_proto_pb_meta_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4166,7 +4259,7 @@ func (x *BeginEpoch) String() string {
 func (*BeginEpoch) ProtoMessage() {}
 
 func (x *BeginEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[24]
+	mi := &file_proto_pb_meta_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4179,7 +4272,7 @@ func (x *BeginEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginEpoch.ProtoReflect.Descriptor instead.
 func (*BeginEpoch) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{24}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *BeginEpoch) GetHost() string {
@@ -4209,7 +4302,7 @@ type LoseHost struct {
 
 func (x *LoseHost) Reset() {
 	*x = LoseHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[25]
+	mi := &file_proto_pb_meta_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4221,7 +4314,7 @@ func (x *LoseHost) String() string {
 func (*LoseHost) ProtoMessage() {}
 
 func (x *LoseHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[25]
+	mi := &file_proto_pb_meta_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4234,7 +4327,7 @@ func (x *LoseHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoseHost.ProtoReflect.Descriptor instead.
 func (*LoseHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{25}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *LoseHost) GetHost() string {
@@ -4272,7 +4365,7 @@ type LendVolume struct {
 
 func (x *LendVolume) Reset() {
 	*x = LendVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[26]
+	mi := &file_proto_pb_meta_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4284,7 +4377,7 @@ func (x *LendVolume) String() string {
 func (*LendVolume) ProtoMessage() {}
 
 func (x *LendVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[26]
+	mi := &file_proto_pb_meta_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4297,7 +4390,7 @@ func (x *LendVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LendVolume.ProtoReflect.Descriptor instead.
 func (*LendVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{26}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *LendVolume) GetVolumeId() uint64 {
@@ -4341,7 +4434,7 @@ type MaintainHost struct {
 
 func (x *MaintainHost) Reset() {
 	*x = MaintainHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[27]
+	mi := &file_proto_pb_meta_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4353,7 +4446,7 @@ func (x *MaintainHost) String() string {
 func (*MaintainHost) ProtoMessage() {}
 
 func (x *MaintainHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[27]
+	mi := &file_proto_pb_meta_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4366,7 +4459,7 @@ func (x *MaintainHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintainHost.ProtoReflect.Descriptor instead.
 func (*MaintainHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{27}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *MaintainHost) GetHost() string {
@@ -4410,7 +4503,7 @@ type RetireStore struct {
 
 func (x *RetireStore) Reset() {
 	*x = RetireStore{}
-	mi := &file_proto_pb_meta_proto_msgTypes[28]
+	mi := &file_proto_pb_meta_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4422,7 +4515,7 @@ func (x *RetireStore) String() string {
 func (*RetireStore) ProtoMessage() {}
 
 func (x *RetireStore) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[28]
+	mi := &file_proto_pb_meta_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4435,7 +4528,7 @@ func (x *RetireStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireStore.ProtoReflect.Descriptor instead.
 func (*RetireStore) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{28}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RetireStore) GetStore() []byte {
@@ -4469,7 +4562,7 @@ type RemoveStore struct {
 
 func (x *RemoveStore) Reset() {
 	*x = RemoveStore{}
-	mi := &file_proto_pb_meta_proto_msgTypes[29]
+	mi := &file_proto_pb_meta_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4481,7 +4574,7 @@ func (x *RemoveStore) String() string {
 func (*RemoveStore) ProtoMessage() {}
 
 func (x *RemoveStore) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[29]
+	mi := &file_proto_pb_meta_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4494,7 +4587,7 @@ func (x *RemoveStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveStore.ProtoReflect.Descriptor instead.
 func (*RemoveStore) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{29}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RemoveStore) GetStore() []byte {
@@ -4517,7 +4610,7 @@ type SetHost struct {
 
 func (x *SetHost) Reset() {
 	*x = SetHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[30]
+	mi := &file_proto_pb_meta_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4529,7 +4622,7 @@ func (x *SetHost) String() string {
 func (*SetHost) ProtoMessage() {}
 
 func (x *SetHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[30]
+	mi := &file_proto_pb_meta_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4542,7 +4635,7 @@ func (x *SetHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetHost.ProtoReflect.Descriptor instead.
 func (*SetHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{30}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SetHost) GetHost() string {
@@ -4577,7 +4670,7 @@ type RemoveHost struct {
 
 func (x *RemoveHost) Reset() {
 	*x = RemoveHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[31]
+	mi := &file_proto_pb_meta_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4589,7 +4682,7 @@ func (x *RemoveHost) String() string {
 func (*RemoveHost) ProtoMessage() {}
 
 func (x *RemoveHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[31]
+	mi := &file_proto_pb_meta_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4602,7 +4695,7 @@ func (x *RemoveHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveHost.ProtoReflect.Descriptor instead.
 func (*RemoveHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{31}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RemoveHost) GetHost() string {
@@ -4628,7 +4721,7 @@ type MakeToken struct {
 
 func (x *MakeToken) Reset() {
 	*x = MakeToken{}
-	mi := &file_proto_pb_meta_proto_msgTypes[32]
+	mi := &file_proto_pb_meta_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4640,7 +4733,7 @@ func (x *MakeToken) String() string {
 func (*MakeToken) ProtoMessage() {}
 
 func (x *MakeToken) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[32]
+	mi := &file_proto_pb_meta_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4653,7 +4746,7 @@ func (x *MakeToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeToken.ProtoReflect.Descriptor instead.
 func (*MakeToken) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{32}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *MakeToken) GetSecretSha256() []byte {
@@ -4707,7 +4800,7 @@ type RevokeToken struct {
 
 func (x *RevokeToken) Reset() {
 	*x = RevokeToken{}
-	mi := &file_proto_pb_meta_proto_msgTypes[33]
+	mi := &file_proto_pb_meta_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4719,7 +4812,7 @@ func (x *RevokeToken) String() string {
 func (*RevokeToken) ProtoMessage() {}
 
 func (x *RevokeToken) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[33]
+	mi := &file_proto_pb_meta_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4732,7 +4825,7 @@ func (x *RevokeToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeToken.ProtoReflect.Descriptor instead.
 func (*RevokeToken) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{33}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RevokeToken) GetSecretSha256() []byte {
@@ -4754,7 +4847,7 @@ type Note struct {
 
 func (x *Note) Reset() {
 	*x = Note{}
-	mi := &file_proto_pb_meta_proto_msgTypes[34]
+	mi := &file_proto_pb_meta_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4766,7 +4859,7 @@ func (x *Note) String() string {
 func (*Note) ProtoMessage() {}
 
 func (x *Note) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[34]
+	mi := &file_proto_pb_meta_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4779,7 +4872,7 @@ func (x *Note) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Note.ProtoReflect.Descriptor instead.
 func (*Note) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{34}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Note) GetWhat() string {
@@ -4828,7 +4921,7 @@ type Housekeeping struct {
 
 func (x *Housekeeping) Reset() {
 	*x = Housekeeping{}
-	mi := &file_proto_pb_meta_proto_msgTypes[35]
+	mi := &file_proto_pb_meta_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4840,7 +4933,7 @@ func (x *Housekeeping) String() string {
 func (*Housekeeping) ProtoMessage() {}
 
 func (x *Housekeeping) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[35]
+	mi := &file_proto_pb_meta_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4853,7 +4946,7 @@ func (x *Housekeeping) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Housekeeping.ProtoReflect.Descriptor instead.
 func (*Housekeeping) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{35}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Housekeeping) GetAudit() bool {
@@ -4966,7 +5059,7 @@ type MoreCopies struct {
 
 func (x *MoreCopies) Reset() {
 	*x = MoreCopies{}
-	mi := &file_proto_pb_meta_proto_msgTypes[36]
+	mi := &file_proto_pb_meta_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4978,7 +5071,7 @@ func (x *MoreCopies) String() string {
 func (*MoreCopies) ProtoMessage() {}
 
 func (x *MoreCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[36]
+	mi := &file_proto_pb_meta_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4991,7 +5084,7 @@ func (x *MoreCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoreCopies.ProtoReflect.Descriptor instead.
 func (*MoreCopies) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{36}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *MoreCopies) GetVolumeId() uint64 {
@@ -5019,7 +5112,7 @@ type UndeleteVolume struct {
 
 func (x *UndeleteVolume) Reset() {
 	*x = UndeleteVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[37]
+	mi := &file_proto_pb_meta_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5031,7 +5124,7 @@ func (x *UndeleteVolume) String() string {
 func (*UndeleteVolume) ProtoMessage() {}
 
 func (x *UndeleteVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[37]
+	mi := &file_proto_pb_meta_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5044,7 +5137,7 @@ func (x *UndeleteVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndeleteVolume.ProtoReflect.Descriptor instead.
 func (*UndeleteVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{37}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *UndeleteVolume) GetVolume() string {
@@ -5071,7 +5164,7 @@ type PurgeVolume struct {
 
 func (x *PurgeVolume) Reset() {
 	*x = PurgeVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[38]
+	mi := &file_proto_pb_meta_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5083,7 +5176,7 @@ func (x *PurgeVolume) String() string {
 func (*PurgeVolume) ProtoMessage() {}
 
 func (x *PurgeVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[38]
+	mi := &file_proto_pb_meta_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5096,7 +5189,7 @@ func (x *PurgeVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeVolume.ProtoReflect.Descriptor instead.
 func (*PurgeVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{38}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *PurgeVolume) GetVolume() string {
@@ -5122,7 +5215,7 @@ type ShrinkVolume struct {
 
 func (x *ShrinkVolume) Reset() {
 	*x = ShrinkVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[39]
+	mi := &file_proto_pb_meta_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5134,7 +5227,7 @@ func (x *ShrinkVolume) String() string {
 func (*ShrinkVolume) ProtoMessage() {}
 
 func (x *ShrinkVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[39]
+	mi := &file_proto_pb_meta_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5147,7 +5240,7 @@ func (x *ShrinkVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShrinkVolume.ProtoReflect.Descriptor instead.
 func (*ShrinkVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{39}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ShrinkVolume) GetVolumeId() uint64 {
@@ -5195,7 +5288,7 @@ type UndoShrink struct {
 
 func (x *UndoShrink) Reset() {
 	*x = UndoShrink{}
-	mi := &file_proto_pb_meta_proto_msgTypes[40]
+	mi := &file_proto_pb_meta_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5207,7 +5300,7 @@ func (x *UndoShrink) String() string {
 func (*UndoShrink) ProtoMessage() {}
 
 func (x *UndoShrink) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[40]
+	mi := &file_proto_pb_meta_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5220,7 +5313,7 @@ func (x *UndoShrink) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoShrink.ProtoReflect.Descriptor instead.
 func (*UndoShrink) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{40}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *UndoShrink) GetVolume() string {
@@ -5248,7 +5341,7 @@ type ChunkCopy struct {
 
 func (x *ChunkCopy) Reset() {
 	*x = ChunkCopy{}
-	mi := &file_proto_pb_meta_proto_msgTypes[41]
+	mi := &file_proto_pb_meta_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5260,7 +5353,7 @@ func (x *ChunkCopy) String() string {
 func (*ChunkCopy) ProtoMessage() {}
 
 func (x *ChunkCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[41]
+	mi := &file_proto_pb_meta_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5273,7 +5366,7 @@ func (x *ChunkCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkCopy.ProtoReflect.Descriptor instead.
 func (*ChunkCopy) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{41}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ChunkCopy) GetVolumeId() uint64 {
@@ -5301,7 +5394,7 @@ type DroppedCopies struct {
 
 func (x *DroppedCopies) Reset() {
 	*x = DroppedCopies{}
-	mi := &file_proto_pb_meta_proto_msgTypes[42]
+	mi := &file_proto_pb_meta_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5313,7 +5406,7 @@ func (x *DroppedCopies) String() string {
 func (*DroppedCopies) ProtoMessage() {}
 
 func (x *DroppedCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[42]
+	mi := &file_proto_pb_meta_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5326,7 +5419,7 @@ func (x *DroppedCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DroppedCopies.ProtoReflect.Descriptor instead.
 func (*DroppedCopies) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{42}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DroppedCopies) GetStore() []byte {
@@ -5358,7 +5451,7 @@ type UpdateVolume struct {
 
 func (x *UpdateVolume) Reset() {
 	*x = UpdateVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[43]
+	mi := &file_proto_pb_meta_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5370,7 +5463,7 @@ func (x *UpdateVolume) String() string {
 func (*UpdateVolume) ProtoMessage() {}
 
 func (x *UpdateVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[43]
+	mi := &file_proto_pb_meta_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5383,7 +5476,7 @@ func (x *UpdateVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateVolume.ProtoReflect.Descriptor instead.
 func (*UpdateVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{43}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *UpdateVolume) GetVolume() string {
@@ -5441,7 +5534,7 @@ type BeginRekey struct {
 
 func (x *BeginRekey) Reset() {
 	*x = BeginRekey{}
-	mi := &file_proto_pb_meta_proto_msgTypes[44]
+	mi := &file_proto_pb_meta_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5453,7 +5546,7 @@ func (x *BeginRekey) String() string {
 func (*BeginRekey) ProtoMessage() {}
 
 func (x *BeginRekey) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[44]
+	mi := &file_proto_pb_meta_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5466,7 +5559,7 @@ func (x *BeginRekey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRekey.ProtoReflect.Descriptor instead.
 func (*BeginRekey) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{44}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *BeginRekey) GetVolumeId() uint64 {
@@ -5505,7 +5598,7 @@ type RecordKeys struct {
 
 func (x *RecordKeys) Reset() {
 	*x = RecordKeys{}
-	mi := &file_proto_pb_meta_proto_msgTypes[45]
+	mi := &file_proto_pb_meta_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5517,7 +5610,7 @@ func (x *RecordKeys) String() string {
 func (*RecordKeys) ProtoMessage() {}
 
 func (x *RecordKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[45]
+	mi := &file_proto_pb_meta_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5530,7 +5623,7 @@ func (x *RecordKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordKeys.ProtoReflect.Descriptor instead.
 func (*RecordKeys) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{45}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RecordKeys) GetVolumeId() uint64 {
@@ -5587,7 +5680,7 @@ type LayerKeys struct {
 
 func (x *LayerKeys) Reset() {
 	*x = LayerKeys{}
-	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	mi := &file_proto_pb_meta_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5599,7 +5692,7 @@ func (x *LayerKeys) String() string {
 func (*LayerKeys) ProtoMessage() {}
 
 func (x *LayerKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	mi := &file_proto_pb_meta_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5612,7 +5705,7 @@ func (x *LayerKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LayerKeys.ProtoReflect.Descriptor instead.
 func (*LayerKeys) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{46}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *LayerKeys) GetLayer() uint32 {
@@ -5639,7 +5732,7 @@ type RemoveTenant struct {
 
 func (x *RemoveTenant) Reset() {
 	*x = RemoveTenant{}
-	mi := &file_proto_pb_meta_proto_msgTypes[47]
+	mi := &file_proto_pb_meta_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5651,7 +5744,7 @@ func (x *RemoveTenant) String() string {
 func (*RemoveTenant) ProtoMessage() {}
 
 func (x *RemoveTenant) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[47]
+	mi := &file_proto_pb_meta_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5664,7 +5757,7 @@ func (x *RemoveTenant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveTenant.ProtoReflect.Descriptor instead.
 func (*RemoveTenant) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{47}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RemoveTenant) GetTenant() string {
@@ -5689,7 +5782,7 @@ type SetTenant struct {
 
 func (x *SetTenant) Reset() {
 	*x = SetTenant{}
-	mi := &file_proto_pb_meta_proto_msgTypes[48]
+	mi := &file_proto_pb_meta_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5701,7 +5794,7 @@ func (x *SetTenant) String() string {
 func (*SetTenant) ProtoMessage() {}
 
 func (x *SetTenant) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[48]
+	mi := &file_proto_pb_meta_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5714,7 +5807,7 @@ func (x *SetTenant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenant.ProtoReflect.Descriptor instead.
 func (*SetTenant) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{48}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SetTenant) GetTenant() string {
@@ -5771,7 +5864,7 @@ type TrustVolume struct {
 
 func (x *TrustVolume) Reset() {
 	*x = TrustVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[49]
+	mi := &file_proto_pb_meta_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5783,7 +5876,7 @@ func (x *TrustVolume) String() string {
 func (*TrustVolume) ProtoMessage() {}
 
 func (x *TrustVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[49]
+	mi := &file_proto_pb_meta_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5796,7 +5889,7 @@ func (x *TrustVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrustVolume.ProtoReflect.Descriptor instead.
 func (*TrustVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{49}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *TrustVolume) GetVolume() string {
@@ -5837,7 +5930,7 @@ type FoundVolume struct {
 
 func (x *FoundVolume) Reset() {
 	*x = FoundVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[50]
+	mi := &file_proto_pb_meta_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5849,7 +5942,7 @@ func (x *FoundVolume) String() string {
 func (*FoundVolume) ProtoMessage() {}
 
 func (x *FoundVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[50]
+	mi := &file_proto_pb_meta_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5862,7 +5955,7 @@ func (x *FoundVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FoundVolume.ProtoReflect.Descriptor instead.
 func (*FoundVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{50}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *FoundVolume) GetRevision() uint64 {
@@ -5935,7 +6028,7 @@ type Header struct {
 
 func (x *Header) Reset() {
 	*x = Header{}
-	mi := &file_proto_pb_meta_proto_msgTypes[51]
+	mi := &file_proto_pb_meta_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5947,7 +6040,7 @@ func (x *Header) String() string {
 func (*Header) ProtoMessage() {}
 
 func (x *Header) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[51]
+	mi := &file_proto_pb_meta_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5960,7 +6053,7 @@ func (x *Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Header.ProtoReflect.Descriptor instead.
 func (*Header) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{51}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Header) GetChunkId() uint64 {
@@ -6001,7 +6094,7 @@ type InitCluster struct {
 
 func (x *InitCluster) Reset() {
 	*x = InitCluster{}
-	mi := &file_proto_pb_meta_proto_msgTypes[52]
+	mi := &file_proto_pb_meta_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6013,7 +6106,7 @@ func (x *InitCluster) String() string {
 func (*InitCluster) ProtoMessage() {}
 
 func (x *InitCluster) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[52]
+	mi := &file_proto_pb_meta_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6026,7 +6119,7 @@ func (x *InitCluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitCluster.ProtoReflect.Descriptor instead.
 func (*InitCluster) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{52}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *InitCluster) GetClusterId() string {
@@ -6045,7 +6138,7 @@ type OpenSession struct {
 
 func (x *OpenSession) Reset() {
 	*x = OpenSession{}
-	mi := &file_proto_pb_meta_proto_msgTypes[53]
+	mi := &file_proto_pb_meta_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6057,7 +6150,7 @@ func (x *OpenSession) String() string {
 func (*OpenSession) ProtoMessage() {}
 
 func (x *OpenSession) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[53]
+	mi := &file_proto_pb_meta_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6070,7 +6163,7 @@ func (x *OpenSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSession.ProtoReflect.Descriptor instead.
 func (*OpenSession) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{53}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{54}
 }
 
 // RegisterHost adds or updates a host. It does not change whether the host is drained.
@@ -6084,7 +6177,7 @@ type RegisterHost struct {
 
 func (x *RegisterHost) Reset() {
 	*x = RegisterHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[54]
+	mi := &file_proto_pb_meta_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6096,7 +6189,7 @@ func (x *RegisterHost) String() string {
 func (*RegisterHost) ProtoMessage() {}
 
 func (x *RegisterHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[54]
+	mi := &file_proto_pb_meta_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6109,7 +6202,7 @@ func (x *RegisterHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterHost.ProtoReflect.Descriptor instead.
 func (*RegisterHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{54}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RegisterHost) GetHost() *Host {
@@ -6137,7 +6230,7 @@ type AdoptKey struct {
 
 func (x *AdoptKey) Reset() {
 	*x = AdoptKey{}
-	mi := &file_proto_pb_meta_proto_msgTypes[55]
+	mi := &file_proto_pb_meta_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6149,7 +6242,7 @@ func (x *AdoptKey) String() string {
 func (*AdoptKey) ProtoMessage() {}
 
 func (x *AdoptKey) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[55]
+	mi := &file_proto_pb_meta_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6162,7 +6255,7 @@ func (x *AdoptKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptKey.ProtoReflect.Descriptor instead.
 func (*AdoptKey) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{55}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *AdoptKey) GetName() string {
@@ -6194,7 +6287,7 @@ type RegisterStore struct {
 
 func (x *RegisterStore) Reset() {
 	*x = RegisterStore{}
-	mi := &file_proto_pb_meta_proto_msgTypes[56]
+	mi := &file_proto_pb_meta_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6206,7 +6299,7 @@ func (x *RegisterStore) String() string {
 func (*RegisterStore) ProtoMessage() {}
 
 func (x *RegisterStore) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[56]
+	mi := &file_proto_pb_meta_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6219,7 +6312,7 @@ func (x *RegisterStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterStore.ProtoReflect.Descriptor instead.
 func (*RegisterStore) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{56}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RegisterStore) GetStore() *Store {
@@ -6255,7 +6348,7 @@ type StoreRuns struct {
 
 func (x *StoreRuns) Reset() {
 	*x = StoreRuns{}
-	mi := &file_proto_pb_meta_proto_msgTypes[57]
+	mi := &file_proto_pb_meta_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6267,7 +6360,7 @@ func (x *StoreRuns) String() string {
 func (*StoreRuns) ProtoMessage() {}
 
 func (x *StoreRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[57]
+	mi := &file_proto_pb_meta_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6280,7 +6373,7 @@ func (x *StoreRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreRuns.ProtoReflect.Descriptor instead.
 func (*StoreRuns) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{57}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *StoreRuns) GetLast() uint64 {
@@ -6316,7 +6409,7 @@ type StoreMark struct {
 
 func (x *StoreMark) Reset() {
 	*x = StoreMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[58]
+	mi := &file_proto_pb_meta_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6328,7 +6421,7 @@ func (x *StoreMark) String() string {
 func (*StoreMark) ProtoMessage() {}
 
 func (x *StoreMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[58]
+	mi := &file_proto_pb_meta_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6341,7 +6434,7 @@ func (x *StoreMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreMark.ProtoReflect.Descriptor instead.
 func (*StoreMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{58}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *StoreMark) GetStore() []byte {
@@ -6375,7 +6468,7 @@ type MarkStores struct {
 
 func (x *MarkStores) Reset() {
 	*x = MarkStores{}
-	mi := &file_proto_pb_meta_proto_msgTypes[59]
+	mi := &file_proto_pb_meta_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6387,7 +6480,7 @@ func (x *MarkStores) String() string {
 func (*MarkStores) ProtoMessage() {}
 
 func (x *MarkStores) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[59]
+	mi := &file_proto_pb_meta_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6400,7 +6493,7 @@ func (x *MarkStores) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MarkStores.ProtoReflect.Descriptor instead.
 func (*MarkStores) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{59}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *MarkStores) GetMarks() []*StoreMark {
@@ -6429,7 +6522,7 @@ type CreateVolume struct {
 
 func (x *CreateVolume) Reset() {
 	*x = CreateVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[60]
+	mi := &file_proto_pb_meta_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6441,7 +6534,7 @@ func (x *CreateVolume) String() string {
 func (*CreateVolume) ProtoMessage() {}
 
 func (x *CreateVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[60]
+	mi := &file_proto_pb_meta_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6454,7 +6547,7 @@ func (x *CreateVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolume.ProtoReflect.Descriptor instead.
 func (*CreateVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{60}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *CreateVolume) GetName() string {
@@ -6545,7 +6638,7 @@ type CreateVolumes struct {
 
 func (x *CreateVolumes) Reset() {
 	*x = CreateVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[61]
+	mi := &file_proto_pb_meta_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6557,7 +6650,7 @@ func (x *CreateVolumes) String() string {
 func (*CreateVolumes) ProtoMessage() {}
 
 func (x *CreateVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[61]
+	mi := &file_proto_pb_meta_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6570,7 +6663,7 @@ func (x *CreateVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumes.ProtoReflect.Descriptor instead.
 func (*CreateVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{61}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *CreateVolumes) GetLike() *CreateVolume {
@@ -6597,7 +6690,7 @@ type RenameVolume struct {
 
 func (x *RenameVolume) Reset() {
 	*x = RenameVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[62]
+	mi := &file_proto_pb_meta_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6609,7 +6702,7 @@ func (x *RenameVolume) String() string {
 func (*RenameVolume) ProtoMessage() {}
 
 func (x *RenameVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[62]
+	mi := &file_proto_pb_meta_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6622,7 +6715,7 @@ func (x *RenameVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameVolume.ProtoReflect.Descriptor instead.
 func (*RenameVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{62}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RenameVolume) GetVolume() string {
@@ -6649,7 +6742,7 @@ type ResizeVolume struct {
 
 func (x *ResizeVolume) Reset() {
 	*x = ResizeVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[63]
+	mi := &file_proto_pb_meta_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6661,7 +6754,7 @@ func (x *ResizeVolume) String() string {
 func (*ResizeVolume) ProtoMessage() {}
 
 func (x *ResizeVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[63]
+	mi := &file_proto_pb_meta_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6674,7 +6767,7 @@ func (x *ResizeVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeVolume.ProtoReflect.Descriptor instead.
 func (*ResizeVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{63}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ResizeVolume) GetVolume() string {
@@ -6702,7 +6795,7 @@ type DeleteVolume struct {
 
 func (x *DeleteVolume) Reset() {
 	*x = DeleteVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[64]
+	mi := &file_proto_pb_meta_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6714,7 +6807,7 @@ func (x *DeleteVolume) String() string {
 func (*DeleteVolume) ProtoMessage() {}
 
 func (x *DeleteVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[64]
+	mi := &file_proto_pb_meta_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6727,7 +6820,7 @@ func (x *DeleteVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolume.ProtoReflect.Descriptor instead.
 func (*DeleteVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{64}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DeleteVolume) GetVolume() string {
@@ -6766,7 +6859,7 @@ type Attach struct {
 
 func (x *Attach) Reset() {
 	*x = Attach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[65]
+	mi := &file_proto_pb_meta_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6778,7 +6871,7 @@ func (x *Attach) String() string {
 func (*Attach) ProtoMessage() {}
 
 func (x *Attach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[65]
+	mi := &file_proto_pb_meta_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6791,7 +6884,7 @@ func (x *Attach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attach.ProtoReflect.Descriptor instead.
 func (*Attach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{65}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Attach) GetVolume() string {
@@ -6896,7 +6989,7 @@ type StoreCopy struct {
 
 func (x *StoreCopy) Reset() {
 	*x = StoreCopy{}
-	mi := &file_proto_pb_meta_proto_msgTypes[66]
+	mi := &file_proto_pb_meta_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6908,7 +7001,7 @@ func (x *StoreCopy) String() string {
 func (*StoreCopy) ProtoMessage() {}
 
 func (x *StoreCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[66]
+	mi := &file_proto_pb_meta_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6921,7 +7014,7 @@ func (x *StoreCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreCopy.ProtoReflect.Descriptor instead.
 func (*StoreCopy) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{66}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *StoreCopy) GetStore() []byte {
@@ -6958,7 +7051,7 @@ type RecoverVolume struct {
 
 func (x *RecoverVolume) Reset() {
 	*x = RecoverVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[67]
+	mi := &file_proto_pb_meta_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6970,7 +7063,7 @@ func (x *RecoverVolume) String() string {
 func (*RecoverVolume) ProtoMessage() {}
 
 func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[67]
+	mi := &file_proto_pb_meta_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6983,7 +7076,7 @@ func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolume.ProtoReflect.Descriptor instead.
 func (*RecoverVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{67}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *RecoverVolume) GetVolumeId() uint64 {
@@ -7067,7 +7160,7 @@ type HandOver struct {
 
 func (x *HandOver) Reset() {
 	*x = HandOver{}
-	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	mi := &file_proto_pb_meta_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7079,7 +7172,7 @@ func (x *HandOver) String() string {
 func (*HandOver) ProtoMessage() {}
 
 func (x *HandOver) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	mi := &file_proto_pb_meta_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7092,7 +7185,7 @@ func (x *HandOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOver.ProtoReflect.Descriptor instead.
 func (*HandOver) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{68}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *HandOver) GetVolumeId() uint64 {
@@ -7159,7 +7252,7 @@ type ChunkMove struct {
 
 func (x *ChunkMove) Reset() {
 	*x = ChunkMove{}
-	mi := &file_proto_pb_meta_proto_msgTypes[69]
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7171,7 +7264,7 @@ func (x *ChunkMove) String() string {
 func (*ChunkMove) ProtoMessage() {}
 
 func (x *ChunkMove) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[69]
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7184,7 +7277,7 @@ func (x *ChunkMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkMove.ProtoReflect.Descriptor instead.
 func (*ChunkMove) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ChunkMove) GetIndex() uint32 {
@@ -7244,7 +7337,7 @@ type MoveChunks struct {
 
 func (x *MoveChunks) Reset() {
 	*x = MoveChunks{}
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7256,7 +7349,7 @@ func (x *MoveChunks) String() string {
 func (*MoveChunks) ProtoMessage() {}
 
 func (x *MoveChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7269,7 +7362,7 @@ func (x *MoveChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunks.ProtoReflect.Descriptor instead.
 func (*MoveChunks) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *MoveChunks) GetVolumeId() uint64 {
@@ -7318,7 +7411,7 @@ type SetReplicas struct {
 
 func (x *SetReplicas) Reset() {
 	*x = SetReplicas{}
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7330,7 +7423,7 @@ func (x *SetReplicas) String() string {
 func (*SetReplicas) ProtoMessage() {}
 
 func (x *SetReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7343,7 +7436,7 @@ func (x *SetReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetReplicas.ProtoReflect.Descriptor instead.
 func (*SetReplicas) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *SetReplicas) GetVolume() string {
@@ -7372,7 +7465,7 @@ type Detach struct {
 
 func (x *Detach) Reset() {
 	*x = Detach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7384,7 +7477,7 @@ func (x *Detach) String() string {
 func (*Detach) ProtoMessage() {}
 
 func (x *Detach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7397,7 +7490,7 @@ func (x *Detach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Detach.ProtoReflect.Descriptor instead.
 func (*Detach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Detach) GetVolumeId() uint64 {
@@ -7433,7 +7526,7 @@ type ForceDetach struct {
 
 func (x *ForceDetach) Reset() {
 	*x = ForceDetach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7445,7 +7538,7 @@ func (x *ForceDetach) String() string {
 func (*ForceDetach) ProtoMessage() {}
 
 func (x *ForceDetach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7458,7 +7551,7 @@ func (x *ForceDetach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceDetach.ProtoReflect.Descriptor instead.
 func (*ForceDetach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ForceDetach) GetVolumeId() uint64 {
@@ -7491,7 +7584,7 @@ type Allocate struct {
 
 func (x *Allocate) Reset() {
 	*x = Allocate{}
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7503,7 +7596,7 @@ func (x *Allocate) String() string {
 func (*Allocate) ProtoMessage() {}
 
 func (x *Allocate) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7516,7 +7609,7 @@ func (x *Allocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocate.ProtoReflect.Descriptor instead.
 func (*Allocate) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Allocate) GetVolumeId() uint64 {
@@ -7577,7 +7670,7 @@ type ChargeChunks struct {
 
 func (x *ChargeChunks) Reset() {
 	*x = ChargeChunks{}
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7589,7 +7682,7 @@ func (x *ChargeChunks) String() string {
 func (*ChargeChunks) ProtoMessage() {}
 
 func (x *ChargeChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7602,7 +7695,7 @@ func (x *ChargeChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChargeChunks.ProtoReflect.Descriptor instead.
 func (*ChargeChunks) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ChargeChunks) GetVolumeId() uint64 {
@@ -7663,7 +7756,7 @@ type MemberChange struct {
 
 func (x *MemberChange) Reset() {
 	*x = MemberChange{}
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7675,7 +7768,7 @@ func (x *MemberChange) String() string {
 func (*MemberChange) ProtoMessage() {}
 
 func (x *MemberChange) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7688,7 +7781,7 @@ func (x *MemberChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberChange.ProtoReflect.Descriptor instead.
 func (*MemberChange) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *MemberChange) GetVolumeId() uint64 {
@@ -7758,7 +7851,7 @@ type ChangeMembers struct {
 
 func (x *ChangeMembers) Reset() {
 	*x = ChangeMembers{}
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7770,7 +7863,7 @@ func (x *ChangeMembers) String() string {
 func (*ChangeMembers) ProtoMessage() {}
 
 func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7783,7 +7876,7 @@ func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMembers.ProtoReflect.Descriptor instead.
 func (*ChangeMembers) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ChangeMembers) GetChanges() []*MemberChange {
@@ -7804,7 +7897,7 @@ type PutVM struct {
 
 func (x *PutVM) Reset() {
 	*x = PutVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7816,7 +7909,7 @@ func (x *PutVM) String() string {
 func (*PutVM) ProtoMessage() {}
 
 func (x *PutVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7829,7 +7922,7 @@ func (x *PutVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutVM.ProtoReflect.Descriptor instead.
 func (*PutVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *PutVM) GetVm() *VM {
@@ -7865,7 +7958,7 @@ type DeleteVM struct {
 
 func (x *DeleteVM) Reset() {
 	*x = DeleteVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7877,7 +7970,7 @@ func (x *DeleteVM) String() string {
 func (*DeleteVM) ProtoMessage() {}
 
 func (x *DeleteVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7890,7 +7983,7 @@ func (x *DeleteVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVM.ProtoReflect.Descriptor instead.
 func (*DeleteVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *DeleteVM) GetName() string {
@@ -7920,7 +8013,7 @@ type UndeleteVM struct {
 
 func (x *UndeleteVM) Reset() {
 	*x = UndeleteVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7932,7 +8025,7 @@ func (x *UndeleteVM) String() string {
 func (*UndeleteVM) ProtoMessage() {}
 
 func (x *UndeleteVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7945,7 +8038,7 @@ func (x *UndeleteVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndeleteVM.ProtoReflect.Descriptor instead.
 func (*UndeleteVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *UndeleteVM) GetVm() string {
@@ -7990,7 +8083,7 @@ type SnapshotVM struct {
 
 func (x *SnapshotVM) Reset() {
 	*x = SnapshotVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8002,7 +8095,7 @@ func (x *SnapshotVM) String() string {
 func (*SnapshotVM) ProtoMessage() {}
 
 func (x *SnapshotVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8015,7 +8108,7 @@ func (x *SnapshotVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotVM.ProtoReflect.Descriptor instead.
 func (*SnapshotVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *SnapshotVM) GetVm() string {
@@ -8057,7 +8150,7 @@ type DeleteVMSnapshot struct {
 
 func (x *DeleteVMSnapshot) Reset() {
 	*x = DeleteVMSnapshot{}
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8069,7 +8162,7 @@ func (x *DeleteVMSnapshot) String() string {
 func (*DeleteVMSnapshot) ProtoMessage() {}
 
 func (x *DeleteVMSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8082,7 +8175,7 @@ func (x *DeleteVMSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVMSnapshot.ProtoReflect.Descriptor instead.
 func (*DeleteVMSnapshot) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *DeleteVMSnapshot) GetVm() string {
@@ -8112,7 +8205,7 @@ type RollbackVM struct {
 
 func (x *RollbackVM) Reset() {
 	*x = RollbackVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8124,7 +8217,7 @@ func (x *RollbackVM) String() string {
 func (*RollbackVM) ProtoMessage() {}
 
 func (x *RollbackVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8137,7 +8230,7 @@ func (x *RollbackVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackVM.ProtoReflect.Descriptor instead.
 func (*RollbackVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *RollbackVM) GetVm() string {
@@ -8184,7 +8277,7 @@ type AssembleVM struct {
 
 func (x *AssembleVM) Reset() {
 	*x = AssembleVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8196,7 +8289,7 @@ func (x *AssembleVM) String() string {
 func (*AssembleVM) ProtoMessage() {}
 
 func (x *AssembleVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8209,7 +8302,7 @@ func (x *AssembleVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssembleVM.ProtoReflect.Descriptor instead.
 func (*AssembleVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *AssembleVM) GetRetire() []string {
@@ -8265,7 +8358,7 @@ type VMSnapshotQuery struct {
 
 func (x *VMSnapshotQuery) Reset() {
 	*x = VMSnapshotQuery{}
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8277,7 +8370,7 @@ func (x *VMSnapshotQuery) String() string {
 func (*VMSnapshotQuery) ProtoMessage() {}
 
 func (x *VMSnapshotQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8290,7 +8383,7 @@ func (x *VMSnapshotQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMSnapshotQuery.ProtoReflect.Descriptor instead.
 func (*VMSnapshotQuery) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *VMSnapshotQuery) GetVm() string {
@@ -8333,7 +8426,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8345,7 +8438,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8358,7 +8451,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *Result) GetStatus() uint32 {
@@ -8498,7 +8591,7 @@ type MemberResult struct {
 
 func (x *MemberResult) Reset() {
 	*x = MemberResult{}
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8510,7 +8603,7 @@ func (x *MemberResult) String() string {
 func (*MemberResult) ProtoMessage() {}
 
 func (x *MemberResult) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8523,7 +8616,7 @@ func (x *MemberResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberResult.ProtoReflect.Descriptor instead.
 func (*MemberResult) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *MemberResult) GetStatus() uint32 {
@@ -8593,7 +8686,7 @@ type QueryRequest struct {
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8605,7 +8698,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8618,7 +8711,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *QueryRequest) GetQ() isQueryRequest_Q {
@@ -9074,7 +9167,7 @@ type GiveVolume struct {
 
 func (x *GiveVolume) Reset() {
 	*x = GiveVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9086,7 +9179,7 @@ func (x *GiveVolume) String() string {
 func (*GiveVolume) ProtoMessage() {}
 
 func (x *GiveVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9099,7 +9192,7 @@ func (x *GiveVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GiveVolume.ProtoReflect.Descriptor instead.
 func (*GiveVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *GiveVolume) GetVolume() string {
@@ -9126,7 +9219,7 @@ type GoneVolumes struct {
 
 func (x *GoneVolumes) Reset() {
 	*x = GoneVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9138,7 +9231,7 @@ func (x *GoneVolumes) String() string {
 func (*GoneVolumes) ProtoMessage() {}
 
 func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9151,7 +9244,7 @@ func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GoneVolumes.ProtoReflect.Descriptor instead.
 func (*GoneVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *GoneVolumes) GetVolumeIds() []uint64 {
@@ -9171,7 +9264,7 @@ type Events struct {
 
 func (x *Events) Reset() {
 	*x = Events{}
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9183,7 +9276,7 @@ func (x *Events) String() string {
 func (*Events) ProtoMessage() {}
 
 func (x *Events) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9196,7 +9289,7 @@ func (x *Events) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Events.ProtoReflect.Descriptor instead.
 func (*Events) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *Events) GetAfter() uint64 {
@@ -9225,7 +9318,7 @@ type PlaceVM struct {
 
 func (x *PlaceVM) Reset() {
 	*x = PlaceVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9237,7 +9330,7 @@ func (x *PlaceVM) String() string {
 func (*PlaceVM) ProtoMessage() {}
 
 func (x *PlaceVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9250,7 +9343,7 @@ func (x *PlaceVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceVM.ProtoReflect.Descriptor instead.
 func (*PlaceVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *PlaceVM) GetVm() string {
@@ -9320,7 +9413,7 @@ type QueryReply struct {
 
 func (x *QueryReply) Reset() {
 	*x = QueryReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9332,7 +9425,7 @@ func (x *QueryReply) String() string {
 func (*QueryReply) ProtoMessage() {}
 
 func (x *QueryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9345,7 +9438,7 @@ func (x *QueryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryReply.ProtoReflect.Descriptor instead.
 func (*QueryReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *QueryReply) GetStatus() uint32 {
@@ -9625,7 +9718,7 @@ type ChunkRun struct {
 
 func (x *ChunkRun) Reset() {
 	*x = ChunkRun{}
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9637,7 +9730,7 @@ func (x *ChunkRun) String() string {
 func (*ChunkRun) ProtoMessage() {}
 
 func (x *ChunkRun) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9650,7 +9743,7 @@ func (x *ChunkRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkRun.ProtoReflect.Descriptor instead.
 func (*ChunkRun) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ChunkRun) GetFirst() *Chunk {
@@ -9682,7 +9775,7 @@ type ReplyPart struct {
 
 func (x *ReplyPart) Reset() {
 	*x = ReplyPart{}
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9694,7 +9787,7 @@ func (x *ReplyPart) String() string {
 func (*ReplyPart) ProtoMessage() {}
 
 func (x *ReplyPart) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9707,7 +9800,7 @@ func (x *ReplyPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyPart.ProtoReflect.Descriptor instead.
 func (*ReplyPart) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ReplyPart) GetStatus() uint32 {
@@ -9749,7 +9842,7 @@ type PoolMark struct {
 
 func (x *PoolMark) Reset() {
 	*x = PoolMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9761,7 +9854,7 @@ func (x *PoolMark) String() string {
 func (*PoolMark) ProtoMessage() {}
 
 func (x *PoolMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9774,7 +9867,7 @@ func (x *PoolMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolMark.ProtoReflect.Descriptor instead.
 func (*PoolMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *PoolMark) GetPercent() uint32 {
@@ -9804,7 +9897,7 @@ type OriginState struct {
 
 func (x *OriginState) Reset() {
 	*x = OriginState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9816,7 +9909,7 @@ func (x *OriginState) String() string {
 func (*OriginState) ProtoMessage() {}
 
 func (x *OriginState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9829,7 +9922,7 @@ func (x *OriginState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OriginState.ProtoReflect.Descriptor instead.
 func (*OriginState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *OriginState) GetVolume() *Volume {
@@ -9884,7 +9977,7 @@ type StoreUsage struct {
 
 func (x *StoreUsage) Reset() {
 	*x = StoreUsage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9896,7 +9989,7 @@ func (x *StoreUsage) String() string {
 func (*StoreUsage) ProtoMessage() {}
 
 func (x *StoreUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9909,7 +10002,7 @@ func (x *StoreUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreUsage.ProtoReflect.Descriptor instead.
 func (*StoreUsage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *StoreUsage) GetStore() []byte {
@@ -10039,7 +10132,7 @@ type StoreState struct {
 
 func (x *StoreState) Reset() {
 	*x = StoreState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10051,7 +10144,7 @@ func (x *StoreState) String() string {
 func (*StoreState) ProtoMessage() {}
 
 func (x *StoreState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10064,7 +10157,7 @@ func (x *StoreState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreState.ProtoReflect.Descriptor instead.
 func (*StoreState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *StoreState) GetStore() *Store {
@@ -10131,7 +10224,7 @@ type HostState struct {
 
 func (x *HostState) Reset() {
 	*x = HostState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10143,7 +10236,7 @@ func (x *HostState) String() string {
 func (*HostState) ProtoMessage() {}
 
 func (x *HostState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10156,7 +10249,7 @@ func (x *HostState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostState.ProtoReflect.Descriptor instead.
 func (*HostState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *HostState) GetHost() *Host {
@@ -10219,7 +10312,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10231,7 +10324,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10244,7 +10337,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *Lease) GetVolumeId() uint64 {
@@ -10281,7 +10374,7 @@ type VolumeTrouble struct {
 
 func (x *VolumeTrouble) Reset() {
 	*x = VolumeTrouble{}
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10293,7 +10386,7 @@ func (x *VolumeTrouble) String() string {
 func (*VolumeTrouble) ProtoMessage() {}
 
 func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10306,7 +10399,7 @@ func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeTrouble.ProtoReflect.Descriptor instead.
 func (*VolumeTrouble) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *VolumeTrouble) GetVolumeId() uint64 {
@@ -10360,7 +10453,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10372,7 +10465,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10385,7 +10478,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *RenewRequest) GetHost() string {
@@ -10503,7 +10596,7 @@ type MachineReports struct {
 
 func (x *MachineReports) Reset() {
 	*x = MachineReports{}
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10515,7 +10608,7 @@ func (x *MachineReports) String() string {
 func (*MachineReports) ProtoMessage() {}
 
 func (x *MachineReports) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10528,7 +10621,7 @@ func (x *MachineReports) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineReports.ProtoReflect.Descriptor instead.
 func (*MachineReports) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *MachineReports) GetMachines() []*MachineReport {
@@ -10550,7 +10643,7 @@ type MachineReport struct {
 
 func (x *MachineReport) Reset() {
 	*x = MachineReport{}
-	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	mi := &file_proto_pb_meta_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10562,7 +10655,7 @@ func (x *MachineReport) String() string {
 func (*MachineReport) ProtoMessage() {}
 
 func (x *MachineReport) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	mi := &file_proto_pb_meta_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10575,7 +10668,7 @@ func (x *MachineReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineReport.ProtoReflect.Descriptor instead.
 func (*MachineReport) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{105}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *MachineReport) GetVm() string {
@@ -10635,7 +10728,7 @@ type RenewReply struct {
 
 func (x *RenewReply) Reset() {
 	*x = RenewReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[106]
+	mi := &file_proto_pb_meta_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10647,7 +10740,7 @@ func (x *RenewReply) String() string {
 func (*RenewReply) ProtoMessage() {}
 
 func (x *RenewReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[106]
+	mi := &file_proto_pb_meta_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10660,7 +10753,7 @@ func (x *RenewReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
 func (*RenewReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{106}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *RenewReply) GetStatus() uint32 {
@@ -10822,7 +10915,7 @@ type NodeRequest struct {
 
 func (x *NodeRequest) Reset() {
 	*x = NodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[107]
+	mi := &file_proto_pb_meta_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10834,7 +10927,7 @@ func (x *NodeRequest) String() string {
 func (*NodeRequest) ProtoMessage() {}
 
 func (x *NodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[107]
+	mi := &file_proto_pb_meta_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10847,7 +10940,7 @@ func (x *NodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeRequest.ProtoReflect.Descriptor instead.
 func (*NodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{107}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *NodeRequest) GetTermOnly() bool {
@@ -10923,7 +11016,7 @@ type NodeReply struct {
 
 func (x *NodeReply) Reset() {
 	*x = NodeReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[108]
+	mi := &file_proto_pb_meta_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10935,7 +11028,7 @@ func (x *NodeReply) String() string {
 func (*NodeReply) ProtoMessage() {}
 
 func (x *NodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[108]
+	mi := &file_proto_pb_meta_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10948,7 +11041,7 @@ func (x *NodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReply.ProtoReflect.Descriptor instead.
 func (*NodeReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{108}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *NodeReply) GetId() string {
@@ -11227,7 +11320,7 @@ type Work struct {
 
 func (x *Work) Reset() {
 	*x = Work{}
-	mi := &file_proto_pb_meta_proto_msgTypes[109]
+	mi := &file_proto_pb_meta_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11239,7 +11332,7 @@ func (x *Work) String() string {
 func (*Work) ProtoMessage() {}
 
 func (x *Work) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[109]
+	mi := &file_proto_pb_meta_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11252,7 +11345,7 @@ func (x *Work) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Work.ProtoReflect.Descriptor instead.
 func (*Work) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{109}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *Work) GetWhat() string {
@@ -11321,7 +11414,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[110]
+	mi := &file_proto_pb_meta_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11333,7 +11426,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[110]
+	mi := &file_proto_pb_meta_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11346,7 +11439,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{110}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -11377,7 +11470,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_proto_pb_meta_proto_msgTypes[111]
+	mi := &file_proto_pb_meta_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11389,7 +11482,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[111]
+	mi := &file_proto_pb_meta_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11402,7 +11495,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{111}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *Change) GetWhat() isChange_What {
@@ -11556,7 +11649,7 @@ type WatchReply struct {
 
 func (x *WatchReply) Reset() {
 	*x = WatchReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[112]
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11568,7 +11661,7 @@ func (x *WatchReply) String() string {
 func (*WatchReply) ProtoMessage() {}
 
 func (x *WatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[112]
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11581,7 +11674,7 @@ func (x *WatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchReply.ProtoReflect.Descriptor instead.
 func (*WatchReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{112}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *WatchReply) GetRevision() uint64 {
@@ -11625,7 +11718,7 @@ type Lineage struct {
 
 func (x *Lineage) Reset() {
 	*x = Lineage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11637,7 +11730,7 @@ func (x *Lineage) String() string {
 func (*Lineage) ProtoMessage() {}
 
 func (x *Lineage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11650,7 +11743,7 @@ func (x *Lineage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lineage.ProtoReflect.Descriptor instead.
 func (*Lineage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *Lineage) GetRestore() string {
@@ -11692,7 +11785,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11704,7 +11797,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11717,7 +11810,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *AddNodeRequest) GetApiAddr() string {
@@ -11752,7 +11845,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[115]
+	mi := &file_proto_pb_meta_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11764,7 +11857,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[115]
+	mi := &file_proto_pb_meta_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11777,7 +11870,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{115}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -11809,7 +11902,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[116]
+	mi := &file_proto_pb_meta_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11821,7 +11914,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[116]
+	mi := &file_proto_pb_meta_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11834,7 +11927,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{116}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{117}
 }
 
 type ElectRequest struct {
@@ -11846,7 +11939,7 @@ type ElectRequest struct {
 
 func (x *ElectRequest) Reset() {
 	*x = ElectRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[117]
+	mi := &file_proto_pb_meta_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11858,7 +11951,7 @@ func (x *ElectRequest) String() string {
 func (*ElectRequest) ProtoMessage() {}
 
 func (x *ElectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[117]
+	mi := &file_proto_pb_meta_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11871,7 +11964,7 @@ func (x *ElectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ElectRequest.ProtoReflect.Descriptor instead.
 func (*ElectRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{117}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *ElectRequest) GetName() string {
@@ -11893,7 +11986,7 @@ type NodesReply struct {
 
 func (x *NodesReply) Reset() {
 	*x = NodesReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[118]
+	mi := &file_proto_pb_meta_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11905,7 +11998,7 @@ func (x *NodesReply) String() string {
 func (*NodesReply) ProtoMessage() {}
 
 func (x *NodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[118]
+	mi := &file_proto_pb_meta_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11918,7 +12011,7 @@ func (x *NodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesReply.ProtoReflect.Descriptor instead.
 func (*NodesReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{118}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *NodesReply) GetStatus() uint32 {
@@ -11958,7 +12051,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[119]
+	mi := &file_proto_pb_meta_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11970,7 +12063,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[119]
+	mi := &file_proto_pb_meta_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11983,7 +12076,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{119}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *BackupRequest) GetTask() *TaskAttempt {
@@ -12005,7 +12098,7 @@ type BackupPiece struct {
 
 func (x *BackupPiece) Reset() {
 	*x = BackupPiece{}
-	mi := &file_proto_pb_meta_proto_msgTypes[120]
+	mi := &file_proto_pb_meta_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12017,7 +12110,7 @@ func (x *BackupPiece) String() string {
 func (*BackupPiece) ProtoMessage() {}
 
 func (x *BackupPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[120]
+	mi := &file_proto_pb_meta_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12030,7 +12123,7 @@ func (x *BackupPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPiece.ProtoReflect.Descriptor instead.
 func (*BackupPiece) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{120}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *BackupPiece) GetStatus() uint32 {
@@ -12261,7 +12354,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04name\x18\xc8\x01 \x01(\tR\x04name\x12\x13\n" +
 	"\x04role\x18\xc9\x01 \x01(\tR\x04role\x12 \n" +
 	"\vkey_seconds\x18\xca\x01 \x01(\x03R\n" +
-	"keySeconds\"\xb2\b\n" +
+	"keySeconds\"\xbb\t\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04cpus\x18\x02 \x01(\rR\x04cpus\x12!\n" +
@@ -12297,14 +12390,23 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
 	"transports\x18\x8e\a \x03(\v2\x1c.cairn.v1.VM.TransportsEntryR\n" +
 	"transports\x121\n" +
-	"\bhardware\x18\xe8\a \x01(\v2\x14.cairn.v1.VMHardwareR\bhardware\x1a8\n" +
+	"\bhardware\x18\xe8\a \x01(\v2\x14.cairn.v1.VMHardwareR\bhardware\x12)\n" +
+	"\x04sata\x18\x9a\b \x03(\v2\x14.cairn.v1.SATADeviceR\x04sata\x12\x19\n" +
+	"\aprofile\x18\x9b\b \x01(\tR\aprofile\x12\x1b\n" +
+	"\btimezone\x18\x9c\b \x01(\tR\btimezone\x12$\n" +
+	"\rgeneration_id\x18\x9d\b \x01(\tR\fgenerationId\x1a8\n" +
 	"\n" +
 	"RolesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a=\n" +
 	"\x0fTransportsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"(\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"N\n" +
+	"\n" +
+	"SATADevice\x12\x12\n" +
+	"\x04port\x18\x01 \x01(\rR\x04port\x12\x14\n" +
+	"\x05cdrom\x18\x02 \x01(\bR\x05cdrom\x12\x16\n" +
+	"\x06volume\x18\x03 \x01(\tR\x06volume\"(\n" +
 	"\n" +
 	"SeedChange\x12\x1a\n" +
 	"\bhostname\x18\x01 \x01(\tR\bhostname\"\xc2\x01\n" +
@@ -13222,7 +13324,7 @@ func file_proto_pb_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 129)
+var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 130)
 var file_proto_pb_meta_proto_goTypes = []any{
 	(ChunkState)(0),              // 0: cairn.v1.ChunkState
 	(VolumeHealth_Cause)(0),      // 1: cairn.v1.VolumeHealth.Cause
@@ -13240,466 +13342,468 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*Pool)(nil),                 // 13: cairn.v1.Pool
 	(*JoinToken)(nil),            // 14: cairn.v1.JoinToken
 	(*VM)(nil),                   // 15: cairn.v1.VM
-	(*SeedChange)(nil),           // 16: cairn.v1.SeedChange
-	(*VMSnapshot)(nil),           // 17: cairn.v1.VMSnapshot
-	(*VMVolume)(nil),             // 18: cairn.v1.VMVolume
-	(*DeletedVM)(nil),            // 19: cairn.v1.DeletedVM
-	(*Event)(nil),                // 20: cairn.v1.Event
-	(*Noticed)(nil),              // 21: cairn.v1.Noticed
-	(*AuditEnds)(nil),            // 22: cairn.v1.AuditEnds
-	(*AuditEnd)(nil),             // 23: cairn.v1.AuditEnd
-	(*Command)(nil),              // 24: cairn.v1.Command
-	(*LoseWitnesses)(nil),        // 25: cairn.v1.LoseWitnesses
-	(*NameWitnesses)(nil),        // 26: cairn.v1.NameWitnesses
-	(*BeginEpoch)(nil),           // 27: cairn.v1.BeginEpoch
-	(*LoseHost)(nil),             // 28: cairn.v1.LoseHost
-	(*LendVolume)(nil),           // 29: cairn.v1.LendVolume
-	(*MaintainHost)(nil),         // 30: cairn.v1.MaintainHost
-	(*RetireStore)(nil),          // 31: cairn.v1.RetireStore
-	(*RemoveStore)(nil),          // 32: cairn.v1.RemoveStore
-	(*SetHost)(nil),              // 33: cairn.v1.SetHost
-	(*RemoveHost)(nil),           // 34: cairn.v1.RemoveHost
-	(*MakeToken)(nil),            // 35: cairn.v1.MakeToken
-	(*RevokeToken)(nil),          // 36: cairn.v1.RevokeToken
-	(*Note)(nil),                 // 37: cairn.v1.Note
-	(*Housekeeping)(nil),         // 38: cairn.v1.Housekeeping
-	(*MoreCopies)(nil),           // 39: cairn.v1.MoreCopies
-	(*UndeleteVolume)(nil),       // 40: cairn.v1.UndeleteVolume
-	(*PurgeVolume)(nil),          // 41: cairn.v1.PurgeVolume
-	(*ShrinkVolume)(nil),         // 42: cairn.v1.ShrinkVolume
-	(*UndoShrink)(nil),           // 43: cairn.v1.UndoShrink
-	(*ChunkCopy)(nil),            // 44: cairn.v1.ChunkCopy
-	(*DroppedCopies)(nil),        // 45: cairn.v1.DroppedCopies
-	(*UpdateVolume)(nil),         // 46: cairn.v1.UpdateVolume
-	(*BeginRekey)(nil),           // 47: cairn.v1.BeginRekey
-	(*RecordKeys)(nil),           // 48: cairn.v1.RecordKeys
-	(*LayerKeys)(nil),            // 49: cairn.v1.LayerKeys
-	(*RemoveTenant)(nil),         // 50: cairn.v1.RemoveTenant
-	(*SetTenant)(nil),            // 51: cairn.v1.SetTenant
-	(*TrustVolume)(nil),          // 52: cairn.v1.TrustVolume
-	(*FoundVolume)(nil),          // 53: cairn.v1.FoundVolume
-	(*Header)(nil),               // 54: cairn.v1.Header
-	(*InitCluster)(nil),          // 55: cairn.v1.InitCluster
-	(*OpenSession)(nil),          // 56: cairn.v1.OpenSession
-	(*RegisterHost)(nil),         // 57: cairn.v1.RegisterHost
-	(*AdoptKey)(nil),             // 58: cairn.v1.AdoptKey
-	(*RegisterStore)(nil),        // 59: cairn.v1.RegisterStore
-	(*StoreRuns)(nil),            // 60: cairn.v1.StoreRuns
-	(*StoreMark)(nil),            // 61: cairn.v1.StoreMark
-	(*MarkStores)(nil),           // 62: cairn.v1.MarkStores
-	(*CreateVolume)(nil),         // 63: cairn.v1.CreateVolume
-	(*CreateVolumes)(nil),        // 64: cairn.v1.CreateVolumes
-	(*RenameVolume)(nil),         // 65: cairn.v1.RenameVolume
-	(*ResizeVolume)(nil),         // 66: cairn.v1.ResizeVolume
-	(*DeleteVolume)(nil),         // 67: cairn.v1.DeleteVolume
-	(*Attach)(nil),               // 68: cairn.v1.Attach
-	(*StoreCopy)(nil),            // 69: cairn.v1.StoreCopy
-	(*RecoverVolume)(nil),        // 70: cairn.v1.RecoverVolume
-	(*HandOver)(nil),             // 71: cairn.v1.HandOver
-	(*ChunkMove)(nil),            // 72: cairn.v1.ChunkMove
-	(*MoveChunks)(nil),           // 73: cairn.v1.MoveChunks
-	(*SetReplicas)(nil),          // 74: cairn.v1.SetReplicas
-	(*Detach)(nil),               // 75: cairn.v1.Detach
-	(*ForceDetach)(nil),          // 76: cairn.v1.ForceDetach
-	(*Allocate)(nil),             // 77: cairn.v1.Allocate
-	(*ChargeChunks)(nil),         // 78: cairn.v1.ChargeChunks
-	(*MemberChange)(nil),         // 79: cairn.v1.MemberChange
-	(*ChangeMembers)(nil),        // 80: cairn.v1.ChangeMembers
-	(*PutVM)(nil),                // 81: cairn.v1.PutVM
-	(*DeleteVM)(nil),             // 82: cairn.v1.DeleteVM
-	(*UndeleteVM)(nil),           // 83: cairn.v1.UndeleteVM
-	(*SnapshotVM)(nil),           // 84: cairn.v1.SnapshotVM
-	(*DeleteVMSnapshot)(nil),     // 85: cairn.v1.DeleteVMSnapshot
-	(*RollbackVM)(nil),           // 86: cairn.v1.RollbackVM
-	(*AssembleVM)(nil),           // 87: cairn.v1.AssembleVM
-	(*VMSnapshotQuery)(nil),      // 88: cairn.v1.VMSnapshotQuery
-	(*Result)(nil),               // 89: cairn.v1.Result
-	(*MemberResult)(nil),         // 90: cairn.v1.MemberResult
-	(*QueryRequest)(nil),         // 91: cairn.v1.QueryRequest
-	(*GiveVolume)(nil),           // 92: cairn.v1.GiveVolume
-	(*GoneVolumes)(nil),          // 93: cairn.v1.GoneVolumes
-	(*Events)(nil),               // 94: cairn.v1.Events
-	(*PlaceVM)(nil),              // 95: cairn.v1.PlaceVM
-	(*QueryReply)(nil),           // 96: cairn.v1.QueryReply
-	(*ChunkRun)(nil),             // 97: cairn.v1.ChunkRun
-	(*ReplyPart)(nil),            // 98: cairn.v1.ReplyPart
-	(*PoolMark)(nil),             // 99: cairn.v1.PoolMark
-	(*OriginState)(nil),          // 100: cairn.v1.OriginState
-	(*StoreUsage)(nil),           // 101: cairn.v1.StoreUsage
-	(*StoreState)(nil),           // 102: cairn.v1.StoreState
-	(*HostState)(nil),            // 103: cairn.v1.HostState
-	(*Lease)(nil),                // 104: cairn.v1.Lease
-	(*VolumeTrouble)(nil),        // 105: cairn.v1.VolumeTrouble
-	(*RenewRequest)(nil),         // 106: cairn.v1.RenewRequest
-	(*MachineReports)(nil),       // 107: cairn.v1.MachineReports
-	(*MachineReport)(nil),        // 108: cairn.v1.MachineReport
-	(*RenewReply)(nil),           // 109: cairn.v1.RenewReply
-	(*NodeRequest)(nil),          // 110: cairn.v1.NodeRequest
-	(*NodeReply)(nil),            // 111: cairn.v1.NodeReply
-	(*Work)(nil),                 // 112: cairn.v1.Work
-	(*WatchRequest)(nil),         // 113: cairn.v1.WatchRequest
-	(*Change)(nil),               // 114: cairn.v1.Change
-	(*WatchReply)(nil),           // 115: cairn.v1.WatchReply
-	(*Lineage)(nil),              // 116: cairn.v1.Lineage
-	(*AddNodeRequest)(nil),       // 117: cairn.v1.AddNodeRequest
-	(*RemoveNodeRequest)(nil),    // 118: cairn.v1.RemoveNodeRequest
-	(*FinishUpgradeRequest)(nil), // 119: cairn.v1.FinishUpgradeRequest
-	(*ElectRequest)(nil),         // 120: cairn.v1.ElectRequest
-	(*NodesReply)(nil),           // 121: cairn.v1.NodesReply
-	(*BackupRequest)(nil),        // 122: cairn.v1.BackupRequest
-	(*BackupPiece)(nil),          // 123: cairn.v1.BackupPiece
-	nil,                          // 124: cairn.v1.Host.LabelsEntry
-	nil,                          // 125: cairn.v1.Host.WrapsEntry
-	nil,                          // 126: cairn.v1.Volume.TagsEntry
-	nil,                          // 127: cairn.v1.VM.RolesEntry
-	nil,                          // 128: cairn.v1.VM.TransportsEntry
-	nil,                          // 129: cairn.v1.UpdateVolume.SetTagsEntry
-	nil,                          // 130: cairn.v1.CreateVolume.TagsEntry
-	nil,                          // 131: cairn.v1.QueryReply.KeyFingerprintsEntry
-	(*Disk)(nil),                 // 132: cairn.v1.Disk
-	(*HostPromise)(nil),          // 133: cairn.v1.HostPromise
-	(*HostPlatform)(nil),         // 134: cairn.v1.HostPlatform
-	(*ReplicaMark)(nil),          // 135: cairn.v1.ReplicaMark
-	(*Layer)(nil),                // 136: cairn.v1.Layer
-	(*Origin)(nil),               // 137: cairn.v1.Origin
-	(*VMNeeds)(nil),              // 138: cairn.v1.VMNeeds
-	(*VMQueue)(nil),              // 139: cairn.v1.VMQueue
-	(*NIC)(nil),                  // 140: cairn.v1.NIC
-	(*VMHardware)(nil),           // 141: cairn.v1.VMHardware
-	(*TaskAttempt)(nil),          // 142: cairn.v1.TaskAttempt
-	(*TaskProgress)(nil),         // 143: cairn.v1.TaskProgress
-	(*PrepareSnapshot)(nil),      // 144: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),        // 145: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),       // 146: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),          // 147: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),       // 148: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),        // 149: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),           // 150: cairn.v1.PruneLayer
-	(*KeepLayer)(nil),            // 151: cairn.v1.KeepLayer
-	(*BindVM)(nil),               // 152: cairn.v1.BindVM
-	(*SetPlacement)(nil),         // 153: cairn.v1.SetPlacement
-	(*DescribeStore)(nil),        // 154: cairn.v1.DescribeStore
-	(*ChangeTrust)(nil),          // 155: cairn.v1.ChangeTrust
-	(*PutNetwork)(nil),           // 156: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),        // 157: cairn.v1.DeleteNetwork
-	(*UpdateSnapshot)(nil),       // 158: cairn.v1.UpdateSnapshot
-	(*CreateTask)(nil),           // 159: cairn.v1.CreateTask
-	(*UpdateTask)(nil),           // 160: cairn.v1.UpdateTask
-	(*CancelTask)(nil),           // 161: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),          // 162: cairn.v1.ResumeTasks
-	(*AssignTasks)(nil),          // 163: cairn.v1.AssignTasks
-	(*PutRepository)(nil),        // 164: cairn.v1.PutRepository
-	(*DeleteRepository)(nil),     // 165: cairn.v1.DeleteRepository
-	(*SweepRepository)(nil),      // 166: cairn.v1.SweepRepository
-	(*PutPolicy)(nil),            // 167: cairn.v1.PutPolicy
-	(*DeletePolicy)(nil),         // 168: cairn.v1.DeletePolicy
-	(*RequestRun)(nil),           // 169: cairn.v1.RequestRun
-	(*ReportRun)(nil),            // 170: cairn.v1.ReportRun
-	(*SchedulePolicy)(nil),       // 171: cairn.v1.SchedulePolicy
-	(*Join)(nil),                 // 172: cairn.v1.Join
-	(*KeyChange)(nil),            // 173: cairn.v1.KeyChange
-	(*Trust)(nil),                // 174: cairn.v1.Trust
-	(*Cut)(nil),                  // 175: cairn.v1.Cut
-	(*Grant)(nil),                // 176: cairn.v1.Grant
-	(*Task)(nil),                 // 177: cairn.v1.Task
-	(*Protection)(nil),           // 178: cairn.v1.Protection
-	(*ProtectionPolicy)(nil),     // 179: cairn.v1.ProtectionPolicy
-	(*LayersOf)(nil),             // 180: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),        // 181: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),            // 182: cairn.v1.TaskQuery
-	(*TaskCall)(nil),             // 183: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),      // 184: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),          // 185: cairn.v1.PolicyQuery
-	(*VolumeLayers)(nil),         // 186: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),          // 187: cairn.v1.PlaceAnswer
-	(*Network)(nil),              // 188: cairn.v1.Network
-	(*Repository)(nil),           // 189: cairn.v1.Repository
-	(*PolicyReport)(nil),         // 190: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),     // 191: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),            // 192: cairn.v1.Witnesses
-	(*DiskHealth)(nil),           // 193: cairn.v1.DiskHealth
-	(*VolumeHeat)(nil),           // 194: cairn.v1.VolumeHeat
-	(*RunningVM)(nil),            // 195: cairn.v1.RunningVM
-	(*VolumeWishes)(nil),         // 196: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),          // 197: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),     // 198: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),            // 199: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),       // 200: cairn.v1.ChangeKeyReply
+	(*SATADevice)(nil),           // 16: cairn.v1.SATADevice
+	(*SeedChange)(nil),           // 17: cairn.v1.SeedChange
+	(*VMSnapshot)(nil),           // 18: cairn.v1.VMSnapshot
+	(*VMVolume)(nil),             // 19: cairn.v1.VMVolume
+	(*DeletedVM)(nil),            // 20: cairn.v1.DeletedVM
+	(*Event)(nil),                // 21: cairn.v1.Event
+	(*Noticed)(nil),              // 22: cairn.v1.Noticed
+	(*AuditEnds)(nil),            // 23: cairn.v1.AuditEnds
+	(*AuditEnd)(nil),             // 24: cairn.v1.AuditEnd
+	(*Command)(nil),              // 25: cairn.v1.Command
+	(*LoseWitnesses)(nil),        // 26: cairn.v1.LoseWitnesses
+	(*NameWitnesses)(nil),        // 27: cairn.v1.NameWitnesses
+	(*BeginEpoch)(nil),           // 28: cairn.v1.BeginEpoch
+	(*LoseHost)(nil),             // 29: cairn.v1.LoseHost
+	(*LendVolume)(nil),           // 30: cairn.v1.LendVolume
+	(*MaintainHost)(nil),         // 31: cairn.v1.MaintainHost
+	(*RetireStore)(nil),          // 32: cairn.v1.RetireStore
+	(*RemoveStore)(nil),          // 33: cairn.v1.RemoveStore
+	(*SetHost)(nil),              // 34: cairn.v1.SetHost
+	(*RemoveHost)(nil),           // 35: cairn.v1.RemoveHost
+	(*MakeToken)(nil),            // 36: cairn.v1.MakeToken
+	(*RevokeToken)(nil),          // 37: cairn.v1.RevokeToken
+	(*Note)(nil),                 // 38: cairn.v1.Note
+	(*Housekeeping)(nil),         // 39: cairn.v1.Housekeeping
+	(*MoreCopies)(nil),           // 40: cairn.v1.MoreCopies
+	(*UndeleteVolume)(nil),       // 41: cairn.v1.UndeleteVolume
+	(*PurgeVolume)(nil),          // 42: cairn.v1.PurgeVolume
+	(*ShrinkVolume)(nil),         // 43: cairn.v1.ShrinkVolume
+	(*UndoShrink)(nil),           // 44: cairn.v1.UndoShrink
+	(*ChunkCopy)(nil),            // 45: cairn.v1.ChunkCopy
+	(*DroppedCopies)(nil),        // 46: cairn.v1.DroppedCopies
+	(*UpdateVolume)(nil),         // 47: cairn.v1.UpdateVolume
+	(*BeginRekey)(nil),           // 48: cairn.v1.BeginRekey
+	(*RecordKeys)(nil),           // 49: cairn.v1.RecordKeys
+	(*LayerKeys)(nil),            // 50: cairn.v1.LayerKeys
+	(*RemoveTenant)(nil),         // 51: cairn.v1.RemoveTenant
+	(*SetTenant)(nil),            // 52: cairn.v1.SetTenant
+	(*TrustVolume)(nil),          // 53: cairn.v1.TrustVolume
+	(*FoundVolume)(nil),          // 54: cairn.v1.FoundVolume
+	(*Header)(nil),               // 55: cairn.v1.Header
+	(*InitCluster)(nil),          // 56: cairn.v1.InitCluster
+	(*OpenSession)(nil),          // 57: cairn.v1.OpenSession
+	(*RegisterHost)(nil),         // 58: cairn.v1.RegisterHost
+	(*AdoptKey)(nil),             // 59: cairn.v1.AdoptKey
+	(*RegisterStore)(nil),        // 60: cairn.v1.RegisterStore
+	(*StoreRuns)(nil),            // 61: cairn.v1.StoreRuns
+	(*StoreMark)(nil),            // 62: cairn.v1.StoreMark
+	(*MarkStores)(nil),           // 63: cairn.v1.MarkStores
+	(*CreateVolume)(nil),         // 64: cairn.v1.CreateVolume
+	(*CreateVolumes)(nil),        // 65: cairn.v1.CreateVolumes
+	(*RenameVolume)(nil),         // 66: cairn.v1.RenameVolume
+	(*ResizeVolume)(nil),         // 67: cairn.v1.ResizeVolume
+	(*DeleteVolume)(nil),         // 68: cairn.v1.DeleteVolume
+	(*Attach)(nil),               // 69: cairn.v1.Attach
+	(*StoreCopy)(nil),            // 70: cairn.v1.StoreCopy
+	(*RecoverVolume)(nil),        // 71: cairn.v1.RecoverVolume
+	(*HandOver)(nil),             // 72: cairn.v1.HandOver
+	(*ChunkMove)(nil),            // 73: cairn.v1.ChunkMove
+	(*MoveChunks)(nil),           // 74: cairn.v1.MoveChunks
+	(*SetReplicas)(nil),          // 75: cairn.v1.SetReplicas
+	(*Detach)(nil),               // 76: cairn.v1.Detach
+	(*ForceDetach)(nil),          // 77: cairn.v1.ForceDetach
+	(*Allocate)(nil),             // 78: cairn.v1.Allocate
+	(*ChargeChunks)(nil),         // 79: cairn.v1.ChargeChunks
+	(*MemberChange)(nil),         // 80: cairn.v1.MemberChange
+	(*ChangeMembers)(nil),        // 81: cairn.v1.ChangeMembers
+	(*PutVM)(nil),                // 82: cairn.v1.PutVM
+	(*DeleteVM)(nil),             // 83: cairn.v1.DeleteVM
+	(*UndeleteVM)(nil),           // 84: cairn.v1.UndeleteVM
+	(*SnapshotVM)(nil),           // 85: cairn.v1.SnapshotVM
+	(*DeleteVMSnapshot)(nil),     // 86: cairn.v1.DeleteVMSnapshot
+	(*RollbackVM)(nil),           // 87: cairn.v1.RollbackVM
+	(*AssembleVM)(nil),           // 88: cairn.v1.AssembleVM
+	(*VMSnapshotQuery)(nil),      // 89: cairn.v1.VMSnapshotQuery
+	(*Result)(nil),               // 90: cairn.v1.Result
+	(*MemberResult)(nil),         // 91: cairn.v1.MemberResult
+	(*QueryRequest)(nil),         // 92: cairn.v1.QueryRequest
+	(*GiveVolume)(nil),           // 93: cairn.v1.GiveVolume
+	(*GoneVolumes)(nil),          // 94: cairn.v1.GoneVolumes
+	(*Events)(nil),               // 95: cairn.v1.Events
+	(*PlaceVM)(nil),              // 96: cairn.v1.PlaceVM
+	(*QueryReply)(nil),           // 97: cairn.v1.QueryReply
+	(*ChunkRun)(nil),             // 98: cairn.v1.ChunkRun
+	(*ReplyPart)(nil),            // 99: cairn.v1.ReplyPart
+	(*PoolMark)(nil),             // 100: cairn.v1.PoolMark
+	(*OriginState)(nil),          // 101: cairn.v1.OriginState
+	(*StoreUsage)(nil),           // 102: cairn.v1.StoreUsage
+	(*StoreState)(nil),           // 103: cairn.v1.StoreState
+	(*HostState)(nil),            // 104: cairn.v1.HostState
+	(*Lease)(nil),                // 105: cairn.v1.Lease
+	(*VolumeTrouble)(nil),        // 106: cairn.v1.VolumeTrouble
+	(*RenewRequest)(nil),         // 107: cairn.v1.RenewRequest
+	(*MachineReports)(nil),       // 108: cairn.v1.MachineReports
+	(*MachineReport)(nil),        // 109: cairn.v1.MachineReport
+	(*RenewReply)(nil),           // 110: cairn.v1.RenewReply
+	(*NodeRequest)(nil),          // 111: cairn.v1.NodeRequest
+	(*NodeReply)(nil),            // 112: cairn.v1.NodeReply
+	(*Work)(nil),                 // 113: cairn.v1.Work
+	(*WatchRequest)(nil),         // 114: cairn.v1.WatchRequest
+	(*Change)(nil),               // 115: cairn.v1.Change
+	(*WatchReply)(nil),           // 116: cairn.v1.WatchReply
+	(*Lineage)(nil),              // 117: cairn.v1.Lineage
+	(*AddNodeRequest)(nil),       // 118: cairn.v1.AddNodeRequest
+	(*RemoveNodeRequest)(nil),    // 119: cairn.v1.RemoveNodeRequest
+	(*FinishUpgradeRequest)(nil), // 120: cairn.v1.FinishUpgradeRequest
+	(*ElectRequest)(nil),         // 121: cairn.v1.ElectRequest
+	(*NodesReply)(nil),           // 122: cairn.v1.NodesReply
+	(*BackupRequest)(nil),        // 123: cairn.v1.BackupRequest
+	(*BackupPiece)(nil),          // 124: cairn.v1.BackupPiece
+	nil,                          // 125: cairn.v1.Host.LabelsEntry
+	nil,                          // 126: cairn.v1.Host.WrapsEntry
+	nil,                          // 127: cairn.v1.Volume.TagsEntry
+	nil,                          // 128: cairn.v1.VM.RolesEntry
+	nil,                          // 129: cairn.v1.VM.TransportsEntry
+	nil,                          // 130: cairn.v1.UpdateVolume.SetTagsEntry
+	nil,                          // 131: cairn.v1.CreateVolume.TagsEntry
+	nil,                          // 132: cairn.v1.QueryReply.KeyFingerprintsEntry
+	(*Disk)(nil),                 // 133: cairn.v1.Disk
+	(*HostPromise)(nil),          // 134: cairn.v1.HostPromise
+	(*HostPlatform)(nil),         // 135: cairn.v1.HostPlatform
+	(*ReplicaMark)(nil),          // 136: cairn.v1.ReplicaMark
+	(*Layer)(nil),                // 137: cairn.v1.Layer
+	(*Origin)(nil),               // 138: cairn.v1.Origin
+	(*VMNeeds)(nil),              // 139: cairn.v1.VMNeeds
+	(*VMQueue)(nil),              // 140: cairn.v1.VMQueue
+	(*NIC)(nil),                  // 141: cairn.v1.NIC
+	(*VMHardware)(nil),           // 142: cairn.v1.VMHardware
+	(*TaskAttempt)(nil),          // 143: cairn.v1.TaskAttempt
+	(*TaskProgress)(nil),         // 144: cairn.v1.TaskProgress
+	(*PrepareSnapshot)(nil),      // 145: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),        // 146: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),       // 147: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),          // 148: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),       // 149: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),        // 150: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),           // 151: cairn.v1.PruneLayer
+	(*KeepLayer)(nil),            // 152: cairn.v1.KeepLayer
+	(*BindVM)(nil),               // 153: cairn.v1.BindVM
+	(*SetPlacement)(nil),         // 154: cairn.v1.SetPlacement
+	(*DescribeStore)(nil),        // 155: cairn.v1.DescribeStore
+	(*ChangeTrust)(nil),          // 156: cairn.v1.ChangeTrust
+	(*PutNetwork)(nil),           // 157: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),        // 158: cairn.v1.DeleteNetwork
+	(*UpdateSnapshot)(nil),       // 159: cairn.v1.UpdateSnapshot
+	(*CreateTask)(nil),           // 160: cairn.v1.CreateTask
+	(*UpdateTask)(nil),           // 161: cairn.v1.UpdateTask
+	(*CancelTask)(nil),           // 162: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),          // 163: cairn.v1.ResumeTasks
+	(*AssignTasks)(nil),          // 164: cairn.v1.AssignTasks
+	(*PutRepository)(nil),        // 165: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),     // 166: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),      // 167: cairn.v1.SweepRepository
+	(*PutPolicy)(nil),            // 168: cairn.v1.PutPolicy
+	(*DeletePolicy)(nil),         // 169: cairn.v1.DeletePolicy
+	(*RequestRun)(nil),           // 170: cairn.v1.RequestRun
+	(*ReportRun)(nil),            // 171: cairn.v1.ReportRun
+	(*SchedulePolicy)(nil),       // 172: cairn.v1.SchedulePolicy
+	(*Join)(nil),                 // 173: cairn.v1.Join
+	(*KeyChange)(nil),            // 174: cairn.v1.KeyChange
+	(*Trust)(nil),                // 175: cairn.v1.Trust
+	(*Cut)(nil),                  // 176: cairn.v1.Cut
+	(*Grant)(nil),                // 177: cairn.v1.Grant
+	(*Task)(nil),                 // 178: cairn.v1.Task
+	(*Protection)(nil),           // 179: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),     // 180: cairn.v1.ProtectionPolicy
+	(*LayersOf)(nil),             // 181: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),        // 182: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),            // 183: cairn.v1.TaskQuery
+	(*TaskCall)(nil),             // 184: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),      // 185: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),          // 186: cairn.v1.PolicyQuery
+	(*VolumeLayers)(nil),         // 187: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),          // 188: cairn.v1.PlaceAnswer
+	(*Network)(nil),              // 189: cairn.v1.Network
+	(*Repository)(nil),           // 190: cairn.v1.Repository
+	(*PolicyReport)(nil),         // 191: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),     // 192: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),            // 193: cairn.v1.Witnesses
+	(*DiskHealth)(nil),           // 194: cairn.v1.DiskHealth
+	(*VolumeHeat)(nil),           // 195: cairn.v1.VolumeHeat
+	(*RunningVM)(nil),            // 196: cairn.v1.RunningVM
+	(*VolumeWishes)(nil),         // 197: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),          // 198: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 199: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 200: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 201: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
-	132, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
-	124, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
-	133, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
-	125, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
-	134, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
-	135, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
+	133, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
+	125, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
+	134, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
+	126, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
+	135, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
+	136, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
 	0,   // 6: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
 	7,   // 7: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
 	5,   // 8: cairn.v1.Volume.members:type_name -> cairn.v1.Member
-	126, // 9: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
+	127, // 9: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
 	11,  // 10: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	136, // 11: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	137, // 12: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	137, // 11: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	138, // 12: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
 	10,  // 13: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
 	9,   // 14: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
 	1,   // 15: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
-	138, // 16: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	139, // 17: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	140, // 18: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	127, // 19: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
-	16,  // 20: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
-	128, // 21: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
-	141, // 22: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
-	15,  // 23: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
-	18,  // 24: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
-	15,  // 25: cairn.v1.DeletedVM.vm:type_name -> cairn.v1.VM
-	18,  // 26: cairn.v1.DeletedVM.volumes:type_name -> cairn.v1.VMVolume
-	21,  // 27: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
-	22,  // 28: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
-	23,  // 29: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
-	23,  // 30: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	142, // 31: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
-	143, // 32: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
-	56,  // 33: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
-	57,  // 34: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
-	59,  // 35: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
-	63,  // 36: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
-	65,  // 37: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
-	66,  // 38: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
-	67,  // 39: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
-	68,  // 40: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
-	75,  // 41: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
-	77,  // 42: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
-	80,  // 43: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
-	81,  // 44: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
-	82,  // 45: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
-	55,  // 46: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
-	33,  // 47: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
-	34,  // 48: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
-	35,  // 49: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
-	36,  // 50: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
-	37,  // 51: cairn.v1.Command.note:type_name -> cairn.v1.Note
-	38,  // 52: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
-	40,  // 53: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
-	41,  // 54: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
-	42,  // 55: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
-	43,  // 56: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
-	46,  // 57: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
-	51,  // 58: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
-	52,  // 59: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
-	45,  // 60: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
-	73,  // 61: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
-	74,  // 62: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
-	71,  // 63: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	144, // 64: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	145, // 65: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	146, // 66: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	147, // 67: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	148, // 68: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	149, // 69: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	150, // 70: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	151, // 71: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
-	78,  // 72: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
-	152, // 73: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	153, // 74: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
-	31,  // 75: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
-	32,  // 76: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
-	62,  // 77: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	154, // 78: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
-	64,  // 79: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
-	70,  // 80: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
-	29,  // 81: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
-	76,  // 82: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
-	30,  // 83: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
-	50,  // 84: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	155, // 85: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	156, // 86: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	157, // 87: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
-	27,  // 88: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
-	28,  // 89: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
-	26,  // 90: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
-	25,  // 91: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
-	47,  // 92: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
-	48,  // 93: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
-	58,  // 94: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	158, // 95: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
-	159, // 96: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	160, // 97: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	161, // 98: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	162, // 99: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	163, // 100: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
-	84,  // 101: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
-	85,  // 102: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
-	86,  // 103: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
-	87,  // 104: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
-	83,  // 105: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
-	164, // 106: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	165, // 107: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	166, // 108: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	167, // 109: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
-	168, // 110: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
-	169, // 111: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
-	170, // 112: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
-	171, // 113: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
-	21,  // 114: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	61,  // 115: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	39,  // 116: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	172, // 117: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	173, // 118: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	174, // 119: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	44,  // 120: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	129, // 121: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	11,  // 122: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	49,  // 123: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	54,  // 124: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	53,  // 125: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	136, // 126: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	6,   // 127: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	4,   // 128: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	3,   // 129: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	60,  // 130: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	61,  // 131: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	130, // 132: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	11,  // 133: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	63,  // 134: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	142, // 135: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
-	69,  // 136: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	6,   // 137: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	135, // 138: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	71,  // 139: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	152, // 140: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	2,   // 141: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	72,  // 142: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	135, // 143: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	135, // 144: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	6,   // 145: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	6,   // 146: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
-	6,   // 147: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
-	6,   // 148: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
-	135, // 149: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	79,  // 150: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	15,  // 151: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	145, // 152: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	175, // 153: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	147, // 154: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	63,  // 155: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	46,  // 156: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	81,  // 157: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
-	8,   // 158: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	6,   // 159: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	90,  // 160: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	15,  // 161: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	8,   // 162: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	176, // 163: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	177, // 164: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	17,  // 165: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
-	19,  // 166: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	178, // 167: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	179, // 168: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
-	93,  // 169: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	94,  // 170: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	95,  // 171: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	180, // 172: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	181, // 173: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	92,  // 174: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	88,  // 175: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	182, // 176: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	183, // 177: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	184, // 178: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	185, // 179: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	142, // 180: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	176, // 181: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	8,   // 182: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	6,   // 183: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	103, // 184: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	15,  // 185: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	20,  // 186: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	111, // 187: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	12,  // 188: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	13,  // 189: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	14,  // 190: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	44,  // 191: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	186, // 192: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	100, // 193: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	187, // 194: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	99,  // 195: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	97,  // 196: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	174, // 197: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	176, // 198: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	188, // 199: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	17,  // 200: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
-	19,  // 201: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	177, // 202: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	189, // 203: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	190, // 204: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	191, // 205: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	192, // 206: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	131, // 207: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	6,   // 208: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	8,   // 209: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	6,   // 210: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	132, // 211: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
-	193, // 212: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
-	3,   // 213: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	101, // 214: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	4,   // 215: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	102, // 216: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	104, // 217: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	104, // 218: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	101, // 219: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	194, // 220: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	105, // 221: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	142, // 222: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	107, // 223: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
-	195, // 224: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
-	108, // 225: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
-	104, // 226: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	8,   // 227: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	15,  // 228: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	196, // 229: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	174, // 230: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	176, // 231: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	104, // 232: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	142, // 233: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	5,   // 234: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	111, // 235: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	111, // 236: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	112, // 237: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	116, // 238: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	114, // 239: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	111, // 240: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	142, // 241: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	24,  // 242: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	91,  // 243: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	91,  // 244: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	106, // 245: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	110, // 246: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	113, // 247: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	117, // 248: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	118, // 249: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	119, // 250: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	120, // 251: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	197, // 252: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	198, // 253: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	122, // 254: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	89,  // 255: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	96,  // 256: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	98,  // 257: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	109, // 258: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	111, // 259: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	115, // 260: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	121, // 261: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	121, // 262: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	121, // 263: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	121, // 264: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	199, // 265: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	200, // 266: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	123, // 267: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	255, // [255:268] is the sub-list for method output_type
-	242, // [242:255] is the sub-list for method input_type
-	242, // [242:242] is the sub-list for extension type_name
-	242, // [242:242] is the sub-list for extension extendee
-	0,   // [0:242] is the sub-list for field type_name
+	139, // 16: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	140, // 17: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	141, // 18: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	128, // 19: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	17,  // 20: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
+	129, // 21: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
+	142, // 22: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
+	16,  // 23: cairn.v1.VM.sata:type_name -> cairn.v1.SATADevice
+	15,  // 24: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
+	19,  // 25: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
+	15,  // 26: cairn.v1.DeletedVM.vm:type_name -> cairn.v1.VM
+	19,  // 27: cairn.v1.DeletedVM.volumes:type_name -> cairn.v1.VMVolume
+	22,  // 28: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
+	23,  // 29: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
+	24,  // 30: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
+	24,  // 31: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
+	143, // 32: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
+	144, // 33: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
+	57,  // 34: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
+	58,  // 35: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
+	60,  // 36: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
+	64,  // 37: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
+	66,  // 38: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
+	67,  // 39: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
+	68,  // 40: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
+	69,  // 41: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
+	76,  // 42: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
+	78,  // 43: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
+	81,  // 44: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
+	82,  // 45: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
+	83,  // 46: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
+	56,  // 47: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
+	34,  // 48: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
+	35,  // 49: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
+	36,  // 50: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
+	37,  // 51: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
+	38,  // 52: cairn.v1.Command.note:type_name -> cairn.v1.Note
+	39,  // 53: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
+	41,  // 54: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
+	42,  // 55: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
+	43,  // 56: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
+	44,  // 57: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
+	47,  // 58: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
+	52,  // 59: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
+	53,  // 60: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
+	46,  // 61: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
+	74,  // 62: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
+	75,  // 63: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
+	72,  // 64: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
+	145, // 65: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	146, // 66: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	147, // 67: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	148, // 68: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	149, // 69: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	150, // 70: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	151, // 71: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	152, // 72: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
+	79,  // 73: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
+	153, // 74: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	154, // 75: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	32,  // 76: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
+	33,  // 77: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
+	63,  // 78: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
+	155, // 79: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
+	65,  // 80: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
+	71,  // 81: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
+	30,  // 82: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
+	77,  // 83: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
+	31,  // 84: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
+	51,  // 85: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
+	156, // 86: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	157, // 87: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	158, // 88: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	28,  // 89: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
+	29,  // 90: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
+	27,  // 91: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
+	26,  // 92: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
+	48,  // 93: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
+	49,  // 94: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
+	59,  // 95: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
+	159, // 96: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
+	160, // 97: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	161, // 98: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	162, // 99: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	163, // 100: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	164, // 101: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
+	85,  // 102: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
+	86,  // 103: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
+	87,  // 104: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
+	88,  // 105: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
+	84,  // 106: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
+	165, // 107: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	166, // 108: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	167, // 109: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	168, // 110: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
+	169, // 111: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
+	170, // 112: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
+	171, // 113: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
+	172, // 114: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
+	22,  // 115: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	62,  // 116: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	40,  // 117: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	173, // 118: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	174, // 119: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	175, // 120: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	45,  // 121: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	130, // 122: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	11,  // 123: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	50,  // 124: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	55,  // 125: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	54,  // 126: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	137, // 127: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	6,   // 128: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	4,   // 129: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	3,   // 130: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	61,  // 131: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	62,  // 132: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	131, // 133: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	11,  // 134: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	64,  // 135: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	143, // 136: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	70,  // 137: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	6,   // 138: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	136, // 139: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	72,  // 140: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	153, // 141: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	2,   // 142: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	73,  // 143: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	136, // 144: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	136, // 145: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	6,   // 146: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	6,   // 147: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
+	6,   // 148: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
+	6,   // 149: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
+	136, // 150: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	80,  // 151: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	15,  // 152: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	146, // 153: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	176, // 154: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	148, // 155: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	64,  // 156: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	47,  // 157: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	82,  // 158: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	8,   // 159: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	6,   // 160: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	91,  // 161: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	15,  // 162: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	8,   // 163: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	177, // 164: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	178, // 165: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	18,  // 166: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
+	20,  // 167: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
+	179, // 168: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	180, // 169: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	94,  // 170: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	95,  // 171: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	96,  // 172: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	181, // 173: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	182, // 174: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	93,  // 175: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	89,  // 176: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	183, // 177: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	184, // 178: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	185, // 179: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	186, // 180: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	143, // 181: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	177, // 182: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	8,   // 183: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	6,   // 184: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	104, // 185: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	15,  // 186: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	21,  // 187: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	112, // 188: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	12,  // 189: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	13,  // 190: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	14,  // 191: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	45,  // 192: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	187, // 193: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	101, // 194: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	188, // 195: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	100, // 196: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	98,  // 197: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	175, // 198: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	177, // 199: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	189, // 200: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	18,  // 201: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	20,  // 202: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	178, // 203: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	190, // 204: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	191, // 205: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	192, // 206: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	193, // 207: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	132, // 208: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	6,   // 209: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	8,   // 210: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	6,   // 211: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	133, // 212: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
+	194, // 213: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
+	3,   // 214: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	102, // 215: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	4,   // 216: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	103, // 217: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	105, // 218: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	105, // 219: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	102, // 220: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	195, // 221: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	106, // 222: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	143, // 223: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	108, // 224: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
+	196, // 225: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
+	109, // 226: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
+	105, // 227: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	8,   // 228: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	15,  // 229: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	197, // 230: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	175, // 231: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	177, // 232: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	105, // 233: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	143, // 234: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	5,   // 235: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	112, // 236: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	112, // 237: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	113, // 238: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	117, // 239: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	115, // 240: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	112, // 241: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	143, // 242: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	25,  // 243: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	92,  // 244: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	92,  // 245: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	107, // 246: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	111, // 247: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	114, // 248: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	118, // 249: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	119, // 250: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	120, // 251: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	121, // 252: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	198, // 253: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	199, // 254: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	123, // 255: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	90,  // 256: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	97,  // 257: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	99,  // 258: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	110, // 259: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	112, // 260: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	116, // 261: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	122, // 262: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	122, // 263: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	122, // 264: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	122, // 265: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	200, // 266: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	201, // 267: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	124, // 268: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	256, // [256:269] is the sub-list for method output_type
+	243, // [243:256] is the sub-list for method input_type
+	243, // [243:243] is the sub-list for extension type_name
+	243, // [243:243] is the sub-list for extension extendee
+	0,   // [0:243] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -13718,13 +13822,13 @@ func file_proto_pb_meta_proto_init() {
 	file_proto_pb_repository_proto_init()
 	file_proto_pb_policy_proto_init()
 	file_proto_pb_hardware_proto_init()
-	file_proto_pb_meta_proto_msgTypes[18].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[19].OneofWrappers = []any{
 		(*Noticed_SilentHost)(nil),
 		(*Noticed_BackHost)(nil),
 		(*Noticed_PoolPercent)(nil),
 		(*Noticed_AuditEnds)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[21].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[22].OneofWrappers = []any{
 		(*Command_OpenSession)(nil),
 		(*Command_RegisterHost)(nil),
 		(*Command_RegisterStore)(nil),
@@ -13807,10 +13911,10 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_ReportRun)(nil),
 		(*Command_SchedulePolicy)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[35].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[43].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[48].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[88].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[36].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[44].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[49].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[89].OneofWrappers = []any{
 		(*QueryRequest_Volume)(nil),
 		(*QueryRequest_Volumes)(nil),
 		(*QueryRequest_Hosts)(nil),
@@ -13835,8 +13939,8 @@ func file_proto_pb_meta_proto_init() {
 		(*QueryRequest_Repositories)(nil),
 		(*QueryRequest_Policies)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[98].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[111].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[99].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[112].OneofWrappers = []any{
 		(*Change_Volume)(nil),
 		(*Change_Host)(nil),
 		(*Change_Store)(nil),
@@ -13852,7 +13956,7 @@ func file_proto_pb_meta_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_meta_proto_rawDesc), len(file_proto_pb_meta_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   129,
+			NumMessages:   130,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

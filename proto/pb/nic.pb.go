@@ -35,9 +35,11 @@ type NIC struct {
 	Network       string                 `protobuf:"bytes,6,opt,name=network,proto3" json:"network,omitempty"`   // the network of those addresses
 	Gateways      []string               `protobuf:"bytes,7,rep,name=gateways,proto3" json:"gateways,omitempty"` // copied from the network when the NIC was created
 	Dns           []string               `protobuf:"bytes,8,rep,name=dns,proto3" json:"dns,omitempty"`
-	Forwards      []string               `protobuf:"bytes,9,rep,name=forwards,proto3" json:"forwards,omitempty"` // for NAT: PORT:PORT, from the host's 127.0.0.1 to the guest
-	Allow         []string               `protobuf:"bytes,11,rep,name=allow,proto3" json:"allow,omitempty"`      // inbound firewall rules: tcp:22, udp:5000-5100, icmp, or none; empty allows everything
-	Slot          string                 `protobuf:"bytes,10,opt,name=slot,proto3" json:"slot,omitempty"`        // its slot in the running VM; "" for the default slot at start
+	Forwards      []string               `protobuf:"bytes,9,rep,name=forwards,proto3" json:"forwards,omitempty"`                    // for NAT: PORT:PORT, from the host's 127.0.0.1 to the guest
+	Allow         []string               `protobuf:"bytes,11,rep,name=allow,proto3" json:"allow,omitempty"`                         // inbound firewall rules: tcp:22, udp:5000-5100, icmp, or none; empty allows everything
+	Slot          string                 `protobuf:"bytes,10,opt,name=slot,proto3" json:"slot,omitempty"`                           // its slot in the running VM; "" for the default slot at start
+	Model         string                 `protobuf:"bytes,1050,opt,name=model,proto3" json:"model,omitempty"`                       // e1000e; "": virtio. From state version 7 on
+	BootFile      string                 `protobuf:"bytes,1051,opt,name=boot_file,json=bootFile,proto3" json:"boot_file,omitempty"` // tftp://ADDRESS/FILE, which the host's DHCP replies name. From state version 7 on
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -145,6 +147,20 @@ func (x *NIC) GetAllow() []string {
 func (x *NIC) GetSlot() string {
 	if x != nil {
 		return x.Slot
+	}
+	return ""
+}
+
+func (x *NIC) GetModel() string {
+	if x != nil {
+		return x.Model
+	}
+	return ""
+}
+
+func (x *NIC) GetBootFile() string {
+	if x != nil {
+		return x.BootFile
 	}
 	return ""
 }
@@ -497,7 +513,7 @@ var File_proto_pb_nic_proto protoreflect.FileDescriptor
 
 const file_proto_pb_nic_proto_rawDesc = "" +
 	"\n" +
-	"\x12proto/pb/nic.proto\x12\bcairn.v1\"\xfb\x01\n" +
+	"\x12proto/pb/nic.proto\x12\bcairn.v1\"\xb0\x02\n" +
 	"\x03NIC\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06bridge\x18\x02 \x01(\tR\x06bridge\x12\x12\n" +
@@ -510,7 +526,9 @@ const file_proto_pb_nic_proto_rawDesc = "" +
 	"\bforwards\x18\t \x03(\tR\bforwards\x12\x14\n" +
 	"\x05allow\x18\v \x03(\tR\x05allow\x12\x12\n" +
 	"\x04slot\x18\n" +
-	" \x01(\tR\x04slot\"\xc3\x01\n" +
+	" \x01(\tR\x04slot\x12\x15\n" +
+	"\x05model\x18\x9a\b \x01(\tR\x05model\x12\x1c\n" +
+	"\tboot_file\x18\x9b\b \x01(\tR\bbootFile\"\xc3\x01\n" +
 	"\aNetwork\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06bridge\x18\x02 \x01(\tR\x06bridge\x12\x12\n" +
