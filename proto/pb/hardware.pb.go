@@ -26,12 +26,17 @@ const (
 // VMHardware is what a guest sees besides the devices in its definition. It stays the same across
 // starts and hosts, unless the VM's owner changes it.
 type VMHardware struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	MachineType   string                 `protobuf:"bytes,1,opt,name=machine_type,json=machineType,proto3" json:"machine_type,omitempty"` // versioned, as pc-q35-7.2; "" until the first start
-	CpuModel      string                 `protobuf:"bytes,2,opt,name=cpu_model,json=cpuModel,proto3" json:"cpu_model,omitempty"`          // a model that QEMU names, or "host"; "" until the first start
-	Uuid          string                 `protobuf:"bytes,3,opt,name=uuid,proto3" json:"uuid,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	MachineType string                 `protobuf:"bytes,1,opt,name=machine_type,json=machineType,proto3" json:"machine_type,omitempty"` // versioned, as pc-q35-7.2; "" until the first start
+	CpuModel    string                 `protobuf:"bytes,2,opt,name=cpu_model,json=cpuModel,proto3" json:"cpu_model,omitempty"`          // a model that QEMU names, or "host"; "" until the first start
+	Uuid        string                 `protobuf:"bytes,3,opt,name=uuid,proto3" json:"uuid,omitempty"`
+	Queues      uint32                 `protobuf:"varint,4,opt,name=queues,proto3" json:"queues,omitempty"`                                                                                                  // of each virtio disk and NIC; 0 until the first start
+	DiskSlots   map[string]uint32      `protobuf:"bytes,5,rep,name=disk_slots,json=diskSlots,proto3" json:"disk_slots,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // by volume; a slot has a fixed PCI address
+	// A VM that an earlier release created has its PCI buses in that release's order:
+	PortsBeforeNics uint32   `protobuf:"varint,6,opt,name=ports_before_nics,json=portsBeforeNics,proto3" json:"ports_before_nics,omitempty"` // the number of disk ports that precede the NICs' ports; 0 for other VMs
+	NicPorts        []uint32 `protobuf:"varint,7,rep,packed,name=nic_ports,json=nicPorts,proto3" json:"nic_ports,omitempty"`                 // by NIC number; empty if each NIC has the port of its number
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *VMHardware) Reset() {
@@ -83,6 +88,34 @@ func (x *VMHardware) GetUuid() string {
 		return x.Uuid
 	}
 	return ""
+}
+
+func (x *VMHardware) GetQueues() uint32 {
+	if x != nil {
+		return x.Queues
+	}
+	return 0
+}
+
+func (x *VMHardware) GetDiskSlots() map[string]uint32 {
+	if x != nil {
+		return x.DiskSlots
+	}
+	return nil
+}
+
+func (x *VMHardware) GetPortsBeforeNics() uint32 {
+	if x != nil {
+		return x.PortsBeforeNics
+	}
+	return 0
+}
+
+func (x *VMHardware) GetNicPorts() []uint32 {
+	if x != nil {
+		return x.NicPorts
+	}
+	return nil
 }
 
 // HostPlatform says which VMs a host can run. The host registers it whenever it changes.
@@ -198,12 +231,20 @@ var File_proto_pb_hardware_proto protoreflect.FileDescriptor
 
 const file_proto_pb_hardware_proto_rawDesc = "" +
 	"\n" +
-	"\x17proto/pb/hardware.proto\x12\bcairn.v1\"`\n" +
+	"\x17proto/pb/hardware.proto\x12\bcairn.v1\"\xc3\x02\n" +
 	"\n" +
 	"VMHardware\x12!\n" +
 	"\fmachine_type\x18\x01 \x01(\tR\vmachineType\x12\x1b\n" +
 	"\tcpu_model\x18\x02 \x01(\tR\bcpuModel\x12\x12\n" +
-	"\x04uuid\x18\x03 \x01(\tR\x04uuid\"\x98\x02\n" +
+	"\x04uuid\x18\x03 \x01(\tR\x04uuid\x12\x16\n" +
+	"\x06queues\x18\x04 \x01(\rR\x06queues\x12B\n" +
+	"\n" +
+	"disk_slots\x18\x05 \x03(\v2#.cairn.v1.VMHardware.DiskSlotsEntryR\tdiskSlots\x12*\n" +
+	"\x11ports_before_nics\x18\x06 \x01(\rR\x0fportsBeforeNics\x12\x1b\n" +
+	"\tnic_ports\x18\a \x03(\rR\bnicPorts\x1a<\n" +
+	"\x0eDiskSlotsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"\x98\x02\n" +
 	"\fHostPlatform\x12\x18\n" +
 	"\aproblem\x18\x01 \x01(\tR\aproblem\x12!\n" +
 	"\fqemu_version\x18\x02 \x01(\tR\vqemuVersion\x12 \n" +
@@ -228,17 +269,19 @@ func file_proto_pb_hardware_proto_rawDescGZIP() []byte {
 	return file_proto_pb_hardware_proto_rawDescData
 }
 
-var file_proto_pb_hardware_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
+var file_proto_pb_hardware_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
 var file_proto_pb_hardware_proto_goTypes = []any{
 	(*VMHardware)(nil),   // 0: cairn.v1.VMHardware
 	(*HostPlatform)(nil), // 1: cairn.v1.HostPlatform
+	nil,                  // 2: cairn.v1.VMHardware.DiskSlotsEntry
 }
 var file_proto_pb_hardware_proto_depIdxs = []int32{
-	0, // [0:0] is the sub-list for method output_type
-	0, // [0:0] is the sub-list for method input_type
-	0, // [0:0] is the sub-list for extension type_name
-	0, // [0:0] is the sub-list for extension extendee
-	0, // [0:0] is the sub-list for field type_name
+	2, // 0: cairn.v1.VMHardware.disk_slots:type_name -> cairn.v1.VMHardware.DiskSlotsEntry
+	1, // [1:1] is the sub-list for method output_type
+	1, // [1:1] is the sub-list for method input_type
+	1, // [1:1] is the sub-list for extension type_name
+	1, // [1:1] is the sub-list for extension extendee
+	0, // [0:1] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_hardware_proto_init() }
@@ -252,7 +295,7 @@ func file_proto_pb_hardware_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_hardware_proto_rawDesc), len(file_proto_pb_hardware_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   2,
+			NumMessages:   3,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

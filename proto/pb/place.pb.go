@@ -441,6 +441,7 @@ type BindVM struct {
 	Host          string                 `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"`
 	Desired       string                 `protobuf:"bytes,4,opt,name=desired,proto3" json:"desired,omitempty"`
 	Queue         *VMQueue               `protobuf:"bytes,5,opt,name=queue,proto3" json:"queue,omitempty"`
+	Observed      *VMHardware            `protobuf:"bytes,1000,opt,name=observed,proto3" json:"observed,omitempty"` // from its host: the addresses in a machine with an earlier release's layout
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -506,6 +507,13 @@ func (x *BindVM) GetDesired() string {
 func (x *BindVM) GetQueue() *VMQueue {
 	if x != nil {
 		return x.Queue
+	}
+	return nil
+}
+
+func (x *BindVM) GetObserved() *VMHardware {
+	if x != nil {
+		return x.Observed
 	}
 	return nil
 }
@@ -1531,7 +1539,7 @@ var File_proto_pb_place_proto protoreflect.FileDescriptor
 
 const file_proto_pb_place_proto_rawDesc = "" +
 	"\n" +
-	"\x14proto/pb/place.proto\x12\bcairn.v1\x1a\x18proto/pb/migration.proto\"\xa4\x02\n" +
+	"\x14proto/pb/place.proto\x12\bcairn.v1\x1a\x17proto/pb/hardware.proto\x1a\x18proto/pb/migration.proto\"\xa4\x02\n" +
 	"\vHostPromise\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x01 \x01(\x04R\tdiskBytes\x12'\n" +
@@ -1576,13 +1584,14 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	"\x0fbandwidth_bytes\x18\xcc\b \x01(\x04R\x0ebandwidthBytes\":\n" +
 	"\fStartFailure\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"\x8b\x01\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xbe\x01\n" +
 	"\x06BindVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x12\n" +
 	"\x04host\x18\x03 \x01(\tR\x04host\x12\x18\n" +
 	"\adesired\x18\x04 \x01(\tR\adesired\x12'\n" +
-	"\x05queue\x18\x05 \x01(\v2\x11.cairn.v1.VMQueueR\x05queue\"\xab\x04\n" +
+	"\x05queue\x18\x05 \x01(\v2\x11.cairn.v1.VMQueueR\x05queue\x121\n" +
+	"\bobserved\x18\xe8\a \x01(\v2\x14.cairn.v1.VMHardwareR\bobserved\"\xab\x04\n" +
 	"\tPlacement\x12\x16\n" +
 	"\x06policy\x18\x01 \x01(\tR\x06policy\x12\x14\n" +
 	"\x05order\x18\x02 \x01(\tR\x05order\x12\x15\n" +
@@ -1717,29 +1726,31 @@ var file_proto_pb_place_proto_goTypes = []any{
 	(*PlaceStep)(nil),     // 16: cairn.v1.PlaceStep
 	nil,                   // 17: cairn.v1.VMNeeds.LabelsEntry
 	nil,                   // 18: cairn.v1.Placement.WeightsEntry
-	(*Departure)(nil),     // 19: cairn.v1.Departure
+	(*VMHardware)(nil),    // 19: cairn.v1.VMHardware
+	(*Departure)(nil),     // 20: cairn.v1.Departure
 }
 var file_proto_pb_place_proto_depIdxs = []int32{
 	17, // 0: cairn.v1.VMNeeds.labels:type_name -> cairn.v1.VMNeeds.LabelsEntry
 	3,  // 1: cairn.v1.VMQueue.failed_starts:type_name -> cairn.v1.StartFailure
 	2,  // 2: cairn.v1.BindVM.queue:type_name -> cairn.v1.VMQueue
-	18, // 3: cairn.v1.Placement.weights:type_name -> cairn.v1.Placement.WeightsEntry
-	5,  // 4: cairn.v1.SetPlacement.placement:type_name -> cairn.v1.Placement
-	7,  // 5: cairn.v1.VolumeHeat.chunks:type_name -> cairn.v1.ChunkHeat
-	10, // 6: cairn.v1.VolumeWishes.wishes:type_name -> cairn.v1.ChunkWish
-	10, // 7: cairn.v1.PlaceMove.chunk:type_name -> cairn.v1.ChunkWish
-	12, // 8: cairn.v1.PlaceAnswer.moves:type_name -> cairn.v1.PlaceMove
-	5,  // 9: cairn.v1.PlaceAnswer.settings:type_name -> cairn.v1.Placement
-	14, // 10: cairn.v1.PlaceAnswer.scores:type_name -> cairn.v1.PlaceScore
-	16, // 11: cairn.v1.PlaceAnswer.steps:type_name -> cairn.v1.PlaceStep
-	8,  // 12: cairn.v1.PlaceAnswer.heat:type_name -> cairn.v1.VolumeHeat
-	19, // 13: cairn.v1.PlaceAnswer.departures:type_name -> cairn.v1.Departure
-	15, // 14: cairn.v1.PlaceScore.terms:type_name -> cairn.v1.PlaceTerm
-	15, // [15:15] is the sub-list for method output_type
-	15, // [15:15] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	19, // 3: cairn.v1.BindVM.observed:type_name -> cairn.v1.VMHardware
+	18, // 4: cairn.v1.Placement.weights:type_name -> cairn.v1.Placement.WeightsEntry
+	5,  // 5: cairn.v1.SetPlacement.placement:type_name -> cairn.v1.Placement
+	7,  // 6: cairn.v1.VolumeHeat.chunks:type_name -> cairn.v1.ChunkHeat
+	10, // 7: cairn.v1.VolumeWishes.wishes:type_name -> cairn.v1.ChunkWish
+	10, // 8: cairn.v1.PlaceMove.chunk:type_name -> cairn.v1.ChunkWish
+	12, // 9: cairn.v1.PlaceAnswer.moves:type_name -> cairn.v1.PlaceMove
+	5,  // 10: cairn.v1.PlaceAnswer.settings:type_name -> cairn.v1.Placement
+	14, // 11: cairn.v1.PlaceAnswer.scores:type_name -> cairn.v1.PlaceScore
+	16, // 12: cairn.v1.PlaceAnswer.steps:type_name -> cairn.v1.PlaceStep
+	8,  // 13: cairn.v1.PlaceAnswer.heat:type_name -> cairn.v1.VolumeHeat
+	20, // 14: cairn.v1.PlaceAnswer.departures:type_name -> cairn.v1.Departure
+	15, // 15: cairn.v1.PlaceScore.terms:type_name -> cairn.v1.PlaceTerm
+	16, // [16:16] is the sub-list for method output_type
+	16, // [16:16] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_place_proto_init() }
@@ -1747,6 +1758,7 @@ func file_proto_pb_place_proto_init() {
 	if File_proto_pb_place_proto != nil {
 		return
 	}
+	file_proto_pb_hardware_proto_init()
 	file_proto_pb_migration_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
