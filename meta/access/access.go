@@ -217,6 +217,7 @@ var rights = map[string]Role{
 	"HostControl/PauseVM":         own,
 	"HostControl/RebootVM":        own,
 	"HostControl/PlugNIC":         own,
+	"HostControl/RenewSeed":       own,
 	"HostControl/UnplugNIC":       own,
 	"HostControl/ChangeVM":        own,
 	"HostControl/UnplugVM":        own,

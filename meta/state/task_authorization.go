@@ -238,6 +238,7 @@ var taskCalls = map[string]right{
 	"RekeyVolume":     mayWrite,
 	"RotateVolumeKey": mayWrite,
 	"RefreshVolume":   mayWrite,
+	"RenewSeed":       mayWrite,
 	"DetachVolume":    mayAll,
 	"StartVM":         mayAll,
 	"StopVM":          mayAll,

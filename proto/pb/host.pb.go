@@ -4142,10 +4142,12 @@ type CutReply struct {
 	VolumeId      uint64                 `protobuf:"varint,3,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
 	Layer         uint32                 `protobuf:"varint,4,opt,name=layer,proto3" json:"layer,omitempty"` // the layer that becomes the snapshot
 	SizeBytes     uint64                 `protobuf:"varint,5,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
-	Held          bool                   `protobuf:"varint,6,opt,name=held,proto3" json:"held,omitempty"`                          // ReleaseCut: writes were still being held
-	HeldUs        uint64                 `protobuf:"varint,7,opt,name=held_us,json=heldUs,proto3" json:"held_us,omitempty"`        // ReleaseCut: for how long
-	FrozenVm      string                 `protobuf:"bytes,240,opt,name=frozen_vm,json=frozenVm,proto3" json:"frozen_vm,omitempty"` // in the last step: the VM whose file systems were frozen
-	Marks         []*ReplicaMark         `protobuf:"bytes,720,rep,name=marks,proto3" json:"marks,omitempty"`                       // HoldCut
+	Held          bool                   `protobuf:"varint,6,opt,name=held,proto3" json:"held,omitempty"`                                          // ReleaseCut: writes were still being held
+	HeldUs        uint64                 `protobuf:"varint,7,opt,name=held_us,json=heldUs,proto3" json:"held_us,omitempty"`                        // ReleaseCut: for how long
+	FrozenVm      string                 `protobuf:"bytes,240,opt,name=frozen_vm,json=frozenVm,proto3" json:"frozen_vm,omitempty"`                 // in the last step: the VM whose file systems were frozen
+	Marks         []*ReplicaMark         `protobuf:"bytes,720,rep,name=marks,proto3" json:"marks,omitempty"`                                       // HoldCut
+	RunningVm     string                 `protobuf:"bytes,1300,opt,name=running_vm,json=runningVm,proto3" json:"running_vm,omitempty"`             // PrepareCut: the VM that uses the volume
+	FreezeProblem string                 `protobuf:"bytes,1301,opt,name=freeze_problem,json=freezeProblem,proto3" json:"freeze_problem,omitempty"` // PrepareCut: why its guest agent did not freeze the file systems; "" also without an agent
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4241,6 +4243,20 @@ func (x *CutReply) GetMarks() []*ReplicaMark {
 		return x.Marks
 	}
 	return nil
+}
+
+func (x *CutReply) GetRunningVm() string {
+	if x != nil {
+		return x.RunningVm
+	}
+	return ""
+}
+
+func (x *CutReply) GetFreezeProblem() string {
+	if x != nil {
+		return x.FreezeProblem
+	}
+	return ""
 }
 
 type DiffRequest struct {
@@ -5702,7 +5718,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x17\n" +
 	"\ahold_ms\x18\x02 \x01(\rR\x06holdMs\x12\x1a\n" +
 	"\x05owner\x18\xaa\x06 \x01(\tH\x00R\x05owner\x88\x01\x01B\b\n" +
-	"\x06_owner\"\x85\x02\n" +
+	"\x06_owner\"\xcd\x02\n" +
 	"\bCutReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1b\n" +
@@ -5713,7 +5729,12 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x04held\x18\x06 \x01(\bR\x04held\x12\x17\n" +
 	"\aheld_us\x18\a \x01(\x04R\x06heldUs\x12\x1c\n" +
 	"\tfrozen_vm\x18\xf0\x01 \x01(\tR\bfrozenVm\x12,\n" +
-	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkR\x05marks\"I\n" +
+	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkR\x05marks\x12\x1e\n" +
+	"\n" +
+	"running_vm\x18\x94\n" +
+	" \x01(\tR\trunningVm\x12&\n" +
+	"\x0efreeze_problem\x18\x95\n" +
+	" \x01(\tR\rfreezeProblem\"I\n" +
 	"\vDiffRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\tR\x04from\x12\x0e\n" +
@@ -5804,7 +5825,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x06signal\x18\x04 \x01(\x05R\x06signal\x12\x10\n" +
 	"\x03out\x18\x05 \x01(\fR\x03out\x12\x10\n" +
 	"\x03err\x18\x06 \x01(\fR\x03err\x12\x1a\n" +
-	"\bwithheld\x18\a \x01(\bR\bwithheld2\x90\x1c\n" +
+	"\bwithheld\x18\a \x01(\bR\bwithheld2\xd3\x1c\n" +
 	"\vHostControl\x12J\n" +
 	"\fAttachVolume\x12\x1d.cairn.v1.AttachVolumeRequest\x1a\x1b.cairn.v1.AttachVolumeReply\x12B\n" +
 	"\fDetachVolume\x12\x1d.cairn.v1.DetachVolumeRequest\x1a\x13.cairn.v1.HostReply\x12J\n" +
@@ -5820,7 +5841,8 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\bRebootVM\x12\x0f.cairn.v1.VMRef\x1a\x13.cairn.v1.HostReply\x12,\n" +
 	"\x06ShowVM\x12\x0f.cairn.v1.VMRef\x1a\x11.cairn.v1.VMReply\x124\n" +
 	"\aPlugNIC\x12\x14.cairn.v1.NICRequest\x1a\x13.cairn.v1.HostReply\x126\n" +
-	"\tUnplugNIC\x12\x14.cairn.v1.NICRequest\x1a\x13.cairn.v1.HostReply\x126\n" +
+	"\tUnplugNIC\x12\x14.cairn.v1.NICRequest\x1a\x13.cairn.v1.HostReply\x12A\n" +
+	"\tRenewSeed\x12\x1a.cairn.v1.RenewSeedRequest\x1a\x18.cairn.v1.RenewSeedReply\x126\n" +
 	"\tInspectVM\x12\x0f.cairn.v1.VMRef\x1a\x18.cairn.v1.InspectVMReply\x124\n" +
 	"\bChangeVM\x12\x0f.cairn.v1.VMRef\x1a\x17.cairn.v1.ChangeVMReply\x12:\n" +
 	"\bUnplugVM\x12\x19.cairn.v1.UnplugVMRequest\x1a\x13.cairn.v1.HostReply\x127\n" +
@@ -5967,16 +5989,18 @@ var file_proto_pb_host_proto_goTypes = []any{
 	(*Header)(nil),                 // 77: cairn.v1.Header
 	(*ReplicaMark)(nil),            // 78: cairn.v1.ReplicaMark
 	(*NICRequest)(nil),             // 79: cairn.v1.NICRequest
-	(*PermitKeyRequest)(nil),       // 80: cairn.v1.PermitKeyRequest
-	(*KeyPermit)(nil),              // 81: cairn.v1.KeyPermit
-	(*AddStoreRequest)(nil),        // 82: cairn.v1.AddStoreRequest
-	(*GrowStoreRequest)(nil),       // 83: cairn.v1.GrowStoreRequest
-	(*RepositoryCall)(nil),         // 84: cairn.v1.RepositoryCall
-	(*PermitKeyReply)(nil),         // 85: cairn.v1.PermitKeyReply
-	(*FetchKeyReply)(nil),          // 86: cairn.v1.FetchKeyReply
-	(*AddStoreReply)(nil),          // 87: cairn.v1.AddStoreReply
-	(*GrowStoreReply)(nil),         // 88: cairn.v1.GrowStoreReply
-	(*RepositoryReply)(nil),        // 89: cairn.v1.RepositoryReply
+	(*RenewSeedRequest)(nil),       // 80: cairn.v1.RenewSeedRequest
+	(*PermitKeyRequest)(nil),       // 81: cairn.v1.PermitKeyRequest
+	(*KeyPermit)(nil),              // 82: cairn.v1.KeyPermit
+	(*AddStoreRequest)(nil),        // 83: cairn.v1.AddStoreRequest
+	(*GrowStoreRequest)(nil),       // 84: cairn.v1.GrowStoreRequest
+	(*RepositoryCall)(nil),         // 85: cairn.v1.RepositoryCall
+	(*RenewSeedReply)(nil),         // 86: cairn.v1.RenewSeedReply
+	(*PermitKeyReply)(nil),         // 87: cairn.v1.PermitKeyReply
+	(*FetchKeyReply)(nil),          // 88: cairn.v1.FetchKeyReply
+	(*AddStoreReply)(nil),          // 89: cairn.v1.AddStoreReply
+	(*GrowStoreReply)(nil),         // 90: cairn.v1.GrowStoreReply
+	(*RepositoryReply)(nil),        // 91: cairn.v1.RepositoryReply
 }
 var file_proto_pb_host_proto_depIdxs = []int32{
 	70, // 0: cairn.v1.DiskProblem.disk:type_name -> cairn.v1.Disk
@@ -6030,111 +6054,113 @@ var file_proto_pb_host_proto_depIdxs = []int32{
 	9,  // 48: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
 	79, // 49: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
 	79, // 50: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
-	9,  // 51: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
-	9,  // 52: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
-	25, // 53: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
-	26, // 54: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
-	28, // 55: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
-	67, // 56: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
-	31, // 57: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
-	9,  // 58: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
-	34, // 59: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
-	9,  // 60: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
-	9,  // 61: cairn.v1.HostControl.ExplainArrival:input_type -> cairn.v1.VMRef
-	33, // 62: cairn.v1.HostControl.CancelMigration:input_type -> cairn.v1.CancelMigrationRequest
-	9,  // 63: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
-	35, // 64: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
-	37, // 65: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
-	38, // 66: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
-	63, // 67: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
-	63, // 68: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
-	65, // 69: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
-	65, // 70: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
-	52, // 71: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
-	52, // 72: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
-	52, // 73: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
-	18, // 74: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
-	7,  // 75: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
-	66, // 76: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
-	66, // 77: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
-	80, // 78: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
-	81, // 79: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
-	7,  // 80: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
-	43, // 81: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
-	7,  // 82: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
-	54, // 83: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
-	7,  // 84: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
-	7,  // 85: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
-	2,  // 86: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
-	3,  // 87: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
-	0,  // 88: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
-	82, // 89: cairn.v1.HostControl.AddStore:input_type -> cairn.v1.AddStoreRequest
-	83, // 90: cairn.v1.HostControl.GrowStore:input_type -> cairn.v1.GrowStoreRequest
-	2,  // 91: cairn.v1.HostControl.ReleaseStore:input_type -> cairn.v1.StoreRef
-	84, // 92: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
-	84, // 93: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
-	84, // 94: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
-	15, // 95: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
-	11, // 96: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
-	17, // 97: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
-	13, // 98: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
-	11, // 99: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
-	11, // 100: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
-	11, // 101: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
-	11, // 102: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
-	11, // 103: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
-	11, // 104: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
-	11, // 105: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
-	11, // 106: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
-	22, // 107: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
-	11, // 108: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
-	11, // 109: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
-	23, // 110: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
-	24, // 111: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
-	11, // 112: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
-	27, // 113: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
-	29, // 114: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
-	68, // 115: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
-	32, // 116: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
-	11, // 117: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
-	11, // 118: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
-	11, // 119: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
-	11, // 120: cairn.v1.HostControl.ExplainArrival:output_type -> cairn.v1.HostReply
-	11, // 121: cairn.v1.HostControl.CancelMigration:output_type -> cairn.v1.HostReply
-	11, // 122: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
-	36, // 123: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
-	11, // 124: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
-	42, // 125: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
-	64, // 126: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
-	64, // 127: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
-	11, // 128: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
-	11, // 129: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
-	53, // 130: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
-	53, // 131: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
-	53, // 132: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
-	19, // 133: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
-	11, // 134: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
-	11, // 135: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
-	11, // 136: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
-	85, // 137: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
-	86, // 138: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
-	48, // 139: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
-	44, // 140: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
-	11, // 141: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
-	55, // 142: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
-	59, // 143: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
-	62, // 144: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
-	4,  // 145: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
-	11, // 146: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
-	4,  // 147: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
-	87, // 148: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
-	88, // 149: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
-	11, // 150: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
-	89, // 151: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
-	89, // 152: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
-	89, // 153: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
-	95, // [95:154] is the sub-list for method output_type
-	36, // [36:95] is the sub-list for method input_type
+	80, // 51: cairn.v1.HostControl.RenewSeed:input_type -> cairn.v1.RenewSeedRequest
+	9,  // 52: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
+	9,  // 53: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
+	25, // 54: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
+	26, // 55: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
+	28, // 56: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
+	67, // 57: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
+	31, // 58: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
+	9,  // 59: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
+	34, // 60: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
+	9,  // 61: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
+	9,  // 62: cairn.v1.HostControl.ExplainArrival:input_type -> cairn.v1.VMRef
+	33, // 63: cairn.v1.HostControl.CancelMigration:input_type -> cairn.v1.CancelMigrationRequest
+	9,  // 64: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
+	35, // 65: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
+	37, // 66: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
+	38, // 67: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
+	63, // 68: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
+	63, // 69: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
+	65, // 70: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
+	65, // 71: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
+	52, // 72: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
+	52, // 73: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
+	52, // 74: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
+	18, // 75: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
+	7,  // 76: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
+	66, // 77: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
+	66, // 78: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
+	81, // 79: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
+	82, // 80: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
+	7,  // 81: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
+	43, // 82: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
+	7,  // 83: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
+	54, // 84: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
+	7,  // 85: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
+	7,  // 86: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
+	2,  // 87: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
+	3,  // 88: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
+	0,  // 89: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
+	83, // 90: cairn.v1.HostControl.AddStore:input_type -> cairn.v1.AddStoreRequest
+	84, // 91: cairn.v1.HostControl.GrowStore:input_type -> cairn.v1.GrowStoreRequest
+	2,  // 92: cairn.v1.HostControl.ReleaseStore:input_type -> cairn.v1.StoreRef
+	85, // 93: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
+	85, // 94: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
+	85, // 95: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
+	15, // 96: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
+	11, // 97: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
+	17, // 98: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
+	13, // 99: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
+	11, // 100: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
+	11, // 101: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
+	11, // 102: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
+	11, // 103: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
+	11, // 104: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
+	11, // 105: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
+	11, // 106: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
+	11, // 107: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
+	22, // 108: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
+	11, // 109: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
+	11, // 110: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
+	86, // 111: cairn.v1.HostControl.RenewSeed:output_type -> cairn.v1.RenewSeedReply
+	23, // 112: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
+	24, // 113: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
+	11, // 114: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
+	27, // 115: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
+	29, // 116: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
+	68, // 117: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
+	32, // 118: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
+	11, // 119: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
+	11, // 120: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
+	11, // 121: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
+	11, // 122: cairn.v1.HostControl.ExplainArrival:output_type -> cairn.v1.HostReply
+	11, // 123: cairn.v1.HostControl.CancelMigration:output_type -> cairn.v1.HostReply
+	11, // 124: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
+	36, // 125: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
+	11, // 126: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
+	42, // 127: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
+	64, // 128: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
+	64, // 129: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
+	11, // 130: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
+	11, // 131: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
+	53, // 132: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
+	53, // 133: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
+	53, // 134: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
+	19, // 135: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
+	11, // 136: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
+	11, // 137: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
+	11, // 138: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
+	87, // 139: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
+	88, // 140: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
+	48, // 141: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
+	44, // 142: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
+	11, // 143: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
+	55, // 144: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
+	59, // 145: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
+	62, // 146: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
+	4,  // 147: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
+	11, // 148: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
+	4,  // 149: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
+	89, // 150: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
+	90, // 151: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
+	11, // 152: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
+	91, // 153: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
+	91, // 154: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
+	91, // 155: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
+	96, // [96:156] is the sub-list for method output_type
+	36, // [36:96] is the sub-list for method input_type
 	36, // [36:36] is the sub-list for extension type_name
 	36, // [36:36] is the sub-list for extension extendee
 	0,  // [0:36] is the sub-list for field type_name

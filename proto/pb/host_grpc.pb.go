@@ -36,6 +36,7 @@ const (
 	HostControl_ShowVM_FullMethodName          = "/cairn.v1.HostControl/ShowVM"
 	HostControl_PlugNIC_FullMethodName         = "/cairn.v1.HostControl/PlugNIC"
 	HostControl_UnplugNIC_FullMethodName       = "/cairn.v1.HostControl/UnplugNIC"
+	HostControl_RenewSeed_FullMethodName       = "/cairn.v1.HostControl/RenewSeed"
 	HostControl_InspectVM_FullMethodName       = "/cairn.v1.HostControl/InspectVM"
 	HostControl_ChangeVM_FullMethodName        = "/cairn.v1.HostControl/ChangeVM"
 	HostControl_UnplugVM_FullMethodName        = "/cairn.v1.HostControl/UnplugVM"
@@ -108,6 +109,7 @@ type HostControlClient interface {
 	ShowVM(ctx context.Context, in *VMRef, opts ...grpc.CallOption) (*VMReply, error)
 	PlugNIC(ctx context.Context, in *NICRequest, opts ...grpc.CallOption) (*HostReply, error)
 	UnplugNIC(ctx context.Context, in *NICRequest, opts ...grpc.CallOption) (*HostReply, error)
+	RenewSeed(ctx context.Context, in *RenewSeedRequest, opts ...grpc.CallOption) (*RenewSeedReply, error)
 	// InspectVM returns the command line of a VM's QEMU, and QEMU's own view of the VM.
 	InspectVM(ctx context.Context, in *VMRef, opts ...grpc.CallOption) (*InspectVMReply, error)
 	// ChangeVM applies a VM's definition to the running VM, as far as hot-plugging allows. UnplugVM
@@ -354,6 +356,16 @@ func (c *hostControlClient) UnplugNIC(ctx context.Context, in *NICRequest, opts 
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(HostReply)
 	err := c.cc.Invoke(ctx, HostControl_UnplugNIC_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *hostControlClient) RenewSeed(ctx context.Context, in *RenewSeedRequest, opts ...grpc.CallOption) (*RenewSeedReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RenewSeedReply)
+	err := c.cc.Invoke(ctx, HostControl_RenewSeed_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -874,6 +886,7 @@ type HostControlServer interface {
 	ShowVM(context.Context, *VMRef) (*VMReply, error)
 	PlugNIC(context.Context, *NICRequest) (*HostReply, error)
 	UnplugNIC(context.Context, *NICRequest) (*HostReply, error)
+	RenewSeed(context.Context, *RenewSeedRequest) (*RenewSeedReply, error)
 	// InspectVM returns the command line of a VM's QEMU, and QEMU's own view of the VM.
 	InspectVM(context.Context, *VMRef) (*InspectVMReply, error)
 	// ChangeVM applies a VM's definition to the running VM, as far as hot-plugging allows. UnplugVM
@@ -1017,6 +1030,9 @@ func (UnimplementedHostControlServer) PlugNIC(context.Context, *NICRequest) (*Ho
 }
 func (UnimplementedHostControlServer) UnplugNIC(context.Context, *NICRequest) (*HostReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method UnplugNIC not implemented")
+}
+func (UnimplementedHostControlServer) RenewSeed(context.Context, *RenewSeedRequest) (*RenewSeedReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method RenewSeed not implemented")
 }
 func (UnimplementedHostControlServer) InspectVM(context.Context, *VMRef) (*InspectVMReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method InspectVM not implemented")
@@ -1426,6 +1442,24 @@ func _HostControl_UnplugNIC_Handler(srv interface{}, ctx context.Context, dec fu
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(HostControlServer).UnplugNIC(ctx, req.(*NICRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _HostControl_RenewSeed_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RenewSeedRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HostControlServer).RenewSeed(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HostControl_RenewSeed_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HostControlServer).RenewSeed(ctx, req.(*RenewSeedRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2238,6 +2272,10 @@ var HostControl_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "UnplugNIC",
 			Handler:    _HostControl_UnplugNIC_Handler,
+		},
+		{
+			MethodName: "RenewSeed",
+			Handler:    _HostControl_RenewSeed_Handler,
 		},
 		{
 			MethodName: "InspectVM",

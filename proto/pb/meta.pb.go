@@ -2127,7 +2127,8 @@ func (x *SATADevice) GetVolume() string {
 // SeedChange asks for a new instance ID, and for a network configuration that matches the NICs.
 type SeedChange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Hostname      string                 `protobuf:"bytes,1,opt,name=hostname,proto3" json:"hostname,omitempty"`
+	Hostname      string                 `protobuf:"bytes,1,opt,name=hostname,proto3" json:"hostname,omitempty"`                     // "" keeps the host name
+	NicsOnly      bool                   `protobuf:"varint,1300,opt,name=nics_only,json=nicsOnly,proto3" json:"nics_only,omitempty"` // the guest keeps its identity, and the VM can start: its host renews the seed first
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2167,6 +2168,13 @@ func (x *SeedChange) GetHostname() string {
 		return x.Hostname
 	}
 	return ""
+}
+
+func (x *SeedChange) GetNicsOnly() bool {
+	if x != nil {
+		return x.NicsOnly
+	}
+	return false
 }
 
 // VMSnapshot is a VM's definition with a snapshot of each of its volumes, all of one instant and
@@ -12406,10 +12414,12 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"SATADevice\x12\x12\n" +
 	"\x04port\x18\x01 \x01(\rR\x04port\x12\x14\n" +
 	"\x05cdrom\x18\x02 \x01(\bR\x05cdrom\x12\x16\n" +
-	"\x06volume\x18\x03 \x01(\tR\x06volume\"(\n" +
+	"\x06volume\x18\x03 \x01(\tR\x06volume\"F\n" +
 	"\n" +
 	"SeedChange\x12\x1a\n" +
-	"\bhostname\x18\x01 \x01(\tR\bhostname\"\xc2\x01\n" +
+	"\bhostname\x18\x01 \x01(\tR\bhostname\x12\x1c\n" +
+	"\tnics_only\x18\x94\n" +
+	" \x01(\bR\bnicsOnly\"\xc2\x01\n" +
 	"\n" +
 	"VMSnapshot\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +

@@ -26,22 +26,29 @@ const (
 // NIC is a VM's network interface. For a new NIC, the metadata service fills in the name, the MAC
 // and, if a Network exists for its bridge and VLAN, the addresses.
 type NIC struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`     // unique within the VM: nic0, nic1, …
-	Bridge        string                 `protobuf:"bytes,2,opt,name=bridge,proto3" json:"bridge,omitempty"` // on its host; ":user" for NAT
-	Vlan          uint32                 `protobuf:"varint,3,opt,name=vlan,proto3" json:"vlan,omitempty"`    // 0 for untagged
-	Mac           string                 `protobuf:"bytes,4,opt,name=mac,proto3" json:"mac,omitempty"`
-	Addrs         []string               `protobuf:"bytes,5,rep,name=addrs,proto3" json:"addrs,omitempty"`       // the guest's, as 10.0.0.5/24; a new NIC may omit the prefix length; "none" for no address
-	Network       string                 `protobuf:"bytes,6,opt,name=network,proto3" json:"network,omitempty"`   // the network of those addresses
-	Gateways      []string               `protobuf:"bytes,7,rep,name=gateways,proto3" json:"gateways,omitempty"` // copied from the network when the NIC was created
-	Dns           []string               `protobuf:"bytes,8,rep,name=dns,proto3" json:"dns,omitempty"`
-	Forwards      []string               `protobuf:"bytes,9,rep,name=forwards,proto3" json:"forwards,omitempty"`                    // for NAT: PORT:PORT, from the host's 127.0.0.1 to the guest
-	Allow         []string               `protobuf:"bytes,11,rep,name=allow,proto3" json:"allow,omitempty"`                         // inbound firewall rules: tcp:22, udp:5000-5100, icmp, or none; empty allows everything
-	Slot          string                 `protobuf:"bytes,10,opt,name=slot,proto3" json:"slot,omitempty"`                           // its slot in the running VM; "" for the default slot at start
-	Model         string                 `protobuf:"bytes,1050,opt,name=model,proto3" json:"model,omitempty"`                       // e1000e; "": virtio. From state version 7 on
-	BootFile      string                 `protobuf:"bytes,1051,opt,name=boot_file,json=bootFile,proto3" json:"boot_file,omitempty"` // tftp://ADDRESS/FILE, which the host's DHCP replies name. From state version 7 on
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Name     string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`     // unique within the VM: nic0, nic1, …
+	Bridge   string                 `protobuf:"bytes,2,opt,name=bridge,proto3" json:"bridge,omitempty"` // on its host; ":user" for NAT
+	Vlan     uint32                 `protobuf:"varint,3,opt,name=vlan,proto3" json:"vlan,omitempty"`    // 0 for untagged
+	Mac      string                 `protobuf:"bytes,4,opt,name=mac,proto3" json:"mac,omitempty"`
+	Addrs    []string               `protobuf:"bytes,5,rep,name=addrs,proto3" json:"addrs,omitempty"`       // the guest's, as 10.0.0.5/24; a new NIC may omit the prefix length; "none" for no address
+	Network  string                 `protobuf:"bytes,6,opt,name=network,proto3" json:"network,omitempty"`   // the network of those addresses
+	Gateways []string               `protobuf:"bytes,7,rep,name=gateways,proto3" json:"gateways,omitempty"` // copied from the network when the NIC was created
+	Dns      []string               `protobuf:"bytes,8,rep,name=dns,proto3" json:"dns,omitempty"`
+	Forwards []string               `protobuf:"bytes,9,rep,name=forwards,proto3" json:"forwards,omitempty"`                    // for NAT: PORT:PORT, from the host's 127.0.0.1 to the guest
+	Allow    []string               `protobuf:"bytes,11,rep,name=allow,proto3" json:"allow,omitempty"`                         // inbound firewall rules: tcp:22, udp:5000-5100, icmp, or none; empty allows everything
+	Slot     string                 `protobuf:"bytes,10,opt,name=slot,proto3" json:"slot,omitempty"`                           // its slot in the running VM; "" for the default slot at start
+	Model    string                 `protobuf:"bytes,1050,opt,name=model,proto3" json:"model,omitempty"`                       // e1000e; "": virtio. From state version 7 on
+	BootFile string                 `protobuf:"bytes,1051,opt,name=boot_file,json=bootFile,proto3" json:"boot_file,omitempty"` // tftp://ADDRESS/FILE, which the host's DHCP replies name. From state version 7 on
+	// From state version 7 on:
+	Mtu            uint32   `protobuf:"varint,1300,opt,name=mtu,proto3" json:"mtu,omitempty"`                                             // 0: the guest's default
+	Trunks         []string `protobuf:"bytes,1301,rep,name=trunks,proto3" json:"trunks,omitempty"`                                        // VLANs that the guest tags itself, as 20 or 30-39
+	ExtraMacs      []string `protobuf:"bytes,1302,rep,name=extra_macs,json=extraMacs,proto3" json:"extra_macs,omitempty"`                 // further MAC addresses that the guest may use
+	BandwidthBytes uint64   `protobuf:"varint,1303,opt,name=bandwidth_bytes,json=bandwidthBytes,proto3" json:"bandwidth_bytes,omitempty"` // limit per second in each direction; 0: none
+	OwnGateways    []string `protobuf:"bytes,1304,rep,name=own_gateways,json=ownGateways,proto3" json:"own_gateways,omitempty"`           // replace the network's
+	OwnDns         []string `protobuf:"bytes,1305,rep,name=own_dns,json=ownDns,proto3" json:"own_dns,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *NIC) Reset() {
@@ -165,19 +172,64 @@ func (x *NIC) GetBootFile() string {
 	return ""
 }
 
+func (x *NIC) GetMtu() uint32 {
+	if x != nil {
+		return x.Mtu
+	}
+	return 0
+}
+
+func (x *NIC) GetTrunks() []string {
+	if x != nil {
+		return x.Trunks
+	}
+	return nil
+}
+
+func (x *NIC) GetExtraMacs() []string {
+	if x != nil {
+		return x.ExtraMacs
+	}
+	return nil
+}
+
+func (x *NIC) GetBandwidthBytes() uint64 {
+	if x != nil {
+		return x.BandwidthBytes
+	}
+	return 0
+}
+
+func (x *NIC) GetOwnGateways() []string {
+	if x != nil {
+		return x.OwnGateways
+	}
+	return nil
+}
+
+func (x *NIC) GetOwnDns() []string {
+	if x != nil {
+		return x.OwnDns
+	}
+	return nil
+}
+
 // Network holds the settings that NICs on one bridge and VLAN share.
 type Network struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Bridge        string                 `protobuf:"bytes,2,opt,name=bridge,proto3" json:"bridge,omitempty"`
-	Vlan          uint32                 `protobuf:"varint,3,opt,name=vlan,proto3" json:"vlan,omitempty"`
-	Subnets       []string               `protobuf:"bytes,4,rep,name=subnets,proto3" json:"subnets,omitempty"`   // as 10.0.0.0/24; at most one of each family
-	Ranges        []string               `protobuf:"bytes,5,rep,name=ranges,proto3" json:"ranges,omitempty"`     // address pools, as 10.0.0.100-10.0.0.199; a subnet without a range is used whole
-	Gateways      []string               `protobuf:"bytes,6,rep,name=gateways,proto3" json:"gateways,omitempty"` // at most one of each family
-	Dns           []string               `protobuf:"bytes,7,rep,name=dns,proto3" json:"dns,omitempty"`
-	Tenants       []string               `protobuf:"bytes,8,rep,name=tenants,proto3" json:"tenants,omitempty"` // tenants that may attach NICs to it
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Name     string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Bridge   string                 `protobuf:"bytes,2,opt,name=bridge,proto3" json:"bridge,omitempty"`
+	Vlan     uint32                 `protobuf:"varint,3,opt,name=vlan,proto3" json:"vlan,omitempty"`
+	Subnets  []string               `protobuf:"bytes,4,rep,name=subnets,proto3" json:"subnets,omitempty"`   // as 10.0.0.0/24; at most one of each family
+	Ranges   []string               `protobuf:"bytes,5,rep,name=ranges,proto3" json:"ranges,omitempty"`     // address pools, as 10.0.0.100-10.0.0.199; a subnet without a range is used whole
+	Gateways []string               `protobuf:"bytes,6,rep,name=gateways,proto3" json:"gateways,omitempty"` // at most one of each family
+	Dns      []string               `protobuf:"bytes,7,rep,name=dns,proto3" json:"dns,omitempty"`
+	Tenants  []string               `protobuf:"bytes,8,rep,name=tenants,proto3" json:"tenants,omitempty"` // tenants that may attach NICs to it
+	// From state version 7 on, copied to new NICs:
+	Mtu            uint32 `protobuf:"varint,1300,opt,name=mtu,proto3" json:"mtu,omitempty"`
+	BandwidthBytes uint64 `protobuf:"varint,1301,opt,name=bandwidth_bytes,json=bandwidthBytes,proto3" json:"bandwidth_bytes,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Network) Reset() {
@@ -264,6 +316,20 @@ func (x *Network) GetTenants() []string {
 		return x.Tenants
 	}
 	return nil
+}
+
+func (x *Network) GetMtu() uint32 {
+	if x != nil {
+		return x.Mtu
+	}
+	return 0
+}
+
+func (x *Network) GetBandwidthBytes() uint64 {
+	if x != nil {
+		return x.BandwidthBytes
+	}
+	return 0
 }
 
 // PutNetwork creates a network, or changes it for NICs created afterwards.
@@ -417,8 +483,9 @@ type NICState struct {
 	RxPackets     uint64                 `protobuf:"varint,4,opt,name=rx_packets,json=rxPackets,proto3" json:"rx_packets,omitempty"`
 	TxBytes       uint64                 `protobuf:"varint,5,opt,name=tx_bytes,json=txBytes,proto3" json:"tx_bytes,omitempty"` // sent by the guest
 	TxPackets     uint64                 `protobuf:"varint,6,opt,name=tx_packets,json=txPackets,proto3" json:"tx_packets,omitempty"`
-	Forged        uint64                 `protobuf:"varint,7,opt,name=forged,proto3" json:"forged,omitempty"` // packets dropped for a spoofed source address
-	Closed        uint64                 `protobuf:"varint,8,opt,name=closed,proto3" json:"closed,omitempty"` // packets dropped in both directions while the host was fenced
+	Forged        uint64                 `protobuf:"varint,7,opt,name=forged,proto3" json:"forged,omitempty"`      // packets dropped for a spoofed source address
+	Closed        uint64                 `protobuf:"varint,8,opt,name=closed,proto3" json:"closed,omitempty"`      // packets dropped in both directions while the host was fenced
+	Limited       uint64                 `protobuf:"varint,1300,opt,name=limited,proto3" json:"limited,omitempty"` // packets dropped in both directions by the bandwidth limit
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -509,11 +576,188 @@ func (x *NICState) GetClosed() uint64 {
 	return 0
 }
 
+func (x *NICState) GetLimited() uint64 {
+	if x != nil {
+		return x.Limited
+	}
+	return 0
+}
+
+// RenewSeedRequest asks the host that serves a VM's cloud-init seed to rewrite it. The host also
+// applies the VM's stale_seed, and fills a blank volume.
+type RenewSeedRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	SeedOf        string                 `protobuf:"bytes,2,opt,name=seed_of,json=seedOf,proto3" json:"seed_of,omitempty"` // the VM
+	Nics          bool                   `protobuf:"varint,3,opt,name=nics,proto3" json:"nics,omitempty"`                  // match the NICs even without stale_seed
+	SetKeys       bool                   `protobuf:"varint,4,opt,name=set_keys,json=setKeys,proto3" json:"set_keys,omitempty"`
+	Keys          []string               `protobuf:"bytes,5,rep,name=keys,proto3" json:"keys,omitempty"` // lines of authorized_keys
+	UserData      []byte                 `protobuf:"bytes,6,opt,name=user_data,json=userData,proto3,oneof" json:"user_data,omitempty"`
+	Hostname      string                 `protobuf:"bytes,7,opt,name=hostname,proto3" json:"hostname,omitempty"` // "" keeps it
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewSeedRequest) Reset() {
+	*x = RenewSeedRequest{}
+	mi := &file_proto_pb_nic_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewSeedRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewSeedRequest) ProtoMessage() {}
+
+func (x *RenewSeedRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_nic_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewSeedRequest.ProtoReflect.Descriptor instead.
+func (*RenewSeedRequest) Descriptor() ([]byte, []int) {
+	return file_proto_pb_nic_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *RenewSeedRequest) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+func (x *RenewSeedRequest) GetSeedOf() string {
+	if x != nil {
+		return x.SeedOf
+	}
+	return ""
+}
+
+func (x *RenewSeedRequest) GetNics() bool {
+	if x != nil {
+		return x.Nics
+	}
+	return false
+}
+
+func (x *RenewSeedRequest) GetSetKeys() bool {
+	if x != nil {
+		return x.SetKeys
+	}
+	return false
+}
+
+func (x *RenewSeedRequest) GetKeys() []string {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *RenewSeedRequest) GetUserData() []byte {
+	if x != nil {
+		return x.UserData
+	}
+	return nil
+}
+
+func (x *RenewSeedRequest) GetHostname() string {
+	if x != nil {
+		return x.Hostname
+	}
+	return ""
+}
+
+type RenewSeedReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
+	Detail        string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
+	Changed       bool                   `protobuf:"varint,3,opt,name=changed,proto3" json:"changed,omitempty"`
+	Foreign       bool                   `protobuf:"varint,4,opt,name=foreign,proto3" json:"foreign,omitempty"`                         // nothing was written: cairn has not made this seed
+	NeedsBytes    uint64                 `protobuf:"varint,5,opt,name=needs_bytes,json=needsBytes,proto3" json:"needs_bytes,omitempty"` // nothing was written: the volume must grow to this size first
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewSeedReply) Reset() {
+	*x = RenewSeedReply{}
+	mi := &file_proto_pb_nic_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewSeedReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewSeedReply) ProtoMessage() {}
+
+func (x *RenewSeedReply) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_nic_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewSeedReply.ProtoReflect.Descriptor instead.
+func (*RenewSeedReply) Descriptor() ([]byte, []int) {
+	return file_proto_pb_nic_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *RenewSeedReply) GetStatus() uint32 {
+	if x != nil {
+		return x.Status
+	}
+	return 0
+}
+
+func (x *RenewSeedReply) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
+func (x *RenewSeedReply) GetChanged() bool {
+	if x != nil {
+		return x.Changed
+	}
+	return false
+}
+
+func (x *RenewSeedReply) GetForeign() bool {
+	if x != nil {
+		return x.Foreign
+	}
+	return false
+}
+
+func (x *RenewSeedReply) GetNeedsBytes() uint64 {
+	if x != nil {
+		return x.NeedsBytes
+	}
+	return 0
+}
+
 var File_proto_pb_nic_proto protoreflect.FileDescriptor
 
 const file_proto_pb_nic_proto_rawDesc = "" +
 	"\n" +
-	"\x12proto/pb/nic.proto\x12\bcairn.v1\"\xb0\x02\n" +
+	"\x12proto/pb/nic.proto\x12\bcairn.v1\"\xe4\x03\n" +
 	"\x03NIC\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06bridge\x18\x02 \x01(\tR\x06bridge\x12\x12\n" +
@@ -528,7 +772,20 @@ const file_proto_pb_nic_proto_rawDesc = "" +
 	"\x04slot\x18\n" +
 	" \x01(\tR\x04slot\x12\x15\n" +
 	"\x05model\x18\x9a\b \x01(\tR\x05model\x12\x1c\n" +
-	"\tboot_file\x18\x9b\b \x01(\tR\bbootFile\"\xc3\x01\n" +
+	"\tboot_file\x18\x9b\b \x01(\tR\bbootFile\x12\x11\n" +
+	"\x03mtu\x18\x94\n" +
+	" \x01(\rR\x03mtu\x12\x17\n" +
+	"\x06trunks\x18\x95\n" +
+	" \x03(\tR\x06trunks\x12\x1e\n" +
+	"\n" +
+	"extra_macs\x18\x96\n" +
+	" \x03(\tR\textraMacs\x12(\n" +
+	"\x0fbandwidth_bytes\x18\x97\n" +
+	" \x01(\x04R\x0ebandwidthBytes\x12\"\n" +
+	"\fown_gateways\x18\x98\n" +
+	" \x03(\tR\vownGateways\x12\x18\n" +
+	"\aown_dns\x18\x99\n" +
+	" \x03(\tR\x06ownDns\"\x80\x02\n" +
 	"\aNetwork\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06bridge\x18\x02 \x01(\tR\x06bridge\x12\x12\n" +
@@ -537,7 +794,11 @@ const file_proto_pb_nic_proto_rawDesc = "" +
 	"\x06ranges\x18\x05 \x03(\tR\x06ranges\x12\x1a\n" +
 	"\bgateways\x18\x06 \x03(\tR\bgateways\x12\x10\n" +
 	"\x03dns\x18\a \x03(\tR\x03dns\x12\x18\n" +
-	"\atenants\x18\b \x03(\tR\atenants\"9\n" +
+	"\atenants\x18\b \x03(\tR\atenants\x12\x11\n" +
+	"\x03mtu\x18\x94\n" +
+	" \x01(\rR\x03mtu\x12(\n" +
+	"\x0fbandwidth_bytes\x18\x95\n" +
+	" \x01(\x04R\x0ebandwidthBytes\"9\n" +
 	"\n" +
 	"PutNetwork\x12+\n" +
 	"\anetwork\x18\x01 \x01(\v2\x11.cairn.v1.NetworkR\anetwork\"#\n" +
@@ -546,7 +807,7 @@ const file_proto_pb_nic_proto_rawDesc = "" +
 	"\n" +
 	"NICRequest\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x10\n" +
-	"\x03nic\x18\x02 \x01(\tR\x03nic\"\xe1\x01\n" +
+	"\x03nic\x18\x02 \x01(\tR\x03nic\"\xfc\x01\n" +
 	"\bNICState\x12\x1f\n" +
 	"\x03nic\x18\x01 \x01(\v2\r.cairn.v1.NICR\x03nic\x12\x10\n" +
 	"\x03tap\x18\x02 \x01(\tR\x03tap\x12\x19\n" +
@@ -557,7 +818,26 @@ const file_proto_pb_nic_proto_rawDesc = "" +
 	"\n" +
 	"tx_packets\x18\x06 \x01(\x04R\ttxPackets\x12\x16\n" +
 	"\x06forged\x18\a \x01(\x04R\x06forged\x12\x16\n" +
-	"\x06closed\x18\b \x01(\x04R\x06closedB&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
+	"\x06closed\x18\b \x01(\x04R\x06closed\x12\x19\n" +
+	"\alimited\x18\x94\n" +
+	" \x01(\x04R\alimited\"\xd2\x01\n" +
+	"\x10RenewSeedRequest\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x17\n" +
+	"\aseed_of\x18\x02 \x01(\tR\x06seedOf\x12\x12\n" +
+	"\x04nics\x18\x03 \x01(\bR\x04nics\x12\x19\n" +
+	"\bset_keys\x18\x04 \x01(\bR\asetKeys\x12\x12\n" +
+	"\x04keys\x18\x05 \x03(\tR\x04keys\x12 \n" +
+	"\tuser_data\x18\x06 \x01(\fH\x00R\buserData\x88\x01\x01\x12\x1a\n" +
+	"\bhostname\x18\a \x01(\tR\bhostnameB\f\n" +
+	"\n" +
+	"_user_data\"\x95\x01\n" +
+	"\x0eRenewSeedReply\x12\x16\n" +
+	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
+	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x18\n" +
+	"\achanged\x18\x03 \x01(\bR\achanged\x12\x18\n" +
+	"\aforeign\x18\x04 \x01(\bR\aforeign\x12\x1f\n" +
+	"\vneeds_bytes\x18\x05 \x01(\x04R\n" +
+	"needsBytesB&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
 
 var (
 	file_proto_pb_nic_proto_rawDescOnce sync.Once
@@ -571,14 +851,16 @@ func file_proto_pb_nic_proto_rawDescGZIP() []byte {
 	return file_proto_pb_nic_proto_rawDescData
 }
 
-var file_proto_pb_nic_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_proto_pb_nic_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_proto_pb_nic_proto_goTypes = []any{
-	(*NIC)(nil),           // 0: cairn.v1.NIC
-	(*Network)(nil),       // 1: cairn.v1.Network
-	(*PutNetwork)(nil),    // 2: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil), // 3: cairn.v1.DeleteNetwork
-	(*NICRequest)(nil),    // 4: cairn.v1.NICRequest
-	(*NICState)(nil),      // 5: cairn.v1.NICState
+	(*NIC)(nil),              // 0: cairn.v1.NIC
+	(*Network)(nil),          // 1: cairn.v1.Network
+	(*PutNetwork)(nil),       // 2: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),    // 3: cairn.v1.DeleteNetwork
+	(*NICRequest)(nil),       // 4: cairn.v1.NICRequest
+	(*NICState)(nil),         // 5: cairn.v1.NICState
+	(*RenewSeedRequest)(nil), // 6: cairn.v1.RenewSeedRequest
+	(*RenewSeedReply)(nil),   // 7: cairn.v1.RenewSeedReply
 }
 var file_proto_pb_nic_proto_depIdxs = []int32{
 	1, // 0: cairn.v1.PutNetwork.network:type_name -> cairn.v1.Network
@@ -595,13 +877,14 @@ func file_proto_pb_nic_proto_init() {
 	if File_proto_pb_nic_proto != nil {
 		return
 	}
+	file_proto_pb_nic_proto_msgTypes[6].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_nic_proto_rawDesc), len(file_proto_pb_nic_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
