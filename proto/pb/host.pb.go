@@ -1643,10 +1643,11 @@ type VMReply struct {
 	Why           string                 `protobuf:"bytes,11,opt,name=why,proto3" json:"why,omitempty"`                              // why it is paused or unresponsive
 	LastLines     []string               `protobuf:"bytes,12,rep,name=last_lines,json=lastLines,proto3" json:"last_lines,omitempty"` // of a VM that has exited here: the end of its console output, then of its log
 	Nics          []*NICState            `protobuf:"bytes,260,rep,name=nics,proto3" json:"nics,omitempty"`
-	Addresses     []string               `protobuf:"bytes,240,rep,name=addresses,proto3" json:"addresses,omitempty"`                            // as reported by the guest agent
-	SharedMemory  bool                   `protobuf:"varint,910,opt,name=shared_memory,json=sharedMemory,proto3" json:"shared_memory,omitempty"` // it was started with a vhost-user-blk disk, so more can be hot-plugged
-	ReadBlocks    uint64                 `protobuf:"varint,1200,opt,name=read_blocks,json=readBlocks,proto3" json:"read_blocks,omitempty"`      // recently read from its disks' replicas
-	LocalBlocks   uint64                 `protobuf:"varint,1201,opt,name=local_blocks,json=localBlocks,proto3" json:"local_blocks,omitempty"`   // those among them from this host's replicas
+	Addresses     []string               `protobuf:"bytes,240,rep,name=addresses,proto3" json:"addresses,omitempty"`                                                                              // as reported by the guest agent
+	SharedMemory  bool                   `protobuf:"varint,910,opt,name=shared_memory,json=sharedMemory,proto3" json:"shared_memory,omitempty"`                                                   // it was started with a vhost-user-blk disk, so more can be hot-plugged
+	ReadBlocks    uint64                 `protobuf:"varint,1200,opt,name=read_blocks,json=readBlocks,proto3" json:"read_blocks,omitempty"`                                                        // recently read from its disks' replicas
+	LocalBlocks   uint64                 `protobuf:"varint,1201,opt,name=local_blocks,json=localBlocks,proto3" json:"local_blocks,omitempty"`                                                     // those among them from this host's replicas
+	Transports    map[string]string      `protobuf:"bytes,1400,rep,name=transports,proto3" json:"transports,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // by volume: the transport that each disk uses now; empty from an older host
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1798,6 +1799,13 @@ func (x *VMReply) GetLocalBlocks() uint64 {
 		return x.LocalBlocks
 	}
 	return 0
+}
+
+func (x *VMReply) GetTransports() map[string]string {
+	if x != nil {
+		return x.Transports
+	}
+	return nil
 }
 
 type InspectVMReply struct {
@@ -2848,6 +2856,7 @@ func (x *HandOverVolumeRequest) GetArmed() bool {
 
 type HostStatusRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	MachinesOnly  bool                   `protobuf:"varint,1400,opt,name=machines_only,json=machinesOnly,proto3" json:"machines_only,omitempty"` // only host, machines, knows_machines and shutting_down are needed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2880,6 +2889,13 @@ func (x *HostStatusRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use HostStatusRequest.ProtoReflect.Descriptor instead.
 func (*HostStatusRequest) Descriptor() ([]byte, []int) {
 	return file_proto_pb_host_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *HostStatusRequest) GetMachinesOnly() bool {
+	if x != nil {
+		return x.MachinesOnly
+	}
+	return false
 }
 
 type ReplicaStatus struct {
@@ -3297,6 +3313,7 @@ type HostStatusReply struct {
 	VmsTrouble        string                 `protobuf:"bytes,212,opt,name=vms_trouble,json=vmsTrouble,proto3" json:"vms_trouble,omitempty"`              // how its fencing agent restricts its VMs, and why; empty if it does not
 	Retries           []*Retry               `protobuf:"bytes,740,rep,name=retries,proto3" json:"retries,omitempty"`                                      // start-up work that has failed so far
 	MachineReports    *MachineReports        `protobuf:"bytes,1500,opt,name=machine_reports,json=machineReports,proto3" json:"machine_reports,omitempty"` // as in RenewRequest
+	ShuttingDown      bool                   `protobuf:"varint,1400,opt,name=shutting_down,json=shuttingDown,proto3" json:"shutting_down,omitempty"`      // its machine is shutting down or rebooting
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -3497,6 +3514,13 @@ func (x *HostStatusReply) GetMachineReports() *MachineReports {
 		return x.MachineReports
 	}
 	return nil
+}
+
+func (x *HostStatusReply) GetShuttingDown() bool {
+	if x != nil {
+		return x.ShuttingDown
+	}
+	return false
 }
 
 type SurveyRequest struct {
@@ -5489,7 +5513,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\areached\x18\x03 \x01(\bR\areached\x12\x17\n" +
 	"\ain_sync\x18\x04 \x01(\bR\x06inSync\x12\x1e\n" +
 	"\vout_unix_ns\x18\x05 \x01(\x03R\toutUnixNs\x12\x16\n" +
-	"\x06behind\x18\x06 \x01(\bR\x06behind\"\xe3\x03\n" +
+	"\x06behind\x18\x06 \x01(\bR\x06behind\"\xe6\x04\n" +
 	"\aVMReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
@@ -5510,7 +5534,14 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\rshared_memory\x18\x8e\a \x01(\bR\fsharedMemory\x12 \n" +
 	"\vread_blocks\x18\xb0\t \x01(\x04R\n" +
 	"readBlocks\x12\"\n" +
-	"\flocal_blocks\x18\xb1\t \x01(\x04R\vlocalBlocks\"\xcb\x01\n" +
+	"\flocal_blocks\x18\xb1\t \x01(\x04R\vlocalBlocks\x12B\n" +
+	"\n" +
+	"transports\x18\xf8\n" +
+	" \x03(\v2!.cairn.v1.VMReply.TransportsEntryR\n" +
+	"transports\x1a=\n" +
+	"\x0fTransportsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xcb\x01\n" +
 	"\x0eInspectVMReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x18\n" +
@@ -5594,8 +5625,10 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\asession\x18\x03 \x01(\tR\asession\x12\x15\n" +
 	"\x05force\x18\xbe\x01 \x01(\bR\x05force\x12\x1b\n" +
 	"\bborrowed\x18\xbf\x01 \x01(\bR\bborrowed\x12\x15\n" +
-	"\x05armed\x18\xd2\x01 \x01(\bR\x05armed\"\x13\n" +
-	"\x11HostStatusRequest\"\xd1\x01\n" +
+	"\x05armed\x18\xd2\x01 \x01(\bR\x05armed\"9\n" +
+	"\x11HostStatusRequest\x12$\n" +
+	"\rmachines_only\x18\xf8\n" +
+	" \x01(\bR\fmachinesOnly\"\xd1\x01\n" +
 	"\rReplicaStatus\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x14\n" +
@@ -5643,7 +5676,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\vVolumeUsage\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x1d\n" +
 	"\n" +
-	"live_bytes\x18\x02 \x01(\x04R\tliveBytes\"\xe0\x06\n" +
+	"live_bytes\x18\x02 \x01(\x04R\tliveBytes\"\x86\a\n" +
 	"\x0fHostStatusReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
@@ -5669,7 +5702,9 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\vvms_trouble\x18\xd4\x01 \x01(\tR\n" +
 	"vmsTrouble\x12*\n" +
 	"\aretries\x18\xe4\x05 \x03(\v2\x0f.cairn.v1.RetryR\aretries\x12B\n" +
-	"\x0fmachine_reports\x18\xdc\v \x01(\v2\x18.cairn.v1.MachineReportsR\x0emachineReports\"c\n" +
+	"\x0fmachine_reports\x18\xdc\v \x01(\v2\x18.cairn.v1.MachineReportsR\x0emachineReports\x12$\n" +
+	"\rshutting_down\x18\xf8\n" +
+	" \x01(\bR\fshuttingDown\"c\n" +
 	"\rSurveyRequest\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05store\x18\x02 \x01(\fR\x05store\x12\x1f\n" +
@@ -5907,7 +5942,7 @@ func file_proto_pb_host_proto_rawDescGZIP() []byte {
 	return file_proto_pb_host_proto_rawDescData
 }
 
-var file_proto_pb_host_proto_msgTypes = make([]protoimpl.MessageInfo, 70)
+var file_proto_pb_host_proto_msgTypes = make([]protoimpl.MessageInfo, 71)
 var file_proto_pb_host_proto_goTypes = []any{
 	(*FormatStoreRequest)(nil),     // 0: cairn.v1.FormatStoreRequest
 	(*DiskProblem)(nil),            // 1: cairn.v1.DiskProblem
@@ -5978,33 +6013,34 @@ var file_proto_pb_host_proto_goTypes = []any{
 	(*RekeyRequest)(nil),           // 66: cairn.v1.RekeyRequest
 	(*ExecVMRequest)(nil),          // 67: cairn.v1.ExecVMRequest
 	(*ExecVMReply)(nil),            // 68: cairn.v1.ExecVMReply
-	nil,                            // 69: cairn.v1.InspectVMReply.SaysEntry
-	(*Disk)(nil),                   // 70: cairn.v1.Disk
-	(*StoreUsage)(nil),             // 71: cairn.v1.StoreUsage
-	(*NICState)(nil),               // 72: cairn.v1.NICState
-	(*VM)(nil),                     // 73: cairn.v1.VM
-	(*RunningVM)(nil),              // 74: cairn.v1.RunningVM
-	(*MachineReports)(nil),         // 75: cairn.v1.MachineReports
-	(*VolumeLayers)(nil),           // 76: cairn.v1.VolumeLayers
-	(*Header)(nil),                 // 77: cairn.v1.Header
-	(*ReplicaMark)(nil),            // 78: cairn.v1.ReplicaMark
-	(*NICRequest)(nil),             // 79: cairn.v1.NICRequest
-	(*RenewSeedRequest)(nil),       // 80: cairn.v1.RenewSeedRequest
-	(*PermitKeyRequest)(nil),       // 81: cairn.v1.PermitKeyRequest
-	(*KeyPermit)(nil),              // 82: cairn.v1.KeyPermit
-	(*AddStoreRequest)(nil),        // 83: cairn.v1.AddStoreRequest
-	(*GrowStoreRequest)(nil),       // 84: cairn.v1.GrowStoreRequest
-	(*RepositoryCall)(nil),         // 85: cairn.v1.RepositoryCall
-	(*RenewSeedReply)(nil),         // 86: cairn.v1.RenewSeedReply
-	(*PermitKeyReply)(nil),         // 87: cairn.v1.PermitKeyReply
-	(*FetchKeyReply)(nil),          // 88: cairn.v1.FetchKeyReply
-	(*AddStoreReply)(nil),          // 89: cairn.v1.AddStoreReply
-	(*GrowStoreReply)(nil),         // 90: cairn.v1.GrowStoreReply
-	(*RepositoryReply)(nil),        // 91: cairn.v1.RepositoryReply
+	nil,                            // 69: cairn.v1.VMReply.TransportsEntry
+	nil,                            // 70: cairn.v1.InspectVMReply.SaysEntry
+	(*Disk)(nil),                   // 71: cairn.v1.Disk
+	(*StoreUsage)(nil),             // 72: cairn.v1.StoreUsage
+	(*NICState)(nil),               // 73: cairn.v1.NICState
+	(*VM)(nil),                     // 74: cairn.v1.VM
+	(*RunningVM)(nil),              // 75: cairn.v1.RunningVM
+	(*MachineReports)(nil),         // 76: cairn.v1.MachineReports
+	(*VolumeLayers)(nil),           // 77: cairn.v1.VolumeLayers
+	(*Header)(nil),                 // 78: cairn.v1.Header
+	(*ReplicaMark)(nil),            // 79: cairn.v1.ReplicaMark
+	(*NICRequest)(nil),             // 80: cairn.v1.NICRequest
+	(*RenewSeedRequest)(nil),       // 81: cairn.v1.RenewSeedRequest
+	(*PermitKeyRequest)(nil),       // 82: cairn.v1.PermitKeyRequest
+	(*KeyPermit)(nil),              // 83: cairn.v1.KeyPermit
+	(*AddStoreRequest)(nil),        // 84: cairn.v1.AddStoreRequest
+	(*GrowStoreRequest)(nil),       // 85: cairn.v1.GrowStoreRequest
+	(*RepositoryCall)(nil),         // 86: cairn.v1.RepositoryCall
+	(*RenewSeedReply)(nil),         // 87: cairn.v1.RenewSeedReply
+	(*PermitKeyReply)(nil),         // 88: cairn.v1.PermitKeyReply
+	(*FetchKeyReply)(nil),          // 89: cairn.v1.FetchKeyReply
+	(*AddStoreReply)(nil),          // 90: cairn.v1.AddStoreReply
+	(*GrowStoreReply)(nil),         // 91: cairn.v1.GrowStoreReply
+	(*RepositoryReply)(nil),        // 92: cairn.v1.RepositoryReply
 }
 var file_proto_pb_host_proto_depIdxs = []int32{
-	70, // 0: cairn.v1.DiskProblem.disk:type_name -> cairn.v1.Disk
-	71, // 1: cairn.v1.StoreReply.usage:type_name -> cairn.v1.StoreUsage
+	71, // 0: cairn.v1.DiskProblem.disk:type_name -> cairn.v1.Disk
+	72, // 1: cairn.v1.StoreReply.usage:type_name -> cairn.v1.StoreUsage
 	5,  // 2: cairn.v1.StoreReply.scrub:type_name -> cairn.v1.ScrubState
 	6,  // 3: cairn.v1.StoreReply.bad:type_name -> cairn.v1.BadBlock
 	41, // 4: cairn.v1.StoreReply.volumes:type_name -> cairn.v1.VolumeUsage
@@ -6013,157 +6049,158 @@ var file_proto_pb_host_proto_depIdxs = []int32{
 	56, // 7: cairn.v1.RecoveryReport.lost:type_name -> cairn.v1.Range
 	56, // 8: cairn.v1.RecoveryReport.unlike:type_name -> cairn.v1.Range
 	30, // 9: cairn.v1.VMReply.migration:type_name -> cairn.v1.VMMigration
-	72, // 10: cairn.v1.VMReply.nics:type_name -> cairn.v1.NICState
-	69, // 11: cairn.v1.InspectVMReply.says:type_name -> cairn.v1.InspectVMReply.SaysEntry
-	73, // 12: cairn.v1.ReceiveVMRequest.vm:type_name -> cairn.v1.VM
-	74, // 13: cairn.v1.ReceiveVMRequest.running:type_name -> cairn.v1.RunningVM
-	73, // 14: cairn.v1.LandVMRequest.vm:type_name -> cairn.v1.VM
-	30, // 15: cairn.v1.LandVMRequest.so_far:type_name -> cairn.v1.VMMigration
-	39, // 16: cairn.v1.AttachmentStatus.replicas:type_name -> cairn.v1.ReplicaStatus
-	40, // 17: cairn.v1.HostStatusReply.attachments:type_name -> cairn.v1.AttachmentStatus
-	71, // 18: cairn.v1.HostStatusReply.stores:type_name -> cairn.v1.StoreUsage
-	41, // 19: cairn.v1.HostStatusReply.volumes:type_name -> cairn.v1.VolumeUsage
-	1,  // 20: cairn.v1.HostStatusReply.disk_problems:type_name -> cairn.v1.DiskProblem
-	51, // 21: cairn.v1.HostStatusReply.bad:type_name -> cairn.v1.BadCount
-	50, // 22: cairn.v1.HostStatusReply.keys:type_name -> cairn.v1.KeyTrouble
-	49, // 23: cairn.v1.HostStatusReply.retries:type_name -> cairn.v1.Retry
-	75, // 24: cairn.v1.HostStatusReply.machine_reports:type_name -> cairn.v1.MachineReports
-	45, // 25: cairn.v1.SurveyReply.survey:type_name -> cairn.v1.StoreSurvey
-	76, // 26: cairn.v1.StoreSurvey.layers:type_name -> cairn.v1.VolumeLayers
-	46, // 27: cairn.v1.StoreSurvey.chunks:type_name -> cairn.v1.ChunkSurvey
-	47, // 28: cairn.v1.ChunkSurvey.layers:type_name -> cairn.v1.LayerSurvey
-	77, // 29: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
-	78, // 30: cairn.v1.CutReply.marks:type_name -> cairn.v1.ReplicaMark
-	56, // 31: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
-	57, // 32: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
-	58, // 33: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
-	60, // 34: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
-	61, // 35: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
-	14, // 36: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
-	8,  // 37: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
-	16, // 38: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
-	12, // 39: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
-	7,  // 40: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
-	7,  // 41: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
-	10, // 42: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
-	9,  // 43: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
-	9,  // 44: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
-	9,  // 45: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
-	9,  // 46: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
-	9,  // 47: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
-	9,  // 48: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
-	79, // 49: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
-	79, // 50: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
-	80, // 51: cairn.v1.HostControl.RenewSeed:input_type -> cairn.v1.RenewSeedRequest
-	9,  // 52: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
-	9,  // 53: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
-	25, // 54: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
-	26, // 55: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
-	28, // 56: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
-	67, // 57: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
-	31, // 58: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
-	9,  // 59: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
-	34, // 60: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
-	9,  // 61: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
-	9,  // 62: cairn.v1.HostControl.ExplainArrival:input_type -> cairn.v1.VMRef
-	33, // 63: cairn.v1.HostControl.CancelMigration:input_type -> cairn.v1.CancelMigrationRequest
-	9,  // 64: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
-	35, // 65: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
-	37, // 66: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
-	38, // 67: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
-	63, // 68: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
-	63, // 69: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
-	65, // 70: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
-	65, // 71: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
-	52, // 72: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
-	52, // 73: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
-	52, // 74: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
-	18, // 75: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
-	7,  // 76: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
-	66, // 77: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
-	66, // 78: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
-	81, // 79: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
-	82, // 80: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
-	7,  // 81: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
-	43, // 82: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
-	7,  // 83: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
-	54, // 84: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
-	7,  // 85: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
-	7,  // 86: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
-	2,  // 87: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
-	3,  // 88: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
-	0,  // 89: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
-	83, // 90: cairn.v1.HostControl.AddStore:input_type -> cairn.v1.AddStoreRequest
-	84, // 91: cairn.v1.HostControl.GrowStore:input_type -> cairn.v1.GrowStoreRequest
-	2,  // 92: cairn.v1.HostControl.ReleaseStore:input_type -> cairn.v1.StoreRef
-	85, // 93: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
-	85, // 94: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
-	85, // 95: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
-	15, // 96: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
-	11, // 97: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
-	17, // 98: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
-	13, // 99: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
-	11, // 100: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
-	11, // 101: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
-	11, // 102: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
-	11, // 103: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
-	11, // 104: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
-	11, // 105: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
-	11, // 106: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
-	11, // 107: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
-	22, // 108: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
-	11, // 109: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
-	11, // 110: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
-	86, // 111: cairn.v1.HostControl.RenewSeed:output_type -> cairn.v1.RenewSeedReply
-	23, // 112: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
-	24, // 113: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
-	11, // 114: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
-	27, // 115: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
-	29, // 116: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
-	68, // 117: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
-	32, // 118: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
-	11, // 119: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
-	11, // 120: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
-	11, // 121: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
-	11, // 122: cairn.v1.HostControl.ExplainArrival:output_type -> cairn.v1.HostReply
-	11, // 123: cairn.v1.HostControl.CancelMigration:output_type -> cairn.v1.HostReply
-	11, // 124: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
-	36, // 125: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
-	11, // 126: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
-	42, // 127: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
-	64, // 128: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
-	64, // 129: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
-	11, // 130: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
-	11, // 131: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
-	53, // 132: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
-	53, // 133: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
-	53, // 134: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
-	19, // 135: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
-	11, // 136: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
-	11, // 137: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
-	11, // 138: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
-	87, // 139: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
-	88, // 140: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
-	48, // 141: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
-	44, // 142: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
-	11, // 143: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
-	55, // 144: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
-	59, // 145: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
-	62, // 146: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
-	4,  // 147: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
-	11, // 148: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
-	4,  // 149: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
-	89, // 150: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
-	90, // 151: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
-	11, // 152: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
-	91, // 153: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
-	91, // 154: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
-	91, // 155: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
-	96, // [96:156] is the sub-list for method output_type
-	36, // [36:96] is the sub-list for method input_type
-	36, // [36:36] is the sub-list for extension type_name
-	36, // [36:36] is the sub-list for extension extendee
-	0,  // [0:36] is the sub-list for field type_name
+	73, // 10: cairn.v1.VMReply.nics:type_name -> cairn.v1.NICState
+	69, // 11: cairn.v1.VMReply.transports:type_name -> cairn.v1.VMReply.TransportsEntry
+	70, // 12: cairn.v1.InspectVMReply.says:type_name -> cairn.v1.InspectVMReply.SaysEntry
+	74, // 13: cairn.v1.ReceiveVMRequest.vm:type_name -> cairn.v1.VM
+	75, // 14: cairn.v1.ReceiveVMRequest.running:type_name -> cairn.v1.RunningVM
+	74, // 15: cairn.v1.LandVMRequest.vm:type_name -> cairn.v1.VM
+	30, // 16: cairn.v1.LandVMRequest.so_far:type_name -> cairn.v1.VMMigration
+	39, // 17: cairn.v1.AttachmentStatus.replicas:type_name -> cairn.v1.ReplicaStatus
+	40, // 18: cairn.v1.HostStatusReply.attachments:type_name -> cairn.v1.AttachmentStatus
+	72, // 19: cairn.v1.HostStatusReply.stores:type_name -> cairn.v1.StoreUsage
+	41, // 20: cairn.v1.HostStatusReply.volumes:type_name -> cairn.v1.VolumeUsage
+	1,  // 21: cairn.v1.HostStatusReply.disk_problems:type_name -> cairn.v1.DiskProblem
+	51, // 22: cairn.v1.HostStatusReply.bad:type_name -> cairn.v1.BadCount
+	50, // 23: cairn.v1.HostStatusReply.keys:type_name -> cairn.v1.KeyTrouble
+	49, // 24: cairn.v1.HostStatusReply.retries:type_name -> cairn.v1.Retry
+	76, // 25: cairn.v1.HostStatusReply.machine_reports:type_name -> cairn.v1.MachineReports
+	45, // 26: cairn.v1.SurveyReply.survey:type_name -> cairn.v1.StoreSurvey
+	77, // 27: cairn.v1.StoreSurvey.layers:type_name -> cairn.v1.VolumeLayers
+	46, // 28: cairn.v1.StoreSurvey.chunks:type_name -> cairn.v1.ChunkSurvey
+	47, // 29: cairn.v1.ChunkSurvey.layers:type_name -> cairn.v1.LayerSurvey
+	78, // 30: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
+	79, // 31: cairn.v1.CutReply.marks:type_name -> cairn.v1.ReplicaMark
+	56, // 32: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
+	57, // 33: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
+	58, // 34: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
+	60, // 35: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
+	61, // 36: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
+	14, // 37: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
+	8,  // 38: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
+	16, // 39: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
+	12, // 40: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
+	7,  // 41: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
+	7,  // 42: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
+	10, // 43: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
+	9,  // 44: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
+	9,  // 45: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
+	9,  // 46: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
+	9,  // 47: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
+	9,  // 48: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
+	9,  // 49: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
+	80, // 50: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
+	80, // 51: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
+	81, // 52: cairn.v1.HostControl.RenewSeed:input_type -> cairn.v1.RenewSeedRequest
+	9,  // 53: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
+	9,  // 54: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
+	25, // 55: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
+	26, // 56: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
+	28, // 57: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
+	67, // 58: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
+	31, // 59: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
+	9,  // 60: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
+	34, // 61: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
+	9,  // 62: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
+	9,  // 63: cairn.v1.HostControl.ExplainArrival:input_type -> cairn.v1.VMRef
+	33, // 64: cairn.v1.HostControl.CancelMigration:input_type -> cairn.v1.CancelMigrationRequest
+	9,  // 65: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
+	35, // 66: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
+	37, // 67: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
+	38, // 68: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
+	63, // 69: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
+	63, // 70: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
+	65, // 71: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
+	65, // 72: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
+	52, // 73: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
+	52, // 74: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
+	52, // 75: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
+	18, // 76: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
+	7,  // 77: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
+	66, // 78: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
+	66, // 79: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
+	82, // 80: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
+	83, // 81: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
+	7,  // 82: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
+	43, // 83: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
+	7,  // 84: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
+	54, // 85: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
+	7,  // 86: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
+	7,  // 87: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
+	2,  // 88: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
+	3,  // 89: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
+	0,  // 90: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
+	84, // 91: cairn.v1.HostControl.AddStore:input_type -> cairn.v1.AddStoreRequest
+	85, // 92: cairn.v1.HostControl.GrowStore:input_type -> cairn.v1.GrowStoreRequest
+	2,  // 93: cairn.v1.HostControl.ReleaseStore:input_type -> cairn.v1.StoreRef
+	86, // 94: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
+	86, // 95: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
+	86, // 96: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
+	15, // 97: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
+	11, // 98: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
+	17, // 99: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
+	13, // 100: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
+	11, // 101: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
+	11, // 102: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
+	11, // 103: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
+	11, // 104: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
+	11, // 105: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
+	11, // 106: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
+	11, // 107: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
+	11, // 108: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
+	22, // 109: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
+	11, // 110: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
+	11, // 111: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
+	87, // 112: cairn.v1.HostControl.RenewSeed:output_type -> cairn.v1.RenewSeedReply
+	23, // 113: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
+	24, // 114: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
+	11, // 115: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
+	27, // 116: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
+	29, // 117: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
+	68, // 118: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
+	32, // 119: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
+	11, // 120: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
+	11, // 121: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
+	11, // 122: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
+	11, // 123: cairn.v1.HostControl.ExplainArrival:output_type -> cairn.v1.HostReply
+	11, // 124: cairn.v1.HostControl.CancelMigration:output_type -> cairn.v1.HostReply
+	11, // 125: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
+	36, // 126: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
+	11, // 127: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
+	42, // 128: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
+	64, // 129: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
+	64, // 130: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
+	11, // 131: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
+	11, // 132: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
+	53, // 133: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
+	53, // 134: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
+	53, // 135: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
+	19, // 136: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
+	11, // 137: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
+	11, // 138: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
+	11, // 139: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
+	88, // 140: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
+	89, // 141: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
+	48, // 142: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
+	44, // 143: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
+	11, // 144: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
+	55, // 145: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
+	59, // 146: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
+	62, // 147: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
+	4,  // 148: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
+	11, // 149: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
+	4,  // 150: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
+	90, // 151: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
+	91, // 152: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
+	11, // 153: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
+	92, // 154: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
+	92, // 155: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
+	92, // 156: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
+	97, // [97:157] is the sub-list for method output_type
+	37, // [37:97] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_host_proto_init() }
@@ -6186,7 +6223,7 @@ func file_proto_pb_host_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_host_proto_rawDesc), len(file_proto_pb_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   70,
+			NumMessages:   71,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

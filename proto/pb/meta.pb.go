@@ -10455,6 +10455,8 @@ type RenewRequest struct {
 	LostStores     [][]byte               `protobuf:"bytes,750,rep,name=lost_stores,json=lostStores,proto3" json:"lost_stores,omitempty"`              // stores that its gateway cannot reach
 	MachineReports *MachineReports        `protobuf:"bytes,1500,opt,name=machine_reports,json=machineReports,proto3" json:"machine_reports,omitempty"` // unset for an older host, or while it is still adopting its VMs
 	Running        []*RunningVM           `protobuf:"bytes,1100,rep,name=running,proto3" json:"running,omitempty"`                                     // describes the machines
+	ShuttingDown   bool                   `protobuf:"varint,1400,opt,name=shutting_down,json=shuttingDown,proto3" json:"shutting_down,omitempty"`      // its machine is shutting down or rebooting, so it takes no VMs
+	Evacuate       bool                   `protobuf:"varint,1401,opt,name=evacuate,proto3" json:"evacuate,omitempty"`                                  // with shutting_down: its VMs should migrate live
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -10592,6 +10594,20 @@ func (x *RenewRequest) GetRunning() []*RunningVM {
 		return x.Running
 	}
 	return nil
+}
+
+func (x *RenewRequest) GetShuttingDown() bool {
+	if x != nil {
+		return x.ShuttingDown
+	}
+	return false
+}
+
+func (x *RenewRequest) GetEvacuate() bool {
+	if x != nil {
+		return x.Evacuate
+	}
+	return false
 }
 
 // MachineReports describes all QEMU processes of a host.
@@ -13140,7 +13156,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\vnot_serving\x18\x02 \x01(\tR\n" +
 	"notServing\x12 \n" +
 	"\vunreachable\x18\x03 \x03(\fR\vunreachable\x12\x14\n" +
-	"\x05epoch\x18\x04 \x01(\rR\x05epoch\"\xce\x04\n" +
+	"\x05epoch\x18\x04 \x01(\rR\x05epoch\"\x91\x05\n" +
 	"\fRenewRequest\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x18\n" +
 	"\asession\x18\x02 \x01(\tR\asession\x12'\n" +
@@ -13157,7 +13173,11 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\vlost_stores\x18\xee\x05 \x03(\fR\n" +
 	"lostStores\x12B\n" +
 	"\x0fmachine_reports\x18\xdc\v \x01(\v2\x18.cairn.v1.MachineReportsR\x0emachineReports\x12.\n" +
-	"\arunning\x18\xcc\b \x03(\v2\x13.cairn.v1.RunningVMR\arunning\"E\n" +
+	"\arunning\x18\xcc\b \x03(\v2\x13.cairn.v1.RunningVMR\arunning\x12$\n" +
+	"\rshutting_down\x18\xf8\n" +
+	" \x01(\bR\fshuttingDown\x12\x1b\n" +
+	"\bevacuate\x18\xf9\n" +
+	" \x01(\bR\bevacuate\"E\n" +
 	"\x0eMachineReports\x123\n" +
 	"\bmachines\x18\x01 \x03(\v2\x17.cairn.v1.MachineReportR\bmachines\"h\n" +
 	"\rMachineReport\x12\x0e\n" +
