@@ -17,7 +17,7 @@ import (
 // No other write or discard may overlap a Log write until a Sync has covered it.
 //
 // A new Stage may hold the leftovers of a killed process. It passes all operations through until its
-// user has called FinishDraft, and then Restore or Drop.
+// user has called FinishPartial, and then Restore or Drop.
 type Stage struct {
 	under      Disk
 	now        Immediate // under, or nil
@@ -65,8 +65,8 @@ func NewStage(under Disk, memory []byte, newID uint64) *Stage {
 // ID identifies the stage's history. It changes whenever writes that the stage had completed are lost.
 func (s *Stage) ID() uint64 { return s.mem.id.Load() }
 
-// Leftover returns the oldest write that an earlier process may not have got to the disk, or nil.
-func (s *Stage) Leftover() []byte {
+// FirstUnwritten returns the oldest write that an earlier process may not have got to the disk, or nil.
+func (s *Stage) FirstUnwritten() []byte {
 	if s.mem.count() == 0 {
 		return nil
 	}

@@ -4,7 +4,7 @@ package disk
 
 // PartialWriter is a Disk that can make the start of its next Log write survive a kill.
 type PartialWriter interface {
-	// KeepPartial reports whether the next process will get b and note from FinishDraft, unless the write
+	// KeepPartial reports whether the next process will get b and note from FinishPartial, unless the write
 	// is submitted first. b must be from Stage.Buffer. It may grow, and the caller may change what it
 	// can restore from note. Reads, syncs and the disk do not see a partial write.
 	KeepPartial(off int64, b []byte, note uint32) bool
@@ -29,9 +29,9 @@ func (s *Stage) KeepPartial(off int64, b []byte, note uint32) bool {
 	return true
 }
 
-// FinishDraft turns the partial write of an earlier process into its newest leftover, after finish has made it
+// FinishPartial turns the partial write of an earlier process into its newest leftover, after finish has made it
 // valid. If this process dies meanwhile, the next one calls finish again.
-func (s *Stage) FinishDraft(finish func(b []byte, note uint32)) {
+func (s *Stage) FinishPartial(finish func(b []byte, note uint32)) {
 	off, at, bytes, note := s.mem.partial.load()
 	if bytes == 0 {
 		return

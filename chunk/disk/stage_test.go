@@ -43,7 +43,7 @@ func restored(t *testing.T, d *Mem, memory []byte) *Mem {
 	t.Helper()
 	d = d.Crash(0, 100)
 	s := NewStage(d, append(Aligned(len(memory))[:0], memory...), 8)
-	s.FinishDraft(func([]byte, uint32) {})
+	s.FinishPartial(func([]byte, uint32) {})
 	if err := s.Restore(); err != nil || s.ID() != 7 {
 		t.Fatalf("stage %d: %v", s.ID(), err)
 	}
@@ -131,7 +131,7 @@ func TestStageKeepsItsPromises(t *testing.T) {
 		for l.sync(); len(d.held) > 0; {
 			d.complete(0)
 		}
-		if l.durable != len(l.want) || s.Leftover() != nil {
+		if l.durable != len(l.want) || s.FirstUnwritten() != nil {
 			t.Fatalf("seed %d: %d of %d bytes are durable at the end", seed, l.durable, len(l.want))
 		}
 	}
@@ -197,7 +197,7 @@ func TestStageRejectsDamagedMemory(t *testing.T) {
 			t.Fatal(err)
 		}
 		damage(s.mem)
-		if s = NewStage(d, memory, 8); s.ID() != 8 || s.Leftover() != nil {
+		if s = NewStage(d, memory, 8); s.ID() != 8 || s.FirstUnwritten() != nil {
 			t.Errorf("%s: the stage is kept", name)
 		}
 	}

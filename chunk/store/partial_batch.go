@@ -36,8 +36,8 @@ func (s *Store) keepPartial(out *outbox) bool {
 	return true
 }
 
-// finishDraft closes the batch of a partial write.
-func finishDraft(b []byte, note uint32) {
+// finishPartial closes the batch of a partial write.
+func finishPartial(b []byte, note uint32) {
 	h := batchHead{blocks: uint16(len(b)/blockBytes - 1), records: uint16(note >> 16), used: min(uint16(note), batchRoom)}
 	h.end(b)
 	finishBatch(b, 0, le.Uint64(b[24:])-1)

@@ -48,8 +48,8 @@ func (s *Store) recoverStage(c *recovery) error {
 	if stage == nil {
 		return nil
 	}
-	if stage.FinishDraft(finishDraft); !s.stageContinuesLog(c) {
-		c.stageLost = stage.Leftover() != nil
+	if stage.FinishPartial(finishPartial); !s.stageContinuesLog(c) {
+		c.stageLost = stage.FirstUnwritten() != nil
 		return nil
 	}
 	if err := stage.Restore(); err != nil {
@@ -103,7 +103,7 @@ func (s *Store) writeOutStage() {
 // They would overwrite other data if the store has been opened without the stage since, or replaced by
 // an older copy.
 func (s *Store) stageContinuesLog(c *recovery) bool {
-	first, ok := parseBatch(s.cfg.Stage.Leftover())
+	first, ok := parseBatch(s.cfg.Stage.FirstUnwritten())
 	if !ok || first.mark != s.super.mark() || len(c.uses) == 0 {
 		return false
 	}
