@@ -118,6 +118,7 @@ var layers = map[string]int{
 	"netplane/link":                 1,
 	"vmhook/cage":                   1,
 	"vmhook/kvm":                    1,
+	"vmhook/platform":               1,
 
 	"proto/fifo":        0,
 	"proto/ids":         0,

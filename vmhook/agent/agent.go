@@ -25,6 +25,7 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/vmhook/kvm"
 	"github.com/cairnstore/cairn/vmhook/machine"
+	"github.com/cairnstore/cairn/vmhook/platform"
 )
 
 // machinesMax bounds the machines of one host.
@@ -64,7 +65,7 @@ type Config struct {
 	// not.
 	Epoch func(volume string) uint32
 	Accel machine.Accel // zero: probe /dev/kvm once
-	QEMU  string        // QEMU binary; "": qemu-system-x86_64
+	QEMU  string        // QEMU binary; "": search for it
 
 	Network    Network    // initial network configuration for the machines' NICs
 	Isolation  *Isolation // nil: machines run with this process's privileges
@@ -88,9 +89,11 @@ type Agent struct {
 
 	accelOnce sync.Once
 	accel     machine.Accel
+	platform  *platform.Tracker
 
-	cageOnce sync.Once
-	cageless string // why machines are not isolated
+	cageMu    sync.Mutex // guards the two fields below
+	cageTried bool
+	cageless  string // why machines are not isolated
 
 	network atomic.Pointer[Network] // the networks currently available to NICs
 
@@ -129,6 +132,7 @@ type vm struct {
 func New(cfg Config) *Agent {
 	cfg.Log = cmp.Or(cfg.Log, slog.Default())
 	a := &Agent{cfg: cfg, vms: map[string]*vm{}}
+	a.platform = platform.NewTracker(platform.System{QEMU: cfg.QEMU}, func() string { return a.accelerator(a.ctx).Name })
 	a.SetNetwork(cfg.Network)
 	a.ctx, a.end = context.WithCancel(context.Background())
 	return a
@@ -189,7 +193,7 @@ func (a *Agent) reserve(v *pb.VM) (*vm, error) {
 		return nil, status.Errorf(status.Exists, "VM %s is already running", e.name)
 	}
 	if len(a.vms) >= machinesMax {
-		return nil, status.Errorf(status.TooBig, "VM %s: the host runs %d VMs, which is the limit", e.name, machinesMax)
+		return nil, platform.Fault(status.Errorf(status.TooBig, "VM %s: the host runs %d VMs, which is the limit", e.name, machinesMax))
 	}
 	for _, other := range a.vms {
 		for _, name := range other.volumes.all() {
@@ -205,6 +209,9 @@ func (a *Agent) reserve(v *pb.VM) (*vm, error) {
 
 // start does the work of Start after the reservation.
 func (a *Agent) start(ctx context.Context, v *pb.VM, e *vm) (*machine.Machine, error) {
+	if err := a.checkPlatform(ctx, v); err != nil {
+		return nil, err
+	}
 	spec := a.spec(ctx, v)
 	attached := 0
 	fail := func(err error) (*machine.Machine, error) {
@@ -230,11 +237,11 @@ func (a *Agent) start(ctx context.Context, v *pb.VM, e *vm) (*machine.Machine, e
 		spec.Disks = append(spec.Disks, d)
 	}
 	if err := a.isolate(e, &spec); err != nil {
-		return fail(err)
+		return fail(platform.Fault(err))
 	}
 	m, err := a.startWith(ctx, e, v.Nics, spec)
 	if err != nil {
-		return fail(err)
+		return fail(blame(&spec, err))
 	}
 	return m, nil
 }

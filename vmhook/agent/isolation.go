@@ -7,7 +7,6 @@ import (
 	"errors"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 
@@ -15,6 +14,7 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/vmhook/cage"
 	"github.com/cairnstore/cairn/vmhook/machine"
+	"github.com/cairnstore/cairn/vmhook/platform"
 )
 
 // Isolation configures the isolation of QEMU processes from the host and from each other.
@@ -43,29 +43,35 @@ func (a *Agent) Open(ctx context.Context) string {
 	return ""
 }
 
-// uncaged returns why QEMU cannot run in a sandbox, or "". It tests this only once.
+// uncaged returns why QEMU cannot run in a sandbox, or "". It tests this only once, as soon as a
+// working QEMU is installed.
 func (a *Agent) uncaged() string {
-	a.cageOnce.Do(func() {
-		program, err := exec.LookPath(a.program())
-		if a.cfg.Isolation == nil || err != nil {
-			return // nothing to isolate
-		}
-		uid := 0
-		if os.Getuid() == 0 {
-			uid, err = a.cfg.Isolation.Users.Free(a.cfg.Dir, func(int) bool { return false })
-		}
-		if err == nil {
-			err = machine.TryCage(program, uid)
-		}
-		if err != nil {
-			a.cageless = err.Error()
-			a.cfg.Log.Warn("VMs are not isolated from this host", "why", a.cageless)
-			return
-		}
-		if err := machine.TryLimits(uid); err != nil {
-			a.cfg.Log.Warn("VMs run without memory and process limits", "why", err)
-		}
-	})
+	a.cageMu.Lock()
+	defer a.cageMu.Unlock()
+	if a.cageTried || a.cfg.Isolation == nil {
+		return a.cageless
+	}
+	program, err := platform.System{QEMU: a.cfg.QEMU}.FindQEMU()
+	if err != nil {
+		return "" // nothing to isolate
+	}
+	uid := 0
+	if os.Getuid() == 0 {
+		uid, err = a.cfg.Isolation.Users.Free(a.cfg.Dir, func(int) bool { return false })
+	}
+	if err == nil {
+		err = machine.TryCage(program, uid)
+	}
+	if err != nil && a.Platform(a.ctx).Problem != "" {
+		return "" // it fails outside a sandbox too
+	}
+	a.cageTried = true
+	if err != nil {
+		a.cageless = err.Error()
+		a.cfg.Log.Warn("VMs are not isolated from this host", "why", a.cageless)
+	} else if err := machine.TryLimits(uid); err != nil {
+		a.cfg.Log.Warn("VMs run without memory and process limits", "why", err)
+	}
 	return a.cageless
 }
 

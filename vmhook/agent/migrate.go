@@ -3,7 +3,6 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -50,7 +49,7 @@ type Incoming struct {
 // version, the accelerator, the CPU if KVM is used, and the device layout. Features describes a
 // machine that would be started now, and FeaturesOf a running one.
 func (a *Agent) Features(ctx context.Context, layout []byte) (string, error) {
-	out, err := exec.CommandContext(ctx, a.program(), "--version").Output()
+	out, err := exec.CommandContext(ctx, a.Platform(ctx).QemuPath, "--version").Output()
 	if err != nil {
 		return "", status.Errorf(status.Unsupported, "cannot determine QEMU's version: %w", err)
 	}
@@ -77,8 +76,6 @@ func (a *Agent) FeaturesOf(ctx context.Context, name string) (string, error) {
 	}
 	return a.featuresWith(ctx, version, e.m.Layout())
 }
-
-func (a *Agent) program() string { return cmp.Or(a.cfg.QEMU, machine.QEMU) }
 
 func (a *Agent) featuresWith(ctx context.Context, version string, l machine.Layout) (string, error) {
 	f := version + ", " + a.accelerator(ctx).Name

@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"time"
@@ -17,6 +16,7 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/vmhook/machine"
 	"github.com/cairnstore/cairn/vmhook/nic"
+	"github.com/cairnstore/cairn/vmhook/platform"
 )
 
 // Network lists the networks that this host offers to NICs.
@@ -133,7 +133,7 @@ func (a *Agent) card(ctx context.Context, e *vm, card *pb.NIC, cage *machine.Cag
 
 // relay starts the NAT relay for the guest's packets on a socket, which the caller still owns.
 func (a *Agent) relay(e *vm, card *pb.NIC, cage *machine.Cage, far *os.File) (*machine.Relay, error) {
-	program, err := exec.LookPath(a.program())
+	program, err := platform.System{QEMU: a.cfg.QEMU}.FindQEMU()
 	if err != nil {
 		return nil, status.Errorf(status.NotFound, "QEMU: %w", err)
 	}

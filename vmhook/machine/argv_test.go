@@ -4,11 +4,11 @@ import (
 	"errors"
 	"flag"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/vmhook/platform"
 )
 
 var update = flag.Bool("update", false, "rewrite the golden files")
@@ -44,14 +44,9 @@ func TestArgv(t *testing.T) {
 			{Name: "c", URI: "nbd+unix:///c?socket=/s", Slot: 2, VhostUser: true}, {Name: "tpm", URI: "nbd+unix:///tpm?socket=/s", Slot: 3, Kind: TPM},
 		},
 	}
-	factory, was := t.TempDir(), uefi
-	defer func() { uefi = was }()
-	uefi = map[string][]flash{SecureUEFI: {{factory + "/code", factory + "/vars"}}}
-	for name, size := range map[string]int{"code": 1, "vars": MemoryOfUEFI} {
-		if err := os.WriteFile(filepath.Join(factory, name), make([]byte, size), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
+	was := findUEFI
+	defer func() { findUEFI = was }()
+	findUEFI = func(string) (platform.Flash, error) { return platform.Flash{Code: "/uefi/code"}, nil }
 	for _, c := range []struct {
 		golden  string
 		spec    Spec
@@ -70,7 +65,7 @@ func TestArgv(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		got := strings.ReplaceAll(strings.Join(args, "\n"), factory, "/uefi") + "\n"
+		got := strings.Join(args, "\n") + "\n"
 		file := "testdata/" + c.golden + ".golden"
 		if *update {
 			if err := os.WriteFile(file, []byte(got), 0o644); err != nil {

@@ -11,48 +11,25 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/vmhook/platform"
 )
 
 // UEFI has two parts, both accessed as flash memory. The code comes from the host. The variables,
 // such as the boot order, are in a small volume that belongs to the VM and so follows it.
 
-// flash names the files of a UEFI build; vars is the template for the variables.
-type flash struct{ code, vars string }
-
-// uefi lists where distributions install the 4 MiB build of each firmware kind.
-var uefi = map[string][]flash{
-	UEFI: {
-		{"/usr/share/OVMF/OVMF_CODE_4M.fd", "/usr/share/OVMF/OVMF_VARS_4M.fd"},         // Debian, Ubuntu
-		{"/usr/share/edk2/x64/OVMF_CODE.4m.fd", "/usr/share/edk2/x64/OVMF_VARS.4m.fd"}, // Arch
-		{"/usr/share/OVMF/OVMF_CODE.fd", "/usr/share/OVMF/OVMF_VARS.fd"},               // distributions that ship only that size
-	},
-	SecureUEFI: {
-		{"/usr/share/OVMF/OVMF_CODE_4M.secboot.fd", "/usr/share/OVMF/OVMF_VARS_4M.ms.fd"},
-		{"/usr/share/OVMF/OVMF_CODE.secboot.fd", "/usr/share/OVMF/OVMF_VARS.secboot.fd"},
-	},
-}
-
 // MemoryOfUEFI is the size of the UEFI variable store in bytes.
-const MemoryOfUEFI = 528 << 10
+const MemoryOfUEFI = platform.VarsBytes
 
-// findUEFI returns this host's files for a firmware kind.
-func findUEFI(kind string) (code, vars string, err error) {
-	for _, f := range uefi[kind] {
-		st, err := os.Stat(f.vars)
-		if _, cerr := os.Stat(f.code); cerr == nil && err == nil && st.Size() == MemoryOfUEFI {
-			return f.code, f.vars, nil
-		}
-	}
-	return "", "", status.Errorf(status.NotFound, "this host has no firmware %q for VMs: apt-get install ovmf", kind)
-}
+// findUEFI returns this host's files for a firmware kind. Tests replace it.
+var findUEFI = platform.System{}.FindFirmware
 
 // BlankUEFI returns the initial variable store of a firmware kind.
 func BlankUEFI(kind string) ([]byte, error) {
-	_, vars, err := findUEFI(kind)
+	flash, err := findUEFI(kind)
 	if err != nil {
 		return nil, err
 	}
-	b, err := os.ReadFile(vars)
+	b, err := os.ReadFile(flash.Vars)
 	if err != nil {
 		return nil, status.Errorf(status.IO, "UEFI: %w", err)
 	}
@@ -69,13 +46,13 @@ func (s *Spec) firmwareArgs() ([]string, error) {
 		}
 		return nil, nil
 	}
-	code, _, err := findUEFI(s.Firmware)
+	flash, err := findUEFI(s.Firmware)
 	if err != nil {
 		return nil, err
 	}
 	for _, d := range s.Disks {
 		if d.Kind == Firmware {
-			args, err := partArgs([]part{{"-blockdev", object{"driver": "file", "node-name": "uefi", "filename": code, "read-only": true}}})
+			args, err := partArgs([]part{{"-blockdev", object{"driver": "file", "node-name": "uefi", "filename": flash.Code, "read-only": true}}})
 			if s.Firmware == SecureUEFI { // only the firmware itself may write its keys
 				args = append(args, "-machine", "smm=on", "-global", "driver=cfi.pflash01,property=secure,value=on")
 			}

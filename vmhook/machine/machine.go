@@ -18,12 +18,10 @@
 package machine
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -34,6 +32,7 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/vmhook/cage"
 	"github.com/cairnstore/cairn/vmhook/kvm"
+	"github.com/cairnstore/cairn/vmhook/platform"
 	"github.com/cairnstore/cairn/vmhook/qmp"
 )
 
@@ -135,10 +134,9 @@ func Start(ctx context.Context, spec Spec) (*Machine, error) {
 // preconditions checks for problems that QEMU would report less clearly, and that the machine is
 // not already running. It returns the path of the QEMU binary.
 func preconditions(s *Spec) (string, error) {
-	name := cmp.Or(s.QEMU, QEMU)
-	program, err := exec.LookPath(name)
+	program, err := platform.System{QEMU: s.QEMU}.FindQEMU()
 	if err != nil {
-		return "", status.Errorf(status.NotFound, "VM %s: QEMU is not installed (%s): apt-get install qemu-system-x86", s.Name, name)
+		return "", fmt.Errorf("VM %s: %w", s.Name, err)
 	}
 	for _, file := range []string{s.Kernel, s.Initrd} {
 		if file == "" {
@@ -242,11 +240,14 @@ func abandon(proc *process, s *Spec, why error) error {
 	return errors.Join(why, Forget(s.Dir, s.Name))
 }
 
+// ErrQEMUExited is part of the error of a start that QEMU has refused.
+var ErrQEMUExited = errors.New("QEMU exited immediately")
+
 // startError explains why the monitor never responded.
 func (m *Machine) startError(ctx context.Context, err error) error {
 	select {
 	case <-m.proc.done:
-		return status.Errorf(status.Invalid, "VM %s: QEMU exited immediately (%s): %s", m.spec.Name, m.proc.reason(), lastLines(m.files.log, 5))
+		return status.Errorf(status.Invalid, "VM %s: %w (%s): %s", m.spec.Name, ErrQEMUExited, m.proc.reason(), lastLines(m.files.log, 5))
 	default:
 	}
 	if ctx.Err() != nil {

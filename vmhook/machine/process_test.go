@@ -339,7 +339,7 @@ func TestStartErrors(t *testing.T) {
 		kind   status.Kind
 		says   string
 	}{
-		{"no QEMU", func(s *Spec) { s.QEMU = "qemu-system-none" }, status.NotFound, "apt-get install qemu-system-x86"},
+		{"no QEMU", func(s *Spec) { s.QEMU = "qemu-system-none" }, status.NotFound, "QEMU is not installed at qemu-system-none"},
 		{"no server", func(s *Spec) { s.Disks = []Disk{{URI: "nbd+unix:///v?socket=/nowhere/nbd.sock"}} }, status.Invalid, "Failed to connect"},
 		{"not QEMU", func(s *Spec) { s.QEMU = "false" }, status.Invalid, "exited immediately"},
 		{"no kernel file", func(s *Spec) { s.Kernel = "/nowhere/vmlinuz" }, status.NotFound, "/nowhere/vmlinuz"},

@@ -13,6 +13,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -155,6 +156,15 @@ func command(s *Spec, program string, args []string, f files) (*exec.Cmd, error)
 		c.Files++
 	}
 	c.Read = append(c.Read, f.reach)
+	if s.Firmware != "" {
+		flash, err := findUEFI(s.Firmware)
+		if err != nil {
+			return nil, err
+		}
+		if !slices.ContainsFunc(c.Read, func(dir string) bool { return strings.HasPrefix(flash.Code, dir+"/") }) {
+			c.Read = append(c.Read, flash.Code)
+		}
+	}
 	c.Write = []string{f.pid, f.consoleLog}
 	if s.Incoming || s.Display != "" {
 		c.Write = append(c.Write, f.own)

@@ -12,6 +12,7 @@ import (
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/vmhook/kvm"
+	"github.com/cairnstore/cairn/vmhook/platform"
 )
 
 // Limits of a Spec.
@@ -26,7 +27,7 @@ const (
 )
 
 // QEMU is the default QEMU binary.
-const QEMU = "qemu-system-x86_64"
+const QEMU = platform.QEMU
 
 // Disk is one virtio disk, served over NBD or vhost-user-blk.
 type Disk struct {
@@ -73,7 +74,7 @@ type Spec struct {
 	Dir         string   `json:"-"`              // the machine's files are in Dir/Name
 
 	Accel  Accel  `json:"-"` // zero: probe /dev/kvm
-	QEMU   string `json:"-"` // QEMU binary; "": qemu-system-x86_64 from PATH
+	QEMU   string `json:"-"` // QEMU binary; "": search for it
 	Paused bool   `json:"-"` // start paused; Resume starts the guest
 	// BootDirs lists the directories that Kernel and Initrd may come from. If it is empty, any
 	// world-readable file is allowed.
@@ -89,8 +90,8 @@ type Spec struct {
 
 // The values of Spec.Firmware and Spec.Display.
 const (
-	UEFI       = "uefi"
-	SecureUEFI = "uefi-secure" // Secure Boot with the keys that PCs ship with
+	UEFI       = platform.UEFI
+	SecureUEFI = platform.SecureUEFI
 	VNC        = "vnc"
 )
 

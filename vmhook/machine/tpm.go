@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/vmhook/platform"
 )
 
 // A machine with a disk of kind TPM has a TPM 2.0, provided by an swtpm process in its own sandbox.
@@ -25,7 +26,6 @@ import (
 // state.
 
 const (
-	swtpm   = "swtpm"
 	tpmFile = "tpm2-00.permall" // the name that swtpm uses
 
 	// TPMStateMax limits a TPM's state, in bytes. Real states are smaller.
@@ -79,9 +79,9 @@ func startTPM(rec *record, f files, log *os.File) (qemu *os.File, err error) {
 }
 
 func (s *Spec) tpmCommand(f files) (*exec.Cmd, error) {
-	program, err := exec.LookPath(swtpm)
+	program, err := platform.FindTPM()
 	if err != nil {
-		return nil, status.Errorf(status.NotFound, "VM %s: this host has no TPM for VMs: apt-get install swtpm", s.Name)
+		return nil, fmt.Errorf("VM %s: %w", s.Name, err)
 	}
 	args := []string{"socket", "--tpm2", "--tpmstate", "dir=.", "--ctrl", "type=unixio,clientfd=3", "--terminate"}
 	if s.Cage == nil {

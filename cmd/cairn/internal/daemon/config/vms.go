@@ -13,6 +13,7 @@ import (
 
 // VMs holds a host's settings for VM isolation and networking.
 type VMs struct {
+	QEMU         string   `toml:"qemu,omitempty"`          // path of QEMU's binary
 	BootDirs     []string `toml:"boot_dirs,omitempty"`     // directories allowed for --kernel and --initrd
 	VMUIDs       string   `toml:"vm_uids,omitempty"`       // uid range for QEMU, one uid for each VM
 	VMUnfiltered bool     `toml:"vm_unfiltered,omitempty"` // allows QEMU to run without its seccomp filter
@@ -30,6 +31,9 @@ const defaultUIDs = "2100000000-2100065535"
 const uidMax = 1<<32 - 2
 
 func (c *VMs) check() error {
+	if c.QEMU != "" && !filepath.IsAbs(c.QEMU) {
+		return fmt.Errorf("qemu = %q is not an absolute path", c.QEMU)
+	}
 	for _, dir := range c.BootDirs {
 		if !filepath.IsAbs(dir) {
 			return fmt.Errorf("boot_dirs: %q is not an absolute path", dir)

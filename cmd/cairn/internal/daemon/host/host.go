@@ -90,6 +90,8 @@ type Host struct {
 
 	introducing sync.Mutex // held during a registration, and while the network field changes
 
+	platform atomic.Pointer[pb.HostPlatform] // what introduce registers; nil until it is known
+
 	armed   armedVolumes
 	network agent.Network         // for the VMs' NICs
 	noGate  atomic.Pointer[error] // why bridged NICs are unavailable; nil if they are available
@@ -251,6 +253,7 @@ func (h *Host) register(ctx context.Context, met func() error) error {
 	if c, err = h.claimName(ctx, c); err != nil {
 		return err
 	}
+	h.platform.Store(c.hosts[h.cfg.Name].GetHost().GetPlatform()) // until watchPlatform has probed
 	if err := h.introduce(ctx); err != nil {
 		return err
 	}
@@ -270,7 +273,7 @@ func (h *Host) introduce(ctx context.Context) error {
 	host := &pb.Host{
 		Name: h.cfg.Name, DataAddr: h.cfg.Data, ControlAddr: h.cfg.Control, Guard: h.cfg.Guard,
 		Labels: labels, Cpus: uint32(h.cfg.CPUs), MemoryBytes: h.cfg.MemoryBytes, Promise: h.offer(),
-		Key: h.keys.Key(), KeepsTags: true, Features: state.Features(), Wraps: h.readKeys(),
+		Key: h.keys.Key(), KeepsTags: true, Features: state.Features(), Wraps: h.readKeys(), Platform: h.platform.Load(),
 	}
 	if host.Cpus == 0 {
 		host.Cpus = uint32(runtime.NumCPU())
@@ -328,7 +331,7 @@ func (h *Host) serveControl(ctx context.Context) error {
 	h.ctx = living
 	h.cleanups = append(h.cleanups, func() error { end(); return nil })
 	h.vms = agent.New(agent.Config{Dir: filepath.Join(h.cfg.Dir, "vm"), Volumes: vmVolumes{h}, Vhost: h.vhost, Log: h.log, OnExit: h.vmEnded, Here: h.hasVM, Epoch: h.epochOf, Listen: h.listenMemory, Dial: h.dialMemory,
-		Network: h.network, Isolation: &agent.Isolation{Users: h.cfg.Users(), Serve: h.serveVM}, BootDirs: h.cfg.BootDirs, Unfiltered: h.cfg.VMUnfiltered})
+		Network: h.network, Isolation: &agent.Isolation{Users: h.cfg.Users(), Serve: h.serveVM}, QEMU: h.cfg.QEMU, BootDirs: h.cfg.BootDirs, Unfiltered: h.cfg.VMUnfiltered})
 	// Keepalives detect a command whose machine has died, so that the volumes it borrowed are
 	// released.
 	h.grpc = grpc.NewServer(grpc.Creds(h.keys.CredentialsWithProtocol(keyring.SecondProtocol{Protocol: metaclient.ExportProtocol, Serve: h.external.serve})), grpc.ChainUnaryInterceptor(knownUnary, h.audit.Unary, access.Unary, h.tenantUnary, h.taskUnary, h.resolveUnary), grpc.ChainStreamInterceptor(knownStream, h.audit.Stream, access.Stream, h.tenantStream, h.taskStream, h.resolveStream),
@@ -347,6 +350,7 @@ func (h *Host) serveControl(ctx context.Context) error {
 	}
 	h.background(h.retryGate)
 	h.background(h.adopt)
+	h.background(h.watchPlatform)
 	h.background(h.keeper.Run)
 	h.background(h.collectGarbage)
 	h.background(h.watchPeers)
