@@ -177,10 +177,10 @@ type Scheduler struct {
 	Sample  int // SampleHosts, or 0 to consider every host
 
 	rng   uint64
-	but   int   // 1 + the index of a host to skip; 0: none
-	many  bool  // Look.Plenty of this decision
-	tight bool  // Look.Tight
-	holds []int // scratch
+	among func(host int) bool // the hosts to consider; nil: all
+	many  bool                // Look.Plenty of this decision
+	tight bool                // Look.Tight
+	holds []int               // scratch
 }
 
 // NewScheduler returns a scheduler with a policy's scores.
@@ -252,8 +252,13 @@ func (s *Scheduler) Decide(j *Job) Decision {
 
 // DecideBut is like Decide but excludes one host.
 func (s *Scheduler) DecideBut(j *Job, host int) Decision {
-	s.but = host + 1
-	defer func() { s.but = 0 }()
+	return s.DecideAmong(j, func(i int) bool { return i != host })
+}
+
+// DecideAmong is like Decide but considers only the hosts for which ok returns true.
+func (s *Scheduler) DecideAmong(j *Job, ok func(host int) bool) Decision {
+	s.among = ok
+	defer func() { s.among = nil }()
 	return s.Decide(j)
 }
 
@@ -277,7 +282,7 @@ func (s *Scheduler) packs() bool {
 // order of evaluation does not matter.
 func (s *Scheduler) try(j *Job, i int, best *Decision) {
 	h := s.Fleet.hosts[i]
-	if i == s.but-1 || !h.passes(j) {
+	if !h.passes(j) || s.among != nil && !s.among(i) {
 		return
 	}
 	if (j.Near != "" || j.Apart != "") && s.Fleet.apart(j, h) != "" {

@@ -15,8 +15,8 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// This file restarts the VMs of dead hosts elsewhere and moves VMs off drained hosts. Both use the
-// queue's mechanism, a compare-and-set on the VM.
+// This file restarts the VMs of dead hosts elsewhere. It uses the queue's mechanism,
+// a compare-and-set on the VM.
 //
 // Failover is safe for disks because the new host attaches the VM's volumes, which waits for the
 // old gateway's lease and fences its writes with a new epoch. A host that comes back learns that
@@ -28,10 +28,7 @@ import (
 // running, or when the agent has reported that it stopped them. A new leader can resume at any
 // point: the state records that a host is lost, and the grantors persist their refusals.
 
-const (
-	defaultRestart       = 30 * time.Second
-	defaultMigrationsMax = 4 // concurrent VM moves
-)
+const defaultRestart = 30 * time.Second
 
 // Grantors is the leader's interface to the grantors of fencing leases.
 type Grantors interface {
@@ -139,7 +136,7 @@ func (t *Term) pollGuards(p *failoverPlan, now time.Duration) error {
 func (t *Term) plan(p *failoverPlan, now time.Duration) error {
 	return t.cfg.State.Read(func(kv state.KV) {
 		if t.lost(kv, p, now); len(p.binds)+len(p.lose)+len(p.refuse) == 0 {
-			p.binds = t.drained(kv, now)
+			p.binds = t.evacuate(kv, now)
 		}
 	})
 }
@@ -241,34 +238,4 @@ func leaves(vm *pb.VM, host, why string) *pb.BindVM {
 		return nil
 	}
 	return b
-}
-
-// drained plans moves for the VMs of hosts that are drained or in maintenance, a few at a time.
-func (t *Term) drained(kv state.KV, now time.Duration) []*pb.BindVM {
-	var leave []*pb.VM
-	for _, h := range state.Hosts(kv) {
-		if !state.TakesNothing(h) || h.KeepsVms && !h.Drained || t.silentFor(h.Name, now) > upFor {
-			continue
-		}
-		for _, vm := range state.VMsOn(kv, h.Name) {
-			if vm.Host == h.Name && vm.Desired == "running" && vm.GetQueue().GetStep() == "" {
-				leave = append(leave, vm)
-			}
-		}
-	}
-	if room := t.migrationsLeft(kv); len(leave) > 0 && room > 0 {
-		return t.cfg.Placer.Leave(t.picture(kv, now, nil), leave, room)
-	}
-	return nil
-}
-
-// migrationsLeft returns how many more VM moves may start.
-func (t *Term) migrationsLeft(kv state.KV) int {
-	left := cmp.Or(int(state.PlacementOf(kv).MovesAtOnce), defaultMigrationsMax)
-	for _, vm := range state.VMsUnderway(kv) {
-		if s := vm.GetQueue().GetStep(); s == state.StepEvicting || s == state.StepStarting || state.InMotion(vm) {
-			left--
-		}
-	}
-	return left
 }

@@ -19,9 +19,10 @@ const upFor = 3 * time.Second
 
 // beat is a host's last heartbeat.
 type beat struct {
-	at    time.Duration
-	usage map[string]*pb.StoreUsage // by 16-byte store id
-	audit string                    // RenewRequest.audit_end
+	at      time.Duration
+	usage   map[string]*pb.StoreUsage // by 16-byte store id
+	audit   string                    // RenewRequest.audit_end
+	running []*pb.RunningVM
 	attachments
 }
 
@@ -105,7 +106,7 @@ func holds(kv state.KV, req *pb.RenewRequest, l *pb.Lease) *pb.Volume {
 
 // recordHeartbeat records a heartbeat of a registered host.
 func (t *Term) recordHeartbeat(req *pb.RenewRequest, attached attachments, now time.Duration) {
-	b := &beat{at: now, usage: map[string]*pb.StoreUsage{}, audit: req.AuditEnd, attachments: attached}
+	b := &beat{at: now, usage: map[string]*pb.StoreUsage{}, audit: req.AuditEnd, running: req.Running, attachments: attached}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, u := range req.Usage {

@@ -16,7 +16,10 @@ type Placer interface {
 	// PlaceVM returns the best host for a VM and the reason for the choice. An Unavailable error
 	// means that a better host may have capacity soon, so the VM should wait.
 	PlaceVM(p *Picture, vm string) (host, reason string, err error)
-	// Leave plans new hosts for at most max VMs that must leave theirs. VMs that fit nowhere stay.
+	// PlaceLive is like PlaceVM, but considers only the hosts to which the VM can migrate live.
+	PlaceLive(p *Picture, vm string) (host, reason string, err error)
+	// Leave plans new hosts for at most max VMs that must leave theirs. VMs that fit nowhere stay,
+	// and so do those that cannot migrate live, unless their host allows restarts.
 	Leave(p *Picture, vms []*pb.VM, max int) []*pb.BindVM
 	// Turn plans the queue's next steps.
 	Turn(p *Picture) []*pb.BindVM
@@ -63,6 +66,10 @@ type Picture struct {
 	// Keys returns the encryption keys that a VM's host needs to open its disks, or nil if none is
 	// encrypted.
 	Keys func(vm *pb.VM) []string
+	// Running returns what a VM's host reports of its QEMU process, or nil. FailedMoves returns its
+	// failed automatic migrations. Both may be nil.
+	Running     func(vm *pb.VM) *pb.RunningVM
+	FailedMoves func(vm *pb.VM) FailedMoves
 	// Hot reports whether any heat is known for a VM's volumes. If Hot is nil, every VM counts as
 	// hot.
 	Hot func(vm *pb.VM) bool

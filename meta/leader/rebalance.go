@@ -89,14 +89,25 @@ func (t *Term) carryOut(plan []*pb.PlaceMove, volumes map[uint64]*pb.Volume, now
 	}
 	var binds []*pb.BindVM
 	err := t.cfg.State.Read(func(kv state.KV) {
+		t.attempts.settle(kv, now)
 		for _, m := range plan {
 			vm := state.VMByName(kv, m.Vm)
 			if m.Chunk != nil || vm == nil || vm.Host != m.From || vm.Desired != "running" || vm.GetQueue().GetStep() != "" {
 				continue // the VM has changed since the plan
 			}
-			binds = append(binds, &pb.BindVM{Vm: vm.Name, Revision: vm.Revision, Host: vm.Host, Desired: "running", Queue: &pb.VMQueue{Step: state.StepEvicting, NextHost: m.To,
+			if !t.attempts.due(vm.Name, now) {
+				continue
+			}
+			// An evicted VM waits for room on its target, as the first VM of a swap must. An older
+			// host would restart it if its migration failed.
+			step := state.StepMigrating
+			if state.HasFeature(state.HostByName(kv, vm.Host), state.FeatureLiveEviction) {
+				step = state.StepEvicting
+			}
+			binds = append(binds, &pb.BindVM{Vm: vm.Name, Revision: vm.Revision, Host: vm.Host, Desired: "running", Queue: &pb.VMQueue{Step: step, NextHost: m.To,
 				Reason: fmt.Sprintf("moving to host %s, where %+.0f %% of its traffic is local", m.To, 100*m.Gain)}})
 		}
+		t.attempts.begin(kv, binds)
 	})
 	if err != nil {
 		return err

@@ -56,7 +56,11 @@ func (t *Term) PlaceVM(q *pb.PlaceVM, now time.Duration) (host, reason string, e
 			err = state.NoVM(q.Vm)
 			return
 		}
-		host, reason, err = t.cfg.Placer.PlaceVM(t.picture(kv, now, q.ExceptHosts), q.Vm)
+		place := t.cfg.Placer.PlaceVM
+		if q.Live {
+			place = t.cfg.Placer.PlaceLive
+		}
+		host, reason, err = place(t.picture(kv, now, q.ExceptHosts), q.Vm)
 	})
 	if bad != nil {
 		return "", "", bad

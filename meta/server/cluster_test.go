@@ -84,6 +84,10 @@ func (firstStores) Answer(*leader.Picture, *pb.PlaceQuestion) (*pb.PlaceAnswer, 
 	return &pb.PlaceAnswer{Text: "first"}, nil
 }
 
+func (f firstStores) PlaceLive(p *leader.Picture, vm string) (string, string, error) {
+	return f.PlaceVM(p, vm)
+}
+
 func (firstStores) Leave(*leader.Picture, []*pb.VM, int) []*pb.BindVM { return nil }
 func (firstStores) CheckPolicy(p *pb.Placement) error {
 	if p.GetPolicy() == "nonsense" {

@@ -152,7 +152,7 @@ func (a *apply) registerHost(op *pb.RegisterHost) (*pb.Result, error) {
 	}
 	h = proto.Clone(h).(*pb.Host)
 	h.Drained = old.GetDrained() // set by an administrator, not by the host
-	h.AwayUntilUnixNs, h.KeepsVms = old.GetAwayUntilUnixNs(), old.GetKeepsVms()
+	h.AwayUntilUnixNs, h.KeepsVms, h.RestartsVms = old.GetAwayUntilUnixNs(), old.GetKeepsVms(), old.GetRestartsVms()
 	h.Epoch, h.Lost = old.GetEpoch(), old.GetLost()
 	put(a.kv, key(tHost, h.Name), h)
 	a.noteFingerprints(h)
@@ -177,10 +177,11 @@ func (a *apply) setHost(op *pb.SetHost) (*pb.Result, error) {
 	if h == nil {
 		return nil, status.Errorf(status.NotFound, "there is no host %q: `cairn host ls` lists them", op.Host)
 	}
-	if h.Drained == op.Drained {
+	restarts := op.Drained && a.allowsRestarts(op.RestartVms)
+	if h.Drained == op.Drained && (!h.Drained || h.RestartsVms == restarts) {
 		return &pb.Result{}, nil
 	}
-	h.Drained = op.Drained
+	h.Drained, h.RestartsVms = op.Drained, restarts
 	put(a.kv, key(tHost, h.Name), h)
 	if h.Drained {
 		a.event("host %s drained: it receives no new data or VMs", h.Name)

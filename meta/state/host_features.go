@@ -11,11 +11,12 @@ import (
 
 // The features. Their names are stored, so they must not change.
 const (
-	FeatureTasks       = "tasks"        // it runs tasks, and serves the calls of tasks on other hosts
-	FeatureManyLayers  = "many-layers"  // it stores and serves volumes with more than wire.FewLayers layers
-	FeatureMergeDown   = "merge-down"   // it merges a child down into a deleted layer, and merges while a member is out of sync
-	FeatureEmptyChunks = "empty-chunks" // it has an empty chunk charged before it writes to it
-	FeatureVhostUser   = "vhost-user"   // it serves its VMs' disks over vhost-user-blk
+	FeatureTasks        = "tasks"         // it runs tasks, and serves the calls of tasks on other hosts
+	FeatureManyLayers   = "many-layers"   // it stores and serves volumes with more than wire.FewLayers layers
+	FeatureMergeDown    = "merge-down"    // it merges a child down into a deleted layer, and merges while a member is out of sync
+	FeatureEmptyChunks  = "empty-chunks"  // it has an empty chunk charged before it writes to it
+	FeatureVhostUser    = "vhost-user"    // it serves its VMs' disks over vhost-user-blk
+	FeatureLiveEviction = "live-eviction" // it leaves an evicted VM running if its live migration fails
 )
 
 // Features returns the features of a host of this version.
@@ -26,6 +27,7 @@ func Features() []string {
 		FeatureMergeDown,
 		FeatureEmptyChunks,
 		FeatureVhostUser,
+		FeatureLiveEviction,
 	}
 }
 

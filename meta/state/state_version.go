@@ -44,6 +44,9 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 	if vm := cmd.GetPutVm().GetVm(); isWholeVMCommand(cmd) || vm.GetId() != 0 || vm.GetStaleSeed() != nil || UsesVhostUser(vm) {
 		return wholeVMFormat
 	}
+	if usesMigrationFormat(cmd) {
+		return MigrationFormat
+	}
 	if isPolicyCommand(cmd) {
 		return policyFormat
 	}

@@ -88,6 +88,7 @@ func (a *apply) bind(op *pb.BindVM, handed bool) (*pb.Result, error) {
 	vm := proto.Clone(old).(*pb.VM)
 	vm.Host, vm.Desired, vm.Queue = op.Host, op.Desired, proto.Clone(op.Queue).(*pb.VMQueue)
 	a.setOverhead(old, vm)
+	a.limitMigration(vm.Queue)
 	if !bound(vm) || vm.GetQueue().GetStep() == StepStarting { // a new QEMU process has the configured resources
 		vm.MachineCpus, vm.MachineMemoryBytes = 0, 0
 	}

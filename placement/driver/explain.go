@@ -22,6 +22,9 @@ func (placer) Answer(p *leader.Picture, q *pb.PlaceQuestion) (*pb.PlaceAnswer, e
 	if err != nil {
 		return nil, err
 	}
+	if q.Evacuate != "" {
+		return s.evacuation(q.Evacuate, q.RestartVms)
+	}
 	if q.Rebalance {
 		return s.rebalance(q), nil
 	}
@@ -75,5 +78,5 @@ func (s *scene) explain(vm *pb.VM) *pb.PlaceAnswer {
 // caseOf builds the cost model's input for a VM.
 func (s *scene) caseOf(vm *pb.VM, host, target int) placement.Case {
 	return placement.Case{VM: vm.Name, Host: host, Target: target, Memory: float64(vm.MemoryBytes), Chunks: s.chunks(vm), HeatMs: heatMs,
-		CanMove: true, FreeBytes: float64(s.pic.Hosts[host].FreeBytes)}
+		CanMove: target < 0 || s.obstacle(vm, target) == "", FreeBytes: float64(s.pic.Hosts[host].FreeBytes)}
 }

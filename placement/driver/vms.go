@@ -1,10 +1,9 @@
-// This file chooses a host for a starting VM and for the VMs of a drained host.
+// This file chooses a host for a starting VM.
 
 package driver
 
 import (
 	"cmp"
-	"fmt"
 
 	"github.com/cairnstore/cairn/meta/leader"
 	"github.com/cairnstore/cairn/meta/state"
@@ -105,33 +104,4 @@ func (s *scene) reachable(j *placement.Job) (best float64) {
 		}
 	}
 	return best
-}
-
-// Leave implements leader.Placer.
-func (placer) Leave(p *leader.Picture, vms []*pb.VM, limit int) (binds []*pb.BindVM) {
-	s, err := newScene(p)
-	if err != nil {
-		return nil // cannot happen: the policy was validated when it was set
-	}
-	for _, vm := range vms {
-		why := "is drained"
-		at, ok := s.fleet.Number(vm.Host)
-		if ok && !p.Hosts[at].Drained {
-			why = "is entering maintenance"
-		}
-		if len(binds) == limit || !ok {
-			break
-		}
-		j := s.asNew(vm)
-		d := s.sched.DecideBut(j, at)
-		if d.Host < 0 || s.fleet.Bind(j, d.Host) != nil {
-			if err := s.fleet.Hold(s.job(vm), at); err != nil {
-				panic("driver: a VM that stays cannot be held: " + err.Error())
-			}
-			continue
-		}
-		binds = append(binds, &pb.BindVM{Vm: vm.Name, Revision: vm.Revision, Host: vm.Host, Desired: vm.Desired, Queue: &pb.VMQueue{Step: state.StepEvicting,
-			NextHost: p.Hosts[d.Host].Name, Sliced: vm.GetQueue().GetSliced(), Reason: fmt.Sprintf("host %s %s: %s", vm.Host, why, s.sched.Reason(j, d))}})
-	}
-	return binds
 }

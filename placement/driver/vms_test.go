@@ -252,7 +252,7 @@ func TestLeaveMovesVMsOffDrainedHost(t *testing.T) {
 	a, b, big := vm("a", 1, "h0"), vm("b", 1, "h0"), vm("big", 4, "h0")
 	p := cluster(2, a, b, big, vm("there", 1, "h1"))
 	p.Hosts[0].Drained = true
-	if got := binds(New().Leave(p, []*pb.VM{big, a, b}, 9)); got != "a→h0 evicting, b→h0 evicting" {
+	if got := binds(New().Leave(p, []*pb.VM{big, a, b}, 9)); got != "a→h0 migrating, b→h0 migrating" {
 		t.Errorf("got %s", got)
 	}
 	if got := New().Leave(p, []*pb.VM{big, a, b}, 1); len(got) != 1 || got[0].Queue.NextHost != "h1" || !strings.Contains(got[0].Queue.Reason, "h0 is drained") {

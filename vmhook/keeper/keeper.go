@@ -63,11 +63,12 @@ type Keeper struct {
 	wake chan struct{}
 	wg   sync.WaitGroup
 
-	mu     sync.Mutex // guards the fields below
-	latest *pb.RenewReply
-	busy   map[string]bool        // VMs being started or stopped
-	held   map[string]held        // VMs waiting for a volume that another host has attached
-	ended  map[string]exitHistory // VMs whose machines exited on their own; ≤ the VMs this host has had
+	mu      sync.Mutex // guards the fields below
+	latest  *pb.RenewReply
+	busy    map[string]bool                    // VMs being started or stopped
+	held    map[string]held                    // VMs waiting for a volume that another host has attached
+	sending map[string]context.CancelCauseFunc // VMs whose memory is being sent
+	ended   map[string]exitHistory             // VMs whose machines exited on their own; ≤ the VMs this host has had
 }
 
 // New returns an idle keeper. Call Run to start it.
@@ -76,7 +77,7 @@ func New(cfg Config) *Keeper {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
-	return &Keeper{cfg: cfg, wake: make(chan struct{}, 1), busy: map[string]bool{}, held: map[string]held{}, ended: map[string]exitHistory{}}
+	return &Keeper{cfg: cfg, wake: make(chan struct{}, 1), busy: map[string]bool{}, held: map[string]held{}, sending: map[string]context.CancelCauseFunc{}, ended: map[string]exitHistory{}}
 }
 
 // Heard delivers a heartbeat reply. It does not block.
@@ -142,8 +143,8 @@ func (k *Keeper) step(ctx context.Context, vm *pb.VM) {
 	case vm.Queue.Step == state.StepStarting:
 		k.start(ctx, vm)
 	case vm.Queue.Step == state.StepEvicting && k.live(vm):
-		k.bind(ctx, vm, vm.Host, "running", &pb.VMQueue{Step: state.StepMigrating, NextHost: vm.Queue.NextHost, Cold: true, Reason: vm.Queue.Reason})
-	case vm.Queue.Step == state.StepEvicting:
+		k.bind(ctx, vm, vm.Host, "running", &pb.VMQueue{Step: state.StepMigrating, NextHost: vm.Queue.NextHost, Reason: vm.Queue.Reason})
+	case vm.Queue.Step == state.StepEvicting, vm.Queue.Step == state.StepMigrating && k.cfg.Migrator == nil:
 		k.evict(ctx, vm)
 	case k.cfg.Migrator == nil:
 	case vm.Queue.Step == state.StepMigrating:
@@ -157,8 +158,8 @@ func (k *Keeper) step(ctx context.Context, vm *pb.VM) {
 	}
 }
 
-// live reports whether an evicted VM should be live-migrated: its target host is known, and live
-// migration has not already failed.
+// live reports whether an evicted VM should be live-migrated: its target host is known, and no
+// move by stop and start was requested. If the migration fails, the VM stays.
 func (k *Keeper) live(vm *pb.VM) bool {
 	return k.cfg.Migrator != nil && vm.Queue.NextHost != "" && !vm.Queue.Cold && !vm.Queue.Sliced
 }

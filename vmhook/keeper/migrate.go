@@ -63,7 +63,7 @@ type Migrator interface {
 var ErrDied = status.Errorf(status.Unavailable, "its QEMU process has exited")
 
 const (
-	sendWait    = 30 * time.Minute // for all memory; a guest may dirty it as fast as it is sent
+	sendWait    = 24 * time.Hour   // for all memory; Send gives up earlier if it stalls or does not converge
 	switchWait  = 10 * time.Second // for the volumes to be flushed
 	finishWait  = 30 * time.Second
 	arriveWait  = 20 * time.Second // while A can still take the VM back
@@ -75,9 +75,7 @@ const (
 // migrate sends a VM's memory and hands the VM over.
 func (k *Keeper) migrate(ctx context.Context, vm *pb.VM) {
 	to := vm.Queue.NextHost
-	send, cancel := context.WithTimeout(ctx, sendWait)
-	err := k.cfg.Migrator.Send(send, vm, to)
-	cancel()
+	err := k.send(ctx, vm)
 	if err != nil {
 		k.abortMigration(ctx, vm, err)
 		return
@@ -106,6 +104,9 @@ func (k *Keeper) abortMigration(ctx context.Context, vm *pb.VM, why error) {
 	q := &pb.VMQueue{Reason: shorten(fmt.Sprintf("live migration to host %s failed: %v", to, why))}
 	if vm.Queue.Cold {
 		q = &pb.VMQueue{Step: state.StepEvicting, NextHost: to, Cold: true, Reason: shorten(fmt.Sprintf("%s; moving by stop and start because live migration failed: %v", vm.Queue.Reason, why))}
+	}
+	if who := cancelledBy(""); errors.As(why, &who) {
+		q = &pb.VMQueue{Reason: shorten(state.CancelledBy + string(who))}
 	}
 	if errors.Is(why, ErrDied) && !vm.Queue.Cold { // the exit handler takes over from here
 		q = &pb.VMQueue{Reason: shorten(fmt.Sprintf("its QEMU process exited before it had migrated to host %s", to))}
@@ -245,7 +246,7 @@ func (k *Keeper) here(ctx context.Context, name string) *pb.VM {
 }
 
 // reasonMax keeps a reason within the metadata's length limit.
-const reasonMax = 200
+const reasonMax = 4000
 
 func shorten(text string) string {
 	if len(text) > reasonMax {

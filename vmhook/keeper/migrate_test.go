@@ -306,29 +306,64 @@ func TestMigrationEndsOnOneHost(t *testing.T) {
 	}
 }
 
-// An evicted VM is live-migrated if possible, and otherwise moved by stop and start.
-func TestEvictionTriesLiveMigrationFirst(t *testing.T) {
-	h := newFakeHost(t)
-	j := &migrationSim{fakeHost: h, machines: map[string]string{"me": "running"}, procs: map[string]*proc{}}
+// An evicted VM whose live migration fails keeps running where it is.
+func TestEvictionDoesNotRestartGuest(t *testing.T) {
+	j := &migrationSim{fakeHost: newFakeHost(t), machines: map[string]string{"me": "running"}, procs: map[string]*proc{}}
 	j.start("me")
 	j.put("a", 1, "me", false, &pb.VMQueue{Step: state.StepEvicting, NextHost: "other", Reason: "drained"})
 	j.beat("me")
-	vm := j.vm("a")
-	if vm.GetQueue().GetStep() != state.StepMigrating || !vm.Queue.Cold || vm.Queue.Reason != "drained" {
-		t.Fatalf("it leaves as %v", vm)
+	if q := j.vm("a").GetQueue(); q.GetStep() != state.StepMigrating || q.Reason != "drained" {
+		t.Fatalf("it leaves as %v", q)
 	}
 	j.fault, j.faultAt = "an error", j.calls+1
 	j.beat("me")
-	if vm = j.vm("a"); vm.GetQueue().GetStep() != state.StepEvicting || !vm.Queue.Cold || vm.Host != "me" {
-		t.Fatalf("it cannot go live, and is %v", vm)
-	}
 	j.beat("me")
-	if vm = j.vm("a"); vm.GetQueue().GetStep() != state.StepStarting || vm.Host != "other" || j.machines["me"] != "" {
+	if vm := j.vm("a"); vm.GetQueue().GetStep() != "" || vm.Host != "me" || j.machines["me"] != "running" {
+		t.Fatalf("it cannot go live, and is %v, machines %v", vm, j.machines)
+	}
+}
+
+// migrating returns a simulation in which a VM that may be restarted begins to migrate.
+func migrating(t *testing.T) *migrationSim {
+	j := &migrationSim{fakeHost: newFakeHost(t), machines: map[string]string{"me": "running"}, procs: map[string]*proc{}}
+	j.start("me")
+	vm := j.put("a", 1, "me", false, nil)
+	j.do(&pb.Command{Op: &pb.Command_BindVm{BindVm: &pb.BindVM{Vm: "a", Revision: vm.Revision, Host: "me", Desired: "running", Queue: &pb.VMQueue{Step: state.StepMigrating, NextHost: "other", Cold: true}}}})
+	return j
+}
+
+func TestFailedMigrationRestartsGuestIfAllowed(t *testing.T) {
+	j := migrating(t)
+	j.fault, j.faultAt = "an error", j.calls+1
+	j.beat("me")
+	j.beat("me")
+	vm := j.vm("a")
+	if vm.GetQueue().GetStep() != state.StepStarting || vm.Host != "other" || j.machines["me"] != "" {
 		t.Fatalf("it goes cold: %v, machines %v", vm, j.machines)
 	}
-	k := j.procs["me"].k
-	if err := k.Land(context.Background(), vm); !errors.Is(err, status.Conflict) {
+	if err := j.procs["me"].k.Land(context.Background(), vm); !errors.Is(err, status.Conflict) {
 		t.Errorf("landed without metadata's word: %v", err)
+	}
+}
+
+// cancelling is a Migrator whose migration is cancelled just as all memory has been sent.
+type cancelling struct{ *proc }
+
+func (c cancelling) Send(ctx context.Context, vm *pb.VM, to string) error {
+	return errors.Join(c.proc.Send(ctx, vm, to), c.k.Cancel(vm.Name, "ann"))
+}
+
+// A cancelled migration leaves the guest running on its source, even if it might be restarted.
+func TestCancelKeepsGuestOnSource(t *testing.T) {
+	j := migrating(t)
+	p := j.procs["me"]
+	p.k.cfg.Migrator = cancelling{p}
+	j.beat("me")
+	if vm := j.vm("a"); !state.MigrationCancelled(vm) || vm.Host != "me" || j.machines["me"] != "running" || j.machines["other"] != "" {
+		t.Errorf("VM %v, machines %v", vm, j.machines)
+	}
+	if err := p.k.Cancel("a", "ann"); !errors.Is(err, status.Conflict) {
+		t.Errorf("a second time: %v", err)
 	}
 }
 

@@ -1,0 +1,80 @@
+// This file decides whether a running VM can migrate live to a host, and holds the settings of
+// migrations that are part of the state.
+
+package state
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// MigrationFormat is the first state version with bandwidth limits for migrations, and with
+// evacuations that may restart VMs.
+const MigrationFormat = uint32(7)
+
+// CancelledBy begins the reason of a VM whose live migration a user has cancelled.
+const CancelledBy = "live migration cancelled by "
+
+// MigrationObstacle returns why a running machine cannot migrate live to a host, as a predicate for
+// "host NAME", or "" if nothing is known to prevent it. It ignores what a start also needs, such as
+// capacity and bridges. Either argument is nil if its host is too old to report it; the target then
+// decides when the migration begins.
+func MigrationObstacle(m *pb.RunningVM, to *pb.HostPlatform) string {
+	followsHost := m.GetCpuModel() == "host" || m.GetCpuModel() == "max"
+	switch {
+	case m == nil || to == nil && m.Legacy:
+		return ""
+	case to == nil:
+		return "runs a version of cairn that cannot build the VM's virtual hardware: upgrade it"
+	case to.Problem != "":
+		return "cannot run VMs: " + to.Problem
+	case to.Accelerator != m.Accelerator:
+		return fmt.Sprintf("uses the accelerator %s, and the VM runs with %s", to.Accelerator, m.Accelerator)
+	case compareQEMU(to.QemuVersion, m.QemuVersion) < 0:
+		return fmt.Sprintf("has QEMU %s, which is older than the VM's QEMU %s: upgrade it", to.QemuVersion, m.QemuVersion)
+	case !slices.Contains(to.MachineTypes, m.MachineType):
+		return fmt.Sprintf("has QEMU %s, which lacks the VM's machine type %s", to.QemuVersion, m.MachineType)
+	case followsHost && m.Accelerator == "kvm" && to.HostCpu != m.HostCpu:
+		return "has a different CPU, and the VM uses all features of its host's CPU"
+	case !followsHost && !slices.Contains(to.CpuModels, m.CpuModel):
+		return "cannot run the VM's CPU model " + m.CpuModel
+	}
+	return ""
+}
+
+// compareQEMU orders two versions of QEMU by their first two numbers. The stable updates of one
+// release share a migration format, so a VM migrates between them in both directions.
+func compareQEMU(a, b string) int {
+	var x, y [2]int
+	_, _ = fmt.Sscanf(a, "%d.%d", &x[0], &x[1]) // a malformed version counts as the oldest
+	_, _ = fmt.Sscanf(b, "%d.%d", &y[0], &y[1])
+	return cmp.Or(cmp.Compare(x[0], y[0]), cmp.Compare(x[1], y[1]))
+}
+
+// MigrationCancelled reports whether a VM stays on its host because a user cancelled its migration.
+func MigrationCancelled(vm *pb.VM) bool {
+	return vm.GetQueue().GetStep() == "" && strings.HasPrefix(vm.GetQueue().GetReason(), CancelledBy)
+}
+
+// usesMigrationFormat reports whether a command needs MigrationFormat.
+func usesMigrationFormat(cmd *pb.Command) bool {
+	return cmd.GetMaintainHost().GetRestartVms() || cmd.GetSetHost().GetRestartVms() ||
+		cmd.GetBindVm().GetQueue().GetBandwidthBytes() > 0 || cmd.GetSetPlacement().GetPlacement().GetMigrationBandwidthBytes() > 0
+}
+
+// limitMigration gives a migration without a bandwidth limit that of the cluster.
+func (a *apply) limitMigration(q *pb.VMQueue) {
+	if q.GetStep() == StepMigrating && q.BandwidthBytes == 0 && FormatOf(a.kv) >= MigrationFormat {
+		q.BandwidthBytes = PlacementOf(a.kv).MigrationBandwidthBytes
+	}
+}
+
+// allowsRestarts returns the value of Host.restarts_vms that a command requests. Below
+// MigrationFormat, an older leader has accepted a field that it does not know.
+func (a *apply) allowsRestarts(requested bool) bool {
+	return requested && FormatOf(a.kv) >= MigrationFormat
+}
