@@ -16,6 +16,7 @@ const (
 	FeatureMergeDown    = "merge-down"    // it merges a child down into a deleted layer, and merges while a member is out of sync
 	FeatureEmptyChunks  = "empty-chunks"  // it has an empty chunk charged before it writes to it
 	FeatureVhostUser    = "vhost-user"    // it serves its VMs' disks over vhost-user-blk
+	FeatureGuestDevices = "guest-devices" // it gives its VMs the devices and settings that NeedsGuestDevices names
 	FeatureLiveEviction = "live-eviction" // it leaves an evicted VM running if its live migration fails
 )
 
@@ -27,6 +28,7 @@ func Features() []string {
 		FeatureMergeDown,
 		FeatureEmptyChunks,
 		FeatureVhostUser,
+		FeatureGuestDevices,
 		FeatureLiveEviction,
 	}
 }

@@ -231,6 +231,7 @@ func (a *apply) rollbackVolume(op *pb.RollbackVolume) (*pb.Result, error) {
 	v.SizeBytes = l.SizeBytes
 	v.Revision++ // within one revision the size only grows
 	put(a.kv, key(tVolume, v.Id), v)
+	a.renewGenerations(vmsUsing(a.kv, v)...)
 	a.event("volume %s rolled back to snapshot %s", v.Name, op.Snapshot)
 	return &pb.Result{Volume: v}, nil
 }

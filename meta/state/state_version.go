@@ -41,7 +41,7 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 	if isTaskCommand(cmd) || cmd.Task != nil || cmd.GetAttach().GetTask() != nil {
 		return TaskFormat
 	}
-	if vm := cmd.GetPutVm().GetVm(); isWholeVMCommand(cmd) || vm.GetId() != 0 || vm.GetStaleSeed() != nil || UsesVhostUser(vm) {
+	if vm := cmd.GetPutVm().GetVm(); isWholeVMCommand(cmd) || vm.GetId() != 0 || vm.GetStaleSeed() != nil || UsesVhostUser(vm) || NeedsGuestDevices(vm) {
 		return wholeVMFormat
 	}
 	if usesMigrationFormat(cmd) {

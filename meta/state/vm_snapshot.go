@@ -235,6 +235,7 @@ func (a *apply) rollbackVM(op *pb.RollbackVM) (*pb.Result, error) {
 			return nil, err
 		}
 	}
+	a.renewGenerations(VMByName(a.kv, old.Name))
 	vm := snap.Vm
 	vm.Host, vm.Needs, vm.Owner = old.Host, old.Needs, old.Owner
 	res, err := a.reinstate(&pb.PutVM{Vm: vm, Revision: old.Revision}, names, op.NewAddresses)

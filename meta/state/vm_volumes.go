@@ -3,6 +3,7 @@
 package state
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -95,7 +96,7 @@ func assemblySteps(op *pb.AssembleVM) (steps []*pb.Command) {
 }
 
 func checkAssembly(op *pb.AssembleVM) error {
-	if op.GetPut().GetVm().GetDesired() != "stopped" || len(op.Sources) > len(op.Clones) || len(op.Retire)+len(op.Clones)+len(op.Creates)+len(op.Updates) > maxAssembled {
+	if vm := op.GetPut().GetVm(); vm == nil || op.Put.Create && vm.Desired != "stopped" || len(op.Sources) > len(op.Clones) || len(op.Retire)+len(op.Clones)+len(op.Creates)+len(op.Updates) > maxAssembled {
 		return status.Errorf(status.Invalid, "a VM is assembled as a stopped VM, in at most %d steps", maxAssembled)
 	}
 	return nil
@@ -110,7 +111,7 @@ func (a *apply) assembleVM(op *pb.AssembleVM) (res *pb.Result, err error) {
 	case old != nil && op.Put.Create: // say this first, and not that one of its volumes exists
 		return a.putVM(op.Put)
 	case old != nil:
-		if err := checkStopped(old); err != nil {
+		if err := cmp.Or(checkStopped(old), checkStopped(op.Put.Vm)); err != nil && !changesOnlyDiscs(old, op) {
 			return nil, err
 		}
 		retired = a.retireReplaced(old, op.Retire)
@@ -210,13 +211,14 @@ func RenameVolumes(vm *pb.VM, names map[string]string) error {
 	}
 	renamed := func(list []string) (out []string) {
 		for _, was := range list {
-			if names[was] != "" {
-				out = append(out, names[was])
+			if names[was] != "" || isBootDevice(was) {
+				out = append(out, cmp.Or(names[was], was))
 			}
 		}
 		return out
 	}
 	vm.Volume, vm.Disks, vm.Boot, vm.Roles = names[vm.Volume], renamed(vm.Disks), renamed(vm.Boot), roles
+	renameSATA(vm, names)
 	vm.Transports = nil
 	for was, transport := range transports {
 		if names[was] != "" {

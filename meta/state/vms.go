@@ -54,7 +54,7 @@ func (a *apply) putVM(op *pb.PutVM) (*pb.Result, error) {
 		vm.Id = old.GetId()
 	}
 	a.setOverhead(old, vm)
-	if err := cmp.Or(a.ownVM(old, vm), checkVM(vm), a.checkTransports(vm), checkStep(vm), checkMotion(old, vm, false), a.checkVMQuota(old, vm), a.setNICs(old, vm), a.checkRoom(old, vm)); err != nil {
+	if err := cmp.Or(a.ownVM(old, vm), a.checkVM(vm), a.checkTransports(vm), checkStep(vm), checkMotion(old, vm, false), a.checkVMQuota(old, vm), a.setNICs(old, vm), a.setGuest(old, vm), a.checkRoom(old, vm)); err != nil {
 		return nil, err
 	}
 	a.storeVM(old, vm)
@@ -160,7 +160,7 @@ func (a *apply) unindexVM(old *pb.VM) {
 }
 
 // checkVM validates a VM definition.
-func checkVM(vm *pb.VM) error {
+func (a *apply) checkVM(vm *pb.VM) error {
 	n := vm.GetNeeds()
 	texts := []string{n.GetGroup(), n.GetNear(), n.GetApart(), n.GetDomain(), n.GetTenant()}
 	for k, v := range n.GetLabels() {
@@ -177,7 +177,7 @@ func checkVM(vm *pb.VM) error {
 		}
 	}
 	for _, volume := range vm.Boot {
-		if volume != vm.Volume && !slices.Contains(vm.Disks, volume) {
+		if volume != vm.Volume && !slices.Contains(vm.Disks, volume) && !(isBootDevice(volume) && FormatOf(a.kv) >= GuestFormat) {
 			return status.Errorf(status.Invalid, "VM %s cannot boot from %.40q, which is not one of its disks", vm.Name, volume)
 		}
 	}
