@@ -44,6 +44,9 @@ type Config struct {
 	Storage bool
 	// Database adds sqlite3, for tests with acknowledged transactions.
 	Database bool
+	// NoVirtio gives a guest without any virtio driver, as Windows is during its installation. It has
+	// drivers for SATA disks, CD-ROM drives and e1000e NICs instead, and a larger kernel.
+	NoVirtio bool
 }
 
 // Image holds what QEMU needs to boot the guest.
@@ -81,7 +84,11 @@ func Ensure(ctx context.Context, cfg Config) (Image, error) {
 }
 
 func ensureLocked(ctx context.Context, dir string, cfg Config) (Image, error) {
-	kernel, err := ensureKernel(ctx, dir, cfg.Progress)
+	f := cloud
+	if cfg.NoVirtio {
+		f = generic
+	}
+	kernel, err := f.ensureKernel(ctx, dir, cfg.Progress)
 	if err != nil {
 		return Image{}, err
 	}

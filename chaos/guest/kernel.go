@@ -16,31 +16,38 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// metaPackage depends on the current kernel package and contains no kernel itself.
-const metaPackage = "linux-image-cloud-amd64"
-
-// wantedModules are the modules that the guest needs (ext4 is built in). Their dependencies are
+// flavour is one of Debian's kernels, with the modules that the guest loads. Their dependencies are
 // read from the modules. button and evdev make the power button work.
-var wantedModules = []string{"virtio_pci", "virtio_blk", "virtio_console", "button", "evdev"}
+type flavour struct {
+	dir     string   // in the cache
+	meta    string   // a package that depends on the current kernel package
+	modules []string // always loaded
+	storage []string // added by Config.Storage
+}
 
-// storageModules are added by Config.Storage.
-var storageModules = []string{"virtio_net", "nbd", "xfs", "isofs", "virtio_scsi", "sr_mod"}
+var (
+	// cloud is small, and has ext4 built in.
+	cloud = flavour{"kernel", "linux-image-cloud-amd64",
+		[]string{"virtio_pci", "virtio_blk", "virtio_console", "button", "evdev"}, []string{"virtio_net", "nbd", "xfs", "isofs", "virtio_scsi", "sr_mod"}}
+	// generic has the drivers for emulated hardware, which cloud lacks.
+	generic = flavour{"kernel-generic", "linux-image-amd64",
+		[]string{"ahci", "sd_mod", "sr_mod", "e1000e", "crc32c_generic", "ext4", "isofs", "button", "evdev"}, []string{"nbd", "xfs"}}
+)
 
-// These list the unpacked modules, in loading order: without storageModules,
-// and with them.
+// These list the unpacked modules, in loading order: without the storage modules, and with them.
 const (
 	moduleOrderFile  = "modules.order"
 	storageOrderFile = "modules.storage"
 )
 
 // ensureKernel returns the directory of an unpacked kernel: vmlinuz, the modules and
-// moduleOrderFile. A cached kernel never expires, provided that it has the last of storageModules.
-func ensureKernel(ctx context.Context, cache string, progress func(string)) (string, error) {
-	root := filepath.Join(cache, "kernel")
+// moduleOrderFile. A cached kernel never expires, provided that it has the last storage module.
+func (f flavour) ensureKernel(ctx context.Context, cache string, progress func(string)) (string, error) {
+	root := filepath.Join(cache, f.dir)
 	if err := os.MkdirAll(root, 0o755); err != nil {
 		return "", status.Errorf(status.IO, "guest kernel cache: %w", err)
 	}
-	have, err := filepath.Glob(filepath.Join(root, "*", storageModules[len(storageModules)-1]+".ko"))
+	have, err := filepath.Glob(filepath.Join(root, "*", f.storage[len(f.storage)-1]+".ko"))
 	if err != nil {
 		return "", status.Errorf(status.Internal, "guest kernel cache: %w", err)
 	}
@@ -51,7 +58,7 @@ func ensureKernel(ctx context.Context, cache string, progress func(string)) (str
 	if err != nil {
 		return "", status.Errorf(status.IO, "guest kernel cache: %w", err)
 	}
-	dir, err := fetchKernel(ctx, root, tmp, progress)
+	dir, err := f.fetchKernel(ctx, root, tmp, progress)
 	if rerr := os.RemoveAll(tmp); err == nil && rerr != nil {
 		return "", status.Errorf(status.IO, "guest kernel cache: %w", rerr)
 	}
@@ -60,8 +67,8 @@ func ensureKernel(ctx context.Context, cache string, progress func(string)) (str
 
 // fetchKernel downloads the kernel package into tmp and keeps the needed parts in a directory below
 // root.
-func fetchKernel(ctx context.Context, root, tmp string, progress func(string)) (string, error) {
-	pkg, err := kernelPackage(ctx, progress)
+func (f flavour) fetchKernel(ctx context.Context, root, tmp string, progress func(string)) (string, error) {
+	pkg, err := kernelPackage(ctx, f.meta, progress)
 	if err != nil {
 		return "", err
 	}
@@ -79,7 +86,7 @@ func fetchKernel(ctx context.Context, root, tmp string, progress func(string)) (
 		return "", status.Errorf(status.IO, "unpack the guest kernel: %w", err)
 	}
 	slim := filepath.Join(tmp, "slim")
-	if err := pickKernel(tree, slim); err != nil {
+	if err := f.pickKernel(tree, slim); err != nil {
 		return "", err
 	}
 	final := filepath.Join(root, strings.TrimSuffix(filepath.Base(debs[0]), ".deb"))
@@ -92,9 +99,9 @@ func fetchKernel(ctx context.Context, root, tmp string, progress func(string)) (
 	return final, nil
 }
 
-// kernelPackage resolves metaPackage. It refreshes apt's package lists if necessary, since a fresh
+// kernelPackage resolves a meta package. It refreshes apt's package lists if necessary, since a fresh
 // machine has none.
-func kernelPackage(ctx context.Context, progress func(string)) (string, error) {
+func kernelPackage(ctx context.Context, metaPackage string, progress func(string)) (string, error) {
 	for try := 0; ; try++ {
 		out, err := run(ctx, "", "apt-cache", "depends", metaPackage)
 		if pkg := dependsOn(out, "linux-image-"); pkg != "" {
@@ -124,7 +131,7 @@ func dependsOn(out []byte, prefix string) string {
 }
 
 // pickKernel copies the kernel and the wanted modules from an unpacked package.
-func pickKernel(tree, slim string) error {
+func (f flavour) pickKernel(tree, slim string) error {
 	kernels, err := filepath.Glob(filepath.Join(tree, "boot", "vmlinuz-*"))
 	if err != nil || len(kernels) != 1 {
 		return status.Errorf(status.Unsupported, "the kernel package holds %d kernels, want 1", len(kernels))
@@ -140,11 +147,11 @@ func pickKernel(tree, slim string) error {
 		}
 		return moduleDepends(file)
 	}
-	small, err := loadOrder(wantedModules, depends)
+	small, err := loadOrder(f.modules, depends)
 	if err != nil {
 		return err
 	}
-	order, err := loadOrder(append(slices.Clone(wantedModules), storageModules...), depends)
+	order, err := loadOrder(slices.Concat(f.modules, f.storage), depends)
 	if err != nil {
 		return err
 	}
