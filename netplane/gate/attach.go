@@ -19,14 +19,22 @@ import (
 
 // Rules configures the firewall of one NIC.
 type Rules struct {
-	MAC net.HardwareAddr // the only source MAC address that the guest may use
+	MAC       net.HardwareAddr   // the guest's MAC address
+	ExtraMACs []net.HardwareAddr // the only others that it may use
 
 	// Addrs lists the IP addresses that the guest may send from and answer for, in addition to
-	// 0.0.0.0, :: and the link-local address derived from its MAC. If it is empty, the guest may
-	// use any address, as a router must, and only its MAC is checked.
+	// 0.0.0.0, :: and the link-local addresses derived from its MACs. If it is empty, the guest may
+	// use any address, as a router must, and only its MACs are checked.
 	Addrs []netip.Addr
 
 	VLAN uint16 // 1 to 4094; 0: untagged
+
+	// Trunks are further VLANs, whose frames keep their tags in the guest. All other rules apply to
+	// them too.
+	Trunks []VLANRange
+
+	// BytesPerSecond limits the traffic in each direction (see limit.go); 0: no limit.
+	BytesPerSecond uint64
 
 	// DHCP means that the host answers the guest's DHCP requests on the tap, and the requests are
 	// not forwarded. It requires Addrs.
@@ -37,17 +45,42 @@ type Rules struct {
 	Allow  []Allow
 }
 
+// VLANRange is an inclusive range of VLAN IDs.
+type VLANRange struct{ First, Last uint16 }
+
 // Mark (SO_MARK) identifies packets that the host sends to a guest through its tap. They carry no
 // VLAN tag.
 const Mark = 0xca124
 
-// addrsMax limits the number of addresses of a NIC, and thus the length of its programs.
-const addrsMax = 32
+// Limits of a NIC, which bound the length of its programs.
+const (
+	addrsMax  = 32
+	macsMax   = 16
+	trunksMax = 32
+)
+
+// macs returns all MAC addresses of the guest.
+func (r *Rules) macs() (all [][]byte) {
+	for _, m := range append([]net.HardwareAddr{r.MAC}, r.ExtraMACs...) {
+		all = append(all, m)
+	}
+	return all
+}
 
 func (r *Rules) check() error {
+	for _, m := range r.macs() {
+		if len(m) != 6 || m[0]&1 != 0 {
+			return status.Errorf(status.Invalid, "%q is not a valid MAC address for a NIC", net.HardwareAddr(m))
+		}
+	}
+	for _, t := range r.Trunks {
+		if t.First == 0 || t.Last < t.First || t.Last > 4094 || t.First <= r.VLAN && r.VLAN <= t.Last {
+			return status.Errorf(status.Invalid, "VLANs %d to %d are not a valid trunk of a NIC on VLAN %d", t.First, t.Last, r.VLAN)
+		}
+	}
 	switch {
-	case len(r.MAC) != 6 || r.MAC[0]&1 != 0:
-		return status.Errorf(status.Invalid, "%q is not a valid MAC address for a NIC", r.MAC)
+	case len(r.ExtraMACs) > macsMax || len(r.Trunks) > trunksMax:
+		return status.Errorf(status.Invalid, "the NIC has more than %d further MAC addresses or %d VLAN ranges", macsMax, trunksMax)
 	case r.VLAN > 4094:
 		return status.Errorf(status.Invalid, "%d is not a valid VLAN ID: the range is 1 to 4094", r.VLAN)
 	case len(r.Allow) > allowMax:
@@ -59,25 +92,28 @@ func (r *Rules) check() error {
 }
 
 // sources returns the source addresses of one family that the guest may use.
-func (r *Rules) sources(v6 bool) []netip.Addr {
-	var own []netip.Addr
+func (r *Rules) sources(v6 bool) (own [][]byte) {
 	for _, a := range r.Addrs {
 		if a = a.Unmap(); a.Is6() == v6 {
-			own = append(own, a.WithZone(""))
+			own = append(own, a.AsSlice())
 		}
 	}
 	if !v6 {
-		return append(own, netip.IPv4Unspecified())
+		return append(own, make([]byte, 4))
 	}
-	m := r.MAC
-	local := [16]byte{0xfe, 0x80, 8: m[0] ^ 2, 9: m[1], 10: m[2], 11: 0xff, 12: 0xfe, 13: m[3], 14: m[4], 15: m[5]}
-	return append(own, netip.IPv6Unspecified(), netip.AddrFrom16(local))
+	for _, m := range r.macs() {
+		own = append(own, []byte{0xfe, 0x80, 8: m[0] ^ 2, 9: m[1], 10: m[2], 11: 0xff, 12: 0xfe, 13: m[3], 14: m[4], 15: m[5]})
+	}
+	return append(own, make([]byte, 16))
 }
+
+// mapFDs are the descriptors of the maps that a tap's programs use.
+type mapFDs struct{ lease, drops, peers, limit int }
 
 // direction describes one of the two programs on a tap.
 type direction struct {
 	name   string // the program's name
-	code   func(r *Rules, lease, drops, peers int) asm.Instructions
+	code   func(r *Rules, m mapFDs) asm.Instructions
 	tcx    ebpf.AttachType
 	clsact uint32
 }
@@ -100,10 +136,7 @@ func (g *Gate) attach(ifindex int, r Rules, to func(int, direction, *ebpf.Progra
 	if err := r.check(); err != nil {
 		return err
 	}
-	drops, err := dropsOf(ifindex)
-	if err == nil && drops == nil {
-		drops, err = ebpf.NewMap(&ebpf.MapSpec{Name: dropsName, Type: ebpf.Array, KeySize: 4, ValueSize: 16, MaxEntries: 1})
-	}
+	drops, err := keptMap(ifindex, dropsName, 16)
 	if err != nil {
 		return status.Errorf(status.IO, "NIC firewall: %w", err)
 	}
@@ -113,8 +146,13 @@ func (g *Gate) attach(ifindex int, r Rules, to func(int, direction, *ebpf.Progra
 		return status.Errorf(status.IO, "NIC firewall: %w", err)
 	}
 	defer func() { err = errors.Join(err, peers.Close()) }()
+	limit, err := keptMap(ifindex, limitName, limitBytes)
+	if err != nil {
+		return status.Errorf(status.IO, "NIC firewall: %w", err)
+	}
+	defer func() { err = errors.Join(err, limit.Close()) }()
 	for _, d := range directions {
-		p, err := ebpf.NewProgram(&ebpf.ProgramSpec{Name: d.name, Type: ebpf.SchedCLS, License: "Apache-2.0", Instructions: d.code(&r, g.lease.FD(), drops.FD(), peers.FD())})
+		p, err := ebpf.NewProgram(&ebpf.ProgramSpec{Name: d.name, Type: ebpf.SchedCLS, License: "Apache-2.0", Instructions: d.code(&r, mapFDs{g.lease.FD(), drops.FD(), peers.FD(), limit.FD()})})
 		if err == nil {
 			err = errors.Join(to(ifindex, d, p), p.Close())
 		}
@@ -123,6 +161,15 @@ func (g *Gate) attach(ifindex int, r Rules, to func(int, direction, *ebpf.Progra
 		}
 	}
 	return nil
+}
+
+// keptMap returns a map of one value that outlasts a change of a tap's rules.
+func keptMap(ifindex int, name string, valueBytes uint32) (*ebpf.Map, error) {
+	m, err := mapOf(ifindex, name)
+	if err != nil || m != nil {
+		return m, err
+	}
+	return ebpf.NewMap(&ebpf.MapSpec{Name: name, Type: ebpf.Array, KeySize: 4, ValueSize: valueBytes, MaxEntries: 1})
 }
 
 // attachAny uses TCX where the kernel has it (6.6 and later), and clsact otherwise.
@@ -208,14 +255,15 @@ type Drops struct {
 
 // DropsOf returns a tap's drop counters, or zero if the tap has no firewall.
 func DropsOf(ifindex int) (d Drops, err error) {
-	m, err := dropsOf(ifindex)
+	m, err := mapOf(ifindex, dropsName)
 	if err != nil || m == nil {
 		return d, err
 	}
 	return d, errors.Join(m.Lookup(uint32(0), &d), m.Close())
 }
 
-func dropsOf(ifindex int) (*ebpf.Map, error) {
+// mapOf returns a map of a tap's firewall, or nil.
+func mapOf(ifindex int, name string) (*ebpf.Map, error) {
 	p, err := attached(ifindex, directions[0])
 	if err != nil || p == nil {
 		return nil, err
@@ -226,7 +274,7 @@ func dropsOf(ifindex int) (*ebpf.Map, error) {
 	}
 	ids, _ := info.MapIDs()
 	for _, id := range slices.Backward(ids) {
-		if m, err := find(id, dropsName); m != nil || err != nil {
+		if m, err := find(id, name); m != nil || err != nil {
 			return m, err
 		}
 	}

@@ -347,7 +347,7 @@ func BenchmarkGate(b *testing.B) {
 			if d.name == "cairn_entering" {
 				packet = frame(macs[0], macs[1], typeIPv4, ipv4("10.0.0.2"), make([]byte, 1400))
 			}
-			p, err := ebpf.NewProgram(&ebpf.ProgramSpec{Name: d.name, Type: ebpf.SchedCLS, License: "Apache-2.0", Instructions: d.code(&rules, g.lease.FD(), drops.FD(), 0)})
+			p, err := ebpf.NewProgram(&ebpf.ProgramSpec{Name: d.name, Type: ebpf.SchedCLS, License: "Apache-2.0", Instructions: d.code(&rules, mapFDs{lease: g.lease.FD(), drops: drops.FD()})})
 			if err != nil {
 				b.Fatal(err)
 			}

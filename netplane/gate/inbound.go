@@ -3,6 +3,9 @@
 package gate
 
 import (
+	"encoding/binary"
+	"net"
+	"net/netip"
 	"time"
 
 	"github.com/cilium/ebpf"
@@ -13,8 +16,9 @@ import (
 // Allow is an inbound rule: traffic that other machines may initiate towards a guest whose inbound
 // firewall is enabled (Rules.Walled).
 type Allow struct {
-	Protocol    byte   // IP protocol: ICMP (covers ICMPv6 too), TCP or UDP
-	First, Last uint16 // port range for TCP and UDP
+	Protocol    byte         // IP protocol: ICMP (covers ICMPv6 too), TCP or UDP; 0: any
+	First, Last uint16       // port range for TCP and UDP
+	From        netip.Prefix // the source addresses; the zero Prefix: any
 }
 
 // allowMax limits the number of rules of a NIC, and thus the length of its programs.
@@ -29,7 +33,7 @@ const allowMax = 32
 // fragments are always admitted.
 
 const (
-	peer     = -96  // 24 bytes: peer address, peer port, guest port, padding
+	peer     = -96  // 24 bytes: peer address, peer port, guest port, VLAN, EtherType
 	sentAt   = -104 // 8 bytes
 	peersMax = 4096 // UDP peers remembered per NIC; the oldest is evicted first
 
@@ -49,8 +53,11 @@ func (c *code) parseIP(at4, at6 int, notIP, fragment, short string) {
 	for i := 0; i < 24; i += 8 {
 		c.add(asm.StoreMem(asm.RFP, int16(peer+i), asm.R1, asm.DWord))
 	}
+	c.loadVLAN()
 	c.add(
+		asm.StoreMem(asm.RFP, peer+20, asm.R1, asm.Half),
 		asm.LoadMem(asm.R1, asm.RFP, ethernet+12, asm.Half),
+		asm.StoreMem(asm.RFP, peer+22, asm.R1, asm.Half),
 		asm.Mov.Imm(asm.R8, 14),
 		asm.JEq.Imm(asm.R1, network(typeIPv6), six),
 		asm.JNE.Imm(asm.R1, network(typeIPv4), notIP),
@@ -109,6 +116,7 @@ func (c *code) remember(peers int) {
 // filterInbound drops the packets that the inbound firewall does not admit.
 func (c *code) filterInbound(r *Rules, peers int) {
 	c.parseIP(12, 8, "not ip", "in", "drop")
+	c.allowed(r, 0)
 	c.ifProtocol(unix.IPPROTO_TCP, 14, func() {
 		c.add(asm.LoadMem(asm.R1, asm.RFP, inner+13, asm.Byte), asm.And.Imm(asm.R1, 0x12), asm.JNE.Imm(asm.R1, 0x02, "in")) // SYN without ACK
 		c.allowed(r, unix.IPPROTO_TCP)
@@ -153,26 +161,48 @@ func (c *code) ifProtocol(protocol, header int32, checks func()) {
 	c.here(next)
 }
 
-// allowed admits packets to a port that the rules list.
+// allowed admits the packets that one of the rules of a protocol matches.
 func (c *code) allowed(r *Rules, protocol byte) {
-	c.add(asm.LoadMem(asm.R1, asm.RFP, inner+2, asm.Half), asm.HostTo(asm.BE, asm.R1, asm.Half))
 	for _, a := range r.Allow {
 		if a.Protocol != protocol {
 			continue
 		}
 		next := c.label()
-		c.add(asm.JLT.Imm(asm.R1, int32(a.First), next), asm.JLE.Imm(asm.R1, int32(a.Last), "in"))
+		c.unlessFrom(a.From, next)
+		if protocol == unix.IPPROTO_TCP || protocol == unix.IPPROTO_UDP {
+			c.add(
+				asm.LoadMem(asm.R1, asm.RFP, inner+2, asm.Half), asm.HostTo(asm.BE, asm.R1, asm.Half),
+				asm.JLT.Imm(asm.R1, int32(a.First), next), asm.JGT.Imm(asm.R1, int32(a.Last), next),
+			)
+		}
+		c.add(asm.JNE.Imm(asm.R6, 0, "in")) // always; the kernel refuses code that no branch leads to
 		c.here(next)
+	}
+}
+
+// unlessFrom jumps to label if the peer's address is outside a prefix.
+func (c *code) unlessFrom(p netip.Prefix, label string) {
+	if !p.IsValid() {
+		return
+	}
+	family := uint16(typeIPv6)
+	if p.Addr().Is4() {
+		family = typeIPv4
+	}
+	c.add(asm.LoadMem(asm.R1, asm.RFP, peer+22, asm.Half), asm.JNE.Imm(asm.R1, network(family), label))
+	addr, mask := p.Masked().Addr().AsSlice(), net.CIDRMask(p.Bits(), p.Addr().BitLen())
+	for i := 0; 8*i < p.Bits(); i += 2 {
+		c.add(
+			asm.LoadMem(asm.R1, asm.RFP, int16(peer+i), asm.Half),
+			asm.And.Imm(asm.R1, int32(binary.NativeEndian.Uint16(mask[i:]))),
+			asm.JNE.Imm(asm.R1, int32(binary.NativeEndian.Uint16(addr[i:])), label),
+		)
 	}
 }
 
 // filterICMP admits all ICMP messages except the given request types, which need an ICMP rule.
 func (c *code) filterICMP(r *Rules, questions ...int32) {
-	for _, a := range r.Allow {
-		if a.Protocol == unix.IPPROTO_ICMP {
-			questions = nil
-		}
-	}
+	c.allowed(r, unix.IPPROTO_ICMP)
 	c.add(asm.LoadMem(asm.R1, asm.RFP, inner, asm.Byte))
 	for _, q := range questions {
 		c.add(asm.JEq.Imm(asm.R1, q, "drop"))

@@ -47,7 +47,8 @@ func TestFirewallInboundRules(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			l := newLab(t, way)
 			check(t, l.gate.Until(linux.SinceBoot()+time.Hour))
-			for _, allow := range [][]Allow{nil, {{unix.IPPROTO_TCP, 22, 22}, {unix.IPPROTO_TCP, 8000, 8080}, {unix.IPPROTO_UDP, 53, 53}, {Protocol: unix.IPPROTO_ICMP}}} {
+			for _, allow := range [][]Allow{nil, {{Protocol: unix.IPPROTO_TCP, First: 22, Last: 22}, {Protocol: unix.IPPROTO_TCP, First: 8000, Last: 8080},
+				{Protocol: unix.IPPROTO_UDP, First: 53, Last: 53}, {Protocol: unix.IPPROTO_ICMP}}} {
 				l.rules(Rules{}, Rules{Walled: true, Allow: allow, VLAN: 0})
 				for _, v6 := range []bool{false, true} {
 					echo, reply, icmp := byte(8), byte(0), byte(unix.IPPROTO_ICMP)

@@ -5,7 +5,6 @@ package gate
 import (
 	"encoding/binary"
 	"fmt"
-	"net/netip"
 
 	"github.com/cilium/ebpf/asm"
 	"golang.org/x/sys/unix"
@@ -20,9 +19,11 @@ const (
 
 // Fields of the kernel's struct __sk_buff.
 const (
-	skbMark   = 8
-	skbTagged = 20 // vlan_present
-	skbTag    = 24 // vlan_tci, 0 without
+	skbLength  = 0
+	skbMark    = 8
+	skbTagged  = 20 // vlan_present
+	skbTag     = 24 // vlan_tci, 0 without
+	skbTagType = 28 // vlan_proto
 )
 
 // Return values of a program.
@@ -34,6 +35,8 @@ const (
 // EtherTypes, IPv6 next-header values and ICMPv6 message types.
 const (
 	typeIPv4, typeARP, typeRARP, typeVLAN, typeIPv6 = 0x0800, 0x0806, 0x8035, 0x8100, 0x86dd
+
+	typeProviderVLAN, typeOldProviderVLAN = 0x88a8, 0x9100
 
 	nextHop, nextRouting, nextOptions, nextICMP = 0, 43, 60, 58
 
@@ -77,11 +80,11 @@ func (c *code) unless(at int, b []byte, label string) {
 }
 
 // among jumps to label if the stack at the given offset holds none of the addresses.
-func (c *code) among(at int, addrs []netip.Addr, label string) {
+func (c *code) among(at int, addrs [][]byte, label string) {
 	found := c.label()
 	for _, a := range addrs {
 		next := c.label()
-		c.unless(at, a.AsSlice(), next)
+		c.unless(at, a, next)
 		c.add(asm.Ja.Label(found))
 		c.here(next)
 	}
@@ -116,41 +119,75 @@ func (c *code) end(drops int, reasons ...string) {
 	c.add(asm.Mov.Imm(asm.R0, verdictDrop).WithSymbol("drop"), asm.Return())
 }
 
-// toGuest builds the program for packets to the guest. It passes only packets of the guest's VLAN
-// and strips their tag. It drops unicast packets for other MAC addresses, which the bridge floods
-// when it does not know the destination.
-func toGuest(r *Rules, lease, drops, peers int) asm.Instructions {
+// loadVLAN loads the packet's VLAN ID, or 0, into register 1.
+func (c *code) loadVLAN() {
+	c.add(asm.LoadMem(asm.R1, asm.R6, skbTag, asm.Word), asm.And.Imm(asm.R1, 0xfff))
+}
+
+// inTrunks jumps to label unless the packet has the 802.1Q tag of one of the trunks.
+func (c *code) inTrunks(r *Rules, label string) {
+	if len(r.Trunks) == 0 {
+		c.add(asm.Ja.Label(label))
+		return
+	}
+	found := c.label()
+	c.add(asm.LoadMem(asm.R1, asm.R6, skbTagType, asm.Word), asm.JNE.Imm(asm.R1, network(typeVLAN), label))
+	c.loadVLAN()
+	for _, t := range r.Trunks {
+		c.add(asm.Mov.Reg(asm.R2, asm.R1), asm.Sub.Imm(asm.R2, int32(t.First)), asm.JLE.Imm(asm.R2, int32(t.Last-t.First), found))
+	}
+	c.add(asm.Ja.Label(label))
+	c.here(found)
+}
+
+// toGuest builds the program for packets to the guest. It passes only packets of the guest's VLAN,
+// whose tag it strips, and of its trunks. It drops unicast packets for other MAC addresses, which the
+// bridge floods when it does not know the destination.
+func toGuest(r *Rules, m mapFDs) asm.Instructions {
 	c := &code{}
-	c.begin(lease)
+	c.begin(m.lease)
 	c.add(
 		asm.LoadMem(asm.R1, asm.R6, skbMark, asm.Word),
 		asm.JEq.Imm(asm.R1, Mark, "pass"),
-		asm.LoadMem(asm.R1, asm.R6, skbTag, asm.Word),
-		asm.And.Imm(asm.R1, 0xfff),
-		asm.JNE.Imm(asm.R1, int32(r.VLAN), "drop"),
+	)
+	c.loadVLAN()
+	c.add(asm.JEq.Imm(asm.R1, int32(r.VLAN), "destination"))
+	c.inTrunks(r, "drop")
+	c.here("destination")
+	c.add(
 		asm.LoadMem(asm.R1, asm.RFP, ethernet, asm.Byte),
 		asm.And.Imm(asm.R1, 1),
 		asm.JNE.Imm(asm.R1, 0, "mine"), // multicast or broadcast
 	)
-	c.unless(ethernet, r.MAC, "drop")
+	c.among(ethernet, r.macs(), "drop")
 	c.here("mine")
 	if r.Walled {
-		c.filterInbound(r, peers)
+		c.filterInbound(r, m.peers)
 	}
+	c.limit(r, m.limit, limitEntering)
 	if r.VLAN != 0 {
+		c.loadVLAN()
+		c.add(asm.JNE.Imm(asm.R1, int32(r.VLAN), "pass"))
 		c.add(asm.Mov.Reg(asm.R1, asm.R6), asm.FnSkbVlanPop.Call(), asm.JNE.Imm(asm.R0, 0, "drop"))
 	}
 	c.here("pass")
-	c.end(drops, "closed")
+	c.end(m.drops, "closed")
 	return c.Instructions
 }
 
 // fromGuest builds the program for packets from the guest.
-func fromGuest(r *Rules, lease, drops, peers int) asm.Instructions {
+func fromGuest(r *Rules, m mapFDs) asm.Instructions {
 	c := &code{}
-	c.begin(lease)
-	c.add(asm.LoadMem(asm.R1, asm.R6, skbTagged, asm.Word), asm.JNE.Imm(asm.R1, 0, "forged"))
-	c.unless(ethernet+6, r.MAC, "forged")
+	c.begin(m.lease)
+	c.add(asm.LoadMem(asm.R1, asm.R6, skbTagged, asm.Word), asm.JEq.Imm(asm.R1, 0, "untagged"))
+	c.inTrunks(r, "forged")
+	c.here("untagged")
+	// The kernel has taken one tag off. A switch that strips that one would obey the next.
+	c.add(asm.LoadMem(asm.R1, asm.RFP, ethernet+12, asm.Half))
+	for _, tag := range []uint16{typeVLAN, typeProviderVLAN, typeOldProviderVLAN} {
+		c.add(asm.JEq.Imm(asm.R1, network(tag), "forged"))
+	}
+	c.among(ethernet+6, r.macs(), "forged")
 	// Guests may not send switch control frames (01:80:c2:00:00:0x).
 	c.unless(ethernet, []byte{0x01, 0x80, 0xc2, 0x00}, "sender")
 	c.add(asm.LoadMem(asm.R1, asm.RFP, ethernet+4, asm.Byte), asm.JNE.Imm(asm.R1, 0, "sender"))
@@ -171,11 +208,10 @@ func fromGuest(r *Rules, lease, drops, peers int) asm.Instructions {
 		c.add(asm.Ja.Label("forged"))
 	}
 	c.here("tag")
-	if r.Walled {
-		c.remember(peers)
-	}
+	c.limit(r, m.limit, limitLeaving)
 	if r.VLAN != 0 {
 		c.add(
+			asm.LoadMem(asm.R1, asm.R6, skbTagged, asm.Word), asm.JNE.Imm(asm.R1, 0, "tagged"),
 			asm.Mov.Reg(asm.R1, asm.R6),
 			asm.Mov.Imm(asm.R2, network(typeVLAN)),
 			asm.Mov.Imm(asm.R3, int32(r.VLAN)),
@@ -183,7 +219,11 @@ func fromGuest(r *Rules, lease, drops, peers int) asm.Instructions {
 			asm.JNE.Imm(asm.R0, 0, "drop"),
 		)
 	}
-	c.end(drops, "closed", "forged")
+	c.here("tagged")
+	if r.Walled {
+		c.remember(m.peers)
+	}
+	c.end(m.drops, "closed", "forged")
 	return c.Instructions
 }
 
@@ -204,7 +244,7 @@ func (c *code) ifType(frame uint16, checks func()) {
 // arp checks that an ARP packet claims only the guest's own addresses.
 func (c *code) arp(r *Rules) {
 	c.load(inner, 28, "forged")
-	c.unless(inner+8, r.MAC, "forged")
+	c.among(inner+8, r.macs(), "forged")
 	if len(r.Addrs) > 0 {
 		c.among(inner+14, r.sources(false), "forged")
 	}
