@@ -27,7 +27,7 @@ func (a *apply) do(cmd *pb.Command) (*pb.Result, error) {
 	case *pb.Command_RegisterStore:
 		return a.registerStore(op.RegisterStore)
 	case *pb.Command_PutVm:
-		return a.putVM(op.PutVm)
+		return a.defineVM(op.PutVm)
 	case *pb.Command_DeleteVm:
 		return a.deleteVM(op.DeleteVm)
 	case *pb.Command_AdoptKey:

@@ -47,6 +47,9 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 	if usesMigrationFormat(cmd) {
 		return MigrationFormat
 	}
+	if cmd.GetPutVm().GetVm().GetHardware() != nil || cmd.GetBindVm().GetObserved() != nil {
+		return HardwareFormat
+	}
 	if isPolicyCommand(cmd) {
 		return policyFormat
 	}
@@ -147,6 +150,9 @@ func (a *apply) raiseFormat(to uint32) {
 		}
 		if now < TransportsFormat && to >= TransportsFormat {
 			a.dropEarlyTransports()
+		}
+		if now < HardwareFormat && to >= HardwareFormat {
+			a.recordLegacyHardware()
 		}
 		a.kv.Set(formatKey, put64(uint64(to)))
 		a.event("state version %d is in use: metadata nodes that support only version %d can no longer start", to, now)

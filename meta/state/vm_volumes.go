@@ -219,6 +219,7 @@ func RenameVolumes(vm *pb.VM, names map[string]string) error {
 	}
 	vm.Volume, vm.Disks, vm.Boot, vm.Roles = names[vm.Volume], renamed(vm.Disks), renamed(vm.Boot), roles
 	renameSATA(vm, names)
+	renameSlots(vm.Hardware, names)
 	vm.Transports = nil
 	for was, transport := range transports {
 		if names[was] != "" {

@@ -213,6 +213,7 @@ func (a *Agent) start(ctx context.Context, v *pb.VM, e *vm) (*machine.Machine, e
 		return nil, err
 	}
 	spec := a.spec(ctx, v)
+	spec.Layout = machine.LayoutFor(v.Hardware)
 	attached := 0
 	fail := func(err error) (*machine.Machine, error) {
 		return nil, errors.Join(err, a.shut(e), a.detach(e.volumes.all()[:attached]))
@@ -278,7 +279,7 @@ func (a *Agent) Epochs(ctx context.Context, name string) (map[string]uint32, err
 // virtio's limit.
 func diskOf(v *pb.VM, volume, uri string) machine.Disk {
 	return machine.Disk{Name: volume, URI: uri, Serial: volume[:min(len(volume), 20)], Kind: machine.Kind(v.GetRoles()[volume]),
-		VhostUser: v.GetTransports()[volume] == state.TransportVhostUser}
+		Slot: int(v.GetHardware().GetDiskSlots()[volume]), VhostUser: v.GetTransports()[volume] == state.TransportVhostUser}
 }
 
 // accelerator returns the accelerator to use. It probes /dev/kvm only once, since its capabilities

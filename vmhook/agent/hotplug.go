@@ -84,7 +84,8 @@ func (a *Agent) Change(ctx context.Context, v *pb.VM) (later []string, err error
 	if is.Display != was.Display {
 		later = append(later, "its display")
 	}
-	return later, nil
+	hardware, err := pendingHardware(ctx, e.m, v.Hardware)
+	return append(later, hardware...), err
 }
 
 // plug attaches a volume and hot-plugs it into the guest.

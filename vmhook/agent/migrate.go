@@ -74,7 +74,7 @@ func (a *Agent) FeaturesOf(ctx context.Context, name string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return a.featuresWith(ctx, version, e.m.Layout())
+	return a.featuresWith(ctx, version, e.m.Spec().Layout)
 }
 
 func (a *Agent) featuresWith(ctx context.Context, version string, l machine.Layout) (string, error) {
@@ -126,14 +126,17 @@ func (a *Agent) Definition(ctx context.Context, name string) (*pb.VM, error) {
 	return v, nil
 }
 
-// LayoutOf returns the device layout of a running machine, for creating the migration target. It is
-// empty for the original layout, which predates layout versions.
+// LayoutOf returns the device layout of a running machine, for creating the migration target.
 func (a *Agent) LayoutOf(ctx context.Context, name string) ([]byte, error) {
 	e, err := a.find(ctx, name)
-	if err != nil || e.m.Layout().Version == 0 {
+	if err != nil {
 		return nil, err
 	}
-	text, err := json.Marshal(e.m.Layout())
+	l, err := e.m.Layout(ctx)
+	if err != nil {
+		return nil, err
+	}
+	text, err := json.Marshal(l)
 	if err != nil {
 		return nil, status.Errorf(status.Internal, "device layout of VM %s: %w", name, err)
 	}

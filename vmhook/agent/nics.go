@@ -66,13 +66,13 @@ func (n *Network) granted(ctx context.Context) error {
 func (a *Agent) startWith(ctx context.Context, e *vm, cards []*pb.NIC, spec machine.Spec) (*machine.Machine, error) {
 	defer func() { // QEMU has its own descriptors
 		for _, n := range spec.NICs {
-			if err := closeAll(n.Host, n.Second); err != nil {
+			if err := n.Close(); err != nil {
 				a.cfg.Log.Warn("cannot close a NIC's file descriptor", "vm", e.name, "err", err)
 			}
 		}
 	}()
 	for _, card := range cards {
-		n, err := a.card(ctx, e, card, spec.Cage)
+		n, err := a.card(ctx, e, card, &spec)
 		if err != nil {
 			return nil, err
 		}
@@ -99,7 +99,7 @@ func closeAll(files ...*os.File) (err error) {
 }
 
 // card creates the host side of a NIC.
-func (a *Agent) card(ctx context.Context, e *vm, card *pb.NIC, cage *machine.Cage) (n machine.NIC, err error) {
+func (a *Agent) card(ctx context.Context, e *vm, card *pb.NIC, spec *machine.Spec) (n machine.NIC, err error) {
 	if n.Card = card; machine.Pulled(card) {
 		return n, nil
 	}
@@ -110,17 +110,14 @@ func (a *Agent) card(ctx context.Context, e *vm, card *pb.NIC, cage *machine.Cag
 		if err := a.network.Load().granted(ctx); err != nil {
 			return n, err
 		}
-		if n.Host, err = nic.Tap(a.network.Load().Gate, a.tap(e.name, card), e.name, card); err == nil {
-			n.Second = nic.VHost()
-		}
-		return n, err
+		return a.openTap(e.name, card, spec.Layout.NICQueues(card))
 	}
 	guest, far, err := machine.Socket()
 	if err != nil {
 		return n, err
 	}
 	n.Host, n.Second = guest, far
-	r, err := a.relay(e, card, cage, far)
+	r, err := a.relay(e, card, spec.Cage, far)
 	if err == nil {
 		err = r.Ready(ctx, guest)
 	}
@@ -129,6 +126,28 @@ func (a *Agent) card(ctx context.Context, e *vm, card *pb.NIC, cage *machine.Cag
 		n.Host, n.Second = nil, nil
 	}
 	return n, err
+}
+
+// openTap creates the tap of a bridged NIC, and opens the files of its queues.
+func (a *Agent) openTap(vm string, card *pb.NIC, queues int) (n machine.NIC, err error) {
+	n.Card = card
+	if n.Host, err = nic.Tap(a.network.Load().Gate, a.tap(vm, card), vm, card, queues > 1); err != nil {
+		return n, err
+	}
+	n.Second = nic.VHost()
+	for range queues - 1 {
+		queue, err := nic.Queue(a.tap(vm, card))
+		if n.More = append(n.More, queue); err == nil && n.Second != nil {
+			vhost := nic.VHost()
+			if n.More = append(n.More, vhost); vhost == nil {
+				err = status.Errorf(status.IO, "NIC %s of VM %s: cannot open /dev/vhost-net for each of its %d queues", card.Name, vm, queues)
+			}
+		}
+		if err != nil {
+			return machine.NIC{Card: card}, errors.Join(err, n.Close())
+		}
+	}
+	return n, nil
 }
 
 // relay starts the NAT relay for the guest's packets on a socket, which the caller still owns.
@@ -262,11 +281,10 @@ func (a *Agent) PlugNIC(ctx context.Context, name string, card *pb.NIC) error {
 	if slices.ContainsFunc(e.m.Cards(), func(c *pb.NIC) bool { return c.Name == card.Name }) {
 		return errors.Join(nic.Rule(a.network.Load().Gate, a.tap(name, card), card), e.m.Rule(card))
 	}
-	n := machine.NIC{Card: card}
-	if n.Host, err = nic.Tap(a.network.Load().Gate, a.tap(name, card), name, card); err != nil {
+	n, err := a.openTap(name, card, e.m.Spec().Layout.NICQueues(card))
+	if err != nil {
 		return err
 	}
-	n.Second = nic.VHost()
 	e.attaching.Lock()
 	defer e.attaching.Unlock()
 	if e.detached {
@@ -274,7 +292,7 @@ func (a *Agent) PlugNIC(ctx context.Context, name string, card *pb.NIC) error {
 	} else if err = a.join(e, []*pb.NIC{card}); err == nil {
 		err = e.m.PlugNIC(ctx, n)
 	}
-	return errors.Join(err, closeAll(n.Host, n.Second)) // QEMU has its own descriptors
+	return errors.Join(err, n.Close()) // QEMU has its own descriptors
 }
 
 // UnplugNIC hot-unplugs a NIC from a running machine. The guest must release it.

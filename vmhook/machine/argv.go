@@ -3,12 +3,14 @@
 package machine
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -59,7 +61,7 @@ func argv(s *Spec, f files, accel Accel, sandbox bool) ([]string, error) {
 	args := []string{
 		"-name", "guest=" + s.Name,
 		"-no-user-config", "-nodefaults", "-display", "none",
-		"-machine", "q35", "-accel", accelArg(accel), "-cpu", "max",
+		"-machine", cmp.Or(s.Layout.MachineType, "q35"), "-accel", accelArg(accel), "-cpu", s.cpuArg(accel),
 		"-smp", s.smpArg(), "-m", memoryArg(s.MemoryBytes, accel),
 		"-pidfile", f.pid,
 		"-chardev", socketChardev("console", consoleFD) + ",logfile=" + chardevPath(f.consoleLog) + ",logappend=on",
@@ -83,23 +85,11 @@ func argv(s *Spec, f files, accel Accel, sandbox bool) ([]string, error) {
 	if s.Incoming {
 		args = append(args, "-incoming", "defer")
 	}
-	for i := range sparePorts {
-		args = append(args, "-device", fmt.Sprintf("pcie-root-port,id=spare%d,chassis=%d", i, i+1))
-	}
-	cards, err := nicArgs(s.NICs)
+	cards, err := s.nicArgs()
 	if err != nil {
 		return nil, err
 	}
-	args = append(args, cards...)
-	if s.Layout.Version > 0 {
-		args = append(append(args, s.Layout.portArgs()...), agentArgs()...)
-	}
-	if s.Layout.Version > 1 {
-		args = append(args, "-object", "rng-builtin,id=random", "-device", "virtio-rng-pci,rng=random")
-	}
-	if s.Layout.Version > 2 {
-		args = append(args, "-device", "i6300esb", "-device", "virtio-balloon-pci,free-page-reporting=on")
-	}
+	args = slices.Concat(args, s.Layout.sparePortArgs(), s.Layout.portArgs(), cards, s.Layout.deviceArgs())
 	firmware, err := s.firmwareArgs()
 	if err != nil {
 		return nil, err
@@ -124,12 +114,41 @@ func (s *Spec) smpArg() string {
 	return fmt.Sprintf("cpus=%d,maxcpus=%d", s.CPUs, s.Layout.CPUsMax)
 }
 
-// agentArgs adds the channel for the guest agent.
-func agentArgs() []string {
-	return []string{
-		"-device", "virtio-serial-pci,id=channels", "-chardev", socketChardev("agent", agentFD),
-		"-device", "virtserialport,chardev=agent,name=org.qemu.guest_agent.0",
+// cpuArg returns the CPU model. With KVM, QEMU must refuse a host that lacks one of a named model's
+// features. By default it would hide the feature, even from a migrated guest that uses it.
+func (s *Spec) cpuArg(a Accel) string {
+	model := s.Layout.CPUModel
+	switch {
+	case model == "" || model == state.HostCPU:
+		return "max" // the same as QEMU's "host", which exists only with KVM
+	case a.Name != "kvm":
+		return model
+	case s.MemoryBytes > 512<<30: // named models have 40 address bits, and memoryMax needs 43
+		return model + ",enforce=on,phys-bits=43"
 	}
+	return model + ",enforce=on"
+}
+
+// ioThread serves all of a machine's virtio disks, so that their requests do not wait for QEMU's
+// main loop.
+const ioThread = "io"
+
+// deviceArgs adds what every machine with the layout has.
+func (l Layout) deviceArgs() (args []string) {
+	if l.Version > 0 {
+		args = append(l.rootDevice("virtio-serial-pci", ",id=channels"), "-chardev", socketChardev("agent", agentFD),
+			"-device", "virtserialport,chardev=agent,name=org.qemu.guest_agent.0")
+	}
+	if l.Version > 1 {
+		args = append(append(args, "-object", "rng-builtin,id=random"), l.rootDevice("virtio-rng-pci", ",rng=random")...)
+	}
+	if l.Version > 2 {
+		args = slices.Concat(args, l.rootDevice("i6300esb", ""), l.rootDevice("virtio-balloon-pci", ",free-page-reporting=on"))
+	}
+	if l.fixed() {
+		args = append(args, "-uuid", l.UUID, "-object", "iothread,id="+ioThread)
+	}
+	return args
 }
 
 func accelArg(a Accel) string {
@@ -175,7 +194,7 @@ func (s *Spec) diskArgs(i int, d Disk) ([]string, error) {
 	}
 	parts := []part{{"-blockdev", nbd}, {"-blockdev", raw}}
 	if d.Kind != Firmware {
-		device := d.device()
+		device := d.device(s.Layout)
 		if s.Layout.Version == 0 {
 			delete(device, "bus")
 		}
@@ -206,7 +225,7 @@ func partArgs(parts []part) (args []string, err error) {
 
 // device describes the guest's device for a disk. On an I/O error QEMU pauses the guest and keeps
 // the request, so the guest sees no error. Machine resumes it when the disk is back.
-func (d Disk) device() object {
+func (d Disk) device(l Layout) object {
 	device := object{"id": qdevOf(d.Slot), "drive": rawNode(d.Slot, 0)}
 	switch d.Kind {
 	case CDROM:
@@ -216,6 +235,12 @@ func (d Disk) device() object {
 	default:
 		device["driver"], device["bus"], device["werror"], device["rerror"] = "virtio-blk-pci", portOf(d.Slot), "stop", "stop"
 		device["write-cache"], device["discard"] = "on", true
+		if l.Queues > 0 {
+			device["num-queues"] = l.Queues
+		}
+		if l.fixed() {
+			device["iothread"] = ioThread
+		}
 	}
 	if d.Serial != "" {
 		device["serial"] = d.Serial

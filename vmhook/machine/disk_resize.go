@@ -30,6 +30,11 @@ import (
 // covers every connection (multi-conn), so the guest's next flush covers the writes sent over the
 // old one.
 //
+// The exception is a running guest whose disks use the I/O thread. Its nodes move between threads
+// whenever its driver starts or stops, and QEMU aborts if qom-set finds the two nodes in different
+// threads. Such a guest keeps its raw node, and blockdev-reopen takes the place of steps 4 and 5. A
+// dead connection pauses the guest, which returns its nodes to the main thread.
+//
 // A node in use cannot be deleted, so step 7 deletes what it can. If a crash of the host process
 // interrupts the sequence, the next sequence cleans up.
 
@@ -61,24 +66,31 @@ func (m *Machine) Grow(ctx context.Context, disk int, sizeBytes uint64) error {
 
 // SizeBytes returns a disk's size as the guest sees it.
 func (m *Machine) SizeBytes(ctx context.Context, disk int) (uint64, error) {
+	_, size, err := m.topNode(ctx, disk)
+	return size, err
+}
+
+// topNode returns the node that backs a disk's device, and its size.
+func (m *Machine) topNode(ctx context.Context, disk int) (name string, sizeBytes uint64, err error) {
 	var list []struct {
 		QDev     string `json:"qdev"`
 		Inserted struct {
+			Node  string `json:"node-name"`
 			Image struct {
 				Size uint64 `json:"virtual-size"`
 			} `json:"image"`
 		} `json:"inserted"`
 	}
 	if err := m.do(ctx, "query-block", nil, &list); err != nil {
-		return 0, err
+		return "", 0, err
 	}
 	for _, d := range list {
 		// The device is named by its path, /machine/peripheral/vdN/…
 		if strings.Contains(d.QDev+"/", "/"+qdevOf(disk)+"/") {
-			return d.Inserted.Image.Size, nil
+			return d.Inserted.Node, d.Inserted.Image.Size, nil
 		}
 	}
-	return 0, status.Errorf(status.NotFound, "VM %s has no disk %d", m.spec.Name, disk)
+	return "", 0, status.Errorf(status.NotFound, "VM %s has no disk %d", m.spec.Name, disk)
 }
 
 // replaceNode runs the sequence; a sizeBytes of 0 keeps the size. The caller must hold m.ops.
@@ -101,42 +113,56 @@ func (m *Machine) replaceNode(ctx context.Context, disk int, sizeBytes uint64) e
 		return status.Errorf(status.Invalid, "disk %d of VM %s has %d bytes; a running guest's disk cannot shrink to %d", disk, m.spec.Name, now, sizeBytes)
 	}
 	gen := nextGen(nodes, disk)
-	if err := m.moveTo(ctx, disk, gen, sizeBytes); err != nil {
+	raw, err := m.moveTo(ctx, disk, gen, sizeBytes)
+	if err != nil {
 		return errors.Join(err, m.dropNodes(rawNode(disk, gen), nbdNode(disk, gen)))
 	}
 	if sizeBytes != now {
-		if err := m.do(ctx, "block_resize", object{"node-name": rawNode(disk, gen), "size": sizeBytes}, nil); err != nil {
+		if err := m.do(ctx, "block_resize", object{"node-name": raw, "size": sizeBytes}, nil); err != nil {
 			return err
 		}
 	}
 	return m.dropNodes(oldNodes(nodes, disk)...)
 }
 
-// moveTo performs steps 2 to 5. After an error the disk still uses its old nodes.
-func (m *Machine) moveTo(ctx context.Context, disk, gen int, sizeBytes uint64) error {
+// moveTo performs steps 2 to 5, and returns the disk's raw node. After an error the disk still uses
+// its old nodes.
+func (m *Machine) moveTo(ctx context.Context, disk, gen int, sizeBytes uint64) (raw string, err error) {
 	d, err := m.diskIn(disk)
 	if err != nil {
-		return err
+		return "", err
 	}
 	server, err := parseURI(d.URI)
 	if err != nil {
-		return err
+		return "", err
 	}
 	nbd, raw := nbdNode(disk, gen), rawNode(disk, gen)
 	if err := m.do(ctx, "blockdev-add", nbdBlockdev(nbd, server, openSec), nil); err != nil {
-		return err
+		return "", err
 	}
 	nodes, err := m.blockNodes(ctx)
 	if err != nil {
-		return err
+		return "", err
 	}
 	if nodes[nbd] < sizeBytes {
-		return status.Errorf(status.Conflict, "disk %d of VM %s: its server exports %d bytes, not %d; grow the volume first", disk, m.spec.Name, nodes[nbd], sizeBytes)
+		return "", status.Errorf(status.Conflict, "disk %d of VM %s: its server exports %d bytes, not %d; grow the volume first", disk, m.spec.Name, nodes[nbd], sizeBytes)
+	}
+	var guest struct {
+		Running bool `json:"running"` // if it is not, it stays so while the caller holds m.ops
+	}
+	if err := m.do(ctx, "query-status", nil, &guest); err != nil {
+		return "", err
+	}
+	if guest.Running && m.spec.Layout.fixed() {
+		if raw, _, err = m.topNode(ctx, disk); err != nil {
+			return "", err
+		}
+		return raw, m.do(ctx, "blockdev-reopen", object{"options": []object{rawBlockdev(raw, nbd)}}, nil)
 	}
 	if err := m.do(ctx, "blockdev-add", rawBlockdev(raw, nbd), nil); err != nil {
-		return err
+		return "", err
 	}
-	return m.do(ctx, "qom-set", object{"path": qdevOf(disk), "property": "drive", "value": raw}, nil)
+	return raw, m.do(ctx, "qom-set", object{"path": qdevOf(disk), "property": "drive", "value": raw}, nil)
 }
 
 // dropNodes deletes block nodes, skipping those in use.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -62,21 +63,31 @@ func (s *Spec) firmwareArgs() ([]string, error) {
 	return nil, status.Errorf(status.Invalid, "VM %s has no volume for its UEFI variables", s.Name)
 }
 
-// screenArgs adds the display, the input devices and the VNC server.
+// screenArgs adds the seed's controller, the display, the input devices and the VNC server.
 func (s *Spec) screenArgs(f files) (args []string) {
+	l := s.Layout
+	scsi, screen := ",id=scsi", ",id=screen"
+	if l.fixed() {
+		// QEMU sizes a ROM after its file, which a later version may enlarge, and a migration
+		// fails if the sizes differ.
+		scsi, screen = scsi+",num_queues=1", screen+",romsize=131072"
+	} else if l.Queues > 0 {
+		scsi += fmt.Sprintf(",num_queues=%d", l.Queues)
+	}
 	for _, d := range s.Disks {
 		if d.Kind == Seed {
-			args = append(args, "-device", "virtio-scsi-pci,id=scsi")
+			args = l.rootDevice("virtio-scsi-pci", scsi)
 			break
 		}
 	}
 	switch {
 	case s.Display == VNC:
-		return append(args, "-vnc", "unix:"+chardevPath(f.screen), "-device", "VGA,id=screen", "-device", "qemu-xhci,id=usb", "-device", "usb-tablet,bus=usb.0")
-	case s.Layout.Version > 2 && s.Kernel == "":
+		return slices.Concat(args, []string{"-vnc", "unix:" + chardevPath(f.screen)}, l.rootDevice("VGA", screen),
+			l.rootDevice("qemu-xhci", ",id=usb"), []string{"-device", "usb-tablet,bus=usb.0"})
+	case l.Version > 2 && s.Kernel == "":
 		// The display is not exposed, but without one GRUB as configured in Debian's cloud images
 		// resets the machine in a loop.
-		return append(args, "-device", "VGA,id=screen")
+		return append(args, l.rootDevice("VGA", screen)...)
 	}
 	return args
 }

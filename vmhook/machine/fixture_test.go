@@ -13,6 +13,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/guest"
 	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -155,9 +156,11 @@ func specFor(t *testing.T, ctx context.Context, dir string, nbd *export) Spec {
 	return Spec{
 		Name: "vm-1", CPUs: 1, MemoryBytes: guest.MemoryBytes, Dir: filepath.Join(dir, "vm"),
 		Kernel: img.Kernel, Initrd: img.Initrd, Append: img.Append,
-		Disks: []Disk{{Name: "v", URI: nbd.uri(), Serial: "cairn-v"}},
+		Disks: []Disk{{Name: "v", URI: nbd.uri(), Serial: "cairn-v"}}, Layout: LayoutFor(&pb.VMHardware{Uuid: testUUID, Queues: 2}),
 	}
 }
+
+const testUUID = "0f1e2d3c-4b5a-8978-8796-a5b4c3d2e1f0"
 
 // boot starts a guest and logs in. Everything is cleaned up when the test ends.
 func boot(t *testing.T, sizeBytes int64) *rig {

@@ -97,7 +97,7 @@ func (m *Machine) plugNBD(ctx context.Context, d Disk, server server) error {
 		err = m.do(ctx, "blockdev-add", rawBlockdev(rawNode(d.Slot, 0), nbdNode(d.Slot, 0)), nil)
 	}
 	if err == nil {
-		err = m.do(ctx, "device_add", d.device(), nil)
+		err = m.do(ctx, "device_add", d.device(m.spec.Layout), nil)
 	}
 	if err != nil {
 		return errors.Join(err, m.dropNodes(rawNode(d.Slot, 0), nbdNode(d.Slot, 0)))
@@ -105,7 +105,8 @@ func (m *Machine) plugNBD(ctx context.Context, d Disk, server server) error {
 	return nil
 }
 
-// chooseSlot assigns a disk its existing slot, or else a free one.
+// chooseSlot assigns a disk its existing slot. Otherwise it needs the slot that its definition has,
+// or any free one before layout version 4.
 func (m *Machine) chooseSlot(d *Disk) error {
 	taken := map[int]bool{}
 	for _, has := range m.disks() {
@@ -114,6 +115,15 @@ func (m *Machine) chooseSlot(d *Disk) error {
 			return nil
 		}
 		taken[has.Slot] = true
+	}
+	if m.spec.Layout.fixed() {
+		if len(taken) >= disksMax {
+			return status.Errorf(status.TooBig, "VM %s already has %d disks, which is the limit", m.spec.Name, disksMax)
+		}
+		if taken[d.Slot] {
+			return status.Errorf(status.Unsupported, "VM %s gets disk %s at its next start, because its guest still has another disk at that address", m.spec.Name, d.Name)
+		}
+		return nil
 	}
 	for d.Slot = 0; taken[d.Slot]; d.Slot++ {
 	}

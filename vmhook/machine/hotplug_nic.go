@@ -5,7 +5,7 @@ package machine
 import (
 	"context"
 	"errors"
-	"os"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -55,6 +55,9 @@ func (m *Machine) place(card *pb.NIC, slot string) error {
 
 // freePort returns a free PCIe port, preferring want.
 func (m *Machine) freePort(ctx context.Context, want string) (string, error) {
+	if m.spec.Layout.fixed() {
+		return want, nil
+	}
 	var buses []struct {
 		Devices []struct {
 			ID     string `json:"qdev_id"`
@@ -96,29 +99,27 @@ func (m *Machine) PlugNIC(ctx context.Context, n NIC) error {
 	if slices.ContainsFunc(m.Cards(), func(c *pb.NIC) bool { return c.Name == n.Card.Name }) {
 		return status.Errorf(status.Exists, "VM %s already has NIC %s", m.spec.Name, n.Card.Name)
 	}
-	port, err := m.freePort(ctx, "port-"+n.Card.Name)
+	own := m.spec.Layout.nicPort(&n)
+	port, err := m.freePort(ctx, own)
 	if err != nil {
 		return err
 	}
-	host, second := n.Card.Name+"-host", n.Card.Name+"-second"
-	for name, file := range map[string]*os.File{host: n.Host, second: n.Second} {
-		if file == nil {
-			continue
-		}
-		if err := m.withMonitor(ctx, func(c *qmp.Client) error { return c.DoWith(ctx, file, "getfd", object{"fdname": name}) }); err != nil {
+	name := func(i int) string { return fmt.Sprintf("%s-%d", n.Card.Name, i) }
+	for i, file := range n.files() {
+		if err := m.withMonitor(ctx, func(c *qmp.Client) error { return c.DoWith(ctx, file, "getfd", object{"fdname": name(i)}) }); err != nil {
 			return err
 		}
 	}
-	if err := m.do(ctx, "netdev_add", n.netdev(host, second), nil); err != nil {
+	if err := m.do(ctx, "netdev_add", n.netdev(name), nil); err != nil {
 		return err
 	}
-	device := n.device()
+	device := n.device(m.spec.Layout)
 	device["bus"] = port
 	if err := m.do(ctx, "device_add", device, nil); err != nil {
 		return errors.Join(err, m.do(ctx, "netdev_del", object{"id": n.Card.Name}, nil))
 	}
 	slot := port
-	if port == "port-"+n.Card.Name { // the port that it would get at the next start
+	if port == own { // the port that it would get at the next start
 		slot = ""
 	}
 	return m.place(n.Card, slot)

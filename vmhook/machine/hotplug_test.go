@@ -23,7 +23,7 @@ func TestLongHotplugDisksAndCPUs(t *testing.T) {
 		t.Fatal(err)
 	}
 	second := newExport(t, dir, gib/2)
-	d := Disk{Name: "second", URI: second.uri(), Serial: "second"}
+	d := Disk{Name: "second", URI: second.uri(), Serial: "second", Slot: 1}
 	for range 3 {
 		begun := time.Now()
 		if err := errors.Join(r.m.Plug(r.ctx, d), r.m.Plug(r.ctx, d)); err != nil {

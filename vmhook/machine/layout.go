@@ -3,15 +3,19 @@
 package machine
 
 import (
-	"fmt"
+	"cmp"
+	"context"
 	"runtime"
 	"slices"
+	"strings"
 
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// Layout is the part of a machine's virtual hardware that its owner does not choose. Both machines
-// of a migration need the same layout, whichever version of cairn started the source.
+// Layout is a machine's virtual hardware apart from its vCPUs, memory, disks and NICs. Both machines
+// of a migration need the same layout, whichever versions of cairn and QEMU started the source.
 //
 // Versions:
 //
@@ -20,6 +24,10 @@ import (
 //	2  a random number generator, so that a new guest does not wait for entropy
 //	3  a watchdog, a balloon through which the guest returns unused memory, and a
 //	   graphics card for boot loaders that need one
+//	4  from the VM's definition: machine type, CPU model, UUID, queue count, and an address for
+//	   every device (pci.go); an I/O thread; multi-queue NICs
+//
+// A VM without hardware in its definition starts with version 3, which earlier releases can receive.
 type Layout struct {
 	Version int   `json:"version,omitempty"`
 	Ports   int   `json:"ports,omitempty"`    // for disks; ≤ disksMax
@@ -28,48 +36,129 @@ type Layout struct {
 	// VhostQueues is the number of queues of each vhost-user-blk disk; ≤ queuesMax. If it is 0, the
 	// guest's memory is not shared, and it cannot have such disks.
 	VhostQueues int `json:"vhost_queues,omitempty"`
+
+	MachineType string `json:"machine_type,omitempty"` // "": the newest q35
+	CPUModel    string `json:"cpu_model,omitempty"`    // "" is the same as state.HostCPU
+	UUID        string `json:"uuid,omitempty"`
+	Queues      int    `json:"queues,omitempty"` // of each virtio disk and controller; 0: one for each initial vCPU
+	// The order of the buses of a VM that an earlier release created; see pb.VMHardware.
+	PortsBeforeNICs int      `json:"ports_before_nics,omitempty"`
+	NICPorts        []uint32 `json:"nic_ports,omitempty"`
 }
 
 // LayoutNow is the newest layout version that this binary supports.
-const LayoutNow = 3
+const LayoutNow = 4
 
 const (
-	portsMin   = 8  // minimum number of disk ports; fewer would gain nothing
-	cpusToGrow = 64 // maximum number of vCPU slots, unless more vCPUs are requested
+	cpusToGrow   = 64 // maximum number of vCPU slots, unless more vCPUs are requested
+	nicQueuesMax = 8  // each queue of a NIC takes a kernel thread on the host
 )
 
-// assignLayout assigns the disks' slots of a starting machine, and the newest layout unless it is a
-// migration target.
+// LayoutFor returns the layout for a start of a VM with this hardware, which may be nil. With
+// hardware, the caller also sets each Disk.Slot.
+func LayoutFor(hw *pb.VMHardware) Layout {
+	if hw.GetUuid() == "" { // without one, an older leader has stored it unchecked
+		return Layout{}
+	}
+	return Layout{Version: LayoutNow, Ports: disksMax, MachineType: hw.MachineType, CPUModel: hw.CpuModel, UUID: hw.Uuid,
+		Queues: int(max(1, hw.Queues)), PortsBeforeNICs: int(hw.PortsBeforeNics), NICPorts: hw.NicPorts}
+}
+
+// fixed reports whether the layout comes from the VM's definition.
+func (l Layout) fixed() bool { return l.Version >= 4 }
+
+// NICQueues returns the number of queue pairs of a NIC.
+func (l Layout) NICQueues(card *pb.NIC) int {
+	if !l.fixed() || Relayed(card) || card.Model != "" {
+		return 1
+	}
+	return min(l.Queues, nicQueuesMax)
+}
+
+// assignLayout completes the layout of a starting machine, and its disks' slots.
 func (s *Spec) assignLayout() error {
-	if l := s.Layout; s.Incoming && len(l.Slots) > 0 {
-		if len(l.Slots) != len(s.Disks) || l.Version > LayoutNow {
-			return status.Errorf(status.Unsupported, "VM %s has a device layout that this host's version of cairn does not support: upgrade the host", s.Name)
-		}
+	l := &s.Layout
+	switch {
+	case s.Incoming && (l.Version > LayoutNow || len(l.Slots) > 0 && len(l.Slots) != len(s.Disks)):
+		return status.Errorf(status.Unsupported, "VM %s has a device layout that this host's version of cairn does not support: upgrade the host", s.Name)
+	case s.Incoming && len(l.Slots) > 0:
 		for i := range s.Disks {
 			s.Disks[i].Slot = l.Slots[i]
 		}
-		return nil
-	}
-	for i := range s.Disks {
-		s.Disks[i].Slot = i
-	}
-	if !s.Incoming {
-		s.Layout = Layout{Version: LayoutNow, Ports: min(disksMax, max(portsMin, len(s.Disks)+sparePorts)), CPUsMax: max(s.CPUs, min(runtime.NumCPU(), cpusToGrow))}
-		if len(s.vhostDisks()) > 0 {
-			s.Layout.VhostQueues = min(s.CPUs, queuesMax)
+	case !l.fixed():
+		for i := range s.Disks {
+			s.Disks[i].Slot = i
 		}
 	}
-	return nil
+	if !s.Incoming {
+		if !l.fixed() {
+			*l = Layout{Version: 3, Ports: min(disksMax, max(state.MinPortsBeforeNICs, len(s.Disks)+sparePorts))}
+		}
+		l.CPUsMax, l.VhostQueues = max(s.CPUs, min(runtime.NumCPU(), cpusToGrow)), 0
+		if len(s.vhostDisks()) > 0 {
+			l.VhostQueues = cmp.Or(l.Queues, min(s.CPUs, queuesMax))
+		}
+	}
+	hw := &pb.VMHardware{MachineType: l.MachineType, CpuModel: l.CPUModel, Uuid: l.UUID, PortsBeforeNics: uint32(l.PortsBeforeNICs), NicPorts: l.NICPorts}
+	return state.CheckHardware(s.Name, hw)
 }
 
-// Layout returns the machine's layout, for creating a migration target.
-func (m *Machine) Layout() Layout {
+// Layout describes the running machine, for creating a migration target. It includes whatever QEMU
+// chose at the start, because the target's QEMU might choose differently.
+func (m *Machine) Layout(ctx context.Context) (Layout, error) {
 	l := m.spec.Layout
 	l.Slots = nil // may be left over from an incoming migration
 	for _, d := range m.disks() {
 		l.Slots = append(l.Slots, d.Slot)
 	}
-	return l
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
+	if l.MachineType == "" {
+		if err := m.do(ctx, "qom-get", object{"path": "/machine", "property": "type"}, &l.MachineType); err != nil {
+			return l, err
+		}
+		l.MachineType = strings.TrimSuffix(l.MachineType, "-machine")
+	}
+	if l.Queues == 0 {
+		var smp struct {
+			CPUs int `json:"cpus"` // without the hot-plugged ones
+		}
+		if err := m.do(ctx, "qom-get", object{"path": "/machine", "property": "smp"}, &smp); err != nil {
+			return l, err
+		}
+		l.Queues = smp.CPUs
+	}
+	return l, nil
+}
+
+// Observable reports whether a machine has disk ports whose number depends on its disks at the start.
+func (l Layout) Observable() bool { return l.Version > 0 && !l.fixed() }
+
+// Observe returns the hardware with which the guest of a machine with an Observable layout would
+// keep its addresses after a restart. It returns nil for other machines.
+func (m *Machine) Observe(ctx context.Context) (*pb.VMHardware, error) {
+	if !m.spec.Layout.Observable() {
+		return nil, nil
+	}
+	l, err := m.Layout(ctx)
+	if err != nil {
+		return nil, err
+	}
+	hw := &pb.VMHardware{MachineType: l.MachineType, PortsBeforeNics: uint32(l.Ports), DiskSlots: map[string]uint32{}}
+	for _, d := range m.disks() {
+		hw.DiskSlots[d.Name] = uint32(d.Slot)
+	}
+	var own []string
+	spare := map[string]uint32{}
+	for _, card := range m.Places() {
+		if n, in := strings.CutPrefix(card.Slot, "spare"); in && len(n) == 1 {
+			spare[card.Name] = uint32(n[0] - '0')
+		} else {
+			own = append(own, card.Name)
+		}
+	}
+	hw.NicPorts = state.LegacyNICPorts(own, spare)
+	return hw, nil
 }
 
 // disks returns the machine's current disks.
@@ -88,14 +177,3 @@ func (m *Machine) diskIn(slot int) (Disk, error) {
 	}
 	return Disk{}, status.Errorf(status.NotFound, "VM %s has no disk %d", m.spec.Name, slot)
 }
-
-// portArgs adds the PCIe ports for disks. They are multifunction devices, to use few slots of the
-// root bus, and reserve no I/O ports, which are scarce and which disks do not need.
-func (l Layout) portArgs() (args []string) {
-	for i := range l.Ports {
-		args = append(args, "-device", fmt.Sprintf("pcie-root-port,id=%s,chassis=%d,addr=0x%x.%d,multifunction=on,io-reserve=0", portOf(i), sparePorts+1+i, 0x10+i/8, i%8))
-	}
-	return args
-}
-
-func portOf(slot int) string { return fmt.Sprintf("port%d", slot) }

@@ -12,10 +12,11 @@ func TestLayoutSurvivesRepeatedMigration(t *testing.T) {
 		if err := s.assignLayout(); err != nil {
 			t.Fatal(err)
 		}
+		s.Layout.MachineType, s.Layout.Queues = "pc-q35-7.2", 1 // there is no QEMU to ask
 		m := &Machine{spec: s, rec: record{Spec: s}}
-		l := m.Layout()
-		if !slices.Equal(l.Slots, []int{0, 1}) {
-			t.Errorf("its disks are in slots %v", l.Slots)
+		l, err := m.Layout(t.Context())
+		if err != nil || !slices.Equal(l.Slots, []int{0, 1}) {
+			t.Errorf("its disks are in slots %v: %v", l.Slots, err)
 		}
 		s = Spec{Name: "m", CPUs: 1, Incoming: true, Layout: l, Disks: []Disk{{Name: "a"}, {Name: "b"}}}
 	}

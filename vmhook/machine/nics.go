@@ -5,6 +5,7 @@ package machine
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -18,10 +19,8 @@ import (
 // The host side of a NIC is created by vmhook/nic. QEMU receives it as an open file and has no
 // access to the host's network.
 
-// nicSlot is the PCI slot of nic0's port. Each NIC has a hot-pluggable port determined by its name,
-// above the slots that are assigned automatically. The guest therefore finds it at the same address
-// after every start, whatever other devices change. A hot-plugged NIC uses a spare port until the
-// next start.
+// nicSlot is the PCI slot of nic0's port before layout version 4, in which only the NICs that a
+// machine starts with have ports. A hot-plugged NIC then uses a spare port.
 const (
 	nicSlot    = 0x17
 	nicChassis = 0x40 // above the chassis numbers of all disks
@@ -40,22 +39,53 @@ type NIC struct {
 	// it is the other end, which QEMU keeps open for the next host process.
 	Second *os.File `json:"-"`
 
+	// More holds the Host and Second of each further queue of a tap; see Layout.NICQueues.
+	More []*os.File `json:"-"`
+
 	FD int `json:"fd"` // descriptor of Host in QEMU, followed by that of Second; set by Start
 }
 
 // files returns the files that QEMU receives for a NIC.
 func (n *NIC) files() []*os.File {
-	return slices.DeleteFunc([]*os.File{n.Host, n.Second}, func(f *os.File) bool { return f == nil })
+	return slices.DeleteFunc(append([]*os.File{n.Host, n.Second}, n.More...), func(f *os.File) bool { return f == nil })
 }
 
-// netdev describes the NIC's backend. The arguments are QEMU's names for its files.
-func (n *NIC) netdev(host, second string) object {
-	if Relayed(n.Card) {
-		return object{"type": "socket", "id": n.Card.Name, "fd": host}
+// Close closes this process's copies of the NIC's files.
+func (n *NIC) Close() (err error) {
+	for _, f := range n.files() {
+		err = errors.Join(err, f.Close())
 	}
-	o := object{"type": "tap", "id": n.Card.Name, "fd": host}
+	return err
+}
+
+// queues returns the number of the NIC's queue pairs.
+func (n *NIC) queues() int {
 	if n.Second != nil {
-		o["vhost"], o["vhostfd"] = true, second
+		return 1 + len(n.More)/2
+	}
+	return 1 + len(n.More)
+}
+
+// netdev describes the NIC's backend. name returns QEMU's name for the i-th of its files.
+func (n *NIC) netdev(name func(i int) string) object {
+	if Relayed(n.Card) {
+		return object{"type": "socket", "id": n.Card.Name, "fd": name(0)}
+	}
+	var taps, vhosts []string
+	for i := range n.files() {
+		if n.Second != nil && i%2 == 1 {
+			vhosts = append(vhosts, name(i))
+		} else {
+			taps = append(taps, name(i))
+		}
+	}
+	fd := "fd"
+	if len(taps) > 1 {
+		fd = "fds"
+	}
+	o := object{"type": "tap", "id": n.Card.Name, fd: strings.Join(taps, ":")}
+	if n.Second != nil {
+		o["vhost"], o["vhost"+fd] = true, strings.Join(vhosts, ":")
 	}
 	return o
 }
@@ -63,17 +93,13 @@ func (n *NIC) netdev(host, second string) object {
 // Relayed reports whether a NIC uses NAT rather than a bridge.
 func Relayed(card *pb.NIC) bool { return strings.HasPrefix(card.GetBridge(), ":") }
 
-// port returns the PCIe port of the NIC.
-func (n *NIC) port() string {
-	if n.Card.Slot == "" {
-		return "port-" + n.Card.Name
-	}
-	return n.Card.Slot
-}
-
 // device describes the guest's device.
-func (n *NIC) device() object {
-	return object{"driver": "virtio-net-pci", "id": nicDevice(n.Card.Name), "netdev": n.Card.Name, "mac": n.Card.Mac, "romfile": "", "bus": n.port()}
+func (n *NIC) device(l Layout) object {
+	device := object{"driver": "virtio-net-pci", "id": nicDevice(n.Card.Name), "netdev": n.Card.Name, "mac": n.Card.Mac, "romfile": "", "bus": l.nicPort(n)}
+	if q := n.queues(); q > 1 {
+		device["mq"], device["vectors"] = true, 2*q+2 // two for each pair, the control queue, and configuration changes
+	}
+	return device
 }
 
 func nicDevice(name string) string { return name + "-card" }
@@ -111,20 +137,24 @@ func (s *Spec) numberNICs() {
 }
 
 // nicArgs returns QEMU's options for the NICs.
-func nicArgs(nics []NIC) (args []string, err error) {
-	for _, n := range nics {
-		if at := nicNumber(n.Card.Name); n.Card.Slot == "" || n.Card.Slot == pulled {
+func (s *Spec) nicArgs() (args []string, err error) {
+	for _, n := range s.NICs {
+		if at := nicNumber(n.Card.Name); !s.Layout.fixed() && (n.Card.Slot == "" || n.Card.Slot == pulled) {
 			args = append(args, "-device", fmt.Sprintf("pcie-root-port,id=port-%s,addr=%x,chassis=%d", n.Card.Name, nicSlot+at, nicChassis+at))
 		}
 		if n.Card.Slot == pulled {
 			continue
 		}
-		way := n.netdev(strconv.Itoa(n.FD), strconv.Itoa(n.FD+1))
-		text := fmt.Sprintf("%s,id=%s,fd=%s", way["type"], way["id"], way["fd"]) // -netdev accepts JSON only since QEMU 7.2
-		if way["vhost"] == true {
-			text += fmt.Sprintf(",vhost=on,vhostfd=%s", way["vhostfd"])
+		way := n.netdev(func(i int) string { return strconv.Itoa(n.FD + i) })
+		text := fmt.Sprint(way["type"]) // -netdev accepts JSON only since QEMU 7.2
+		for _, key := range []string{"id", "fd", "fds", "vhost", "vhostfd", "vhostfds"} {
+			if value := way[key]; value == true {
+				text += "," + key + "=on"
+			} else if value != nil {
+				text += fmt.Sprintf(",%s=%s", key, value)
+			}
 		}
-		device, err := json.Marshal(n.device())
+		device, err := json.Marshal(n.device(s.Layout))
 		if err != nil {
 			return nil, status.Errorf(status.Internal, "QEMU options of NIC %s: %w", n.Card.Name, err)
 		}

@@ -24,7 +24,7 @@ func TestNICArgs(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.numberNICs()
-	args, err := nicArgs(s.NICs)
+	args, err := s.nicArgs()
 	want := fmt.Sprintf(`-device pcie-root-port,id=port-nic3,addr=1a,chassis=67
 -netdev tap,id=nic3,fd=%d,vhost=on,vhostfd=%d
 -device {"bus":"port-nic3","driver":"virtio-net-pci","id":"nic3-card","mac":"02:00:00:00:00:03","netdev":"nic3","romfile":""}

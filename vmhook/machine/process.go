@@ -20,13 +20,14 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// recordVersion changes when an older record could be misread. Version 2 adds vhost-user-blk disks.
+// recordVersion changes when an older record could be misread. Version 2 adds vhost-user-blk disks
+// and layout version 4.
 const recordVersion = 2
 
 // recordVersion returns the oldest version that describes the machine, so that an older release of
 // cairn can adopt all the machines that it can serve.
 func (s *Spec) recordVersion() int {
-	if s.Layout.VhostQueues > 0 {
+	if s.Layout.VhostQueues > 0 || s.Layout.fixed() {
 		return 2
 	}
 	return 1

@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"strconv"
 
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/vmhook/kvm"
@@ -17,11 +18,11 @@ import (
 
 // Limits of a Spec.
 const (
-	disksMax     = 16
+	disksMax     = state.DiskSlots
 	cpusMax      = 255
 	memoryMin    = 16 << 20
 	memoryMax    = 4 << 40
-	sparePorts   = 4   // pcie-root-ports left empty, for hot-plug
+	sparePorts   = state.SparePorts
 	reconnectSec = 60  // how long QEMU holds I/O while a server is unreachable
 	sunPathMax   = 107 // the kernel's limit for the path of a unix socket
 )

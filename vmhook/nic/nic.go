@@ -33,14 +33,17 @@ func TapName(dir, vm, card string) string {
 }
 
 // Tap creates a NIC's tap with its firewall. The tap is down and not on a bridge, and exists as
-// long as any process has the file open.
-func Tap(g *gate.Gate, name, vm string, card *pb.NIC) (*os.File, error) {
+// long as any process has the file open. With multiQueue, Queue opens further queues.
+func Tap(g *gate.Gate, name, vm string, card *pb.NIC, multiQueue bool) (*os.File, error) {
 	rules, err := rulesOf(card)
 	if err != nil {
 		return nil, err
 	}
 	tap := &netlink.Tuntap{LinkAttrs: netlink.LinkAttrs{Name: name}, Mode: netlink.TUNTAP_MODE_TAP, NonPersist: true, Queues: 1,
 		Flags: netlink.TUNTAP_NO_PI | netlink.TUNTAP_VNET_HDR | netlink.TUNTAP_TUN_EXCL}
+	if multiQueue {
+		tap.Flags |= netlink.TUNTAP_MULTI_QUEUE
+	}
 	err = netlink.LinkAdd(tap)
 	if old, there := netlink.LinkByName(name); err != nil && there == nil {
 		// Left by an earlier QEMU of this VM, which is able to make a tap persistent.

@@ -63,14 +63,14 @@ func TestTapJoinsBridgeAndServesDHCP(t *testing.T) {
 	inNetwork(t, func(g *gate.Gate) {
 		card := &pb.NIC{Name: "nic0", Bridge: "br", Vlan: 5, Mac: "02:00:00:00:00:01", Addrs: []string{"10.0.0.5/24"}}
 		name := TapName("/dir", "web", "nic0")
-		tap, err := Tap(g, name, "web", card)
+		tap, err := Tap(g, name, "web", card, false)
 		check(t, err)
 		if l, err := netlink.LinkByName(name); err != nil || l.Attrs().MasterIndex != 0 || l.Attrs().Flags&net.FlagUp != 0 {
 			t.Errorf("before it joins it is %+v, %v", l, err)
 		}
 		check(t, unix.IoctlSetInt(int(tap.Fd()), unix.TUNSETPERSIST, 1)) // as a compromised QEMU could
 		check(t, tap.Close())
-		tap, err = Tap(g, name, "web", card)
+		tap, err = Tap(g, name, "web", card, false)
 		check(t, err)
 		check(t, errors.Join(Join(name, card), Join(name, card)))
 		l, err := netlink.LinkByName(name)
