@@ -203,6 +203,18 @@ $(DEBIAN): | deps
 	mmdebstrap --quiet --variant=apt --include=systemd,systemd-sysv,passwd,iproute2,nftables,rpm,openssh-server --dpkgopt=force-unsafe-io "$$VERSION_CODENAME" $@.new "$$from"
 	mv $@.new $@
 
+# A newer QEMU, from Debian's backports on this machine's package mirror, for the tests of migration
+# between versions. It is only unpacked, and apt's lists for it are kept apart from the system's.
+QEMU_NEW := .cache/qemu-backports
+$(QEMU_NEW): | deps
+	rm -rf $@.new; mkdir -p $@.new/apt/lists/partial; cd $@.new/apt; . /etc/os-release; \
+	from=$$(apt-get indextargets --format '$$(REPO_URI)' 'Created-By: Packages' "Codename: $$VERSION_CODENAME" 'Component: main' | head -n 1); \
+	echo "deb $$from $$VERSION_CODENAME-backports main" >backports.list; \
+	apt="apt-get -qq -o APT::Sandbox::User=root -o Dir::Etc::SourceList=$$PWD/backports.list -o Dir::Etc::SourceParts=- -o Dir::State::Lists=$$PWD/lists -o Dir::Cache=$$PWD"; \
+	$$apt update; $$apt -t $$VERSION_CODENAME-backports download qemu-system-x86 qemu-system-common qemu-system-data seabios; \
+	for d in *.deb; do dpkg-deb -x $$d ..; done; cd ..; rm -r apt; usr/bin/qemu-system-x86_64 --version
+	mv $@.new $@
+
 # The package of the last release, built from the git history by that release's own Makefile.
 RELEASED := .cache/package-978e5665
 .cache/package-%: | $(NFPM)
@@ -221,8 +233,9 @@ test-packages: $(DEBIAN) $(RELEASED)
 # race detector.
 # LONG=PATTERN runs only the matching long tests.
 PACKAGE_TESTS = $(shell grep -ho '^func Test[A-Za-z]*' cmd/packaging/*_test.go | cut -c 6- | grep -E '$(value LONG)')
-test-long: test-tools $(if $(PACKAGE_TESTS),test-packages) $(if $(LONG),,test-cores-full test-race) $(VERSITYGW) $(CINDER)
-	$(ISOLATED) CAIRN_TEST_LONG=1 CAIRN_VERSITYGW=$(CURDIR)/$(VERSITYGW) CAIRN_CINDER=$(CURDIR)/$(CINDER)/usr/lib/python3/dist-packages \
+test-long: test-tools $(if $(PACKAGE_TESTS),test-packages) $(if $(LONG),,test-cores-full test-race) $(VERSITYGW) $(CINDER) $(QEMU_NEW)
+	$(ISOLATED) CAIRN_TEST_LONG=1 CAIRN_QEMU_NEW=$(CURDIR)/$(QEMU_NEW)/usr/bin/qemu-system-x86_64 \
+	  CAIRN_VERSITYGW=$(CURDIR)/$(VERSITYGW) CAIRN_CINDER=$(CURDIR)/$(CINDER)/usr/lib/python3/dist-packages \
 	  $(TEST) -p 1 -timeout 6h -run '$(or $(value LONG),^TestLong)' \
 	  $$(git grep -l '^func TestLong' -- '*_test.go' ':!cmd/packaging' | xargs -n 1 dirname | sort -u | sed 's,^,./,')
 
