@@ -533,7 +533,7 @@ type Placement struct {
 	BytesAtOnce             uint64                 `protobuf:"varint,10,opt,name=bytes_at_once,json=bytesAtOnce,proto3" json:"bytes_at_once,omitempty"`                                              // size of the chunks in transit; 0 means 1 GiB
 	CoolMs                  int64                  `protobuf:"varint,11,opt,name=cool_ms,json=coolMs,proto3" json:"cool_ms,omitempty"`                                                               // chunks idle this long may move to slow stores; 0 means an hour; -1 never
 	CoolPercent             uint32                 `protobuf:"varint,12,opt,name=cool_percent,json=coolPercent,proto3" json:"cool_percent,omitempty"`                                                // they move when fast stores are fuller than this; 0 means 70
-	BytesPerSecond          uint64                 `protobuf:"varint,1200,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"`                                   // average rate of automatic chunk moves in the cluster; 0 means 64 MiB; from state version 7 on
+	BytesPerSecond          uint64                 `protobuf:"varint,1200,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"`                                   // average rate of automatic chunk moves in the cluster; 0 means 128 MiB; from state version 7 on
 	MigrationBandwidthBytes uint64                 `protobuf:"varint,1100,opt,name=migration_bandwidth_bytes,json=migrationBandwidthBytes,proto3" json:"migration_bandwidth_bytes,omitempty"`        // default limit per second of each live migration; 0 for none; from state version 7 on
 	unknownFields           protoimpl.UnknownFields
 	sizeCache               protoimpl.SizeCache
@@ -1328,6 +1328,7 @@ type PlaceScore struct {
 	Refused       string                 `protobuf:"bytes,2,opt,name=refused,proto3" json:"refused,omitempty"` // why it does not fit; "" if it does
 	Sum           float64                `protobuf:"fixed64,3,opt,name=sum,proto3" json:"sum,omitempty"`
 	Terms         []*PlaceTerm           `protobuf:"bytes,4,rep,name=terms,proto3" json:"terms,omitempty"`
+	Obstacle      string                 `protobuf:"bytes,1200,opt,name=obstacle,proto3" json:"obstacle,omitempty"` // why a running VM cannot migrate live to it; "" if it can
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1388,6 +1389,13 @@ func (x *PlaceScore) GetTerms() []*PlaceTerm {
 		return x.Terms
 	}
 	return nil
+}
+
+func (x *PlaceScore) GetObstacle() string {
+	if x != nil {
+		return x.Obstacle
+	}
+	return ""
 }
 
 type PlaceTerm struct {
@@ -1671,13 +1679,14 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	"\n" +
 	"departures\x18\xcc\b \x03(\v2\x13.cairn.v1.DepartureR\n" +
 	"departures\x12(\n" +
-	"\x0fdepartures_said\x18\xcd\b \x01(\bR\x0edeparturesSaid\"w\n" +
+	"\x0fdepartures_said\x18\xcd\b \x01(\bR\x0edeparturesSaid\"\x94\x01\n" +
 	"\n" +
 	"PlaceScore\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x18\n" +
 	"\arefused\x18\x02 \x01(\tR\arefused\x12\x10\n" +
 	"\x03sum\x18\x03 \x01(\x01R\x03sum\x12)\n" +
-	"\x05terms\x18\x04 \x03(\v2\x13.cairn.v1.PlaceTermR\x05terms\"M\n" +
+	"\x05terms\x18\x04 \x03(\v2\x13.cairn.v1.PlaceTermR\x05terms\x12\x1b\n" +
+	"\bobstacle\x18\xb0\t \x01(\tR\bobstacle\"M\n" +
 	"\tPlaceTerm\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06weight\x18\x02 \x01(\x01R\x06weight\x12\x14\n" +
