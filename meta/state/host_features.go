@@ -35,3 +35,16 @@ func Features() []string {
 
 // HasFeature reports whether a host, which may be nil, has registered a feature.
 func HasFeature(h *pb.Host, feature string) bool { return slices.Contains(h.GetFeatures(), feature) }
+
+// FeaturesFor returns the features that a VM's host must have, each with the reason for refusing a
+// host that lacks it.
+func FeaturesFor(vm *pb.VM) map[string]string {
+	needs := map[string]string{}
+	if UsesVhostUser(vm) {
+		needs[FeatureVhostUser] = WithoutVhostUser
+	}
+	if NeedsGuestDevices(vm) {
+		needs[FeatureGuestDevices] = WithoutGuestDevices
+	}
+	return needs
+}

@@ -93,9 +93,7 @@ func (s *scene) job(vm *pb.VM) *placement.Job {
 		}
 		j.Bridges[b] = state.WithoutBridge(b)
 	}
-	if state.UsesVhostUser(vm) {
-		j.Features = map[string]string{state.FeatureVhostUser: state.WithoutVhostUser}
-	}
+	j.Features = state.FeaturesFor(vm)
 	if s.pic.Keys != nil {
 		j.Keys = s.pic.Keys(vm)
 	}

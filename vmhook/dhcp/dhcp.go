@@ -19,6 +19,10 @@ type Card struct {
 	Gateway netip.Addr   // none: the zero Addr
 	DNS     []netip.Addr // only IPv4 servers are sent
 	MTU     uint16       // 0: not sent
+
+	// For network boot: a TFTP server's IPv4 address, and a file name of at most 127 bytes or "".
+	BootServer netip.Addr
+	BootFile   string
 }
 
 // The layout of a frame, with the offsets of its parts. All numbers are big-endian.
@@ -27,7 +31,8 @@ type Card struct {
 //	14 IPv4         20 without options
 //	34 UDP          2 source port, 2 destination port, 2 length, 2 checksum
 //	42 BOOTP        1 operation … 4 transaction at 4, 2 flags at 10, 4 client's address at 12,
-//	                4 "your" address at 16, 4 server's address at 20, 16 client's MAC at 28
+//	                4 "your" address at 16, 4 server's address at 20, 16 client's MAC at 28,
+//	                128 boot file at 108
 //	278 options     4 magic, then code, length, value …, 255
 const (
 	atIP, atUDP, atBOOTP, atOptions = 14, 34, 42, 278
@@ -121,6 +126,10 @@ func (c *Card) frame(to []byte, kind byte, server netip.Addr) []byte {
 	f = append(f, server.AsSlice()...)
 	if kind != nak {
 		copy(boot[16:], c.Addr.Addr().AsSlice())
+		if c.BootFile != "" {
+			copy(boot[20:24], c.BootServer.AsSlice())
+			copy(boot[108:235], c.BootFile)
+		}
 		f = append(f, optLease, 4)
 		f = binary.BigEndian.AppendUint32(f, infiniteLease)
 		f = append(f, optMask, 4)

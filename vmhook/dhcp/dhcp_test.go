@@ -76,3 +76,12 @@ func FuzzAnswer(f *testing.F) {
 		}
 	})
 }
+
+func TestAnswerNamesBootFile(t *testing.T) {
+	boots := card
+	boots.BootServer, boots.BootFile = netip.MustParseAddr("10.0.0.9"), "pxelinux.0"
+	got := Answer(question(discover), &boots)[atBOOTP:]
+	if server, file := got[20:24], got[108:119]; !bytes.Equal(server, []byte{10, 0, 0, 9}) || string(file) != "pxelinux.0\x00" {
+		t.Errorf("server %v, file %q", server, file)
+	}
+}

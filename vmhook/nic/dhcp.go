@@ -11,6 +11,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/gate"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -32,7 +33,8 @@ func dhcpConfig(card *pb.NIC) *dhcp.Card {
 			continue
 		}
 		c := &dhcp.Card{Addr: p}
-		c.MAC, _ = net.ParseMAC(card.Mac) // already validated for the tap's firewall
+		c.MAC, _ = net.ParseMAC(card.Mac)                                // already validated for the tap's firewall
+		c.BootServer, c.BootFile, _ = state.ParseBootFile(card.BootFile) // validated by the metadata, if there is one
 		for _, gw := range card.Gateways {
 			if a, err := netip.ParseAddr(gw); err == nil && a.Is4() {
 				c.Gateway = a

@@ -1,4 +1,4 @@
-// This file changes the firmware, the TPM and the disc of a stopped VM.
+// This file changes the firmware, the TPM and the CD-ROM drives of a stopped VM.
 
 package admin
 
@@ -19,7 +19,7 @@ import (
 type VMDevices struct {
 	Firmware *string // uefi, uefi-secure, or "" for BIOS
 	TPM      *bool
-	CDROM    *string // base image; "" for no drive
+	CDROMs   *[]string // a base image or EmptyDrive for each drive
 }
 
 // roleSuffixes are appended to a VM's name for the names of its auxiliary volumes.
@@ -74,14 +74,19 @@ func (c deviceChange) renew(role string, on bool, disk *pb.Volume) {
 	c.replace(role, name)
 }
 
+// checkDevices refuses a definition whose devices no host could give it.
+func (s VMService) checkDevices(ctx context.Context, vm *pb.VM) error {
+	is := machine.Spec{Name: vm.Name, CPUs: int(vm.Cpus), MemoryBytes: vm.MemoryBytes, Disks: make([]machine.Disk, len(state.VolumesOf(vm)))}
+	return cmp.Or(is.Possible(), s.checkGuest(ctx, vm))
+}
+
 func (s VMService) commitDevices(ctx context.Context, c deviceChange) error {
 	vm := c.vm
-	is := machine.Spec{Name: vm.Name, CPUs: int(vm.Cpus), MemoryBytes: vm.MemoryBytes, Disks: make([]machine.Disk, len(state.VolumesOf(vm)))}
-	if err := is.Possible(); err != nil {
+	if err := s.checkDevices(ctx, vm); err != nil {
 		return err
 	}
 	if vm.Desired != "stopped" {
-		return status.Errorf(status.Held, "VM %s is %s: stop it with `cairn vm stop %[1]s` before you change its firmware, TPM, disc or seed", vm.Name, vm.Desired)
+		return status.Errorf(status.Held, "VM %s is %s: stop it with `cairn vm stop %[1]s` before you change its firmware, TPM, CD-ROM drives or seed", vm.Name, vm.Desired)
 	}
 	res, err := s.assemble(ctx, c.AssembleVM)
 	s.reportRetired(res.GetVolumes())
@@ -91,7 +96,7 @@ func (s VMService) commitDevices(ctx context.Context, c deviceChange) error {
 // setDevices changes the devices of a stopped VM. Another firmware starts with new UEFI variables.
 // The volumes that the VM gives up can be undeleted for at least a day.
 func (s VMService) setDevices(ctx context.Context, name string, to VMDevices) error {
-	vm, err := s.Get(ctx, name)
+	vm, err := s.getWithDrives(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -107,19 +112,13 @@ func (s VMService) setDevices(ctx context.Context, name string, to VMDevices) er
 	if to.TPM != nil && *to.TPM != (state.VolumeWithRole(vm, state.RoleTPM) != "") {
 		c.renew(state.RoleTPM, *to.TPM, disk)
 	}
-	switch {
-	case to.CDROM == nil:
-	case *to.CDROM == "":
-		c.replace(state.RoleCDROM, "")
-	default:
-		if _, err := s.Images().find(ctx, *to.CDROM); err != nil {
+	ports := len(vm.Sata)
+	if to.CDROMs != nil {
+		if err := s.setDrives(ctx, c, *to.CDROMs); err != nil {
 			return err
 		}
-		disc := withSuffix(name, roleSuffixes[state.RoleCDROM])
-		c.Clones = append(c.Clones, &pb.CloneVolume{Volume: *to.CDROM, Snapshot: imageSnapshot, Name: disc, Tenant: &disk.Tenant})
-		c.replace(state.RoleCDROM, disc)
 	}
-	if len(c.Retire)+len(c.Updates) == 0 {
+	if len(c.Retire)+len(c.Updates) == 0 && len(vm.Sata) == ports {
 		return nil
 	}
 	return s.commitDevices(ctx, c)
@@ -155,7 +154,7 @@ func (s VMService) checkFitsRole(ctx context.Context, volume, role string) error
 		return err
 	}
 	if _, image := v.Tags[imageTag]; image {
-		return status.Errorf(status.Invalid, "%s is an image: insert it with `cairn vm set VM --cdrom %[1]s`", volume)
+		return status.Errorf(status.Invalid, "%s is an image: insert it with `cairn vm cdrom insert VM %[1]s`", volume)
 	}
 	if want := stateBytes[role]; want != 0 && v.SizeBytes != want {
 		return status.Errorf(status.Invalid, "volume %s has %d bytes, so it is not the %s volume of a VM, which has %d", volume, v.SizeBytes, role, want)

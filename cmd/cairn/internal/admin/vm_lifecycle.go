@@ -132,13 +132,13 @@ const (
 // given transport; "" stands for NBD.
 func (s VMService) Create(ctx context.Context, vm *pb.VM, from VMFrom, transport string) (*pb.VM, error) {
 	transport = cmp.Or(transport, state.TransportNBD)
-	if err := s.checkTransport(ctx, transport); err != nil {
+	if err := cmp.Or(s.checkTransport(ctx, transport), state.CheckBus(cmp.Or(from.Bus, state.BusVirtio))); err != nil {
 		return nil, err
 	}
 	vm.Cpus, vm.MemoryBytes = max(1, vm.Cpus), cmp.Or(vm.MemoryBytes, DefaultVMMemory)
 	vm.Desired, vm.Needs = cmp.Or(vm.Desired, "stopped"), cmp.Or(vm.Needs, &pb.VMNeeds{})
-	if from == (VMFrom{}) && vm.Firmware == "" {
-		return s.define(ctx, vm, transport)
+	if from.Image == "" && from.Seed == nil && !from.TPM && len(from.CDROMs) == 0 && vm.Firmware == "" {
+		return s.define(ctx, vm, transport, from.Bus, nil)
 	}
 	return s.createWithVolumes(ctx, vm, from, transport)
 }
@@ -150,7 +150,8 @@ func (s VMService) List(ctx context.Context) ([]*pb.VM, error) {
 }
 
 // define stores a new VM's definition, and returns it with the addresses assigned to its NICs.
-func (s VMService) define(ctx context.Context, vm *pb.VM, transport string) (*pb.VM, error) {
+// See addSATA for bus and discs.
+func (s VMService) define(ctx context.Context, vm *pb.VM, transport, bus string, discs []string) (*pb.VM, error) {
 	for _, file := range []string{vm.Kernel, vm.Initrd} {
 		if _, err := os.Stat(file); file != "" && errors.Is(err, fs.ErrNotExist) {
 			s.Say("warning: %s does not exist on this machine; it must exist on the VM's host", file)
@@ -170,10 +171,11 @@ func (s VMService) define(ctx context.Context, vm *pb.VM, transport string) (*pb
 		}
 	}
 	vm.Volume, vm.Disks = disks[0], disks[1:]
-	if err := s.resolveNetworks(ctx, vm.Nics); err != nil {
+	if err := cmp.Or(addSATA(vm, bus, discs), markBootDevices(vm), s.checkGuest(ctx, vm), s.resolveNetworks(ctx, vm.Nics)); err != nil {
 		return nil, err
 	}
 	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: vm, Create: true}}})
+	s.warnOfNetworkBoot(res.GetVm())
 	return res.GetVm(), err
 }
 

@@ -3,6 +3,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,6 +30,9 @@ type NIC struct {
 	Addrs   []string `json:"addresses"`
 	Allow   []string `json:"allow,omitempty"` // inbound firewall rules; empty allows everything
 
+	Model    string `json:"model,omitempty"`    // e1000e; empty for virtio
+	BootFile string `json:"bootFile,omitempty"` // for network boot
+
 	// The fields below are set for a running VM. The counters start when the tap device is created.
 	Tap     string `json:"tap,omitempty"`
 	RxBytes uint64 `json:"rxBytes,omitempty"` // received by the guest
@@ -40,6 +44,7 @@ type NIC struct {
 func nicViews(vm *pb.VM, running []*pb.NICState) (out []NIC) {
 	for _, n := range vm.Nics {
 		w := NIC{Name: n.Name, MAC: n.Mac, Bridge: n.Bridge, VLAN: n.Vlan, Network: n.Network, Addrs: append([]string{}, n.Addrs...), Allow: n.Allow}
+		w.Model, w.BootFile = n.Model, n.BootFile
 		if n.Bridge == state.UserMode {
 			w.Bridge = ""
 		}
@@ -63,6 +68,12 @@ func (w NIC) String() string {
 		at += fmt.Sprintf(", VLAN %d", w.VLAN)
 	}
 	text := fmt.Sprintf("%s %s, %s", w.MAC, at, units.Dash(strings.Join(w.Addrs, " ")))
+	if w.Model != "" {
+		text += "; " + w.Model
+	}
+	if w.BootFile != "" {
+		text += "; boot file " + w.BootFile
+	}
 	if len(w.Allow) > 0 {
 		text += "; allows " + strings.Join(w.Allow, " ")
 	}
@@ -76,7 +87,7 @@ func (w NIC) String() string {
 }
 
 // nicForm describes the NIC syntax in error messages.
-const nicForm = "use bridge=BRIDGE[,vlan=N][,mac=MAC][,ip=ADDRESS][,allow=tcp:PORT], network=NETWORK[,…], or user[,forward=PORT:PORT]"
+const nicForm = "use bridge=BRIDGE[,vlan=N][,mac=MAC][,ip=ADDRESS][,allow=tcp:PORT][,model=e1000e][,boot-file=URL], network=NETWORK[,…], or user[,forward=PORT:PORT]"
 
 // ParseNIC parses a NIC specification. For a NIC on a named network, the bridge and the VLAN stay
 // empty until resolveNetworks fills them in.
@@ -103,6 +114,13 @@ func ParseNIC(text string) (*pb.NIC, error) {
 			n.Addrs = append(n.Addrs, v)
 		case k == "allow" && v != "":
 			n.Allow = append(n.Allow, v)
+		case k == "model":
+			var err error
+			if n.Model, err = nicModel(v); err != nil {
+				return nil, fmt.Errorf("NIC %q: %w", text, err)
+			}
+		case k == "boot-file" && v != "":
+			n.BootFile = v
 		case k == "forward":
 			host, guest, _ := strings.Cut(v, ":")
 			for _, port := range []string{host, guest} {
@@ -163,7 +181,7 @@ func (s VMService) resolveNetworks(ctx context.Context, nics []*pb.NIC) error {
 
 // AddNIC adds a NIC to a VM, and hot-plugs it if the VM is running.
 func (s VMService) AddNIC(ctx context.Context, name string, card *pb.NIC) (NIC, error) {
-	if err := s.resolveNetworks(ctx, []*pb.NIC{card}); err != nil {
+	if err := cmp.Or(s.checkGuest(ctx, &pb.VM{Nics: []*pb.NIC{card}}), s.resolveNetworks(ctx, []*pb.NIC{card})); err != nil {
 		return NIC{}, err
 	}
 	vm, had, err := s.changeNICs(ctx, name, func(vm *pb.VM) error { vm.Nics = append(vm.Nics, card); return nil })

@@ -40,6 +40,7 @@ type VM struct {
 	Last    []string `json:"lastLines,omitempty"` // after a crash: the last lines of its console, then of QEMU
 
 	Transports map[string]string `json:"transports,omitempty"` // by volume, for the disks that do not use NBD: vhost-user
+	VMGuest
 
 	Step     string `json:"step,omitempty"`   // scheduling step: queued, starting, evicting, migrating, switched, landed, returning
 	Reason   string `json:"reason,omitempty"` // why it is on this host, or still waiting
@@ -73,6 +74,7 @@ func (s VMService) View(ctx context.Context, vm *pb.VM) VM {
 	w := VM{Name: vm.Name, State: "stopped", Desired: vm.Desired, Host: vm.Host, CPUs: vm.Cpus, Memory: vm.MemoryBytes, Display: vm.Display, Transports: vm.Transports,
 		Disks: append([]string{vm.Volume}, vm.Disks...), Step: vm.GetQueue().GetStep(), Reason: vm.GetQueue().GetReason(),
 		Class: class(vm), Tenant: vm.GetNeeds().GetTenant(), Restart: cmp.Or(vm.GetNeeds().GetRestart(), state.RestartAlways), Priority: vm.GetNeeds().GetPriority(), Revision: vm.Revision}
+	w.VMGuest = guestView(vm)
 	if w.Step == state.StepQueued {
 		w.State = "pending"
 	}
@@ -120,6 +122,7 @@ func (w VM) Rows() [][]string {
 	if len(w.Transports) > 0 {
 		rows = append(rows, []string{"vhost-user disks", fmt.Sprint(slices.Sorted(maps.Keys(w.Transports)))})
 	}
+	rows = append(rows, w.VMGuest.rows()...)
 	for _, n := range w.NICs {
 		rows = append(rows, []string{n.Name, n.String()})
 	}

@@ -30,6 +30,7 @@ var vmSetters = map[string]func(vm, to *pb.VM){
 	"append":          func(vm, to *pb.VM) { vm.Append = to.Append },
 	"boot":            func(vm, to *pb.VM) { vm.Boot = nonEmpty(to.Boot) },
 	"display":         func(vm, to *pb.VM) { vm.Display = to.Display },
+	"timezone":        func(vm, to *pb.VM) { vm.Timezone = to.Timezone },
 	"local-disk":      func(vm, to *pb.VM) { vm.Needs.DiskBytes = to.Needs.DiskBytes },
 	"bandwidth":       func(vm, to *pb.VM) { vm.Needs.BandwidthBytes = to.Needs.BandwidthBytes },
 	"network":         func(vm, to *pb.VM) { vm.Needs.Networks = nonEmpty(to.Needs.Networks) },
@@ -43,6 +44,7 @@ var vmSetters = map[string]func(vm, to *pb.VM){
 	"restart":         func(vm, to *pb.VM) { vm.Needs.Restart = to.Needs.Restart },
 	"priority":        func(vm, to *pb.VM) { vm.Needs.Priority = to.Needs.Priority },
 	"duration":        func(vm, to *pb.VM) { vm.Needs.DurationMs = to.Needs.DurationMs },
+	"profile":         func(vm, to *pb.VM) { vm.Profile, vm.Timezone = to.Profile, cmp.Or(vm.Timezone, to.Timezone) },
 	"label": func(vm, to *pb.VM) {
 		labels := maps.Clone(vm.Needs.Labels)
 		if labels == nil {
@@ -81,7 +83,11 @@ func (s VMService) Update(ctx context.Context, name string, to *pb.VM, flags []s
 		if n == 0 {
 			return status.Errorf(status.Invalid, "nothing to change: see `cairn vm set --help`")
 		}
-		return nil
+		if !slices.Contains(flags, "boot") {
+			return nil
+		}
+		defer s.warnOfNetworkBoot(vm)
+		return markBootDevices(vm)
 	})
 }
 
@@ -95,7 +101,7 @@ func (s VMService) changeVM(ctx context.Context, name string, change func(vm *pb
 			return err
 		}
 		vm = proto.CloneOf(old)
-		if err := change(vm); err != nil {
+		if err := cmp.Or(change(vm), s.checkGuest(ctx, vm)); err != nil {
 			return err
 		}
 		err = s.Do(ctx, &pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: vm, Revision: old.Revision}}})
@@ -106,6 +112,12 @@ func (s VMService) changeVM(ctx context.Context, name string, change func(vm *pb
 			return err
 		}
 	}
+	return s.applyDefinition(ctx, vm)
+}
+
+// applyDefinition makes a running VM follow its stored definition as far as it can.
+func (s VMService) applyDefinition(ctx context.Context, vm *pb.VM) error {
+	name := vm.Name
 	if vm.Host == "" {
 		return nil
 	}
@@ -123,13 +135,16 @@ func (s VMService) changeVM(ctx context.Context, name string, change func(vm *pb
 }
 
 // AddDisk adds a volume to a VM, and hot-plugs it if the VM is running. With a role, the volume
-// becomes a device of a stopped VM instead. Without a transport, a new disk uses NBD.
-func (s VMService) AddDisk(ctx context.Context, name, volume, role, transport string) error {
+// becomes a device of a stopped VM instead. Without a transport and a bus, a new disk uses NBD and virtio.
+func (s VMService) AddDisk(ctx context.Context, name, volume, role, transport, bus string) error {
 	if err := s.checkTransport(ctx, cmp.Or(transport, state.TransportNBD)); err != nil {
 		return err
 	}
 	if role != "" && transport == state.TransportVhostUser {
 		return status.Errorf(status.Invalid, "only a disk can use vhost-user-blk, and not a VM's %s: leave out the transport", role)
+	}
+	if role != "" && bus != "" {
+		return status.Errorf(status.Invalid, "only a disk has a choice of bus, and not a VM's %s: leave out the bus", role)
 	}
 	if role != "" {
 		return s.addDevice(ctx, name, volume, role)
@@ -143,12 +158,12 @@ func (s VMService) AddDisk(ctx context.Context, name, volume, role, transport st
 	}
 	return s.changeVM(ctx, name, func(vm *pb.VM) error {
 		if vm.Volume != volume && !slices.Contains(vm.Disks, volume) {
+			if bus == state.BusSATA && vm.Desired != "stopped" {
+				return status.Errorf(status.Unsupported, "VM %s is %s, and SATA disks cannot be hot-plugged: stop it with `cairn vm stop %[1]s`, or add the disk with --bus virtio", name, vm.Desired)
+			}
 			vm.Disks = append(vm.Disks, volume)
 		}
-		if transport != "" {
-			state.SetTransport(vm, volume, transport)
-		}
-		return nil
+		return connectDisk(vm, volume, transport, bus)
 	})
 }
 
@@ -179,9 +194,10 @@ func (s VMService) checkSharedMemory(ctx context.Context, name, volume string) e
 		"Stop the VM first, or add the disk over NBD", volume, name)
 }
 
-// SetDisk sets the transport of one of a VM's disks. A running VM gets it at its next start.
-func (s VMService) SetDisk(ctx context.Context, name, volume, transport string) error {
-	if err := s.checkTransport(ctx, transport); err != nil {
+// SetDisk sets the transport, the bus or both of one of a VM's disks. A running VM gets them at its
+// next start.
+func (s VMService) SetDisk(ctx context.Context, name, volume, transport, bus string) error {
+	if err := s.checkTransport(ctx, transport); err != nil && (transport != "" || bus == "") {
 		return err
 	}
 	volume, err := s.Meta.ResolveVolume(ctx, volume)
@@ -192,8 +208,7 @@ func (s VMService) SetDisk(ctx context.Context, name, volume, transport string) 
 		if !slices.Contains(state.VolumesOf(vm), volume) {
 			return errNotADisk(name, volume)
 		}
-		state.SetTransport(vm, volume, transport)
-		return nil
+		return connectDisk(vm, volume, transport, bus)
 	})
 }
 

@@ -25,12 +25,14 @@ type VMFrom struct {
 	Image string     // base image to clone as the first disk; "": the disk exists
 	Size  uint64     // size of that disk; 0: the size of the image
 	Seed  *seed.Seed // cloud-init seed; nil: none
-	CDROM string     // base image for the CD-ROM drive; "": no drive
 	TPM   bool
+
+	CDROMs []string // a base image or EmptyDrive for each CD-ROM drive
+	Bus    string   // of all its disks; "": virtio
 }
 
 // createWithVolumes creates a VM together with its own volumes: a first disk cloned from an image
-// and grown to size, a cloud-init seed with a new instance ID, a CD-ROM, and the UEFI and TPM
+// and grown to size, a cloud-init seed with a new instance ID, its discs, and the UEFI and TPM
 // state. If a step fails, the earlier steps are rolled back.
 func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from VMFrom, transport string) (_ *pb.VM, err error) {
 	if err := s.checkNameFree(ctx, vm.Name); err != nil {
@@ -57,8 +59,12 @@ func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from VMFrom
 		return nil, err
 	}
 	vm.Roles = map[string]string{}
+	var discs []string // by drive
 	own := func(to *pb.VM, role machine.Kind, make func(name string) error) error {
 		name := withSuffix(vm.Name, roleSuffixes[string(role)])
+		if role == machine.CDROM {
+			name = discName(to, len(discs))
+		}
 		if err := make(name); err != nil {
 			return err
 		}
@@ -68,11 +74,16 @@ func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from VMFrom
 		defer cancel()
 		return s.Volumes().tag(ctx, name, seedTag, vm.Name)
 	}
-	if from.CDROM != "" {
-		err = own(vm, machine.CDROM, func(name string) error {
-			_, err := s.Images().clone(ctx, from.CDROM, name, disk.Tenant, 0)
-			return err
-		})
+	for _, image := range from.CDROMs {
+		disc := ""
+		if image != EmptyDrive && err == nil {
+			err = own(vm, machine.CDROM, func(name string) (err error) {
+				disc = name
+				_, err = s.Images().clone(ctx, image, name, disk.Tenant, 0)
+				return err
+			})
+		}
+		discs = append(discs, disc)
 	}
 	if err == nil && vm.Firmware != "" {
 		err = own(vm, machine.Firmware, s.stateVolumeCreator(ctx, disk, machine.MemoryOfUEFI))
@@ -85,7 +96,7 @@ func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from VMFrom
 	}
 	whole, cancel := uninterruptible(ctx) // otherwise it would be unknown whether the VM exists
 	defer cancel()
-	def, err := s.define(whole, vm, transport)
+	def, err := s.define(whole, vm, transport, from.Bus, discs)
 	if err != nil || from.Seed == nil {
 		return def, err
 	}

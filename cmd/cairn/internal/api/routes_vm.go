@@ -24,6 +24,7 @@ type newDevice struct {
 	newDisk
 	Role      string `json:"as,omitempty" doc:"role in which the volume replaces a stopped VM's own: tpm, firmware, seed or cdrom"`
 	Transport string `json:"transport,omitempty" sample:"vhost-user" doc:"transport of the disk: nbd or vhost-user; default nbd"`
+	Bus       string `json:"bus,omitempty" sample:"virtio" doc:"bus of the disk: virtio, or sata if the VM is stopped; default virtio"`
 }
 
 type diskChange struct {
@@ -68,23 +69,24 @@ var vmOps = []op{
 	mutate(http.MethodPost, "/vms/{name}/disks", "addDisk", "Add a disk to a VM, with hot-plug if it is running", putVM,
 		func(in newDevice) []string {
 			cmd := appendIf([]string{"vm", "disk", "add", in.Name, in.Volume}, in.Role != "", "--as", in.Role)
-			return appendIf(cmd, in.Transport != "", "--transport", in.Transport)
+			return appendIf(appendIf(cmd, in.Transport != "", "--transport", in.Transport), in.Bus != "", "--bus", in.Bus)
 		},
 		func(ctx context.Context, s *admin.Session, in newDevice) (none, error) {
-			return none{}, s.VMs().AddDisk(ctx, in.Name, in.Volume, in.Role, in.Transport)
+			return none{}, s.VMs().AddDisk(ctx, in.Name, in.Volume, in.Role, in.Transport, in.Bus)
 		}),
 	mutate(http.MethodPost, "/vms/{name}/disks/{volume}/transport", "setDiskTransport", "Change the transport of a VM's disk, from the VM's next start", putVM,
 		func(in diskChange) []string {
 			return []string{"vm", "disk", "set", in.Name, in.Volume, "--transport", in.Transport}
 		},
 		func(ctx context.Context, s *admin.Session, in diskChange) (none, error) {
-			return none{}, s.VMs().SetDisk(ctx, in.Name, in.Volume, in.Transport)
+			return none{}, s.VMs().SetDisk(ctx, in.Name, in.Volume, in.Transport, "")
 		}),
 	mutate(http.MethodDelete, "/vms/{name}/disks/{volume}", "removeDisk", "Remove a disk from a VM, even while it is running, and keep the volume", putVM,
 		func(in oldDisk) []string { return []string{"vm", "disk", "rm", in.Name, in.Volume} },
 		func(ctx context.Context, s *admin.Session, in oldDisk) (none, error) {
 			return none{}, s.VMs().RemoveDisk(ctx, in.Name, in.Volume)
 		}),
+	insertDisc, ejectDisc,
 	mutate(http.MethodPost, "/vms/{name}/migrate", "migrateVM", "Migrate a running VM to another host", bindVM,
 		func(in moveVM) []string {
 			return appendIf(appendIf([]string{"vm", "migrate", in.Name}, in.To != "", "--to", in.To), in.Cold, "--cold")

@@ -36,7 +36,7 @@ var notInLifecycle = map[string][]string{
 	"they make a cluster of their own":                   {"up", "down", "demo", "bench", "chaos", "net lab"},
 	"they need QEMU and guards; `chaos run migration` and the simulator break VMs": {
 		"vm start", "vm stop", "vm pause", "vm resume", "vm reboot", "vm reset", "vm migrate", "vm exec", "guard", "host witnesses", "libvirt"},
-	"they change a VM's devices or networks, not its data":                              {"vm set", "vm disk", "vm nic", "vm network create", "vm network rm"},
+	"they change a VM's devices or networks, not its data":                              {"vm set", "vm disk", "vm cdrom", "vm nic", "vm network create", "vm network rm"},
 	"they need the kernel's NBD client; chaos/guest tests them in a guest":              {"device", "csi"},
 	"they change routes, not storage; `chaos run fabric` breaks the network":            {"net run", "route add", "route rm"},
 	"they change who has access, not what is stored":                                    {"user", "login", "logout", "api token", "secure"},

@@ -17,10 +17,11 @@ import (
 
 // imageFlags are the flags of `cairn vm create` that create volumes for the VM.
 type imageFlags struct {
-	image, hostname, userData, cdrom string
-	size                             uint64
-	keys                             []string
-	tpm                              bool
+	image, hostname, userData, bus string
+	discs                          discsFlag
+	size                           uint64
+	keys                           []string
+	tpm                            bool
 }
 
 func (i *imageFlags) register(cmd *cobra.Command) {
@@ -29,14 +30,15 @@ func (i *imageFlags) register(cmd *cobra.Command) {
 	units.SizeVar(f, &i.size, "size", "", "size of the first disk, with --image (default: the size of the image)")
 	f.StringArrayVar(&i.keys, "ssh-key", nil, "file with authorized SSH public keys, with --image; may be repeated")
 	f.StringVar(&i.userData, "user-data", "", "cloud-init user data file, with --image")
-	f.StringVar(&i.cdrom, "cdrom", "", "ISO image for the CD-ROM drive, such as an installer")
+	f.Var(&i.discs, "cdrom", "ISO image for a CD-ROM drive, such as an installer, or - for an empty drive; may be repeated")
+	f.StringVar(&i.bus, "bus", "", "bus of all its disks: virtio, or sata for guests without virtio drivers (default: virtio)")
 	f.BoolVar(&i.tpm, "tpm", false, "add a TPM 2.0 device; requires swtpm on the hosts")
 	f.StringVar(&i.hostname, "hostname", "", "hostname of the guest, with --image (default: the VM's name)")
 }
 
 // extraDisks returns the number of disks that the VM gets in addition to the named volumes.
 func (i *imageFlags) extraDisks(vm *pb.VM) (n int) {
-	for _, made := range []string{i.image, i.cdrom, vm.Firmware} {
+	for _, made := range append([]string{i.image, vm.Firmware}, i.discs...) {
 		if made != "" {
 			n++
 		}
@@ -49,7 +51,7 @@ func (i *imageFlags) extraDisks(vm *pb.VM) (n int) {
 
 // create creates the VM and any volumes that it needs.
 func (i *imageFlags) create(cmd *cobra.Command, c *command.Cluster, vm *pb.VM, transport string) error {
-	from := admin.VMFrom{Image: i.image, Size: i.size, CDROM: i.cdrom, TPM: i.tpm}
+	from := admin.VMFrom{Image: i.image, Size: i.size, CDROMs: i.discs, Bus: i.bus, TPM: i.tpm}
 	if i.image == "" {
 		for _, only := range []string{"size", "ssh-key", "user-data", "hostname"} {
 			if cmd.Flags().Changed(only) {

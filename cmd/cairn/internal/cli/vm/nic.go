@@ -42,15 +42,25 @@ func nic(c *command.Cluster) *cobra.Command {
 		}),
 	}
 	var allow []string
+	var model, bootFile string
 	set := &cobra.Command{
-		Use: "set VM NIC", Short: "Set a NIC's inbound firewall rules", Args: cobra.ExactArgs(2),
+		Use: "set VM NIC", Short: "Set a NIC's inbound firewall rules, model or boot file", Args: cobra.ExactArgs(2),
 		Long: `Set a NIC's inbound firewall rules. They apply immediately to a running VM. Replies to connections
-that the guest opens are always allowed. Without --allow, all inbound traffic is allowed.`,
+that the guest opens are always allowed. Without any flag, all inbound traffic is allowed.
+
+A running VM gets another --model or --boot-file at its next start.`,
 		Example: "  cairn vm nic set web nic0 --allow tcp:22 --allow tcp:8000-8080 --allow icmp\n  cairn vm nic set web nic0 --allow none\n  cairn vm nic set web nic0",
-		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.VMs().AllowNIC(ctx, args[0], args[1], allow)
-		}),
 	}
+	set.RunE = c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
+		if model, file := ifChanged(set, "model", model), ifChanged(set, "boot-file", bootFile); model != nil || file != nil {
+			if err := s.VMs().SetNICDevice(ctx, args[0], args[1], model, file); err != nil || !set.Flags().Changed("allow") {
+				return err
+			}
+		}
+		return s.VMs().AllowNIC(ctx, args[0], args[1], allow)
+	})
+	set.Flags().StringVar(&model, "model", "", "device that the guest sees: virtio, or e1000e for guests without virtio drivers")
+	set.Flags().StringVar(&bootFile, "boot-file", "", "tftp://ADDRESS/FILE for network boot, if cairn assigns the NIC's address; empty removes it")
 	set.Flags().StringSliceVar(&allow, "allow", nil, "allowed inbound traffic: tcp:PORT, udp:PORT-PORT, icmp or none; may be repeated")
 	return command.Group(&cobra.Command{Use: "nic", Short: "Manage a VM's NICs, which \"cairn vm show\" lists"}, add, set, rm)
 }

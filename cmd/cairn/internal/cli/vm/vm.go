@@ -23,7 +23,7 @@ import (
 // Command returns `cairn vm`.
 func Command(c *command.Cluster) *cobra.Command {
 	return command.Group(&cobra.Command{Use: "vm", Short: "Manage virtual machines"},
-		create(c), list(c), show(c), start(c), stop(c), reboot(c), reset(c), remove(c), set(c), disk(c), console(c), exec(c), display(c), logs(c), migrate(c), nic(c), network(c),
+		create(c), list(c), show(c), start(c), stop(c), reboot(c), reset(c), remove(c), set(c), disk(c), cdrom(c), console(c), exec(c), display(c), logs(c), migrate(c), nic(c), network(c),
 		snapshot(c), rollback(c), clone(c), undelete(c), backUp(c), restore(c),
 		simple(c, "pause", "Pause a VM, keeping its memory", admin.VMService.Pause),
 		simple(c, "resume", "Resume a paused VM", admin.VMService.Resume))
@@ -44,7 +44,8 @@ func (v *vmFlags) register(cmd *cobra.Command) {
 	f.StringVar(&v.vm.Kernel, "kernel", "", "kernel file on the host, for direct boot (default: boot from disk)")
 	f.StringVar(&v.vm.Initrd, "initrd", "", "initial RAM disk for --kernel")
 	f.StringVar(&v.vm.Append, "append", "", "kernel command line for --kernel; visible to all users on the host's machine")
-	f.StringSliceVar(&v.vm.Boot, "boot", nil, "volumes to boot from first, in this order (default: the order of the disks)")
+	f.StringSliceVar(&v.vm.Boot, "boot", nil, "volumes, CD-ROM drives (cdrom0) and NICs (nic0) to boot from first, in this order (default: the disks, then the drives)")
+	registerProfile(f, v.vm)
 	f.StringVar(&v.vm.Display, "display", "", "display type: vnc, which \"cairn vm display\" shows (default: serial console only)")
 }
 
@@ -62,6 +63,7 @@ func (v *vmFlags) into(name string, disks int) (err error) {
 			}
 		}
 	}
+	completeProfile(vm)
 	return v.needs.into(vm.Needs)
 }
 
@@ -89,7 +91,7 @@ func create(c *command.Cluster) *cobra.Command {
 	cmd.Flags().StringVar(&v.vm.Volume, "volume", "", "volume for the first disk")
 	cmd.Flags().StringVar(&v.vm.Firmware, "firmware", "", "firmware: uefi, or uefi-secure for Secure Boot (default: BIOS)")
 	cmd.Flags().StringArrayVar(&v.vm.Disks, "disk", nil, "additional volume; may be repeated")
-	cmd.Flags().StringArrayVar(&nics, "nic", nil, "NIC: bridge=BRIDGE[,vlan=N][,mac=MAC][,ip=ADDRESS][,allow=tcp:PORT], network=NETWORK, or "+
+	cmd.Flags().StringArrayVar(&nics, "nic", nil, "NIC: bridge=BRIDGE[,vlan=N][,mac=MAC][,ip=ADDRESS][,allow=tcp:PORT][,model=e1000e][,boot-file=URL], network=NETWORK, or "+
 		"user[,forward=PORT:PORT] for NAT in tests; may be repeated")
 	cmd.Flags().StringVar(&transport, "transport", "", "transport of all its disks: nbd or vhost-user (default: nbd)")
 	from.register(cmd)
@@ -98,7 +100,8 @@ func create(c *command.Cluster) *cobra.Command {
 
 func set(c *command.Cluster) *cobra.Command {
 	var v vmFlags
-	var firmware, cdrom string
+	var firmware string
+	var discs discsFlag
 	var tpm bool
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Change a VM, immediately where possible and otherwise at its next start", Args: cobra.ExactArgs(1),
@@ -112,7 +115,7 @@ func set(c *command.Cluster) *cobra.Command {
 			if firmware == "bios" {
 				firmware = ""
 			}
-			devices := admin.VMDevices{Firmware: ifChanged(cmd, "firmware", firmware), TPM: ifChanged(cmd, "tpm", tpm), CDROM: ifChanged(cmd, "cdrom", cdrom)}
+			devices := admin.VMDevices{Firmware: ifChanged(cmd, "firmware", firmware), TPM: ifChanged(cmd, "tpm", tpm), CDROMs: ifChanged(cmd, "cdrom", []string(discs))}
 			return c.With(cmd.Context(), 2*command.Wait, func(ctx context.Context, s *admin.Session) error {
 				return s.VMs().Update(ctx, args[0], v.vm, flags, devices)
 			})
@@ -122,7 +125,7 @@ func set(c *command.Cluster) *cobra.Command {
 	f := cmd.Flags()
 	f.StringVar(&firmware, "firmware", "", "firmware of a stopped VM: bios, uefi or uefi-secure; another firmware starts with new UEFI variables")
 	f.BoolVar(&tpm, "tpm", false, "add a TPM 2.0 device to a stopped VM; --tpm=false removes it")
-	f.StringVar(&cdrom, "cdrom", "", "ISO image for the CD-ROM drive of a stopped VM; empty removes the drive")
+	f.Var(&discs, "cdrom", "ISO image for each CD-ROM drive of a stopped VM, or - for an empty drive; may be repeated; '' removes all drives")
 	return cmd
 }
 
@@ -135,35 +138,37 @@ func ifChanged[T any](cmd *cobra.Command, flag string, value T) *T {
 }
 
 func diskAdd(c *command.Cluster) *cobra.Command {
-	var role, transport string
+	var role, transport, bus string
 	cmd := &cobra.Command{
 		Use: "add NAME VOLUME", Short: "Add a volume to a VM as a disk, even while the VM runs", Args: cobra.ExactArgs(2),
 		Example: "  cairn vm disk add web data\n  cairn vm disk add web db --transport vhost-user\n  cairn vm disk add web old-tpm --as tpm",
 		RunE: c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.VMs().AddDisk(ctx, args[0], args[1], role, transport)
+			return s.VMs().AddDisk(ctx, args[0], args[1], role, transport, bus)
 		}),
 	}
 	cmd.Flags().StringVar(&role, "as", "", "role in which the volume replaces a stopped VM's own, and is deleted with the VM: tpm, firmware, seed or cdrom")
 	cmd.Flags().StringVar(&transport, "transport", "", "transport of the disk: nbd or vhost-user (default: nbd)")
+	cmd.Flags().StringVar(&bus, "bus", "", "bus of the disk: virtio, or sata if the VM is stopped (default: virtio)")
 	return withVM(c, cmd)
 }
 
 func diskSet(c *command.Cluster) *cobra.Command {
-	var transport string
+	var transport, bus string
 	cmd := &cobra.Command{
-		Use: "set NAME VOLUME --transport TRANSPORT", Short: "Change the transport of a VM's disk, from the VM's next start", Args: cobra.ExactArgs(2),
-		Example: "  cairn vm disk set web data --transport vhost-user",
+		Use: "set NAME VOLUME", Short: "Change the transport or the bus of a VM's disk, from the VM's next start", Args: cobra.ExactArgs(2),
+		Example: "  cairn vm disk set web data --transport vhost-user\n  cairn vm disk set win c --bus virtio",
 		PreRunE: func(*cobra.Command, []string) error {
-			if transport == "" {
-				return command.Usagef("nothing to change: add --transport nbd or --transport vhost-user")
+			if transport == "" && bus == "" {
+				return command.Usagef("nothing to change: add --transport nbd, --transport vhost-user, --bus virtio or --bus sata")
 			}
 			return nil
 		},
 		RunE: c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.VMs().SetDisk(ctx, args[0], args[1], transport)
+			return s.VMs().SetDisk(ctx, args[0], args[1], transport, bus)
 		}),
 	}
 	cmd.Flags().StringVar(&transport, "transport", "", "transport of the disk: nbd or vhost-user")
+	cmd.Flags().StringVar(&bus, "bus", "", "bus of the disk: virtio or sata")
 	return withVM(c, cmd)
 }
 
