@@ -71,7 +71,7 @@ install: $(CAIRN)
 	install -d $(DESTDIR)$(PREFIX)/lib/systemd/system $(SHARE)/man/man1 $(SHARE)/doc/cairn \
 	  $(SHARE)/bash-completion/completions $(SHARE)/zsh/site-functions $(SHARE)/fish/vendor_completions.d
 	@export CAIRN_DIR= CAIRN_META= XDG_DATA_HOME= HOME='~'; \
-	for u in $(notdir $(wildcard docs/samples/cairn-*)); do \
+	for u in $(notdir $(wildcard docs/samples/cairn*)); do \
 	  $(CAIRN) config sample $$u | sed '1d; s:/usr/bin/cairn:$(PREFIX)/bin/cairn:' >$(DESTDIR)$(PREFIX)/lib/systemd/system/$$u; \
 	done; \
 	$(CAIRN) manual $(SHARE)/man/man1; gzip -9nf $(SHARE)/man/man1/cairn*.1; \
@@ -196,11 +196,11 @@ $(CINDER): | deps
 
 # A minimal Debian for the package tests, from this machine's package mirror. Raise the number when
 # the list of packages changes.
-DEBIAN := .cache/debian-2
+DEBIAN := .cache/debian-3
 $(DEBIAN): | deps
 	rm -rf $@.new; mkdir -p $(@D); . /etc/os-release; \
 	from=$$(apt-get indextargets --format '$$(REPO_URI)' 'Created-By: Packages' "Codename: $$VERSION_CODENAME" 'Component: main' | head -n 1); \
-	mmdebstrap --quiet --variant=apt --include=systemd,systemd-sysv,passwd,iproute2,nftables,rpm,openssh-server --dpkgopt=force-unsafe-io "$$VERSION_CODENAME" $@.new "$$from"
+	mmdebstrap --quiet --variant=apt --include=systemd,systemd-sysv,passwd,iproute2,nftables,rpm,openssh-server,qemu-system-x86,swtpm --dpkgopt=force-unsafe-io "$$VERSION_CODENAME" $@.new "$$from"
 	mv $@.new $@
 
 # A newer QEMU, from Debian's backports on this machine's package mirror, for the tests of migration

@@ -53,6 +53,8 @@ var layers = map[string]int{
 	"cmd/proxmox":                        5,
 	"cmd/cinder":                         5,
 
+	"cmd/cairn/internal/daemon/peers": 4,
+
 	"chunk/gateway":    4,
 	"meta/server":      4,
 	"placement/driver": 4,
@@ -130,6 +132,7 @@ var layers = map[string]int{
 	"proto/runset":      0,
 	"proto/sizes":       0,
 	"proto/status":      0,
+	"proto/systemd":     0,
 	"proto/text":        0,
 	"proto/together":    0,
 	"netplane/keyring":  0,
@@ -150,6 +153,8 @@ var reasons = map[string]string{
 	"github.com/onsi/gomega":                      "the assertions of the CSI conformance suite",
 	"github.com/digitalocean/go-libvirt":          "a pure Go libvirt RPC client, generated from libvirt's own definitions and maintained upstream",
 	"github.com/cilium/ebpf":                      "assembles, loads and looks up the NIC firewall's eBPF programs without a C compiler",
+	"github.com/coreos/go-systemd/v22":            "asks systemd for the VMs' scopes; the client that container runtimes use",
+	"github.com/godbus/dbus/v5":                   "the D-Bus connection and value types of go-systemd",
 	"github.com/hashicorp/go-hclog":               "the logger interface that hashicorp/raft requires",
 	"github.com/hashicorp/raft":                   "consensus for the metadata, which needs a proven implementation",
 	"github.com/hashicorp/raft-boltdb/v2":         "stores the Raft log and vote; maintained by the authors of hashicorp/raft",

@@ -19,11 +19,13 @@ const (
 	retryMax             = 10 * time.Minute
 )
 
-// evacuate plans moves for the VMs of hosts that are drained or in maintenance, a few at a time.
+// evacuate plans moves for the VMs of hosts that are drained, in maintenance or shutting down, a few
+// at a time.
 func (t *Term) evacuate(kv state.KV, now time.Duration) []*pb.BindVM {
 	t.attempts.settle(kv, now)
 	var leave []*pb.VM
 	for _, h := range state.Hosts(kv) {
+		h, _ = t.forVMs(h, now)
 		if !state.TakesNothing(h) || h.KeepsVms && !h.Drained || t.silentFor(h.Name, now) > upFor {
 			continue
 		}

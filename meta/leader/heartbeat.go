@@ -24,6 +24,7 @@ type beat struct {
 	audit   string                    // RenewRequest.audit_end
 	running []*pb.RunningVM
 	attachments
+	leaving
 }
 
 // attachments is a heartbeat's report on the volumes attached on its host.
@@ -107,6 +108,7 @@ func holds(kv state.KV, req *pb.RenewRequest, l *pb.Lease) *pb.Volume {
 // recordHeartbeat records a heartbeat of a registered host.
 func (t *Term) recordHeartbeat(req *pb.RenewRequest, attached attachments, now time.Duration) {
 	b := &beat{at: now, usage: map[string]*pb.StoreUsage{}, audit: req.AuditEnd, running: req.Running, attachments: attached}
+	b.leaving = leaving{req.ShuttingDown, req.Evacuate}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, u := range req.Usage {

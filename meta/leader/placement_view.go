@@ -28,7 +28,8 @@ func (t *Term) picture(kv state.KV, now time.Duration, except []string) *Picture
 	for _, h := range t.Hosts(kv, now) {
 		if !not[h.Host.Name] {
 			lives := !state.Guarded(h.Host) || h.Host.Lost < h.Host.Epoch && quiet[h.Host.Name] == 0
-			p.Hosts = append(p.Hosts, HostView{Host: h.Host, Up: h.Up && lives, FreeBytes: freeOn(h)})
+			host, shuttingDown := t.forVMs(h.Host, now)
+			p.Hosts = append(p.Hosts, HostView{Host: host, ShuttingDown: shuttingDown, Up: h.Up && lives, FreeBytes: freeOn(h)})
 		}
 	}
 	return p

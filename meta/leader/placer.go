@@ -94,6 +94,8 @@ type HostView struct {
 	*pb.Host
 	Up        bool
 	FreeBytes uint64 // total of its stores
+
+	ShuttingDown bool // Host then shows it in maintenance
 }
 
 // ChunkView is a chunk as placement sees it.

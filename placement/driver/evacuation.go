@@ -132,6 +132,8 @@ func (placer) Leave(p *leader.Picture, vms []*pb.VM, limit int) (binds []*pb.Bin
 		h, why := p.Hosts[at], "is entering maintenance"
 		if h.Drained {
 			why = "is drained"
+		} else if h.ShuttingDown {
+			why = "is shutting down"
 		}
 		d := s.depart(vm, at, h.RestartsVms, nil)
 		if d.to < 0 {

@@ -77,6 +77,11 @@ func (a *Agent) adopt(dir, name string) (*vm, error) {
 	e.m = m
 	err = errors.Join(a.serveAdopted(e), a.restartNICHelpers(e), a.connect(e, m.Spec(), m.Spec().Disks...))
 	a.watch(e, m)
+	a.background(func() { // the guest is waiting for its disks
+		if err := m.Confine(); err != nil {
+			a.cfg.Log.Warn("cannot move an adopted VM into its cgroup", "vm", name, "err", err)
+		}
+	})
 	if m.Restarting() {
 		a.restartDevices(e)
 	}

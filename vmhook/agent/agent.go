@@ -318,7 +318,7 @@ func (a *Agent) watch(e *vm, m *machine.Machine) {
 		}
 		e.attaching.Lock()
 		e.detached = true
-		err := errors.Join(unkept, a.shut(e), a.detach(e.volumes.all()), m.Forget())
+		err := errors.Join(unkept, a.shut(e), a.release(e))
 		e.attaching.Unlock()
 		m.Release()
 		a.drop(e, err)
@@ -436,6 +436,9 @@ func (a *Agent) Pause(ctx context.Context, name string) error {
 	e, err := a.find(ctx, name)
 	if err != nil {
 		return err
+	}
+	if e.m.Halted() {
+		return status.Errorf(status.Conflict, "cannot pause VM %s: it is shutting down together with its host", name)
 	}
 	blocked := e.draining() // then QEMU does not even see the request
 	if err := e.m.Pause(ctx); blocked || !errors.Is(err, status.Timeout) || e.status().State != "paused" {

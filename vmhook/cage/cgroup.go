@@ -1,4 +1,4 @@
-// This file limits a program's memory, tasks and CPU with cgroups.
+// This file limits a program's memory, tasks and CPU with cgroups, on a machine without systemd.
 
 package cage
 
@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strconv"
 	"syscall"
 	"time"
 )
@@ -16,30 +15,45 @@ import (
 type Limits struct {
 	MemoryBytes uint64
 	Tasks       int // processes and threads
-	CPUs        int // its weight under CPU contention; it may use at most one CPU more than this
+	CPUs        int // determines CPUWeight and CPUsMax
 }
 
-// cgroups is the mount point of the cgroup file system.
-const cgroups = "/sys/fs/cgroup"
+// CPUWeight returns the program's weight among the others under CPU contention, in the unit of
+// cgroup v2.
+func (l Limits) CPUWeight() int { return min(100*l.CPUs, 10_000) }
 
-// groupsOf returns a user's cgroups: one with cgroup v2, or one per controller with v1.
-func groupsOf(root string, uid int) (groups []string, v2 bool) {
-	name := fmt.Sprintf("cairn-vm-%d", uid)
+// CPUsMax returns how many CPUs the program may keep busy.
+func (l Limits) CPUsMax() int { return l.CPUs + 1 }
+
+const (
+	// cgroups is the mount point of the cgroup file system.
+	cgroups = "/sys/fs/cgroup"
+
+	// parent holds the cgroups of all programs. They compete with each other inside it, and only with
+	// its default weight against the rest of the machine. It exists while it has any.
+	parent = "cairn-vms"
+)
+
+// groupsOf returns a user's cgroups below dir: one with cgroup v2, or one per controller with v1.
+func groupsOf(root, dir string, uid int) (groups []string, v2 bool) {
+	name := filepath.Join(dir, fmt.Sprintf("cairn-vm-%d", uid))
 	if _, err := os.Stat(filepath.Join(root, "cgroup.controllers")); err == nil {
 		return []string{filepath.Join(root, name)}, true
 	}
 	return []string{filepath.Join(root, "memory", name), filepath.Join(root, "pids", name), filepath.Join(root, "cpu", name)}, false
 }
 
-// Limit creates a user's cgroups and moves the process into them; Unlimit removes them. They are
+// Limit creates a user's cgroups and moves the processes into them; Unlimit removes them. They are
 // outside the cgroup of the service that starts the program, so that the service can restart while
 // the program keeps running. The move takes the kernel some milliseconds, during which the program
 // is already starting.
-func Limit(uid, pid int, l Limits) error {
+func Limit(uid int, pids []int, l Limits) error {
 	groups, err := limit(cgroups, uid, l)
 	for _, g := range groups {
-		if err == nil {
-			err = os.WriteFile(filepath.Join(g, "cgroup.procs"), []byte(strconv.Itoa(pid)), 0)
+		for _, pid := range pids {
+			if err == nil {
+				err = set(g, "cgroup.procs", pid)
+			}
 		}
 	}
 	return err
@@ -51,46 +65,60 @@ func TryLimits(uid int) error {
 	return errors.Join(err, Unlimit(uid))
 }
 
+func set(group, name string, value any) error {
+	return os.WriteFile(filepath.Join(group, name), fmt.Append(nil, value), 0)
+}
+
 func limit(root string, uid int, l Limits) (groups []string, err error) {
-	groups, v2 := groupsOf(root, uid)
-	cpu := groups[len(groups)-1]
-	memory, pids := filepath.Join(cpu, "memory.max"), filepath.Join(cpu, "pids.max")
+	groups, v2 := groupsOf(root, parent, uid)
 	if v2 {
-		err = os.WriteFile(filepath.Join(root, "cgroup.subtree_control"), []byte("+memory +pids"), 0)
-	} else {
-		groups, memory, pids = groups[:2], filepath.Join(groups[0], "memory.limit_in_bytes"), filepath.Join(groups[1], "pids.max")
+		return groups, limitV2(root, groups[0], l)
 	}
-	for _, g := range groups {
-		if merr := os.Mkdir(g, 0o755); err == nil && !errors.Is(merr, os.ErrExist) {
-			err = merr
-		}
+	memory, pids, cpu := groups[0], groups[1], groups[2]
+	if err := errors.Join(create(memory), create(pids)); err != nil {
+		return nil, err
 	}
-	if err == nil {
-		err = os.WriteFile(memory, []byte(strconv.FormatUint(l.MemoryBytes, 10)), 0)
+	if errors.Join(create(cpu), set(cpu, "cpu.shares", 1024*l.CPUs), set(cpu, "cpu.cfs_quota_us", l.CPUsMax()*periodUs)) != nil {
+		groups = groups[:2] // the kernel may lack the CPU controller; the other limits work without it
 	}
-	if err == nil {
-		err = os.WriteFile(pids, []byte(strconv.Itoa(l.Tasks)), 0)
-	}
-	if err == nil && limitCPU(root, cpu, v2, l.CPUs) == nil && !v2 { // the kernel may lack the CPU controller; the other limits work without it
-		groups = append(groups, cpu)
-	}
-	return groups, err
+	return groups, errors.Join(set(memory, "memory.limit_in_bytes", l.MemoryBytes), set(pids, "pids.max", l.Tasks))
 }
 
 // periodUs is the kernel's CFS period. A program's quota is one period per CPU that it may use.
 const periodUs = 100_000
 
-func limitCPU(root, group string, v2 bool, cpus int) error {
-	set := func(dir, name string, value any) error {
-		return os.WriteFile(filepath.Join(dir, name), fmt.Append(nil, value), 0)
+func limitV2(root, group string, l Limits) error {
+	enable := func(controllers string) error {
+		return errors.Join(set(root, "cgroup.subtree_control", controllers), set(filepath.Dir(group), "cgroup.subtree_control", controllers))
 	}
-	if v2 {
-		return errors.Join(set(root, "cgroup.subtree_control", "+memory +pids +cpu"), set(group, "cpu.weight", min(100*cpus, 10_000)), set(group, "cpu.max", (cpus+1)*periodUs))
-	}
-	if err := os.Mkdir(group, 0o755); err != nil && !errors.Is(err, os.ErrExist) {
+	if err := create(group); err != nil {
 		return err
 	}
-	return errors.Join(set(group, "cpu.shares", 1024*cpus), set(group, "cpu.cfs_quota_us", (cpus+1)*periodUs))
+	if err := errors.Join(enable("+memory +pids"), set(group, "memory.max", l.MemoryBytes), set(group, "pids.max", l.Tasks)); err != nil {
+		return err
+	}
+	// The kernel may lack the CPU controller; the other limits work without it.
+	_ = errors.Join(enable("+memory +pids +cpu"), set(group, "cpu.weight", l.CPUWeight()), set(group, "cpu.max", l.CPUsMax()*periodUs))
+	return nil
+}
+
+// createTries bounds how often create loses the parent to the Unlimit of another program.
+const createTries = 10
+
+// create creates a cgroup and its parent, but not the directory of a missing controller.
+func create(group string) (err error) {
+	for range createTries {
+		if err = os.Mkdir(filepath.Dir(group), 0o755); err == nil || errors.Is(err, os.ErrExist) {
+			err = os.Mkdir(group, 0o755)
+		}
+		if !errors.Is(err, os.ErrNotExist) && !errors.Is(err, syscall.ENODEV) {
+			break
+		}
+	}
+	if errors.Is(err, os.ErrExist) {
+		return nil
+	}
+	return err
 }
 
 // An exited process stays in its cgroups until its parent has reaped it.
@@ -101,15 +129,30 @@ const (
 
 // Unlimit removes the cgroups of a user whose program has exited.
 func Unlimit(uid int) error {
-	groups, _ := groupsOf(cgroups, uid)
+	groups, _ := groupsOf(cgroups, parent, uid)
+	err := errors.Join(remove(groups), RemoveOldGroups(uid))
+	for _, g := range groups {
+		_ = os.Remove(filepath.Dir(g)) // fails while it has other cgroups
+	}
+	return err
+}
+
+// RemoveOldGroups removes the cgroups that earlier releases created for a user at the top of the
+// hierarchy. Its processes must have left them.
+func RemoveOldGroups(uid int) error {
+	groups, _ := groupsOf(cgroups, "", uid)
+	return remove(groups)
+}
+
+func remove(groups []string) error {
 	var errs []error
 	for _, g := range groups {
-		err := os.Remove(g)
-		for end := time.Now().Add(reapMaxWait); errors.Is(err, syscall.EBUSY) && time.Now().Before(end); err = os.Remove(g) {
+		err := syscall.Rmdir(g)
+		for end := time.Now().Add(reapMaxWait); err == syscall.EBUSY && time.Now().Before(end); err = syscall.Rmdir(g) {
 			time.Sleep(reapPoll)
 		}
-		if !errors.Is(err, os.ErrNotExist) {
-			errs = append(errs, err)
+		if _, serr := os.Stat(g); err != nil && serr == nil { // a read-only mount does not report a missing cgroup as such
+			errs = append(errs, &os.PathError{Op: "remove", Path: g, Err: err})
 		}
 	}
 	return errors.Join(errs...)

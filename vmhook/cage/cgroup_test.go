@@ -9,8 +9,8 @@ import (
 // TestLimitWritesCgroupV1AndV2 uses directories that imitate the cgroup file system.
 func TestLimitWritesCgroupV1AndV2(t *testing.T) {
 	for version, want := range map[string]map[string]string{
-		"1": {"memory/cairn-vm-7/memory.limit_in_bytes": "4096", "pids/cairn-vm-7/pids.max": "9", "cpu/cairn-vm-7/cpu.shares": "2048", "cpu/cairn-vm-7/cpu.cfs_quota_us": "300000"},
-		"2": {"cgroup.subtree_control": "+memory +pids +cpu", "cairn-vm-7/cpu.weight": "200", "cairn-vm-7/cpu.max": "300000", "cairn-vm-7/memory.max": "4096", "cairn-vm-7/pids.max": "9"},
+		"1": {"memory/cairn-vms/cairn-vm-7/memory.limit_in_bytes": "4096", "pids/cairn-vms/cairn-vm-7/pids.max": "9", "cpu/cairn-vms/cairn-vm-7/cpu.shares": "2048", "cpu/cairn-vms/cairn-vm-7/cpu.cfs_quota_us": "300000"},
+		"2": {"cairn-vms/cgroup.subtree_control": "+memory +pids +cpu", "cgroup.subtree_control": "+memory +pids +cpu", "cairn-vms/cairn-vm-7/cpu.weight": "200", "cairn-vms/cairn-vm-7/cpu.max": "300000", "cairn-vms/cairn-vm-7/memory.max": "4096", "cairn-vms/cairn-vm-7/pids.max": "9"},
 	} {
 		root := t.TempDir()
 		if version == "2" {

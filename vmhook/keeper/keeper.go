@@ -174,6 +174,13 @@ func (k *Keeper) begin(vm string) bool {
 	return true
 }
 
+// Busy reports whether the keeper is carrying out a step of a VM.
+func (k *Keeper) Busy(vm string) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.busy[vm]
+}
+
 func (k *Keeper) end(vm string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -192,7 +199,7 @@ func (k *Keeper) bind(ctx context.Context, vm *pb.VM, host, desired string, q *p
 
 // Rebooted handles a machine that ended because its host was restarted. The VM is restarted on this
 // host unless it has been started elsewhere. The caller must retry on status.Unavailable, which
-// means that the metadata service is unreachable.
+// means that the metadata service is unreachable or the VM has a step to finish.
 func (k *Keeper) Rebooted(ctx context.Context, name string) error {
 	ctx, cancel := context.WithTimeout(ctx, bindWait)
 	defer cancel()
@@ -206,8 +213,10 @@ func (k *Keeper) Rebooted(ctx context.Context, name string) error {
 	vm := rep.Vms[0]
 	queue := &pb.VMQueue{Step: state.StepStarting, Reason: "host " + k.cfg.Host + " was restarted"}
 	switch step := vm.GetQueue().GetStep(); {
-	case vm.Host != k.cfg.Host || vm.Desired != "running" || step != "" && step != state.StepStarting:
+	case vm.Host != k.cfg.Host || vm.Desired != "running":
 		return nil
+	case step != "" && step != state.StepStarting: // a migration that fails leaves the VM here, without a machine
+		return status.Errorf(status.Unavailable, "cannot restart VM %s yet: it is %s", name, step)
 	case step == state.StepStarting: // the previous process's "running" report may still arrive; a new revision makes it fail
 		queue = vm.Queue
 	}

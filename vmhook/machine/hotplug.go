@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"time"
@@ -253,8 +252,8 @@ func (m *Machine) AddCPUs(ctx context.Context, n int) error {
 		}
 	}
 	m.onlineCPUs(ctx, n)
-	spec := m.Spec()
-	return spec.limit(m.rec.PID, io.Discard) // a failure was already logged at the start
+	_ = m.Confine() // a failure was already logged at the start
+	return nil
 }
 
 func (m *Machine) noteCPUs(n int) error {

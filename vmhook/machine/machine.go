@@ -322,14 +322,14 @@ func Volumes(dir, name string) ([]string, error) {
 	return names, nil
 }
 
-// Rebooted reports whether a machine was started before the host's last restart.
+// Rebooted reports whether a machine was started before the host's last restart, or halted for one.
 func Rebooted(dir, name string) (bool, error) {
 	rec, err := loadRecord(dir, name)
 	if err != nil {
 		return false, err
 	}
 	boot, err := linux.BootID()
-	return err == nil && rec.BootID != boot, err
+	return err == nil && (rec.BootID != boot || rec.Halted), err
 }
 
 // newMachine starts monitoring a process.

@@ -50,6 +50,8 @@ type record struct {
 	Frozen   bool `json:"frozen,omitempty"` // the guest's file systems may be frozen
 	// Restarting means that RestartDevices may have paused the guest.
 	Restarting bool `json:"restarting,omitempty"`
+	// Halted means that the guest was told to shut down together with its host.
+	Halted bool `json:"halted,omitempty"`
 	// Before is the usage accumulated on previous hosts.
 	Before Usage `json:"before,omitzero"`
 
@@ -197,8 +199,10 @@ func spawn(rec *record, program string, args []string, f files) (*process, error
 			err = errors.Join(err, file.Close())
 		}
 	}
-	if cmd.Process != nil {
-		err = errors.Join(err, s.limit(cmd.Process.Pid, log))
+	if err == nil {
+		if cerr := rec.confine(cmd.Process.Pid); cerr != nil {
+			_, err = fmt.Fprintf(log, "running without memory and process limits: %v\n", cerr)
+		}
 	}
 	err = errors.Join(err, log.Close())
 	if err != nil && cmd.Process != nil {
@@ -207,9 +211,6 @@ func spawn(rec *record, program string, args []string, f files) (*process, error
 	if err != nil {
 		return nil, status.Errorf(status.IO, "start QEMU: %w", err)
 	}
-	// Guests must not inherit the host process's protection from the OOM killer. A failure here
-	// affects only the order in which processes are killed.
-	_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", cmd.Process.Pid), []byte("0"), 0)
 	p := &process{pid: cmd.Process.Pid, done: make(chan struct{}), kill: cmd.Process.Kill}
 	go func() {
 		why := "exit status 0"

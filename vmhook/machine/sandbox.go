@@ -5,8 +5,6 @@ package machine
 import (
 	"bytes"
 	"errors"
-	"fmt"
-	"io"
 	"io/fs"
 	"net"
 	"os"
@@ -126,19 +124,6 @@ func (c *Cage) remove() error {
 	return cage.Unlimit(c.UID)
 }
 
-// limit applies the limits to a QEMU that has just started. If that fails, QEMU runs without them
-// and its log says so.
-func (s *Spec) limit(pid int, log io.Writer) error {
-	if s.Cage == nil || s.Cage.UID == 0 {
-		return nil
-	}
-	err := cage.Limit(s.Cage.UID, pid, s.limits())
-	if err != nil {
-		_, err = fmt.Fprintf(log, "running without memory and process limits: %v\n", err)
-	}
-	return err
-}
-
 // command returns the command that starts QEMU, in its sandbox if it has one.
 func command(s *Spec, program string, args []string, f files) (*exec.Cmd, error) {
 	if s.Cage == nil {
@@ -207,14 +192,6 @@ func TryCage(program string, uid int) error {
 		return status.Errorf(status.Unsupported, "%s (%w)", bytes.TrimSpace(out), err)
 	}
 	return nil
-}
-
-// TryLimits returns an error if limits cannot be set for a machine that runs as uid.
-func TryLimits(uid int) error {
-	if uid == 0 {
-		return status.Errorf(status.Permission, "only root may set them")
-	}
-	return cage.TryLimits(uid)
 }
 
 // sockets returns the files that QEMU inherits, from descriptor 3 on.

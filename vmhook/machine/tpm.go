@@ -69,7 +69,7 @@ func startTPM(rec *record, f files, log *os.File) (qemu *os.File, err error) {
 	if err = cmd.Start(); err == nil {
 		rec.TPMPID = cmd.Process.Pid
 		rec.TPMStart, err = startTicks(rec.TPMPID)
-		err = cmp.Or(err, rec.save(f), s.limit(rec.TPMPID, log))
+		err = cmp.Or(err, rec.save(f))
 		go func() { _ = cmd.Wait() }() // its log shows why it exited
 	}
 	if err = errors.Join(err, own.Close()); err != nil {

@@ -61,18 +61,20 @@ func (s *Startup) Done(state string) {
 	s.notify(state)
 }
 
-func (s *Startup) notify(state string) {
+func (s *Startup) notify(state string) { s.send("READY=1\nSTATUS=" + state) }
+
+func (s *Startup) send(message string) {
 	if s.socket == "" {
 		return
 	}
 	conn, err := net.Dial("unixgram", s.socket)
 	if err == nil {
 		if err = conn.SetDeadline(time.Now().Add(notifyWait)); err == nil {
-			_, err = fmt.Fprintf(conn, "READY=1\nSTATUS=%s", state)
+			_, err = fmt.Fprint(conn, message)
 		}
 		err = errors.Join(err, conn.Close())
 	}
 	if err != nil {
-		s.log.Warn("cannot tell systemd that the daemon has started", "err", err)
+		s.log.Warn("cannot notify systemd", "message", message, "err", err)
 	}
 }

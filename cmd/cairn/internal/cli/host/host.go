@@ -34,6 +34,7 @@ func Command(c *command.Cluster) *cobra.Command {
 			}
 			startup.Ready()
 			<-cmd.Context().Done()
+			startup.Stopping(h)
 			return h.Close()
 		},
 	}

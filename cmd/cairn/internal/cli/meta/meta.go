@@ -48,7 +48,7 @@ func Command(c *command.Cluster) *cobra.Command {
 				return err
 			}
 			startup.Ready()
-			return waitMeta(cmd.Context(), m)
+			return waitMeta(cmd.Context(), m, startup)
 		},
 	}
 	run.Flags().StringVar(&file, "config", "", "configuration file")
@@ -58,9 +58,10 @@ func Command(c *command.Cluster) *cobra.Command {
 }
 
 // waitMeta waits until ctx ends or the node stops on its own, and closes the node.
-func waitMeta(ctx context.Context, m *metanode.Node) error {
+func waitMeta(ctx context.Context, m *metanode.Node, startup *command.Startup) error {
 	select {
 	case <-ctx.Done():
+		startup.Stopping(m)
 		return m.Close()
 	case <-m.Done:
 		return errors.Join(status.Errorf(status.Internal, "the metadata node stopped unexpectedly; see its log for the reason"), m.Close())

@@ -91,6 +91,8 @@ type Host struct {
 
 	VMs
 
+	Shutdown
+
 	Network Network `toml:"network,omitempty"`
 
 	MemoryBytes uint64        `toml:"-"`
@@ -329,7 +331,7 @@ func (c *Host) Check() (err error) {
 			return fmt.Errorf("memory: %w", err)
 		}
 	}
-	if err := cmp.Or(c.Sizing.check(), c.Resources.check(), c.VMs.check()); err != nil {
+	if err := cmp.Or(c.Sizing.check(), c.Resources.check(), c.VMs.check(), c.Shutdown.check()); err != nil {
 		return err
 	}
 	return cmp.Or(c.checkWraps(), c.checkStores())

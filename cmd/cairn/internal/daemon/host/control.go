@@ -322,9 +322,13 @@ func (c *control) lastLines(ctx context.Context, name string) []string {
 }
 
 // HostStatus implements pb.HostControlServer.
-func (c *control) HostStatus(ctx context.Context, _ *pb.HostStatusRequest) (*pb.HostStatusReply, error) {
+func (c *control) HostStatus(ctx context.Context, r *pb.HostStatusRequest) (*pb.HostStatusReply, error) {
+	if r.GetMachinesOnly() {
+		names, known := c.h.machines()
+		return &pb.HostStatusReply{Host: c.h.cfg.Name, Machines: names, KnowsMachines: known, ShuttingDown: c.h.shutdown.begun.Load()}, nil
+	}
 	rep := &pb.HostStatusReply{Host: c.h.cfg.Name, Stores: c.h.usage(), Session: c.h.gw.Session(), UnixNs: time.Now().UnixNano(), Program: build.Program(), VmsOpen: c.h.vms.Open(ctx), Plain: c.h.keys.Plain(), Trust: c.h.keys.Number(), Nbd: c.h.cfg.NBD, Armed: c.h.gw.Armed(), VmsTrouble: c.h.vmsTrouble(linux.SinceBoot())}
-	rep.Version = build.Version()
+	rep.Version, rep.ShuttingDown = build.Version(), c.h.shutdown.begun.Load()
 	rep.Machines, rep.KnowsMachines = c.h.machines()
 	rep.DiskProblems = c.h.diskProblems()
 	rep.Keys, rep.Retries = c.h.keyFiles.troubles(), c.h.failedWork()

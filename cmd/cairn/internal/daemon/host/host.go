@@ -99,6 +99,7 @@ type Host struct {
 
 	devices devices // local kernel block devices
 
+	shutdown machineShutdown
 	together bool // other hosts are stopping too; set by Close
 }
 
@@ -109,6 +110,7 @@ func Start(ctx context.Context, cfg *config.Host, log *slog.Logger) (h *Host, er
 	h = &Host{cfg: cfg, vault: vault.New(cfg.Wraps), log: log.With("host", cfg.Name), adopted: make(chan struct{}), began: linux.SinceBoot(), gone: make(chan struct{}, 1), migrations: newMigrations()}
 	h.services, h.vault.MayWrap, h.retries = h.vault.Watch(), h.checkClusterKey, retry.NewSet(h.log)
 	h.external.h = h
+	h.shutdown.halting, h.shutdown.beginHalt = context.WithCancel(context.Background())
 	h.log.Info("starting")
 	defer func() {
 		if err != nil {
@@ -297,7 +299,7 @@ func (h *Host) introduce(ctx context.Context) error {
 }
 
 func (h *Host) startGateway() error {
-	h.keeper = keeper.New(keeper.Config{Host: h.cfg.Name, Machines: keptVMs{h}, Migrator: migrator{h}, Meta: h.meta, Epoch: h.epoch, Look: func() { h.gw.RenewNow() }, Log: h.log})
+	h.keeper = keeper.New(keeper.Config{Host: h.cfg.Name, Machines: keptVMs{h}, Migrator: haltingMigrator{migrator{h}}, Meta: h.meta, Epoch: h.epoch, Look: func() { h.gw.RenewNow() }, Log: h.log})
 	h.worker = newSupervisor(workerSetup{Host: h.cfg.Name, Identity: h.keys.Dir(), Keys: h.cfg.Wraps}, h.metaAddrs, h.log)
 	var leaseCap func() time.Duration
 	if h.guard != nil {
@@ -354,6 +356,7 @@ func (h *Host) serveControl(ctx context.Context) error {
 	h.background(h.keeper.Run)
 	h.background(h.collectGarbage)
 	h.background(h.watchPeers)
+	h.background(h.keepRoster)
 	h.background(h.saveMetaAddrs)
 	h.background(h.watch)
 	h.background(h.reportIOErrors)

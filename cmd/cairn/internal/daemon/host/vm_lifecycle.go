@@ -132,6 +132,7 @@ func (h *Host) reportExit(name string, note func(context.Context) error) {
 // fillHeartbeat adds the running VMs to a heartbeat, once they have been adopted.
 func (h *Host) fillHeartbeat(req *pb.RenewRequest) {
 	req.Machines, _ = h.machines()
+	req.ShuttingDown, req.Evacuate = h.shutdown.begun.Load(), h.shutdown.evacuating.Load()
 	req.AuditEnd = h.audit.End()
 	req.Tasks = h.worker.tasks()
 }

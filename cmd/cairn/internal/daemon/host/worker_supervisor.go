@@ -7,6 +7,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"os"
@@ -20,6 +21,7 @@ import (
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/systemd"
 )
 
 const (
@@ -201,8 +203,22 @@ func startWorker(setup workerSetup, log *slog.Logger) (_ *workerProcess, err err
 		return nil, errors.Join(err, orders.Close())
 	}
 	go p.listen(stdout, stderr)
+	go p.demote()
 	p.send(setup)
 	return p, nil
+}
+
+// demote moves the worker out of the daemons' slice. With their weight, a backup would starve the guests.
+func (p *workerProcess) demote() {
+	if !systemd.Available() {
+		return
+	}
+	pid := p.cmd.Process.Pid
+	scope := systemd.Scope{Name: fmt.Sprintf("cairn-worker-%d.scope", pid), Description: "cairn tasks", Slice: "system.slice", PIDs: []int{pid},
+		Before: []string{systemd.HostUnit}}
+	if err := scope.Start(); err != nil {
+		p.log.Warn("tasks run with the priority of the host", "err", err)
+	}
 }
 
 // listen passes on the worker's news and logs its other output, such as the trace of a panic.
