@@ -3,6 +3,7 @@
 package libvirt
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -17,7 +18,8 @@ func Domain(vm *pb.VM, socket string, v Version) (text string, lacks []string, e
 	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
 	line("<domain type='kvm'>\n  <name>%s</name>\n  <memory unit='KiB'>%d</memory>\n  <vcpu>%d</vcpu>", attribute(vm.Name), vm.MemoryBytes>>10, vm.Cpus)
 	b.WriteString(osXML(vm))
-	line("  <features><acpi/>%s</features>\n  <cpu mode='host-model'/>\n  <devices>", map[string]string{"uefi-secure": "<smm state='on'/>"}[vm.Firmware])
+	hardware, lacks := hardwareXML(vm.Hardware, v)
+	line("  <features><acpi/>%s</features>\n%s\n  <devices>", map[string]string{"uefi-secure": "<smm state='on'/>"}[vm.Firmware], hardware)
 	var disks, discs byte
 	for i, name := range append([]string{vm.Volume}, vm.Disks...) {
 		more := ""
@@ -73,7 +75,7 @@ func Domain(vm *pb.VM, socket string, v Version) (text string, lacks []string, e
 func osXML(vm *pb.VM) string {
 	const efi = "<os firmware='efi'>\n    <firmware><feature enabled='%[1]s' name='secure-boot'/><feature enabled='%[1]s' name='enrolled-keys'/></firmware>"
 	text := map[string]string{"": "<os>", "uefi": fmt.Sprintf(efi, "no"), "uefi-secure": fmt.Sprintf(efi, "yes")}[vm.Firmware]
-	text += "\n    <type arch='x86_64' machine='q35'>hvm</type>"
+	text += fmt.Sprintf("\n    <type arch='x86_64' machine='%s'>hvm</type>", attribute(cmp.Or(vm.GetHardware().GetMachineType(), "q35")))
 	for _, x := range [][2]string{{"kernel", vm.Kernel}, {"initrd", vm.Initrd}, {"cmdline", vm.Append}} {
 		if x[1] != "" {
 			text += fmt.Sprintf("\n    <%[1]s>%[2]s</%[1]s>", x[0], attribute(x[1]))

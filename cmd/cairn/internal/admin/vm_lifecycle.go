@@ -135,6 +135,9 @@ func (s VMService) Create(ctx context.Context, vm *pb.VM, from VMFrom, transport
 	if err := cmp.Or(s.checkTransport(ctx, transport), state.CheckBus(cmp.Or(from.Bus, state.BusVirtio))); err != nil {
 		return nil, err
 	}
+	if err := s.checkHardware(ctx, vm.Hardware); err != nil {
+		return nil, err
+	}
 	vm.Cpus, vm.MemoryBytes = max(1, vm.Cpus), cmp.Or(vm.MemoryBytes, DefaultVMMemory)
 	vm.Desired, vm.Needs = cmp.Or(vm.Desired, "stopped"), cmp.Or(vm.Needs, &pb.VMNeeds{})
 	if from.Image == "" && from.Seed == nil && !from.TPM && len(from.CDROMs) == 0 && vm.Firmware == "" {

@@ -39,6 +39,7 @@ type VM struct {
 	Why     string   `json:"why,omitempty"`       // why it is paused
 	Last    []string `json:"lastLines,omitempty"` // after a crash: the last lines of its console, then of QEMU
 
+	Hardware   *VMHardware       `json:"hardware,omitempty"`
 	Transports map[string]string `json:"transports,omitempty"` // by volume, for the disks that do not use NBD: vhost-user
 	VMGuest
 
@@ -84,7 +85,7 @@ func (s VMService) View(ctx context.Context, vm *pb.VM) VM {
 			w.Last = rep.LastLines
 		}
 	}
-	w.NICs = nicViews(vm, nil)
+	w.NICs, w.Hardware = nicViews(vm, nil), hardwareView(vm.Hardware)
 	if vm.Host == "" {
 		return w
 	}
@@ -119,6 +120,7 @@ func (w VM) Rows() [][]string {
 		{"cpus", fmt.Sprint(w.CPUs)}, {"memory", ids.FormatSize(w.Memory)}, {"disks", fmt.Sprint(w.Disks)}, {"accelerator", units.Dash(w.Accel)},
 		{"addresses", units.Dash(strings.Join(w.IPs, " "))}, {"process", fmt.Sprint(w.Pid)}, {"console", units.Dash(w.Console)}, {"console log", units.Dash(w.Log)},
 		{"class", w.Class}, {"priority", fmt.Sprint(w.Priority)}, {"tenant", units.Dash(w.Tenant)}, {"restart", w.Restart}, {"step", units.Dash(w.Step)}, {"reason", units.Dash(w.Reason)}}
+	rows = append(rows, w.Hardware.rows()...)
 	if len(w.Transports) > 0 {
 		rows = append(rows, []string{"vhost-user disks", fmt.Sprint(slices.Sorted(maps.Keys(w.Transports)))})
 	}

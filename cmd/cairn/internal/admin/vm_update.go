@@ -31,6 +31,9 @@ var vmSetters = map[string]func(vm, to *pb.VM){
 	"boot":            func(vm, to *pb.VM) { vm.Boot = nonEmpty(to.Boot) },
 	"display":         func(vm, to *pb.VM) { vm.Display = to.Display },
 	"timezone":        func(vm, to *pb.VM) { vm.Timezone = to.Timezone },
+	"cpu":             func(vm, to *pb.VM) { hardwareOf(vm).CpuModel = to.Hardware.GetCpuModel() },
+	"machine-type":    func(vm, to *pb.VM) { hardwareOf(vm).MachineType = to.Hardware.GetMachineType() },
+	"queues":          func(vm, to *pb.VM) { hardwareOf(vm).Queues = to.Hardware.GetQueues() },
 	"local-disk":      func(vm, to *pb.VM) { vm.Needs.DiskBytes = to.Needs.DiskBytes },
 	"bandwidth":       func(vm, to *pb.VM) { vm.Needs.BandwidthBytes = to.Needs.BandwidthBytes },
 	"network":         func(vm, to *pb.VM) { vm.Needs.Networks = nonEmpty(to.Needs.Networks) },
@@ -64,6 +67,9 @@ func nonEmpty(words []string) []string {
 // Update copies the settings that flags names from to into a VM's definition, after it has changed
 // the devices. The settings take effect immediately where possible.
 func (s VMService) Update(ctx context.Context, name string, to *pb.VM, flags []string, devices VMDevices) error {
+	if err := s.checkHardware(ctx, to.Hardware); err != nil {
+		return err
+	}
 	if devices != (VMDevices{}) {
 		if err := s.setDevices(ctx, name, devices); err != nil || !slices.ContainsFunc(flags, func(f string) bool { return vmSetters[f] != nil }) {
 			return err

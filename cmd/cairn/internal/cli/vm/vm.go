@@ -31,8 +31,9 @@ func Command(c *command.Cluster) *cobra.Command {
 
 // vmFlags are the flags for the parts of a VM's definition that `cairn vm set` can change.
 type vmFlags struct {
-	vm    *pb.VM
-	needs needFlags
+	vm       *pb.VM
+	needs    needFlags
+	hardware hardwareFlags
 }
 
 func (v *vmFlags) register(cmd *cobra.Command) {
@@ -40,6 +41,7 @@ func (v *vmFlags) register(cmd *cobra.Command) {
 	f := cmd.Flags()
 	units.SizeVar(f, &v.vm.MemoryBytes, "memory", "512M", "memory size, such as 512M or 4G")
 	f.Uint32Var(&v.vm.Cpus, "cpus", 1, "number of vCPUs")
+	v.hardware.register(f)
 	v.needs.register(f, v.vm.Needs)
 	f.StringVar(&v.vm.Kernel, "kernel", "", "kernel file on the host, for direct boot (default: boot from disk)")
 	f.StringVar(&v.vm.Initrd, "initrd", "", "initial RAM disk for --kernel")
@@ -64,6 +66,9 @@ func (v *vmFlags) into(name string, disks int) (err error) {
 		}
 	}
 	completeProfile(vm)
+	if err := v.hardware.into(vm); err != nil {
+		return err
+	}
 	return v.needs.into(vm.Needs)
 }
 
