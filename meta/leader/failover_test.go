@@ -127,15 +127,6 @@ func TestFailoverQueuesVMsOfSilentHost(t *testing.T) {
 	}
 }
 
-// A running VM that the metadata assigns to another host is reported. One that the metadata does
-// not know is not.
-func TestNotHereReportsReassignedVMs(t *testing.T) {
-	kv := fleetState(t, "h1", "h2")
-	if got := notHere(kv, "h1", []string{"vm-h1", "vm-h2", "unknown"}); len(got) != 1 || got[0] != "vm-h2" {
-		t.Errorf("not here: %v", got)
-	}
-}
-
 // A new leader continues its predecessor's count of a host's silence, so frequent elections do not
 // hide a lost host.
 func TestFailoverCountsSilenceAcrossTerms(t *testing.T) {

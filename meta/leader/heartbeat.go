@@ -27,11 +27,12 @@ type beat struct {
 	leaving
 }
 
-// attachments is a heartbeat's report on the volumes attached on its host.
+// attachments is a heartbeat's report on the volumes attached on its host, and on its machines.
 type attachments struct {
-	session  string                       // of the host's gateway
-	held     map[uint64]bool              // volumes whose leases were renewed
-	troubles map[uint64]*pb.VolumeTrouble // by volume
+	session   string                       // of the host's gateway
+	held      map[uint64]bool              // volumes whose leases were renewed
+	troubles  map[uint64]*pb.VolumeTrouble // by volume
+	inherited inherited                    // see judgeMachines
 }
 
 // Renew handles a host's heartbeat: it renews leases and returns the host's work. now must not be
@@ -41,6 +42,10 @@ type attachments struct {
 func (t *Term) Renew(req *pb.RenewRequest, now time.Duration) (*pb.RenewReply, error) {
 	rep := &pb.RenewReply{LeaseMs: uint32(t.cfg.Lease.Milliseconds())}
 	known, held, troubles := false, map[uint64]bool{}, map[uint64]*pb.VolumeTrouble{}
+	var doubts inherited
+	if last, _ := t.host(req.Host, now); last != nil {
+		doubts = last.inherited
+	}
 	err := t.cfg.State.Read(func(kv state.KV) {
 		if known = state.HostByName(kv, req.Host) != nil; !known {
 			return
@@ -64,7 +69,7 @@ func (t *Term) Renew(req *pb.RenewRequest, now time.Duration) (*pb.RenewReply, e
 		rep.Vms, rep.BatchCpuMillis = vmsToDo(kv, req.Host)
 		rep.Tasks = state.TasksOn(kv, req.Host)
 		rep.QuantumMs = state.PlacementOf(kv).QuantumMs
-		rep.NotHere = notHere(kv, req.Host, req.Machines)
+		rep.NotHere, doubts = judgeMachines(kv, req, doubts)
 	})
 	if err != nil {
 		return nil, err
@@ -72,7 +77,7 @@ func (t *Term) Renew(req *pb.RenewRequest, now time.Duration) (*pb.RenewReply, e
 	if !known {
 		return nil, status.Errorf(status.NotFound, "host %q is not registered: register it before it renews leases", req.Host)
 	}
-	t.recordHeartbeat(req, attachments{req.Session, held, troubles}, now)
+	t.recordHeartbeat(req, attachments{req.Session, held, troubles, doubts}, now)
 	t.tasks.heard(req.Tasks, rep.Tasks, now)
 	t.recordHeat(req.Heat, held, now)
 	return rep, nil
@@ -180,28 +185,4 @@ func vmsToDo(kv state.KV, host string) (out []*pb.VM, batchCPU uint64) {
 	}
 	limit := state.Limit(state.HostByName(kv, host))[0]
 	return out, limit - min(limit, used)
-}
-
-// notHere returns the VMs running on a host that are no longer assigned to it. It omits a VM that
-// the metadata does not know, or whose volumes were restored from a backup and are not yet trusted,
-// because in those cases the metadata may be the one that is out of date.
-func notHere(kv state.KV, host string, machines []string) (names []string) {
-	for _, name := range machines {
-		vm := state.VMByName(kv, name)
-		if vm == nil && state.RemovedByTask(kv, name) {
-			names = append(names, name)
-		}
-		if vm == nil || state.HasMachine(vm, host) {
-			continue
-		}
-		known := true
-		for _, disk := range append([]string{vm.Volume}, vm.Disks...) {
-			v := state.VolumeByName(kv, disk)
-			known = known && v.GetRestoredUnixNs() == 0
-		}
-		if known {
-			names = append(names, name)
-		}
-	}
-	return names
 }

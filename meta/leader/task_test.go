@@ -278,7 +278,7 @@ func TestHostStopsVMThatWasRemovedWithItsTask(t *testing.T) {
 	at := &pb.TaskAttempt{Id: id, Attempt: 1}
 	r.ok(&pb.Command{Task: at, Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Create: true, Vm: &pb.VM{Name: "scratch", Desired: "stopped"}}}})
 	r.ok(&pb.Command{Op: &pb.Command_CancelTask{CancelTask: &pb.CancelTask{Id: id}}})
-	if got := notHere(r.kv, "h1", []string{"unknown", "scratch"}); !slices.Equal(got, []string{"scratch"}) {
+	if got := notHere(restoreState(r.kv), "h1", []string{"unknown", "scratch"}); !slices.Equal(got, []string{"scratch"}) {
 		t.Errorf("the host is to stop %v", got)
 	}
 }

@@ -61,7 +61,7 @@ func SecondHost(vm *pb.VM) string {
 
 // HasMachine reports whether a host may have a QEMU process of a VM.
 func HasMachine(vm *pb.VM, host string) bool {
-	return host != "" && (vm.GetHost() == host || SecondHost(vm) == host)
+	return bound(vm) && host != "" && (vm.GetHost() == host || SecondHost(vm) == host)
 }
 
 // InMotion reports whether a VM is in a step of a live migration.

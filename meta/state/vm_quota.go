@@ -1,7 +1,9 @@
 package state
 
 import (
+	"math"
 	"slices"
+	"strings"
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -9,7 +11,7 @@ import (
 )
 
 // This file enforces tenants' vCPU and memory quotas, from state version 6 on. Every VM that is not
-// stopped counts, even while it waits for a host.
+// stopped counts, even while it waits for a host. A running VM counts with the size of its machine.
 //
 //	R tenant 0 vm  empty: the VM counts against the tenant's quotas
 const tOfTenant = 'R'
@@ -31,7 +33,16 @@ func (a *apply) countVMs() {
 
 // checkVMQuota refuses to start or grow a VM beyond its tenant's quotas.
 func (a *apply) checkVMQuota(old, vm *pb.VM) error {
-	if FormatOf(a.kv) < 6 || !counts(vm) || counts(old) && vm.Cpus <= old.Cpus && vm.MemoryBytes <= old.MemoryBytes && old.Needs.Tenant == vm.Needs.Tenant {
+	format := FormatOf(a.kv)
+	size := func(vm *pb.VM) (uint64, uint64) {
+		if cpus, memory := Counted(vm); format >= machinesFormat {
+			return uint64(cpus), memory
+		}
+		return uint64(vm.GetCpus()), vm.GetMemoryBytes()
+	}
+	cpus, memory := size(vm)
+	hadCPUs, hadMemory := size(old)
+	if format < 6 || !counts(vm) || counts(old) && cpus <= hadCPUs && memory <= hadMemory && old.Needs.Tenant == vm.Needs.Tenant {
 		return nil
 	}
 	tenant := vm.Needs.Tenant
@@ -39,11 +50,15 @@ func (a *apply) checkVMQuota(old, vm *pb.VM) error {
 	if t.GetCpuQuota() == 0 && t.GetMemoryQuotaBytes() == 0 {
 		return nil
 	}
-	cpus, memory := uint64(vm.Cpus), vm.MemoryBytes
 	for _, o := range indexed(a.kv, key(tOfTenant, tenant, "\x00")) {
-		if o.Name != vm.Name {
-			cpus, memory = cpus+uint64(o.Cpus), memory+o.MemoryBytes
+		if o.Name == vm.Name {
+			continue
 		}
+		c, m := size(o)
+		if format >= machinesFormat {
+			m = min(m, math.MaxUint64-memory) // the sum must not wrap around
+		}
+		cpus, memory = cpus+c, memory+m
 	}
 	if q := uint64(t.CpuQuota); q > 0 && cpus > q {
 		return status.Errorf(status.NoSpace, "tenant %s would have VMs with %d vCPUs, over its quota of %d: stop some, or raise the quota with `cairn tenant set`", tenant, cpus, q)
@@ -52,6 +67,11 @@ func (a *apply) checkVMQuota(old, vm *pb.VM) error {
 		return status.Errorf(status.NoSpace, "tenant %s would have VMs with %s of memory, over its quota of %s: stop some, or raise the quota with `cairn tenant set`", tenant, ids.FormatSize(memory), ids.FormatSize(q))
 	}
 	return nil
+}
+
+// IsOverVMQuota reports whether a command was refused by checkVMQuota, so that no other host helps.
+func IsOverVMQuota(err error) bool {
+	return status.Of(err) == status.NoSpace && strings.Contains(err.Error(), " would have VMs with ")
 }
 
 // checkUnused refuses to move a volume to another tenant while its current tenant has it attached,

@@ -45,11 +45,7 @@ func (a *apply) putVM(op *pb.PutVM) (*pb.Result, error) {
 	if vm.Queue = old.GetQueue(); old.GetHost() != vm.Host || old.GetDesired() != vm.Desired {
 		vm.Queue = nil
 	}
-	// Callers cannot set the resources of the running QEMU process.
-	vm.MachineCpus, vm.MachineMemoryBytes, vm.OverheadBytes = old.GetMachineCpus(), old.GetMachineMemoryBytes(), old.GetOverheadBytes()
-	if op.Revision != 0 && bound(old) { // a running VM keeps its resources until it is restarted
-		vm.MachineCpus, vm.MachineMemoryBytes = max(old.Cpus, old.MachineCpus), max(old.MemoryBytes, old.MachineMemoryBytes)
-	}
+	a.recordMachine(old, vm, op.Revision != 0)
 	if FormatOf(a.kv) >= wholeVMFormat {
 		vm.Id = old.GetId()
 	}
@@ -72,11 +68,8 @@ func (a *apply) deleteVM(op *pb.DeleteVM) (*pb.Result, error) {
 	if err := a.checkNotOwned("VM", vm.Name, vm.Owner); err != nil {
 		return nil, err
 	}
-	if vm.Desired == "running" && vm.Host == "" {
-		return nil, status.Errorf(status.Held, "VM %s is waiting for a host: remove it from the queue with `cairn vm stop %s` first", vm.Name, vm.Name)
-	}
-	if vm.Desired == "running" {
-		return nil, status.Errorf(status.Held, "VM %s is running on host %s: stop it first", vm.Name, vm.Host)
+	if err := CheckRemovable(vm); err != nil && (vm.Desired == "running" || FormatOf(a.kv) >= machinesFormat) {
+		return nil, err
 	}
 	undoable := FormatOf(a.kv) >= wholeVMFormat // an older node ignores keep_seconds
 	if _, err := keepNs(op.KeepSeconds); undoable && err != nil {
@@ -89,6 +82,17 @@ func (a *apply) deleteVM(op *pb.DeleteVM) (*pb.Result, error) {
 	}
 	a.event("VM %s removed", op.Name)
 	return &pb.Result{Vm: vm}, nil
+}
+
+// CheckRemovable refuses the removal of a VM that is not stopped. vm may be nil.
+func CheckRemovable(vm *pb.VM) error {
+	switch {
+	case vm == nil || vm.Desired == "stopped":
+		return nil
+	case vm.Host == "":
+		return status.Errorf(status.Held, "VM %s is waiting for a host: remove it from the queue with `cairn vm stop %s` first", vm.Name, vm.Name)
+	}
+	return status.Errorf(status.Held, "VM %s is %s on host %s: stop it first", vm.Name, vm.Desired, vm.Host)
 }
 
 func bound(vm *pb.VM) bool { return vm.GetHost() != "" && vm.GetDesired() != "stopped" }

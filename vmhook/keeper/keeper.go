@@ -46,6 +46,10 @@ type Config struct {
 	Epoch    func() uint64    // the epoch in which guests may run here (meta/state); nil: no fencing agent
 	Log      *slog.Logger     // nil: slog.Default()
 	Now      func() time.Time // nil: time.Now
+
+	// Report describes the machine of a VM, and returns nil if there is none. nil: machines always
+	// have the size that the metadata counts.
+	Report func(name string) *pb.MachineReport
 }
 
 const (
@@ -76,6 +80,9 @@ func New(cfg Config) *Keeper {
 	cfg.Log = cmp.Or(cfg.Log, slog.Default())
 	if cfg.Now == nil {
 		cfg.Now = time.Now
+	}
+	if cfg.Report == nil {
+		cfg.Report = func(name string) *pb.MachineReport { return &pb.MachineReport{Vm: name} }
 	}
 	return &Keeper{cfg: cfg, wake: make(chan struct{}, 1), busy: map[string]bool{}, held: map[string]held{}, sending: map[string]context.CancelCauseFunc{}, ended: map[string]exitHistory{}}
 }

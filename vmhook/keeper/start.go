@@ -90,23 +90,6 @@ func (k *Keeper) waits(vm *pb.VM) bool {
 	return false
 }
 
-// unwanted stops the machine of a VM that was stopped or moved elsewhere while it was starting or
-// while this host was unreachable.
-func (k *Keeper) unwanted(ctx context.Context, name string) {
-	rep, err := k.cfg.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Vm{Vm: name}})
-	gone := errors.Is(err, status.NotFound)
-	if !gone && (err != nil || len(rep.Vms) != 1) {
-		return // state unknown: the next heartbeat retries
-	}
-	if !gone && state.HasMachine(rep.Vms[0], k.cfg.Host) && rep.Vms[0].Desired != "stopped" {
-		return
-	}
-	k.cfg.Log.Warn("stopping a VM that no longer belongs to this host", "vm", name)
-	if err := k.cfg.Machines.Stop(ctx, name, true); err != nil && !errors.Is(err, status.NotFound) {
-		k.cfg.Log.Error("cannot stop a VM that no longer belongs to this host", "vm", name, "err", err)
-	}
-}
-
 // evict stops a VM that must leave this host, and binds it to its next host or queues it.
 func (k *Keeper) evict(ctx context.Context, vm *pb.VM) {
 	soft, cancel := context.WithTimeout(ctx, stopWait)

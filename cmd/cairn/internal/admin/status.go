@@ -111,6 +111,7 @@ func (s ClusterService) statusFrom(ctx context.Context, heard *hostReports) (*he
 	}
 	said := heard.mergeInto(w.Hosts)
 	w.DownVMs, w.Unguarded = health.DownVMs(heard.vms, said), health.Unguarded(heard.vms, hosts)
+	w.Uncounted = health.VMAccounting(heard.vms, said, w.Tenants)
 	w.Meta = <-nodes
 	if !slices.ContainsFunc(w.Meta, func(m health.MetaNode) bool { return m.Leader }) {
 		w.Meta = s.MetaNodes().List(ctx) // the first list predates the leader that has since replied

@@ -49,6 +49,8 @@ func (s VMService) Start(ctx context.Context, name, host string, noWait bool) er
 		return err
 	}
 	switch {
+	case state.InMotion(vm):
+		return status.Errorf(status.Exists, "VM %s is already running, and is migrating: `cairn vm show %[1]s` shows its progress", name)
 	case vm.Host != "" && vm.Desired != "stopped":
 		if host != "" && host != vm.Host {
 			return status.Errorf(status.Held, "VM %s is %s on host %s: stop it first", name, vm.Desired, vm.Host)
@@ -62,17 +64,20 @@ func (s VMService) Start(ctx context.Context, name, host string, noWait bool) er
 	for range maxConflictRetries {
 		rep, perr := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_PlaceVm{PlaceVm: &pb.PlaceVM{Vm: name}}})
 		if k := status.Of(perr); !noWait && (k == status.NoSpace || k == status.Unavailable) {
-			s.Say("%v", perr)
 			if err := s.setDesired(ctx, name, "running", "", &pb.VMQueue{Step: state.StepQueued, Reason: perr.Error()}); err != nil {
 				return err
 			}
+			s.Say("%v", perr)
 			return s.waitStart(ctx, name)
 		}
 		if perr != nil {
 			return perr
 		}
+		if err = s.startOn(ctx, vm, rep.PlaceHost); state.IsOverVMQuota(err) {
+			return err
+		}
 		s.Say("on %s: %s", rep.PlaceHost, rep.PlaceReason)
-		if err = s.startOn(ctx, vm, rep.PlaceHost); !errors.Is(err, status.Conflict) && !errors.Is(err, status.NoSpace) {
+		if !errors.Is(err, status.Conflict) && !errors.Is(err, status.NoSpace) {
 			return err
 		}
 		if vm, err = s.Get(ctx, name); err != nil { // a concurrent change came first
@@ -197,6 +202,9 @@ func (s VMService) Get(ctx context.Context, name string) (*pb.VM, error) {
 // Stop stops a VM. Without force, the guest gets timeout to shut down, or a minute if timeout is 0.
 func (s VMService) Stop(ctx context.Context, name string, force bool, timeout time.Duration) error {
 	vm, err := s.Get(ctx, name)
+	if force && errors.Is(err, status.NotFound) {
+		return s.stopUnknown(ctx, name, err)
+	}
 	if err != nil {
 		return err
 	}

@@ -210,7 +210,8 @@ type Cluster struct {
 
 	Protection *Protection `json:"protection,omitempty"` // absent if the cluster has no policies
 
-	DownVMs []DownVM `json:"-"`
+	DownVMs   []DownVM  `json:"-"`
+	Uncounted []Finding `json:"-"` // from VMAccounting
 
 	Repositories, Networks int `json:"-"` // how many there are
 

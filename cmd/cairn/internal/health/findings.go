@@ -105,6 +105,7 @@ func Findings(w *Cluster, now time.Time) (out []Finding) {
 	for _, d := range w.DownVMs {
 		out = append(out, d.finding())
 	}
+	out = append(out, w.Uncounted...)
 	for _, t := range w.Tenants {
 		for _, q := range []struct {
 			what        string

@@ -1,0 +1,45 @@
+// This file compares the QEMU processes that hosts report with what the metadata counts for them.
+
+package state
+
+import "github.com/cairnstore/cairn/proto/pb"
+
+// machinesFormat is the state version from which quotas count the size of a running machine, and a
+// paused VM cannot be removed.
+const machinesFormat = 7
+
+// Counted returns the vCPUs and memory that a VM holds: those of its machine, or those of its
+// definition if they are larger.
+func Counted(vm *pb.VM) (cpus uint32, memoryBytes uint64) {
+	return max(vm.GetCpus(), vm.GetMachineCpus()), max(vm.GetMemoryBytes(), vm.GetMachineMemoryBytes())
+}
+
+// Oversized reports whether a machine, which may be nil, is larger than what its VM holds. It is
+// false during a scheduling step, which may be about to replace the machine.
+func Oversized(vm *pb.VM, m *pb.MachineReport) bool {
+	cpus, memory := Counted(vm)
+	return vm.GetQueue().GetStep() == "" && (m.GetCpus() > cpus || m.GetMemoryBytes() > memory)
+}
+
+// recordMachine carries the size of a VM's machine over to its new definition. Callers cannot set
+// it. Before machinesFormat, only an update with a revision recorded it.
+func (a *apply) recordMachine(old, vm *pb.VM, hasRevision bool) {
+	vm.MachineCpus, vm.MachineMemoryBytes, vm.OverheadBytes = old.GetMachineCpus(), old.GetMachineMemoryBytes(), old.GetOverheadBytes()
+	always := FormatOf(a.kv) >= machinesFormat
+	switch {
+	case always && !(bound(old) && bound(vm)):
+		vm.MachineCpus, vm.MachineMemoryBytes = 0, 0
+	case bound(old) && (always || hasRevision): // a running VM keeps its resources until it is restarted
+		vm.MachineCpus, vm.MachineMemoryBytes = Counted(old)
+	}
+}
+
+// HasVMQuota reports whether a VM's tenant has a vCPU or memory quota.
+func HasVMQuota(kv KV, vm *pb.VM) bool {
+	t := one[pb.Tenant](kv, key(tTenant, vm.GetNeeds().GetTenant()))
+	return t.GetCpuQuota() > 0 || t.GetMemoryQuotaBytes() > 0
+}
+
+// EverRestored reports whether the state descends from a backup, and may therefore lack VMs that
+// hosts still run.
+func EverRestored(kv KV) bool { return kv.Get(restoredKey) != nil || len(lostIDs(kv)) > 0 }
