@@ -119,6 +119,7 @@ type vm struct {
 	err     error // error of the cleanup after its exit; set before gone is closed
 
 	stopReason atomic.Pointer[string] // why this agent is stopping it; nil: it is not
+	sent       atomic.Bool            // all of it has been sent to another host
 	served     atomic.Bool            // it has been given its disks, and no other writer has had them since it started
 
 	savingTPM sync.Mutex // guards savedTPM, and serialises the writes of the TPM's volume
@@ -144,6 +145,7 @@ func (a *Agent) SetNetwork(n Network) { a.network.Store(&n) }
 // Start attaches the machine's volumes and starts it. It returns once QEMU is running, while the
 // guest boots. On failure the volumes are detached.
 func (a *Agent) Start(ctx context.Context, v *pb.VM) error {
+	a.awaitLeftover(ctx, v.GetName())
 	// A leftover target of a migration that will never complete must not block the start.
 	if err := a.Abandon(ctx, v.GetName()); err != nil && !errors.Is(err, status.NotFound) && !errors.Is(err, status.Conflict) {
 		return err

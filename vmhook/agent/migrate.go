@@ -3,18 +3,15 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
-	"crypto/sha256"
 	"crypto/subtle"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net"
-	"os"
-	"os/exec"
 	"strings"
 	"sync"
 	"time"
@@ -37,71 +34,14 @@ const (
 	acceptWait  = time.Minute      // for the sender to connect
 	maxArrivals = 64               // connections that have not yet presented the token
 	abandonWait = 15 * time.Second
+	exitWait    = time.Second // for a target that has failed to exit
+	exitLines   = 5           // of its log, in errors
 )
 
 // Incoming tells the source where to send a machine's memory.
 type Incoming struct {
 	Addr  string
 	Token []byte // sent first, so that only the source's data is loaded into the machine
-}
-
-// Features returns a string that must match for a migration between two machines. It covers QEMU's
-// version, the accelerator, the CPU if KVM is used, and the device layout. Features describes a
-// machine that would be started now, and FeaturesOf a running one.
-func (a *Agent) Features(ctx context.Context, layout []byte) (string, error) {
-	out, err := exec.CommandContext(ctx, a.Platform(ctx).QemuPath, "--version").Output()
-	if err != nil {
-		return "", status.Errorf(status.Unsupported, "cannot determine QEMU's version: %w", err)
-	}
-	var l machine.Layout
-	if len(layout) > 0 {
-		if err := json.Unmarshal(layout, &l); err != nil {
-			return "", status.Errorf(status.Invalid, "device layout of a VM: %w", err)
-		}
-	}
-	line, _, _ := strings.Cut(string(out), "\n")
-	return a.featuresWith(ctx, strings.TrimSpace(line), l)
-}
-
-// FeaturesOf returns the features of a running machine, whose QEMU may be older than the installed
-// binary.
-func (a *Agent) FeaturesOf(ctx context.Context, name string) (string, error) {
-	e, err := a.find(ctx, name)
-	if err != nil {
-		return "", err
-	}
-	version, err := e.m.Version(ctx)
-	if err != nil {
-		return "", err
-	}
-	return a.featuresWith(ctx, version, e.m.Spec().Layout)
-}
-
-func (a *Agent) featuresWith(ctx context.Context, version string, l machine.Layout) (string, error) {
-	f := version + ", " + a.accelerator(ctx).Name
-	if l.Version > 0 {
-		f += ", with ports for its disks" // older versions omit the ports; hosts compare this text, so it must not change
-	}
-	if l.VhostQueues > 0 {
-		f += ", with shared memory" // likewise
-	}
-	if a.accelerator(ctx).Name != "kvm" {
-		return f, nil
-	}
-	info, err := os.ReadFile("/proc/cpuinfo")
-	if err != nil {
-		return "", status.Errorf(status.IO, "cannot determine this host's CPU model: %w", err)
-	}
-	for line := range strings.Lines(string(info)) {
-		if strings.HasPrefix(line, "model name") || strings.HasPrefix(line, "flags") {
-			sum := sha256.Sum256([]byte(line))
-			f += " " + hex.EncodeToString(sum[:4])
-			if strings.HasPrefix(line, "flags") {
-				break // the other CPUs are identical
-			}
-		}
-	}
-	return f, nil
 }
 
 // Definition returns the definition with which a running machine was started, for creating the
@@ -126,35 +66,10 @@ func (a *Agent) Definition(ctx context.Context, name string) (*pb.VM, error) {
 	return v, nil
 }
 
-// LayoutOf returns the device layout of a running machine, for creating the migration target.
-func (a *Agent) LayoutOf(ctx context.Context, name string) ([]byte, error) {
-	e, err := a.find(ctx, name)
-	if err != nil {
-		return nil, err
-	}
-	l, err := e.m.Layout(ctx)
-	if err != nil {
-		return nil, err
-	}
-	text, err := json.Marshal(l)
-	if err != nil {
-		return nil, status.Errorf(status.Internal, "device layout of VM %s: %w", name, err)
-	}
-	return text, nil
-}
-
 // Receive starts a migration target: a machine that waits for its memory from another host. Any
-// leftover of an earlier attempt is stopped first. The layout is the result of LayoutOf on the
-// source.
+// leftover of an earlier attempt is stopped first. The layout is the result of Accept.
 func (a *Agent) Receive(ctx context.Context, v *pb.VM, from string, sizes []uint64, layout []byte) (in Incoming, err error) {
-	// A VM that migrates straight back may find its old machine still being stopped.
-	if old, err := a.find(ctx, v.Name); err == nil && old.stopReason.Load() != nil {
-		select {
-		case <-old.gone:
-		case <-time.After(abandonWait):
-		case <-ctx.Done():
-		}
-	}
+	a.awaitLeftover(ctx, v.Name)
 	if err := a.Abandon(ctx, v.Name); err != nil && !errors.Is(err, status.NotFound) {
 		return in, err
 	}
@@ -332,7 +247,7 @@ func (a *Agent) proxy(e *vm, x, y net.Conn) error {
 
 // Send sends a running machine's memory, and returns when the guest is paused and only the final
 // state remains to be sent. After an error the caller must call GoBack.
-func (a *Agent) Send(ctx context.Context, name string, to Incoming) error {
+func (a *Agent) Send(ctx context.Context, name string, to Incoming, bytesPerSecond uint64) error {
 	e, err := a.find(ctx, name)
 	if err != nil {
 		return err
@@ -360,7 +275,7 @@ func (a *Agent) Send(ctx context.Context, name string, to Incoming) error {
 			a.cfg.Log.Warn("migration stream failed", "vm", name, "err", err)
 		}
 	})
-	err = e.sendChecked(ctx, l.Addr().String())
+	err = e.sendChecked(ctx, l.Addr().String(), bytesPerSecond)
 	if err != nil { // QEMU may never have connected
 		err = errors.Join(err, unlessClosed(l.Close()))
 	}
@@ -378,7 +293,42 @@ func unlessClosed(err error) error {
 // Finish sends the final state. On success the guest does not run here again unless GoBack is
 // called.
 func (a *Agent) Finish(ctx context.Context, name string) error {
-	return a.with(ctx, name, (*machine.Machine).Finish)
+	e, err := a.find(ctx, name)
+	if err != nil {
+		return err
+	}
+	err = e.m.Finish(ctx)
+	e.sent.Store(err == nil)
+	return err
+}
+
+// awaitLeftover waits for the end of a VM's previous machine, if that is being stopped or has been
+// migrated away. A migration is complete for its user before the source machine has exited.
+func (a *Agent) awaitLeftover(ctx context.Context, name string) {
+	if old, err := a.find(ctx, name); err == nil && (old.stopReason.Load() != nil || old.sent.Load()) {
+		select {
+		case <-old.gone:
+		case <-time.After(abandonWait):
+		case <-ctx.Done():
+		}
+	}
+}
+
+// Explain returns status.NotFound, with QEMU's last messages, if a migration target has exited or
+// is about to.
+func (a *Agent) Explain(ctx context.Context, name string) error {
+	e, err := a.find(ctx, name)
+	if err == nil {
+		select {
+		case <-e.m.Done():
+		case <-time.After(exitWait):
+			return nil
+		}
+	} else if !errors.Is(err, status.NotFound) {
+		return nil
+	}
+	said := cmp.Or(strings.Join(machine.LastLines(a.cfg.Dir, name, exitLines), "; "), "it left no message")
+	return status.Errorf(status.NotFound, "QEMU on the target has exited: %s", said)
 }
 
 // GoBack resumes a machine on this host after its migration was aborted, and takes its volumes back
@@ -399,12 +349,21 @@ func (a *Agent) GoBack(ctx context.Context, name string) error {
 			return fmt.Errorf("take volume %s back: %w", v, err)
 		}
 	}
+	e.sent.Store(false)
 	return e.m.GoBack(ctx)
 }
 
 // Arrive waits until a machine's memory and volumes have arrived on this host. The guest does not
 // run yet.
 func (a *Agent) Arrive(ctx context.Context, name string) error {
+	err := a.arrive(ctx, name)
+	if err != nil && ctx.Err() == nil && a.ctx.Err() == nil {
+		return cmp.Or(a.Explain(ctx, name), err)
+	}
+	return err
+}
+
+func (a *Agent) arrive(ctx context.Context, name string) error {
 	e, err := a.find(ctx, name)
 	if err != nil {
 		return err

@@ -230,13 +230,13 @@ func (y *bridgeLab) plug(name string) {
 func (y *bridgeLab) move(name string) {
 	y.t.Helper()
 	a, b := y.hosts[0], y.hosts[1]
-	v, err := a.Definition(y.ctx, name)
+	offer, err := a.Offer(y.ctx, name)
 	must(y.t, err)
-	layout, err := a.LayoutOf(y.ctx, name)
+	layout, err := b.Accept(y.ctx, offer, "host-b")
 	must(y.t, err)
-	in, err := b.Receive(y.ctx, v, "host-a", nil, layout)
+	in, err := b.Receive(y.ctx, offer.Vm, "host-a", nil, layout)
 	must(y.t, err)
-	must(y.t, a.Send(y.ctx, name, in))
+	must(y.t, a.Send(y.ctx, name, in, 0))
 	must(y.t, a.Finish(y.ctx, name))
 	must(y.t, b.Arrive(y.ctx, name))
 	heard := y.listen()

@@ -155,7 +155,7 @@ func (a *Agent) usage(ctx context.Context, e *vm) (machine.Usage, error) {
 // sendChecked sends a machine's memory. QEMU transfers neither the requests that a back end has left
 // unanswered, nor the pages that it wrote on a connection that has ended. So each back end must keep
 // its connection, and be drained when the guest is paused.
-func (e *vm) sendChecked(ctx context.Context, socket string) error {
+func (e *vm) sendChecked(ctx context.Context, socket string, bytesPerSecond uint64) error {
 	all, connections, silent := e.devices.all(), map[string]uint64{}, false
 	for volume, d := range all {
 		s := d.Status()
@@ -169,7 +169,7 @@ func (e *vm) sendChecked(ctx context.Context, socket string) error {
 			return err
 		}
 	}
-	if err := e.m.Send(ctx, socket); err != nil {
+	if err := e.m.Send(ctx, socket, bytesPerSecond); err != nil {
 		return err
 	}
 	for volume, d := range e.devices.all() {

@@ -70,6 +70,8 @@ type Machine struct {
 	shutdown  string        // QEMU's reason for exiting, from its last event
 	heal      chan struct{} // capacity 1: wakes the healer
 	migrating bool          // its memory is being sent; pausing and resizing are refused
+	downtime  time.Duration // the limit of that migration
+	version   string        // of QEMU, from its monitor's greeting
 	stopped   time.Time     // when its vCPUs were last seen to stop
 }
 

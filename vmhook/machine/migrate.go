@@ -37,14 +37,12 @@ const (
 	startedMax = 10 * time.Second
 	finishMax  = 30 * time.Second
 	askEvery   = 20 * time.Millisecond // polling interval, because QEMU's events can be lost
-	// stillMaxMs is QEMU's downtime limit: it keeps copying while the guest runs until it expects
-	// the remaining pages to take less than this.
-	stillMaxMs = 100
 )
 
 // capabilities are the migration capabilities enabled on both ends.
 var capabilities = []object{
 	{"capability": "events", "state": true},
+	{"capability": "auto-converge", "state": true},
 	{"capability": "pause-before-switchover", "state": true},
 	{"capability": "late-block-activate", "state": true},
 }
@@ -56,6 +54,11 @@ type Migration struct {
 	Total     uint64 // bytes of memory
 	Remaining uint64 // bytes
 	Why       string // the reason for a failure
+
+	Pass     uint32        // over the memory, from 1
+	Rate     uint64        // bytes per second
+	Throttle uint32        // percent of the vCPUs' time that is withheld
+	Limit    time.Duration // of the downtime
 }
 
 // over reports whether the migration is in a terminal state or has not started.
@@ -84,6 +87,17 @@ func (m *Machine) Version(ctx context.Context) (string, error) {
 	return line, nil
 }
 
+// QEMUVersion returns the version of the running QEMU, such as 7.2.22, or "" until its monitor has
+// answered.
+func (m *Machine) QEMUVersion() string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.version
+}
+
+// Accel returns the accelerator that the machine runs with.
+func (m *Machine) Accel() Accel { return m.accel }
+
 // settled returns an error while the machine is migrating.
 func (m *Machine) settled() error {
 	m.mu.Lock()
@@ -111,12 +125,15 @@ func (m *Machine) Stopped() time.Time {
 // Migration queries the progress of the migration.
 func (m *Machine) Migration(ctx context.Context) (Migration, error) {
 	var q struct {
-		Status string `json:"status"`
-		Why    string `json:"error-desc"`
-		RAM    struct {
-			Transferred uint64 `json:"transferred"`
-			Total       uint64 `json:"total"`
-			Remaining   uint64 `json:"remaining"`
+		Status   string `json:"status"`
+		Why      string `json:"error-desc"`
+		Throttle uint32 `json:"cpu-throttle-percentage"`
+		RAM      struct {
+			Pass        uint32  `json:"dirty-sync-count"`
+			Mbps        float64 `json:"mbps"`
+			Transferred uint64  `json:"transferred"`
+			Total       uint64  `json:"total"`
+			Remaining   uint64  `json:"remaining"`
 		} `json:"ram"`
 	}
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
@@ -124,7 +141,10 @@ func (m *Machine) Migration(ctx context.Context) (Migration, error) {
 	if err := m.do(ctx, "query-migrate", nil, &q); err != nil {
 		return Migration{}, err
 	}
-	return Migration{State: cmp.Or(q.Status, "none"), Sent: q.RAM.Transferred, Total: q.RAM.Total, Remaining: q.RAM.Remaining, Why: q.Why}, nil
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return Migration{State: cmp.Or(q.Status, "none"), Sent: q.RAM.Transferred, Total: q.RAM.Total, Remaining: q.RAM.Remaining, Why: q.Why,
+		Pass: q.RAM.Pass, Rate: uint64(max(q.RAM.Mbps, 0) * 1e6 / 8), Throttle: q.Throttle, Limit: m.downtime}, nil
 }
 
 // await waits until want returns true or the migration is over.
@@ -157,8 +177,8 @@ func (m *Machine) Receive(ctx context.Context) (socket string, err error) {
 
 // Send sends the guest's memory to a Unix socket. It returns when only the final state remains,
 // with the guest paused and its disks flushed. After an error the caller must call GoBack. Any
-// migration left by an earlier process is cancelled first.
-func (m *Machine) Send(ctx context.Context, socket string) error {
+// migration left by an earlier process is cancelled first. A bytesPerSecond of 0 is unlimited.
+func (m *Machine) Send(ctx context.Context, socket string, bytesPerSecond uint64) error {
 	m.ops.Lock()
 	defer m.ops.Unlock()
 	if g, err := m.Migration(ctx); err != nil || !g.over() {
@@ -177,7 +197,7 @@ func (m *Machine) Send(ctx context.Context, socket string) error {
 		args object
 	}{
 		{"migrate-set-capabilities", object{"capabilities": capabilities}},
-		{"migrate-set-parameters", object{"downtime-limit": stillMaxMs, "max-bandwidth": 0}},
+		{"migrate-set-parameters", parameters(bytesPerSecond)},
 		{"migrate", object{"uri": "unix:" + socket}},
 	} {
 		begin, cancel := context.WithTimeout(ctx, startedMax)
@@ -187,11 +207,41 @@ func (m *Machine) Send(ctx context.Context, socket string) error {
 			return err
 		}
 	}
-	g, err := m.await(ctx, func(g Migration) bool { return g.State == "pre-switchover" })
-	if err == nil && g.State != "pre-switchover" {
-		err = m.failed(g)
+	return m.converge(ctx)
+}
+
+// converge waits for the switchover, and raises the downtime limit meanwhile.
+func (m *Machine) converge(ctx context.Context) error {
+	p := newPacer(time.Now())
+	for {
+		var hopeless error
+		g, err := m.await(ctx, func(g Migration) bool {
+			hopeless = p.observe(g, time.Now())
+			return g.State == "pre-switchover" || hopeless != nil || g.Limit != p.limit
+		})
+		switch {
+		case errors.Is(err, status.Timeout) && ctx.Err() == nil && time.Since(p.sentAt) < stalledFor:
+			continue // QEMU does not answer while it flushes the disks, or collects the dirty pages of a large guest
+		case err != nil || g.State == "pre-switchover":
+			return err
+		case g.over():
+			return m.failed(g)
+		case hopeless != nil:
+			return hopeless
+		}
+		if err := m.setDowntime(ctx, p.limit); err != nil {
+			return err
+		}
 	}
-	return err
+}
+
+func (m *Machine) setDowntime(ctx context.Context, limit time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, stalledFor)
+	defer cancel()
+	m.mu.Lock()
+	m.downtime = limit
+	m.mu.Unlock()
+	return m.do(ctx, "migrate-set-parameters", object{"downtime-limit": limit.Milliseconds()}, nil)
 }
 
 // sendable claims the machine for a migration.
@@ -207,7 +257,7 @@ func (m *Machine) sendable(ctx context.Context) error {
 	case m.state != "running":
 		return status.Errorf(status.Conflict, "VM %s is %s; only a running VM can be live-migrated", m.spec.Name, m.state)
 	}
-	m.migrating = true
+	m.migrating, m.downtime = true, downtimeFirst
 	return nil
 }
 

@@ -95,7 +95,7 @@ func TestMigrate(t *testing.T) {
 	}
 	before := r.counted()
 	begun := time.Now()
-	if err := a.Send(r.ctx, socket); err != nil {
+	if err := a.Send(r.ctx, socket, 0); err != nil {
 		t.Fatal(err)
 	}
 	sent := time.Since(begun)
@@ -184,7 +184,7 @@ func TestLongMigrateTransfersAllMemory(t *testing.T) {
 	r.sh(`awk 'BEGIN { for (;;) { n++; for (i = 0; i < 20000; i++) a[i] = n+i } }' >/dev/null 2>&1 &`)
 	b, socket := r.receiver("b")
 	sent := make(chan error, 1)
-	go func() { sent <- r.m.Send(r.ctx, socket) }()
+	go func() { sent <- r.m.Send(r.ctx, socket, 0) }()
 	state := func() string {
 		g, err := r.m.Migration(r.ctx)
 		if err != nil {
@@ -268,20 +268,20 @@ func TestLongMigrateAbortAtEachStage(t *testing.T) {
 		run  func()
 	}{
 		{"nobody takes it", func() {
-			if err := r.m.Send(r.ctx, r.refuser()); err == nil {
+			if err := r.m.Send(r.ctx, r.refuser(), 0); err == nil {
 				t.Error("sent to nobody")
 			}
 		}},
 		{"sent", func() {
 			b, socket := r.receiver("sent")
-			if err := r.m.Send(r.ctx, socket); err != nil {
+			if err := r.m.Send(r.ctx, socket, 0); err != nil {
 				t.Fatal(err)
 			}
 			end(b)
 		}},
 		{"the other died before the rest", func() {
 			b, socket := r.receiver("died")
-			if err := r.m.Send(r.ctx, socket); err != nil {
+			if err := r.m.Send(r.ctx, socket, 0); err != nil {
 				t.Fatal(err)
 			}
 			end(b)
@@ -291,7 +291,7 @@ func TestLongMigrateAbortAtEachStage(t *testing.T) {
 		}},
 		{"the other died after all", func() {
 			b, socket := r.receiver("after")
-			if err := r.m.Send(r.ctx, socket); err != nil {
+			if err := r.m.Send(r.ctx, socket, 0); err != nil {
 				t.Fatal(err)
 			}
 			if err := errors.Join(r.m.Finish(r.ctx), b.Arrived(r.ctx)); err != nil {
@@ -301,7 +301,7 @@ func TestLongMigrateAbortAtEachStage(t *testing.T) {
 		}},
 		{"its own host process died in between", func() {
 			b, socket := r.receiver("own")
-			if err := r.m.Send(r.ctx, socket); err != nil {
+			if err := r.m.Send(r.ctx, socket, 0); err != nil {
 				t.Fatal(err)
 			}
 			end(b)
@@ -309,12 +309,12 @@ func TestLongMigrateAbortAtEachStage(t *testing.T) {
 		}},
 		{"and a later one begins anew", func() {
 			b, socket := r.receiver("anew-1")
-			if err := r.m.Send(r.ctx, socket); err != nil {
+			if err := r.m.Send(r.ctx, socket, 0); err != nil {
 				t.Fatal(err)
 			}
 			r.found()
 			c, socket := r.receiver("anew-2")
-			if err := r.m.Send(r.ctx, socket); err != nil {
+			if err := r.m.Send(r.ctx, socket, 0); err != nil {
 				t.Fatal(err)
 			}
 			end(b)
@@ -348,7 +348,7 @@ func migrateRepeatedly(t *testing.T, times int) {
 	for n := range times {
 		before := r.counted()
 		b, socket := r.receiver("again-" + strconv.Itoa(n))
-		if err := errors.Join(r.m.Send(r.ctx, socket), r.m.Finish(r.ctx), b.Land(r.ctx)); err != nil {
+		if err := errors.Join(r.m.Send(r.ctx, socket, 0), r.m.Finish(r.ctx), b.Land(r.ctx)); err != nil {
 			t.Fatal(err)
 		}
 		if err := r.m.Stop(r.ctx, true); err != nil {

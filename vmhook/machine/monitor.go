@@ -86,7 +86,9 @@ func (m *Machine) follow(c *qmp.Client) error {
 func (m *Machine) setClient(c *qmp.Client) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.client = c
+	if m.client = c; c != nil {
+		m.version = c.Version()
+	}
 	m.wake()
 }
 

@@ -307,7 +307,8 @@ func (c *control) ShowVM(ctx context.Context, r *pb.VMRef) (*pb.VMReply, error) 
 	}
 	if _, away := c.h.migrations.get(r.Vm); away {
 		if g, _, err := c.h.vms.Migration(ctx, r.Vm); err == nil {
-			rep.Migration = &pb.VMMigration{State: g.State, SentBytes: g.Sent, TotalBytes: g.Total, RemainingBytes: g.Remaining}
+			rep.Migration = &pb.VMMigration{State: g.State, SentBytes: g.Sent, TotalBytes: g.Total, RemainingBytes: g.Remaining,
+				Pass: g.Pass, ThrottlePercent: g.Throttle, DowntimeLimitMs: uint32(g.Limit.Milliseconds()), BytesPerSecond: g.Rate}
 		}
 	}
 	return rep, nil

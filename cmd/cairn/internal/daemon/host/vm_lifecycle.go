@@ -133,6 +133,9 @@ func (h *Host) reportExit(name string, note func(context.Context) error) {
 func (h *Host) fillHeartbeat(req *pb.RenewRequest) {
 	req.Machines, _ = h.machines()
 	req.ShuttingDown, req.Evacuate = h.shutdown.begun.Load(), h.shutdown.evacuating.Load()
+	if len(req.Machines) > 0 {
+		req.Running = h.vms.Running(h.platform.Load())
+	}
 	req.AuditEnd = h.audit.End()
 	req.Tasks = h.worker.tasks()
 }

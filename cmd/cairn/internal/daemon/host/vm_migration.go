@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"strings"
 	"time"
@@ -26,6 +27,11 @@ import (
 // readMax limits one read through the current holder of an incoming volume.
 const readMax = 1 << 20
 
+const (
+	receiveWait = 2 * time.Minute // for the target to start
+	explainWait = 2 * time.Second // for its last messages; the guest may be paused meanwhile
+)
+
 // migrator coordinates the launcher, the gateway and the other host during a live migration.
 type migrator struct{ h *Host }
 
@@ -38,32 +44,51 @@ func (m migrator) Send(ctx context.Context, vm *pb.VM, host string) error {
 	if err := m.known(ctx); err != nil {
 		return err
 	}
-	def, err := m.h.vms.Definition(ctx, vm.Name)
+	in, err := m.prepare(ctx, vm.Name, host)
 	if err != nil {
 		return err
 	}
-	ask := &pb.ReceiveVMRequest{Vm: def, From: m.h.cfg.Name}
-	if ask.Features, err = m.h.vms.FeaturesOf(ctx, vm.Name); err != nil {
-		return err
+	err = m.h.vms.Send(ctx, vm.Name, in, vm.Queue.BandwidthBytes)
+	if _, gone := m.h.vms.Show(ctx, vm.Name); err != nil && errors.Is(gone, status.NotFound) {
+		return keeper.ErrDied
 	}
-	if ask.Layout, err = m.h.vms.LayoutOf(ctx, vm.Name); err != nil {
-		return err
+	return m.explained(ctx, vm.Name, host, err)
+}
+
+// prepare has the other host start a migration target.
+func (m migrator) prepare(ctx context.Context, vm, host string) (in agent.Incoming, err error) {
+	ctx, cancel := context.WithTimeout(ctx, receiveWait)
+	defer cancel()
+	ask, err := m.h.vms.Offer(ctx, vm)
+	if err != nil {
+		return in, err
 	}
-	for _, name := range def.Disks {
+	ask.From = m.h.cfg.Name
+	for _, name := range ask.Vm.Disks {
 		v, err := m.h.gw.Volume(name)
 		if err != nil {
-			return err
+			return in, err
 		}
 		ask.Sizes = append(ask.Sizes, v.Size())
 	}
 	rep, err := metaclient.OnHost(ctx, m.h.meta, host, pb.HostControlClient.ReceiveVM, ask)
 	if err != nil {
+		return in, err
+	}
+	m.h.migrations.begin(vm, ask.Vm.Disks, rep.Session, host)
+	return agent.Incoming{Addr: rep.Addr, Token: rep.Token}, nil
+}
+
+// explained adds the last messages of the target's QEMU to an error of the memory stream. The source
+// sees only a broken connection when the target rejects what it receives.
+func (m migrator) explained(ctx context.Context, vm, host string, err error) error {
+	if err == nil || ctx.Err() != nil {
 		return err
 	}
-	m.h.migrations.begin(vm.Name, def.Disks, rep.Session, host)
-	err = m.h.vms.Send(ctx, vm.Name, agent.Incoming{Addr: rep.Addr, Token: rep.Token})
-	if _, gone := m.h.vms.Show(ctx, vm.Name); err != nil && errors.Is(gone, status.NotFound) {
-		return keeper.ErrDied
+	ctx, cancel := context.WithTimeout(ctx, explainWait)
+	defer cancel()
+	if rep, why := metaclient.OnHost(ctx, m.h.meta, host, pb.HostControlClient.ExplainArrival, &pb.VMRef{Vm: vm}); rep != nil && errors.Is(why, status.NotFound) {
+		return fmt.Errorf("%w; %v", err, why) // the kind must remain that of this host's failure
 	}
 	return err
 }
@@ -89,7 +114,7 @@ func (m migrator) Finish(ctx context.Context, vm *pb.VM) error {
 	if _, gone := m.h.vms.Show(ctx, vm.Name); errors.Is(gone, status.NotFound) {
 		return gone
 	}
-	return err
+	return m.explained(ctx, vm.Name, vm.Host, err)
 }
 
 // arriveEvery is the retry interval for a target host that does not respond.
@@ -269,14 +294,24 @@ func (c *control) receive(ctx context.Context, r *pb.ReceiveVMRequest) (in agent
 	if vm.Host != r.From || vm.GetQueue().GetStep() != state.StepMigrating || vm.Queue.NextHost != c.h.cfg.Name {
 		return in, status.Errorf(status.Conflict, "VM %s is not migrating from host %s to host %s", vm.Name, r.From, c.h.cfg.Name)
 	}
-	mine, err := c.h.vms.Features(ctx, r.Layout)
+	layout, err := c.h.vms.Accept(ctx, r, c.h.cfg.Name)
 	if err != nil {
 		return in, err
 	}
-	if mine != r.Features {
-		return in, status.Errorf(status.Unsupported, "a VM from host %s (%s) cannot continue on host %s (%s): use `cairn vm migrate --cold` to stop, move and start it", r.From, r.Features, c.h.cfg.Name, mine)
+	return c.h.vms.Receive(ctx, r.Vm, r.From, r.Sizes, layout)
+}
+
+// ExplainArrival implements pb.HostControlServer.
+func (c *control) ExplainArrival(ctx context.Context, r *pb.VMRef) (*pb.HostReply, error) {
+	if err := c.ready(ctx); err != nil {
+		return reply(err), nil
 	}
-	return c.h.vms.Receive(ctx, r.Vm, r.From, r.Sizes, r.Layout)
+	return reply(c.h.vms.Explain(ctx, r.Vm)), nil
+}
+
+// CancelMigration implements pb.HostControlServer.
+func (c *control) CancelMigration(_ context.Context, r *pb.CancelMigrationRequest) (*pb.HostReply, error) {
+	return reply(c.h.keeper.Cancel(r.Vm, r.Who)), nil
 }
 
 // ArriveVM implements pb.HostControlServer.
