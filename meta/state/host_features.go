@@ -15,6 +15,7 @@ const (
 	FeatureManyLayers   = "many-layers"   // it stores and serves volumes with more than wire.FewLayers layers
 	FeatureMergeDown    = "merge-down"    // it merges a child down into a deleted layer, and merges while a member is out of sync
 	FeatureEmptyChunks  = "empty-chunks"  // it has an empty chunk charged before it writes to it
+	FeatureNICSettings  = "nic-settings"  // it applies the settings that NeedsNICSettings names
 	FeatureVhostUser    = "vhost-user"    // it serves its VMs' disks over vhost-user-blk
 	FeatureGuestDevices = "guest-devices" // it gives its VMs the devices and settings that NeedsGuestDevices names
 	FeatureLiveEviction = "live-eviction" // it leaves an evicted VM running if its live migration fails
@@ -27,6 +28,7 @@ func Features() []string {
 		FeatureManyLayers,
 		FeatureMergeDown,
 		FeatureEmptyChunks,
+		FeatureNICSettings,
 		FeatureVhostUser,
 		FeatureGuestDevices,
 		FeatureLiveEviction,
@@ -45,6 +47,9 @@ func FeaturesFor(vm *pb.VM) map[string]string {
 	}
 	if NeedsGuestDevices(vm) {
 		needs[FeatureGuestDevices] = WithoutGuestDevices
+	}
+	if NeedsNICSettings(vm) {
+		needs[FeatureNICSettings] = WithoutNICSettings
 	}
 	return needs
 }

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -43,7 +44,13 @@ func networkAt(kv KV, bridge string, vlan uint32) *pb.Network {
 
 func (a *apply) putNetwork(op *pb.PutNetwork) (*pb.Result, error) {
 	n := op.GetNetwork()
-	if err := CheckNetwork(n); err != nil {
+	err := CheckNetwork(n)
+	if FormatOf(a.kv) >= NICSettingsFormat {
+		err = cmp.Or(err, checkLimits(n.GetMtu(), n.GetBandwidthBytes()))
+	} else if err == nil {
+		err = checkGatewaysInside(n)
+	}
+	if err != nil {
 		return nil, err
 	}
 	old := one[pb.Network](a.kv, key(tNetwork, n.Name))
@@ -126,8 +133,8 @@ func CheckNetwork(n *pb.Network) error {
 	}
 	for _, text := range n.Gateways {
 		gw, err := netip.ParseAddr(text)
-		if err != nil || !slices.ContainsFunc(nets, func(s subnet) bool { return s.Contains(gw) }) {
-			return status.Errorf(status.Invalid, "gateway %q is not an address in a subnet of network %s", text, n.Name)
+		if err != nil || !slices.ContainsFunc(nets, func(s subnet) bool { return s.Contains(gw) || hostAddr(gw) && s.Addr().Is4() == gw.Is4() }) {
+			return status.Errorf(status.Invalid, "gateway %q is not a valid IP address, or network %s has no subnet of its family", text, n.Name)
 		}
 	}
 	for _, text := range n.Dns {
@@ -138,6 +145,17 @@ func CheckNetwork(n *pb.Network) error {
 	for _, t := range n.Tenants {
 		if !validName(t) {
 			return badName("tenant", t)
+		}
+	}
+	return nil
+}
+
+// checkGatewaysInside refuses a valid network whose gateway is outside its subnets.
+func checkGatewaysInside(n *pb.Network) error {
+	nets, _ := subnetsOf(n)
+	for _, text := range n.Gateways {
+		if gw, _ := netip.ParseAddr(text); !slices.ContainsFunc(nets, func(s subnet) bool { return s.Contains(gw) }) {
+			return status.Errorf(status.Invalid, "gateway %q is not an address in a subnet of network %s", text, n.Name)
 		}
 	}
 	return nil

@@ -90,10 +90,16 @@ func (a *apply) setNICs(old, vm *pb.VM) error {
 			n.Name = nicNames[slices.IndexFunc(nicNames[:], func(name string) bool { return !names[name] })] // one is free, because there are no more NICs than names
 			names[n.Name] = true
 		}
-		if err := a.setNIC(vm, n, nicNamed(old, n.Name), taken); err != nil {
+		was := nicNamed(old, n.Name)
+		err := a.setNIC(vm, n, was, taken)
+		if err == nil {
+			err = a.setNICSettings(vm, n, was)
+		}
+		if err != nil {
 			return fmt.Errorf("NIC %s of VM %s: %w", n.Name, vm.Name, err)
 		}
 	}
+	a.markSeed(old, vm)
 	return nil
 }
 
@@ -112,7 +118,7 @@ func (a *apply) setNIC(vm *pb.VM, n, was *pb.NIC, taken map[string]bool) error {
 	if err := checkLink(n.Bridge, n.Vlan); err != nil {
 		return err
 	}
-	if err := checkAllow(n); err != nil {
+	if err := a.checkAllow(n); err != nil {
 		return err
 	}
 	n.Slot = ""
@@ -128,7 +134,7 @@ func (a *apply) setNIC(vm *pb.VM, n, was *pb.NIC, taken map[string]bool) error {
 		}
 		return nil
 	}
-	if was != nil && was.Bridge == n.Bridge && was.Vlan == n.Vlan && slices.Equal(was.Addrs, n.Addrs) {
+	if sameLink(was, n) && slices.Equal(was.Addrs, n.Addrs) {
 		n.Network, n.Gateways, n.Dns = was.Network, was.Gateways, was.Dns
 		for _, addr := range n.Addrs {
 			taken[addr] = true
@@ -148,11 +154,11 @@ func (a *apply) setMAC(vm *pb.VM, n *pb.NIC, taken map[string]bool) error {
 			n.Mac = mac
 		}
 	}
-	mac, err := net.ParseMAC(n.Mac)
-	if err != nil || len(mac) != 6 || mac[0]&1 != 0 || mac.String() == "00:00:00:00:00:00" {
-		return status.Errorf(status.Invalid, "%q is not a valid unicast MAC address, such as 02:00:00:12:34:56", n.Mac)
+	mac, err := canonicalMAC(n.Mac)
+	if err != nil {
+		return err
 	}
-	n.Mac = mac.String()
+	n.Mac = mac
 	if by := string(a.kv.Get(key(tCard, n.Mac))); by != "" && by != vm.Name {
 		return status.Errorf(status.Exists, "%s already has a NIC with the MAC %s", a.asKnownTo(vm, by), n.Mac)
 	}
@@ -314,11 +320,13 @@ func (s scope) nics(vm *pb.VM) error {
 	old := VMByName(s.kv, vm.GetName())
 	for _, n := range vm.GetNics() {
 		was := nicNamed(old, n.Name)
-		same := was != nil && was.Bridge == n.Bridge && was.Vlan == n.Vlan
+		same, net := sameLink(was, n), networkAt(s.kv, n.Bridge, n.Vlan)
+		if err := CheckTenantNIC(s.tenant, n, was, net); err != nil {
+			return err
+		}
 		if same && was.Mac == n.Mac && slices.Equal(was.Addrs, n.Addrs) {
 			continue
 		}
-		net := networkAt(s.kv, n.Bridge, n.Vlan)
 		if !slices.Contains(net.GetTenants(), s.tenant) {
 			return s.adminOnly("adding a NIC on this network")
 		}

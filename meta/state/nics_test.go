@@ -94,7 +94,7 @@ func TestInvalidNICsAndNetworksAreRefused(t *testing.T) {
 		"not a valid subnet":                {Name: "b", Bridge: "br1", Subnets: []string{"10.0.0.1/24"}},
 		"two subnets of the same IP family": {Name: "b", Bridge: "br1", Subnets: []string{"10.0.0.0/24", "10.0.1.0/24"}},
 		"not a valid address range":         {Name: "b", Bridge: "br1", Subnets: []string{"10.0.0.0/24"}, Ranges: []string{"10.0.0.9-10.0.0.3"}},
-		"not an address in a subnet":        {Name: "b", Bridge: "br1", Subnets: []string{"10.0.0.0/24"}, Gateways: []string{"10.0.1.1"}},
+		"no subnet of its family":           {Name: "b", Bridge: "br1", Subnets: []string{"10.0.0.0/24"}, Gateways: []string{"fd00::1"}},
 		"has no bridge":                     {Name: "b", Bridge: UserMode},
 		"not a valid IP address":            {Name: "b", Bridge: "br1", Dns: []string{"x"}},
 	} {

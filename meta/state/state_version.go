@@ -50,6 +50,9 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 	if cmd.GetPutVm().GetVm().GetHardware() != nil || cmd.GetBindVm().GetObserved() != nil {
 		return HardwareFormat
 	}
+	if UsesNICSettings(cmd) {
+		return NICSettingsFormat
+	}
 	if isPolicyCommand(cmd) {
 		return policyFormat
 	}
@@ -153,6 +156,9 @@ func (a *apply) raiseFormat(to uint32) {
 		}
 		if now < HardwareFormat && to >= HardwareFormat {
 			a.recordLegacyHardware()
+		}
+		if now < NICSettingsFormat && to >= NICSettingsFormat {
+			a.dropEarlyNICSettings()
 		}
 		a.kv.Set(formatKey, put64(uint64(to)))
 		a.event("state version %d is in use: metadata nodes that support only version %d can no longer start", to, now)

@@ -113,8 +113,11 @@ func (s scope) reinstate(stored, now *pb.VM, volumes []*pb.VMVolume, without []s
 		}
 	}
 	for _, n := range stored.Nics {
-		has := nicNamed(now, n.Name)
-		if (has == nil || has.Bridge != n.Bridge || has.Vlan != n.Vlan) && !slices.Contains(networkAt(s.kv, n.Bridge, n.Vlan).GetTenants(), s.tenant) {
+		has, network := nicNamed(now, n.Name), networkAt(s.kv, n.Bridge, n.Vlan)
+		if err := CheckTenantNIC(s.tenant, n, has, network); err != nil {
+			return err
+		}
+		if !sameLink(has, n) && !slices.Contains(network.GetTenants(), s.tenant) {
 			return s.adminOnly("restoring NIC " + n.Name + " on its network")
 		}
 	}

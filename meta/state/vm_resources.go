@@ -104,6 +104,9 @@ func (a *apply) checkRoomOn(old, vm *pb.VM, host string) error {
 	if NeedsGuestDevices(vm) && FormatOf(a.kv) >= GuestFormat && !(stays && NeedsGuestDevices(old)) && !HasFeature(h, FeatureGuestDevices) {
 		return status.Errorf(status.Unsupported, "VM %s cannot run on host %s: the host %s", vm.Name, h.Name, WithoutGuestDevices)
 	}
+	if err := a.checkNICHost(vm, h, stays); err != nil {
+		return err
+	}
 	if !stays {
 		if why := a.unfit(vm, h); why != "" {
 			return status.Errorf(status.Conflict, "VM %s cannot run on host %s: the host %s", vm.Name, h.Name, why)

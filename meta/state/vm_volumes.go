@@ -151,7 +151,7 @@ func IsNotStopped(err error) bool {
 
 // checkSeed refuses to start a VM whose guest would take another VM's name and addresses.
 func checkSeed(vm *pb.VM) error {
-	if vm.StaleSeed != nil && vm.Desired != "stopped" {
+	if vm.StaleSeed != nil && !vm.StaleSeed.NicsOnly && vm.Desired != "stopped" {
 		return status.Errorf(status.Held, "the cloud-init seed of VM %s does not match the VM yet: `cairn vm start %[1]s` of this release renews it", vm.Name)
 	}
 	return nil
@@ -243,12 +243,12 @@ func KeepAddresses(vm *pb.VM) {
 // addresses where a network assigns them. The VM's seed is marked as stale.
 func ForgetAddresses(vm *pb.VM) {
 	for _, n := range vm.Nics {
-		if n.Mac, n.Addrs = "", nil; n.Network == "" && n.Bridge != UserMode {
-			n.Addrs = []string{NoAddress}
+		if n.Mac, n.Addrs, n.ExtraMacs, n.OwnGateways = "", nil, nil, nil; n.Network == "" && n.Bridge != UserMode {
+			n.Addrs, n.OwnDns = []string{NoAddress}, nil
 		}
 	}
-	if vm.StaleSeed == nil && VolumeWithRole(vm, RoleSeed) != "" {
-		vm.StaleSeed = &pb.SeedChange{}
+	if VolumeWithRole(vm, RoleSeed) != "" {
+		vm.StaleSeed = &pb.SeedChange{Hostname: vm.StaleSeed.GetHostname()}
 	}
 }
 

@@ -49,6 +49,8 @@ const (
 	optMask, optRouter, optDNS, optMTU, optWanted      = 1, 3, 6, 26, 50
 	optLease, optKind, optServer, optEnd, optPad  byte = 51, 53, 54, 255, 0
 
+	optRoutes = 121
+
 	discover, offer, ask, ack, nak = 1, 2, 3, 5, 6
 )
 
@@ -156,6 +158,9 @@ const dnsMax = 8
 func (c *Card) appendOptional(f []byte) []byte {
 	if c.Gateway.Is4() {
 		f = append(append(f, optRouter, 4), c.Gateway.AsSlice()...)
+	}
+	if gw := c.Gateway.AsSlice(); c.Gateway.Is4() && !c.Addr.Contains(c.Gateway) { // RFC 3442: a route to it on the link, then the default route
+		f = slices.Concat(f, []byte{optRoutes, 14, 32}, gw, []byte{0, 0, 0, 0, 0}, gw)
 	}
 	var dns []byte
 	for _, d := range c.DNS[:min(len(c.DNS), dnsMax)] {

@@ -85,3 +85,12 @@ func TestAnswerNamesBootFile(t *testing.T) {
 		t.Errorf("server %v, file %q", server, file)
 	}
 }
+
+func TestAnswerRoutesToAGatewayOutsideTheSubnet(t *testing.T) {
+	rented := card
+	rented.Gateway = netip.MustParseAddr("192.0.2.1")
+	routes := func(c *Card) []byte { return options(Answer(question(discover), c)[atOptions+4:])[optRoutes] }
+	if inside, outside := routes(&card), routes(&rented); inside != nil || !bytes.Equal(outside, []byte{32, 192, 0, 2, 1, 0, 0, 0, 0, 0, 192, 0, 2, 1}) {
+		t.Errorf("routes with a gateway inside the subnet: %v; outside: %v", inside, outside)
+	}
+}

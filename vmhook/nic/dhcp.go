@@ -3,6 +3,7 @@
 package nic
 
 import (
+	"cmp"
 	"errors"
 	"net"
 	"net/netip"
@@ -72,7 +73,7 @@ func Answer(tap string, card *pb.NIC) (*Answers, error) {
 	if err != nil {
 		return nil, status.Errorf(status.NotFound, "tap %s: %w", tap, err)
 	}
-	if mtu := l.Attrs().MTU; mtu != 1500 { // inherited from its bridge
+	if mtu := cmp.Or(int(card.Mtu), l.Attrs().MTU); mtu != 1500 { // the tap has its bridge's
 		c.MTU = uint16(min(mtu, 0xffff))
 	}
 	s, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0) // receives nothing until it is bound

@@ -84,16 +84,31 @@ func rulesOf(card *pb.NIC) (r gate.Rules, err error) {
 		if text == state.AllowNothing {
 			continue
 		}
-		protocol, first, last, err := state.ParseAllow(text)
+		a, err := state.ParseAllow(text)
 		if err != nil {
 			return r, fmt.Errorf("NIC %s: %w", card.Name, err)
 		}
-		r.Allow = append(r.Allow, gate.Allow{Protocol: protocols[protocol], First: first, Last: last})
+		r.Allow = append(r.Allow, gate.Allow{Protocol: protocols[a.Protocol], First: a.First, Last: a.Last, From: a.From})
 	}
+	for _, text := range card.ExtraMacs {
+		mac, err := net.ParseMAC(text)
+		if err != nil {
+			return r, status.Errorf(status.Invalid, "NIC %s: %w", card.Name, err)
+		}
+		r.ExtraMACs = append(r.ExtraMACs, mac)
+	}
+	for _, text := range card.Trunks {
+		first, last, err := state.ParseTrunk(text)
+		if err != nil {
+			return r, fmt.Errorf("NIC %s: %w", card.Name, err)
+		}
+		r.Trunks = append(r.Trunks, gate.VLANRange{First: first, Last: last})
+	}
+	r.BytesPerSecond = card.BandwidthBytes
 	return r, nil
 }
 
-var protocols = map[string]byte{"icmp": unix.IPPROTO_ICMP, "tcp": unix.IPPROTO_TCP, "udp": unix.IPPROTO_UDP}
+var protocols = map[string]byte{"any": 0, "icmp": unix.IPPROTO_ICMP, "tcp": unix.IPPROTO_TCP, "udp": unix.IPPROTO_UDP}
 
 // Rule replaces the firewall rules of an existing tap.
 func Rule(g *gate.Gate, name string, card *pb.NIC) error {
@@ -114,6 +129,9 @@ func Join(name string, card *pb.NIC) error {
 	if err != nil {
 		return err
 	}
+	if err := fits(card, bridge); err != nil {
+		return err
+	}
 	tap, err := netlink.LinkByName(name)
 	if err == nil && bridge.MTU != tap.Attrs().MTU { // otherwise the bridge's MTU would drop to the tap's
 		err = netlink.LinkSetMTU(tap, bridge.MTU)
@@ -126,14 +144,54 @@ func Join(name string, card *pb.NIC) error {
 	if err == nil {
 		err = netlink.LinkSetMaster(tap, bridge)
 	}
-	if err == nil && card.Vlan != 0 && bridge.VlanFiltering != nil && *bridge.VlanFiltering {
-		err = netlink.BridgeVlanAdd(tap, uint16(card.Vlan), false, false, false, true) // the firewall adds and removes the tag
+	if err == nil && bridge.VlanFiltering != nil && *bridge.VlanFiltering {
+		err = addVLANs(tap, bridge, card)
 	}
 	if err == nil {
 		err = netlink.LinkSetUp(tap)
 	}
 	if err != nil {
 		return status.Errorf(status.IO, "cannot add tap %s to bridge %s: %w", name, card.Bridge, err)
+	}
+	return nil
+}
+
+// addVLANs lets a bridge that filters VLANs pass those of a NIC, with their tags. The firewall adds and
+// removes the tag of the NIC's own VLAN, and drops the VLANs that the NIC no longer has.
+func addVLANs(tap netlink.Link, bridge *netlink.Bridge, card *pb.NIC) error {
+	rules, err := rulesOf(card)
+	if err != nil {
+		return err
+	}
+	untagged := uint16(0) // the VLAN in which the bridge carries the frames of a NIC without one
+	if rules.VLAN != 0 {
+		rules.Trunks = append(rules.Trunks, gate.VLANRange{First: rules.VLAN, Last: rules.VLAN})
+	} else if bridge.VlanDefaultPVID != nil {
+		untagged = *bridge.VlanDefaultPVID
+	}
+	for _, t := range rules.Trunks {
+		for id := t.First; id <= t.Last && err == nil; id++ {
+			if id != untagged {
+				err = netlink.BridgeVlanAdd(tap, id, false, false, false, true)
+			}
+		}
+	}
+	return err
+}
+
+// Fits returns an error unless this host's bridge can carry a NIC.
+func Fits(card *pb.NIC) error {
+	bridge, err := bridgeOf(card.Bridge)
+	if err != nil {
+		return err
+	}
+	return fits(card, bridge)
+}
+
+func fits(card *pb.NIC, bridge *netlink.Bridge) error {
+	if int(card.Mtu) > bridge.MTU {
+		return status.Errorf(status.Unsupported, "NIC %s has an MTU of %d, and this host's bridge %s only %d: raise the bridge's, or lower the NIC's with `cairn vm nic set`",
+			card.Name, card.Mtu, card.Bridge, bridge.MTU)
 	}
 	return nil
 }
@@ -173,6 +231,8 @@ func Stat(name string, card *pb.NIC) (*pb.NICState, error) {
 		s.RxBytes, s.RxPackets, s.TxBytes, s.TxPackets = n.TxBytes, n.TxPackets, n.RxBytes, n.RxPackets
 	}
 	d, err := gate.DropsOf(tap.Attrs().Index)
-	s.Forged, s.Closed = d.Forged, d.Closed
+	if s.Forged, s.Closed = d.Forged, d.Closed; err == nil && card.BandwidthBytes != 0 {
+		s.Limited, err = gate.LimitedOf(tap.Attrs().Index)
+	}
 	return s, err
 }

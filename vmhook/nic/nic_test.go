@@ -5,11 +5,13 @@ import (
 	"encoding/binary"
 	"errors"
 	"net"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/netplane/gate"
@@ -117,4 +119,60 @@ func TestJoinRejectsInvalidBridges(t *testing.T) {
 			t.Errorf("a card without an address is answered: %v, %v", a, err)
 		}
 	})
+}
+
+func TestMTUMustFitTheBridge(t *testing.T) {
+	inNetwork(t, func(*gate.Gate) {
+		if err := Fits(&pb.NIC{Bridge: "br", Mtu: 9000}); err != nil {
+			t.Error(err)
+		}
+		if err := Join("tap", &pb.NIC{Bridge: "br", Mtu: 9001}); !errors.Is(err, status.Unsupported) {
+			t.Errorf("a larger MTU: %v", err)
+		}
+	})
+}
+
+// The settings of a definition reach the firewall, and the bridge if that filters VLANs.
+func TestTrunkReachesAnotherVLAN(t *testing.T) {
+	for name, filtering := range map[string]*bool{"plain": nil, "filtering": proto.Bool(true)} {
+		t.Run(name, func(t *testing.T) {
+			unsupported := false
+			inNetwork(t, func(g *gate.Gate) {
+				err := netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "br1"}, VlanFiltering: filtering})
+				if unsupported = errors.Is(err, unix.EOPNOTSUPP); unsupported {
+					return
+				}
+				check(t, errors.Join(err, netlink.LinkSetUp(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "br1"}})))
+				var taps []int
+				for _, card := range []*pb.NIC{
+					{Name: "nic0", Bridge: "br1", Mac: "02:00:00:00:00:01", Trunks: []string{"1-20"}, ExtraMacs: []string{"02:00:00:00:00:09"}, BandwidthBytes: 1 << 20},
+					{Name: "nic1", Bridge: "br1", Mac: "02:00:00:00:00:02", Vlan: 20},
+					{Name: "nic2", Bridge: "br1", Mac: "02:00:00:00:00:03"},
+				} {
+					tap, err := Tap(g, card.Name, "web", card, false)
+					check(t, errors.Join(err, Join(card.Name, card)))
+					defer func() { check(t, tap.Close()) }()
+					taps = append(taps, int(tap.Fd()))
+					check(t, unix.SetNonblock(taps[len(taps)-1], true))
+				}
+				for to, tag := range map[int][]byte{1: {0x81, 0, 0, 20}, 2: nil} {
+					payload := bytes.Repeat([]byte{byte(to), 0xca}, 30)
+					_, err := unix.Write(taps[0], slices.Concat(make([]byte, 10), bytes.Repeat([]byte{255}, 6), []byte{2, 0, 0, 0, 0, 9}, tag, []byte{0x88, 0xb5}, payload))
+					check(t, err)
+					for i, tap := range taps {
+						got, buf := false, make([]byte, 2048)
+						for n, err := unix.Read(tap, buf); err == nil; n, err = unix.Read(tap, buf) {
+							got = got || bytes.HasSuffix(buf[:n], payload)
+						}
+						if got != (i == to) {
+							t.Errorf("nic%d gets the frame for nic%d: %v", i, to, got)
+						}
+					}
+				}
+			})
+			if unsupported {
+				t.Skip("this kernel's bridges cannot filter VLANs")
+			}
+		})
+	}
 }
