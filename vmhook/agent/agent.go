@@ -254,7 +254,7 @@ func (a *Agent) spec(ctx context.Context, v *pb.VM) machine.Spec {
 	return machine.Spec{
 		Name: v.GetName(), CPUs: int(v.GetCpus()), MemoryBytes: v.GetMemoryBytes(),
 		Kernel: v.GetKernel(), Initrd: v.GetInitrd(), Append: v.GetAppend(),
-		Boot: v.GetBoot(), Firmware: v.GetFirmware(), Display: v.GetDisplay(),
+		Boot: v.GetBoot(), Firmware: v.GetFirmware(), Display: v.GetDisplay(), Guest: guestOf(v),
 		Dir: a.cfg.Dir, QEMU: a.cfg.QEMU, Paused: v.GetDesired() == "paused", Accel: a.accelerator(ctx),
 		BootDirs: a.cfg.BootDirs, Unfiltered: a.cfg.Unfiltered,
 	}
@@ -280,8 +280,10 @@ func (a *Agent) Epochs(ctx context.Context, name string) (map[string]uint32, err
 // diskOf describes a volume as a disk. The serial number is the volume's name, truncated to
 // virtio's limit.
 func diskOf(v *pb.VM, volume, uri string) machine.Disk {
+	sata := state.SATAOf(v, volume)
 	return machine.Disk{Name: volume, URI: uri, Serial: volume[:min(len(volume), 20)], Kind: machine.Kind(v.GetRoles()[volume]),
-		Slot: int(v.GetHardware().GetDiskSlots()[volume]), VhostUser: v.GetTransports()[volume] == state.TransportVhostUser}
+		Slot: int(v.GetHardware().GetDiskSlots()[volume]), VhostUser: v.GetTransports()[volume] == state.TransportVhostUser,
+		SATA: sata != nil, Port: int(sata.GetPort())}
 }
 
 // accelerator returns the accelerator to use. It probes /dev/kvm only once, since its capabilities

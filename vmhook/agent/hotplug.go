@@ -84,6 +84,7 @@ func (a *Agent) Change(ctx context.Context, v *pb.VM) (later []string, err error
 	if is.Display != was.Display {
 		later = append(later, "its display")
 	}
+	later = append(later, guestChanges(v, was)...)
 	hardware, err := pendingHardware(ctx, e.m, v.Hardware)
 	return append(later, hardware...), err
 }
@@ -109,7 +110,7 @@ func (a *Agent) plug(ctx context.Context, e *vm, v *pb.VM, name string) error {
 	d := diskOf(v, name, uri)
 	d.Epoch = a.epoch(name)
 	if err = a.connect(e, e.m.Spec(), d); err == nil {
-		err = e.m.Plug(ctx, d)
+		err = e.add(ctx, v, d)
 	}
 	if err != nil {
 		e.devices.put(name, nil)

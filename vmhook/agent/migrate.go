@@ -63,6 +63,7 @@ func (a *Agent) Definition(ctx context.Context, name string) (*pb.VM, error) {
 			state.SetTransport(v, d.Name, state.TransportVhostUser)
 		}
 	}
+	describeGuest(v, s)
 	return v, nil
 }
 

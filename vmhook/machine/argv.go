@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/status"
@@ -61,7 +62,7 @@ func argv(s *Spec, f files, accel Accel, sandbox bool) ([]string, error) {
 	args := []string{
 		"-name", "guest=" + s.Name,
 		"-no-user-config", "-nodefaults", "-display", "none",
-		"-machine", cmp.Or(s.Layout.MachineType, "q35"), "-accel", accelArg(accel), "-cpu", s.cpuArg(accel),
+		"-machine", cmp.Or(s.Layout.MachineType, "q35"), "-accel", accelArg(accel), "-cpu", s.cpuArg(accel) + s.Guest.cpuFlags(accel),
 		"-smp", s.smpArg(), "-m", memoryArg(s.MemoryBytes, accel),
 		"-pidfile", f.pid,
 		"-chardev", socketChardev("console", consoleFD) + ",logfile=" + chardevPath(f.consoleLog) + ",logappend=on",
@@ -103,7 +104,8 @@ func argv(s *Spec, f files, accel Accel, sandbox bool) ([]string, error) {
 		}
 		args = append(args, disk...)
 	}
-	return append(args, bootArgs(s)...), nil
+	guest, err := s.guestArgs(time.Now())
+	return slices.Concat(args, guest, bootArgs(s)), err
 }
 
 // smpArg leaves slots for hot-plugged vCPUs.
@@ -188,12 +190,9 @@ func (s *Spec) diskArgs(i int, d Disk) ([]string, error) {
 	if err != nil || d.Kind == TPM {
 		return nil, err
 	}
-	nbd, raw := nbdBlockdev(nbdNode(d.Slot, 0), at, 0), rawBlockdev(rawNode(d.Slot, 0), nbdNode(d.Slot, 0))
-	if d.Kind == CDROM || d.Kind == Seed {
-		nbd["read-only"], raw["read-only"] = true, true
-	}
+	nbd, raw := d.nodes(0, at, 0)
 	parts := []part{{"-blockdev", nbd}, {"-blockdev", raw}}
-	if d.Kind != Firmware {
+	if d.Kind != Firmware && d.Kind != CDROM { // a disc's device is its drive
 		device := d.device(s.Layout)
 		if s.Layout.Version == 0 {
 			delete(device, "bus")
@@ -227,10 +226,11 @@ func partArgs(parts []part) (args []string, err error) {
 // the request, so the guest sees no error. Machine resumes it when the disk is back.
 func (d Disk) device(l Layout) object {
 	device := object{"id": qdevOf(d.Slot), "drive": rawNode(d.Slot, 0)}
-	switch d.Kind {
-	case CDROM:
-		device["driver"], device["bus"] = "ide-cd", fmt.Sprintf("ide.%d", d.Slot%sataPorts)
-	case Seed:
+	switch {
+	case d.SATA:
+		device["driver"], device["bus"], device["werror"], device["rerror"] = "ide-hd", sataBus(d.Port), "stop", "stop"
+		device["write-cache"], device["discard_granularity"] = "on", 512
+	case d.Kind == Seed:
 		device["driver"], device["bus"] = "scsi-cd", "scsi.0"
 	default:
 		device["driver"], device["bus"], device["werror"], device["rerror"] = "virtio-blk-pci", portOf(d.Slot), "stop", "stop"
@@ -247,9 +247,6 @@ func (d Disk) device(l Layout) object {
 	}
 	return device
 }
-
-// sataPorts is the number of SATA ports of the chipset.
-const sataPorts = 6
 
 // bootIndex returns a disk's position in the boot order.
 func (s *Spec) bootIndex(i int) int {

@@ -58,6 +58,7 @@ func TestArgv(t *testing.T) {
 		{"whole-kvm", whole, Accel{Name: "kvm"}, true},
 		{"vhost-tcg", vhost, Accel{Name: "tcg"}, true},
 	} {
+		c.spec.addImplicitDrives()
 		if err := c.spec.check(); err != nil {
 			t.Errorf("%s: %v", c.golden, err)
 		}

@@ -85,8 +85,8 @@ func (m *Machine) topNode(ctx context.Context, disk int) (name string, sizeBytes
 		return "", 0, err
 	}
 	for _, d := range list {
-		// The device is named by its path, /machine/peripheral/vdN/…
-		if strings.Contains(d.QDev+"/", "/"+qdevOf(disk)+"/") {
+		// The device is named vdN, or by its path, /machine/peripheral/vdN/…
+		if strings.Contains("/"+d.QDev+"/", "/"+qdevOf(disk)+"/") {
 			return d.Inserted.Node, d.Inserted.Image.Size, nil
 		}
 	}
@@ -137,7 +137,8 @@ func (m *Machine) moveTo(ctx context.Context, disk, gen int, sizeBytes uint64) (
 		return "", err
 	}
 	nbd, raw := nbdNode(disk, gen), rawNode(disk, gen)
-	if err := m.do(ctx, "blockdev-add", nbdBlockdev(nbd, server, openSec), nil); err != nil {
+	connection, _ := d.nodes(gen, server, openSec)
+	if err := m.do(ctx, "blockdev-add", connection, nil); err != nil {
 		return "", err
 	}
 	nodes, err := m.blockNodes(ctx)

@@ -35,7 +35,7 @@ func (m *Machine) Plug(ctx context.Context, d Disk) error {
 	if err := m.settled(); err != nil {
 		return err
 	}
-	if m.spec.Layout.Version == 0 || d.Kind != Plain {
+	if m.spec.Layout.Version == 0 || d.Kind != Plain || d.SATA {
 		return status.Errorf(status.Unsupported, "VM %s gets disk %s at its next start", m.spec.Name, d.Name)
 	}
 	server, err := parseURI(d.URI)
@@ -124,7 +124,7 @@ func (m *Machine) chooseSlot(d *Disk) error {
 		}
 		return nil
 	}
-	for d.Slot = 0; taken[d.Slot]; d.Slot++ {
+	for d.Slot = 0; taken[d.Slot] || m.spec.driveIn(d.Slot) >= 0; d.Slot++ {
 	}
 	if d.Slot >= m.spec.Layout.Ports {
 		return status.Errorf(status.TooBig, "VM %s has no free port for hot-plugging a disk: all %d are in use", m.spec.Name, m.spec.Layout.Ports)
@@ -146,13 +146,19 @@ func (m *Machine) noteDisk(d Disk, has bool) error {
 
 // Unplug asks the guest to release a disk and removes the disk once it has. It returns
 // status.Timeout if ctx ends first; the guest may still release the disk, and Unplug can be called
-// again.
+// again. A disc is ejected without asking.
 func (m *Machine) Unplug(ctx context.Context, name string) error {
 	i := slices.IndexFunc(m.disks(), func(d Disk) bool { return d.Name == name })
 	if i < 0 {
 		return nil
 	}
 	d := m.disks()[i]
+	if d.Kind == CDROM {
+		return m.eject(ctx, d)
+	}
+	if d.SATA {
+		return status.Errorf(status.Unsupported, "disk %s of VM %s is a SATA disk, which cannot be hot-unplugged: stop the VM first", name, m.spec.Name)
+	}
 	if m.spec.Layout.Version == 0 || d.Kind != Plain {
 		return status.Errorf(status.Unsupported, "VM %s cannot hot-unplug disk %s: stop it first", m.spec.Name, name)
 	}

@@ -113,7 +113,7 @@ func (m *Machine) PlugNIC(ctx context.Context, n NIC) error {
 	if err := m.do(ctx, "netdev_add", n.netdev(name), nil); err != nil {
 		return err
 	}
-	device := n.device(m.spec.Layout)
+	device := m.spec.adaptNIC(&n, n.device(m.spec.Layout))
 	device["bus"] = port
 	if err := m.do(ctx, "device_add", device, nil); err != nil {
 		return errors.Join(err, m.do(ctx, "netdev_del", object{"id": n.Card.Name}, nil))

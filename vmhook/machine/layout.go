@@ -90,6 +90,7 @@ func (s *Spec) assignLayout() error {
 			s.Disks[i].Slot = i
 		}
 	}
+	s.placeSATA()
 	if !s.Incoming {
 		if !l.fixed() {
 			*l = Layout{Version: 3, Ports: min(disksMax, max(state.MinPortsBeforeNICs, len(s.Disks)+sparePorts))}

@@ -154,7 +154,7 @@ func (s *Spec) nicArgs() (args []string, err error) {
 				text += fmt.Sprintf(",%s=%s", key, value)
 			}
 		}
-		device, err := json.Marshal(n.device(s.Layout))
+		device, err := json.Marshal(s.adaptNIC(&n, n.device(s.Layout)))
 		if err != nil {
 			return nil, status.Errorf(status.Internal, "QEMU options of NIC %s: %w", n.Card.Name, err)
 		}

@@ -95,6 +95,7 @@ func loadRecord(dir, name string) (*record, error) {
 			r.Spec.Disks[i].Slot = i
 		}
 	}
+	r.Spec.addImplicitDrives()
 	return &r, nil
 }
 

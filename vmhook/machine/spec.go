@@ -30,7 +30,7 @@ const (
 // QEMU is the default QEMU binary.
 const QEMU = platform.QEMU
 
-// Disk is one virtio disk, served over NBD or vhost-user-blk.
+// Disk is one disk, served over NBD or vhost-user-blk.
 type Disk struct {
 	Name   string `json:"name"`   // the owner's name for it (a volume); QEMU and the guest never see it
 	URI    string `json:"uri"`    // nbd+unix:///NAME?socket=/PATH or nbd://HOST:PORT/NAME
@@ -40,9 +40,12 @@ type Disk struct {
 	Epoch uint32 `json:"epoch,omitempty"`
 
 	Kind Kind `json:"kind,omitempty"`
-	Slot int  `json:"slot,omitempty"` // unique within the machine; 0 ≤ Slot < disksMax
+	Slot int  `json:"slot,omitempty"` // unique within the machine; 0 ≤ Slot < disksMax, unless SATA is set
 	// VhostUser makes the guest use a back end at VhostSocket instead of the URI (vhost_disks.go).
 	VhostUser bool `json:"vhost_user,omitempty"`
+	// SATA puts the disk on a Port of the SATA controller, or the disc into the drive there (sata.go).
+	SATA bool `json:"sata,omitempty"`
+	Port int  `json:"port,omitempty"`
 }
 
 // Kind is how a disk is presented to the guest.
@@ -50,8 +53,8 @@ type Kind string
 
 // The kinds of disks.
 const (
-	Plain    Kind = ""         // a virtio disk
-	CDROM    Kind = "cdrom"    // a read-only IDE CD-ROM, which every installer supports
+	Plain    Kind = ""         // a virtio or SATA disk
+	CDROM    Kind = "cdrom"    // a disc in a SATA drive, which every installer supports
 	Seed     Kind = "seed"     // a SCSI CD-ROM for cloud-init; many cloud kernels support no other kind
 	Firmware Kind = "firmware" // not a disk: the UEFI variables
 	TPM      Kind = "tpm"      // not a disk: the TPM state (tpm.go)
@@ -67,9 +70,10 @@ type Spec struct {
 	Kernel      string   `json:"kernel"` // direct boot; "": boot from the first disk
 	Initrd      string   `json:"initrd"`
 	Append      string   `json:"append"`
-	Boot        []string `json:"boot,omitempty"`     // names of disks to boot from, in this order, before the others
+	Boot        []string `json:"boot,omitempty"`     // disks and devices to boot from, in this order, before the others; see pb.VM
 	Firmware    string   `json:"firmware,omitempty"` // UEFI or SecureUEFI; "": BIOS
 	Display     string   `json:"display,omitempty"`  // VNC; "": no display
+	Guest       Guest    `json:"guest,omitzero"`
 	Layout      Layout   `json:"layout,omitzero"`
 	Cage        *Cage    `json:"cage,omitempty"` // nil: QEMU runs with the host process's privileges
 	Dir         string   `json:"-"`              // the machine's files are in Dir/Name
@@ -160,7 +164,7 @@ func (s *Spec) check() error {
 			return err
 		}
 	}
-	if err := s.checkNICs(); err != nil {
+	if err := cmp.Or(s.checkNICs(), s.checkSATA()); err != nil {
 		return err
 	}
 	f := filesOf(s.Dir, s.Name)
