@@ -101,7 +101,7 @@ func (t *Term) carryOut(plan []*pb.PlaceMove, volumes map[uint64]*pb.Volume, now
 			// An evicted VM waits for room on its target, as the first VM of a swap must. An older
 			// host would restart it if its migration failed.
 			step := state.StepMigrating
-			if state.HasFeature(state.HostByName(kv, vm.Host), state.FeatureLiveEviction) {
+			if state.HasFeature(state.HostByName(kv, vm.Host), state.FeatureMigrationControl) {
 				step = state.StepEvicting
 			}
 			binds = append(binds, &pb.BindVM{Vm: vm.Name, Revision: vm.Revision, Host: vm.Host, Desired: "running", Queue: &pb.VMQueue{Step: step, NextHost: m.To,

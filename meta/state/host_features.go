@@ -11,14 +11,14 @@ import (
 
 // The features. Their names are stored, so they must not change.
 const (
-	FeatureTasks        = "tasks"         // it runs tasks, and serves the calls of tasks on other hosts
-	FeatureManyLayers   = "many-layers"   // it stores and serves volumes with more than wire.FewLayers layers
-	FeatureMergeDown    = "merge-down"    // it merges a child down into a deleted layer, and merges while a member is out of sync
-	FeatureEmptyChunks  = "empty-chunks"  // it has an empty chunk charged before it writes to it
-	FeatureNICSettings  = "nic-settings"  // it applies the settings that NeedsNICSettings names
-	FeatureVhostUser    = "vhost-user"    // it serves its VMs' disks over vhost-user-blk
-	FeatureGuestDevices = "guest-devices" // it gives its VMs the devices and settings that NeedsGuestDevices names
-	FeatureLiveEviction = "live-eviction" // it leaves an evicted VM running if its live migration fails
+	FeatureTasks            = "tasks"             // it runs tasks, and serves the calls of tasks on other hosts
+	FeatureManyLayers       = "many-layers"       // it stores and serves volumes with more than wire.FewLayers layers
+	FeatureMergeDown        = "merge-down"        // it merges a child down into a deleted layer, and merges while a member is out of sync
+	FeatureEmptyChunks      = "empty-chunks"      // it has an empty chunk charged before it writes to it
+	FeatureNICSettings      = "nic-settings"      // it applies the settings that NeedsNICSettings names
+	FeatureVhostUser        = "vhost-user"        // it serves its VMs' disks over vhost-user-blk
+	FeatureGuestDevices     = "guest-devices"     // it gives its VMs the devices and settings that NeedsGuestDevices names
+	FeatureMigrationControl = "migration-control" // it limits a live migration's bandwidth, and leaves an evicted VM running if that fails
 )
 
 // Features returns the features of a host of this version.
@@ -31,7 +31,7 @@ func Features() []string {
 		FeatureNICSettings,
 		FeatureVhostUser,
 		FeatureGuestDevices,
-		FeatureLiveEviction,
+		FeatureMigrationControl,
 	}
 }
 

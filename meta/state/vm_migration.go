@@ -6,10 +6,12 @@ package state
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // MigrationFormat is the first state version with bandwidth limits for migrations, and with
@@ -58,6 +60,17 @@ func compareQEMU(a, b string) int {
 // MigrationCancelled reports whether a VM stays on its host because a user cancelled its migration.
 func MigrationCancelled(vm *pb.VM) bool {
 	return vm.GetQueue().GetStep() == "" && strings.HasPrefix(vm.GetQueue().GetReason(), CancelledBy)
+}
+
+// minMigrationBandwidth keeps a limit without a unit from making a migration last for years.
+const minMigrationBandwidth = 1 << 20
+
+// CheckMigrationBandwidth refuses an unusable limit, in bytes per second.
+func CheckMigrationBandwidth(limit uint64) error {
+	if limit > 0 && limit < minMigrationBandwidth || limit > math.MaxInt64 {
+		return status.Errorf(status.Invalid, "%d bytes per second is not a valid bandwidth limit for a migration: use at least 1M, or 0 for none", limit)
+	}
+	return nil
 }
 
 // usesMigrationFormat reports whether a command needs MigrationFormat.

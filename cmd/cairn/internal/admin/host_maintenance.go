@@ -10,16 +10,37 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // BeginMaintenance announces that a host will be down for a while, and reports the consequences.
-func (s HostService) BeginMaintenance(ctx context.Context, name string, away time.Duration, keepVMs bool) error {
+func (s HostService) BeginMaintenance(ctx context.Context, name string, away time.Duration, keepVMs bool, how Evacuation) error {
+	if keepVMs && how.AllowRestart {
+		return status.Errorf(status.Invalid, "VMs that are kept on host %s cannot also be restarted on other hosts: choose one of the two", name)
+	}
 	d, err := s.Show(ctx, name)
 	if err != nil {
 		return err
 	}
-	if err := s.maintain(ctx, &pb.MaintainHost{Host: name, Seconds: units.Seconds(away), KeepVms: keepVMs}); err != nil {
-		return err
+	stay := 0
+	if !keepVMs {
+		if stay, err = s.announceDepartures(ctx, d, how); err != nil {
+			return err
+		}
+	}
+	if !how.DryRun {
+		if err := s.maintain(ctx, &pb.MaintainHost{Host: name, Seconds: units.Seconds(away), KeepVms: keepVMs, RestartVms: how.AllowRestart}); err != nil {
+			return err
+		}
+	}
+	switch {
+	case how.DryRun:
+		s.Say("dry run: host %s is unchanged", name)
+	case len(d.VMs) == 0 || keepVMs:
+		s.Say("host %s is in maintenance and can be shut down; its replicas will resync when it returns", name)
+	default:
+		s.Say("host %s is in maintenance, and %d of its %s will leave it; before you shut it down, check with `cairn host show %s` that none remains",
+			name, len(d.VMs)-stay, units.Count(len(d.VMs), "VM"), name)
 	}
 	return s.reportMaintenance(ctx, d, keepVMs)
 }
@@ -29,8 +50,8 @@ func (s HostService) EndMaintenance(ctx context.Context, name string) error {
 	return s.maintain(ctx, &pb.MaintainHost{Host: name})
 }
 
-// Drain starts to move everything off a host. With dry, it only reports how much would move.
-func (s HostService) Drain(ctx context.Context, name string, dry bool) error {
+// Drain starts to move everything off a host.
+func (s HostService) Drain(ctx context.Context, name string, how Evacuation) error {
 	if err := s.Stores().WarnPlaces(ctx, func(h *health.Host, _ *health.Store) { h.Drained = h.Drained || h.Name == name }); err != nil {
 		return err
 	}
@@ -38,10 +59,11 @@ func (s HostService) Drain(ctx context.Context, name string, dry bool) error {
 	if err != nil {
 		return err
 	}
-	if s.Say("%s", d.DrainPlan()); dry {
-		return nil
+	s.Say("%s", d.DrainPlan())
+	if _, err := s.announceDepartures(ctx, d, how); err != nil || how.DryRun {
+		return err
 	}
-	if err := s.setDrained(ctx, name, true); err != nil {
+	if err := s.setHost(ctx, &pb.SetHost{Host: name, Drained: true, RestartVms: how.AllowRestart}); err != nil {
 		return err
 	}
 	if d, err = s.Show(ctx, name); err != nil {
@@ -62,12 +84,8 @@ func (s HostService) reportMaintenance(ctx context.Context, d *HostDetail, keep 
 	if err != nil {
 		return err
 	}
-	s.Say("host %s is in maintenance and can be shut down; its replicas will resync when it returns", d.Name)
-	switch {
-	case len(d.VMs) > 0 && keep:
+	if len(d.VMs) > 0 && keep {
 		s.Say("these VMs will be down during the maintenance: %s", units.Some(d.VMs))
-	case len(d.VMs) > 0:
-		s.Say("migrating its %s to other hosts; `cairn host show %s` lists those that remain", units.Count(len(d.VMs), "VM"), d.Name)
 	}
 	if held := manuallyAttached(d, vms.Vms); len(held) > 0 {
 		s.Say("attached manually on this host, and unavailable while it is down: %s; move one with `cairn volume "+

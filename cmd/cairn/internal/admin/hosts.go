@@ -58,6 +58,11 @@ func (s HostService) Show(ctx context.Context, name string) (*HostDetail, error)
 			d.VMs = append(d.VMs, vm.Name)
 		}
 	}
+	if len(d.VMs) > 0 && evacuating(h.Host) {
+		if d.Departures, _, err = s.departures(ctx, name, h.Host.RestartsVms); err != nil && status.Of(err) != status.Permission { // a tenant may not ask
+			return nil, err
+		}
+	}
 	return d, nil
 }
 
@@ -73,8 +78,8 @@ func (s HostService) IfLost(ctx context.Context, name string) ([]health.Without,
 	return w.Without(name, time.Now()), nil
 }
 
-func (s HostService) setDrained(ctx context.Context, name string, drained bool) error {
-	return s.Do(ctx, &pb.Command{Op: &pb.Command_SetHost{SetHost: &pb.SetHost{Host: name, Drained: drained}}})
+func (s HostService) setHost(ctx context.Context, op *pb.SetHost) error {
+	return s.Do(ctx, &pb.Command{Op: &pb.Command_SetHost{SetHost: op}})
 }
 
 // RevokeToken revokes a join token. token is the token itself, the hash prefix shown in the event
@@ -108,6 +113,8 @@ type HostDetail struct {
 	Volumes []string          `json:"attached"` // volumes attached on the host
 	VMs     []string          `json:"vms"`
 	Copies  []HostCopy        `json:"copies"` // volumes with a replica on the host
+
+	Departures []Departure `json:"departures,omitempty"` // while it is being evacuated
 }
 
 func (s HostService) maintain(ctx context.Context, op *pb.MaintainHost) error {
@@ -136,7 +143,7 @@ func (s HostService) Resume(ctx context.Context, name string) error {
 	if h.Host.AwayUntilUnixNs > 0 {
 		return s.maintain(ctx, &pb.MaintainHost{Host: name})
 	}
-	return s.setDrained(ctx, name, false)
+	return s.setHost(ctx, &pb.SetHost{Host: name})
 }
 
 // Remove removes a host that no longer holds any replica, volume or VM.

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/placement"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -75,12 +76,14 @@ type Policy struct {
 	CoolMs    int64              `json:"coolAfterMs"` // -1: never
 	CoolAbove uint32             `json:"coolAbovePercent"`
 	Weights   map[string]float64 `json:"weights"`
+
+	MigrationBandwidth uint64 `json:"migrationBandwidthBytes"` // per second; 0: no limit
 }
 
 // ViewPolicy converts the policy to its JSON form and fills in the defaults.
 func ViewPolicy(p *pb.Placement) Policy {
 	return Policy{Policy: cmp.Or(p.GetPolicy(), "local"), Order: cmp.Or(p.GetOrder(), "fifo"), AgeMs: cmp.Or(p.GetAgeMs(), 3600_000), QuantumMs: cmp.Or(p.GetQuantumMs(), 60_000),
-		DelayMs: cmp.Or(p.GetDelayMs(), 5000), Weights: p.GetWeights(),
+		DelayMs: cmp.Or(p.GetDelayMs(), 5000), Weights: p.GetWeights(), MigrationBandwidth: p.GetMigrationBandwidthBytes(),
 		RestartMs: cmp.Or(p.GetRestartMs(), 30_000), Rebalance: cmp.Or(p.GetRebalance(), "off"), Moves: uint32(cmp.Or(int64(p.GetMovesAtOnce()), 4)), Bytes: uint64(cmp.Or(int64(p.GetBytesAtOnce()), 1<<30)),
 		CoolMs: cmp.Or(p.GetCoolMs(), 3600_000), CoolAbove: uint32(cmp.Or(int64(p.GetCoolPercent()), 70))}
 }
@@ -88,6 +91,10 @@ func ViewPolicy(p *pb.Placement) Policy {
 // Rows formats the policy as table rows.
 func (v Policy) Rows() [][]string {
 	ms := func(n int64) string { return (time.Duration(n) * time.Millisecond).String() }
+	bandwidth := "unlimited"
+	if v.MigrationBandwidth > 0 {
+		bandwidth = ids.FormatSize(v.MigrationBandwidth) + "/s"
+	}
 	restart := "never"
 	if v.RestartMs >= 0 {
 		restart = ms(v.RestartMs)
@@ -96,6 +103,7 @@ func (v Policy) Rows() [][]string {
 		{"wait for a local host", ms(max(v.DelayMs, 0))}, {"weights", formatWeights(v.Weights)},
 		{"restart VMs of a down host after", restart}, {"automatic rebalancing", v.Rebalance},
 		{"move to slow stores", tieringRule(v)},
+		{"bandwidth of a live migration", bandwidth},
 		{"concurrent moves", fmt.Sprintf("%s, %s of chunks", units.Count(v.Moves, "VM"), ids.FormatSize(v.Bytes))}}
 }
 
@@ -118,5 +126,8 @@ func tieringRule(v Policy) string {
 
 // SetPolicy replaces the scheduler's settings.
 func (s PlacementService) SetPolicy(ctx context.Context, p *pb.Placement) error {
+	if err := state.CheckMigrationBandwidth(p.MigrationBandwidthBytes); err != nil {
+		return err
+	}
 	return s.Do(ctx, &pb.Command{Op: &pb.Command_SetPlacement{SetPlacement: &pb.SetPlacement{Placement: p}}})
 }

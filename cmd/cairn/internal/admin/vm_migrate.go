@@ -4,12 +4,10 @@ package admin
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
-	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -27,10 +25,19 @@ type Migration struct {
 	Reason  string  `json:"reason"`
 }
 
-// Migrate moves a running VM to the host to, or to the best other host if to is empty, and waits
-// for the result. A cold migration shuts the guest down and starts it on the target.
-func (s VMService) Migrate(ctx context.Context, name, to string, cold bool) (*Migration, error) {
-	begun := time.Now()
+// MigrateVM holds the options of a migration.
+type MigrateVM struct {
+	To        string // "": the best other host
+	Cold      bool   // shut the guest down and start it on the target
+	Bandwidth uint64 // limit in bytes per second; 0: the cluster's
+}
+
+// movePoll is the interval at which a migration's progress is queried.
+const movePoll = 100 * time.Millisecond
+
+// Migrate moves a running VM to another host, and waits for the result.
+func (s VMService) Migrate(ctx context.Context, name string, how MigrateVM) (*Migration, error) {
+	begun, to, cold := time.Now(), how.To, how.Cold
 	vm, err := s.Get(ctx, name)
 	if err != nil {
 		return nil, err
@@ -40,6 +47,8 @@ func (s VMService) Migrate(ctx context.Context, name, to string, cold bool) (*Mi
 		return nil, status.Errorf(status.Conflict, "VM %s is stopped: start it on the target with `cairn vm start %s --host HOST`", name, name)
 	case vm.Desired != "running":
 		return nil, status.Errorf(status.Conflict, "VM %s is %s: run `cairn vm resume %s` first", name, vm.Desired, name)
+	case cancellable(vm):
+		return nil, status.Errorf(status.Conflict, "VM %s is already being moved to host %s: check its progress with `cairn vm show %s`, or cancel with `cairn vm migrate %s --cancel`", name, vm.Queue.NextHost, name, name)
 	case vm.GetQueue().GetStep() != "":
 		return nil, status.Errorf(status.Conflict, "VM %s is already being started or moved (%s): check its progress with `cairn vm show %s`", name, vm.Queue.Step, name)
 	case to == vm.Host:
@@ -47,15 +56,18 @@ func (s VMService) Migrate(ctx context.Context, name, to string, cold bool) (*Mi
 	case vm.GetQueue().GetSliced() && !cold:
 		return nil, status.Errorf(status.Conflict, "VM %s is time-sliced and waiting for its turn: it can only be migrated with --cold", name)
 	}
+	if err := s.checkBandwidth(ctx, vm, how.Bandwidth); err != nil {
+		return nil, err
+	}
 	if to == "" {
-		rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_PlaceVm{PlaceVm: &pb.PlaceVM{Vm: name, ExceptHosts: []string{vm.Host}}}})
+		rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_PlaceVm{PlaceVm: &pb.PlaceVM{Vm: name, ExceptHosts: []string{vm.Host}, Live: !cold}}})
 		if err != nil {
 			return nil, err
 		}
 		to = rep.PlaceHost
 		s.Say("to %s: %s", to, rep.PlaceReason)
 	}
-	q := &pb.VMQueue{Step: state.StepMigrating, NextHost: to, Reason: "moved by " + s.Who}
+	q := &pb.VMQueue{Step: state.StepMigrating, NextHost: to, Reason: "moved by " + s.Who, BandwidthBytes: how.Bandwidth}
 	if cold {
 		q.Step, q.Cold = state.StepEvicting, true
 	}
@@ -81,41 +93,43 @@ func (s VMService) Migrate(ctx context.Context, name, to string, cold bool) (*Mi
 	return w, nil
 }
 
+// checkBandwidth refuses a limit that is invalid, or that the VM's host would ignore.
+func (s VMService) checkBandwidth(ctx context.Context, vm *pb.VM, limit uint64) error {
+	if err := state.CheckMigrationBandwidth(limit); err != nil || limit == 0 {
+		return err
+	}
+	h, err := s.Meta.Host(ctx, vm.Host)
+	if err == nil && !state.HasFeature(h.Host, state.FeatureMigrationControl) {
+		err = status.Errorf(status.Unsupported, "host %s runs an earlier release, which cannot limit the bandwidth of a migration: upgrade it", vm.Host)
+	}
+	return err
+}
+
 func (s VMService) hostView(ctx context.Context, vm *pb.VM) (*pb.VMReply, error) {
 	return metaclient.OnHost(ctx, s.Meta, vm.Host, pb.HostControlClient.ShowVM, &pb.VMRef{Vm: vm.Name})
 }
 
 // awaitMove waits until a VM has no scheduling step in progress, and reports its progress.
 func (s VMService) awaitMove(ctx context.Context, name, from string) (*pb.VM, error) {
-	last := ""
-	for ; ctx.Err() == nil; linux.Sleep(ctx, 100*time.Millisecond) {
+	step, shown := "", (*MigrationProgress)(nil)
+	for ; ctx.Err() == nil; linux.Sleep(ctx, movePoll) {
 		vm, err := s.Get(ctx, name)
-		switch {
-		case err == nil && vm.GetQueue().GetStep() == "":
-			return vm, nil
-		case err != nil:
+		switch now := vm.GetQueue().GetStep(); {
+		case err != nil && ctx.Err() == nil:
 			s.Say("%v; still waiting", err)
-		default:
-			line := s.moveLine(ctx, vm, from)
-			if line != last {
-				s.Say("%s", line)
+		case err != nil:
+		case now == "":
+			return vm, nil
+		case now != step:
+			step = now
+			s.Say("%s", step)
+		case now == state.StepMigrating && vm.Host == from:
+			rep, _ := s.hostView(ctx, vm) // without an answer there is no progress to show
+			if p := progressOf(rep.GetMigration()); p != nil && p.advances(shown) {
+				shown = p
+				s.Say("%s: %s", step, p)
 			}
-			last = line
 		}
 	}
-	return nil, status.Errorf(status.Timeout, "VM %s is still migrating: check its progress with `cairn vm show %s`", name, name)
-}
-
-// moveLine returns a one-line progress message.
-func (s VMService) moveLine(ctx context.Context, vm *pb.VM, from string) string {
-	q := vm.GetQueue()
-	if q.Step != state.StepMigrating || vm.Host != from {
-		return q.Step
-	}
-	rep, err := s.hostView(ctx, vm)
-	if g := rep.GetMigration(); err == nil && g.GetTotalBytes() > 0 {
-		tenth := 10 * (g.TotalBytes - min(g.RemainingBytes, g.TotalBytes)) / g.TotalBytes
-		return fmt.Sprintf("%s: %d %% of %s of memory transferred", q.Step, 10*tenth, ids.FormatSize(g.TotalBytes))
-	}
-	return q.Step
+	return nil, status.Errorf(status.Timeout, "VM %s is still migrating: check its progress with `cairn vm show %s`, or cancel with `cairn vm migrate %s --cancel`", name, name, name)
 }

@@ -51,6 +51,8 @@ type VM struct {
 	Priority int32  `json:"priority"`
 	Revision uint64 `json:"revision"`
 
+	Migration *MigrationProgress `json:"migration,omitempty"` // while its memory is being sent
+
 	QEMU *QEMU `json:"qemu,omitempty"` // only on request
 }
 
@@ -100,6 +102,7 @@ func (s VMService) View(ctx context.Context, vm *pb.VM) VM {
 	case err == nil:
 		w.State, w.Accel, w.Pid, w.Console, w.Log, w.Why, w.IPs = rep.State, rep.Accel, rep.Pid, rep.Console, rep.Log, rep.Why, rep.Addresses
 		w.NICs = nicViews(vm, rep.Nics)
+		w.Migration = progressOf(rep.Migration)
 	case rep == nil || status.Of(err) != status.NotFound:
 		w.State = "unknown: " + err.Error()
 		if status.Of(err) == status.Timeout {
@@ -121,6 +124,9 @@ func (w VM) Rows() [][]string {
 		{"addresses", units.Dash(strings.Join(w.IPs, " "))}, {"process", fmt.Sprint(w.Pid)}, {"console", units.Dash(w.Console)}, {"console log", units.Dash(w.Log)},
 		{"class", w.Class}, {"priority", fmt.Sprint(w.Priority)}, {"tenant", units.Dash(w.Tenant)}, {"restart", w.Restart}, {"step", units.Dash(w.Step)}, {"reason", units.Dash(w.Reason)}}
 	rows = append(rows, w.Hardware.rows()...)
+	if w.Migration != nil {
+		rows = append(rows, []string{"migration", w.Migration.String()})
+	}
 	if len(w.Transports) > 0 {
 		rows = append(rows, []string{"vhost-user disks", fmt.Sprint(slices.Sorted(maps.Keys(w.Transports)))})
 	}

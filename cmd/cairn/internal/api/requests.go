@@ -118,19 +118,23 @@ type stopVM struct {
 
 type moveVM struct {
 	named
-	To   string `json:"to,omitempty" doc:"target host; default: chosen by the scheduler"`
-	Cold bool   `json:"cold,omitempty" doc:"shut the guest down and start it on the target"`
+	To        string `json:"to,omitempty" doc:"target host; default: chosen by the scheduler"`
+	Cold      bool   `json:"cold,omitempty" doc:"shut the guest down and start it on the target"`
+	Bandwidth uint64 `json:"bandwidthBytes,omitempty" doc:"limit for copying the memory, in bytes per second; default: that of the cluster"`
 }
 
 type drain struct {
 	named
-	Dry bool `json:"dryRun,omitempty" doc:"only report how much would move"`
+	Dry          bool `json:"dryRun,omitempty" doc:"only report how much would move"`
+	AllowRestart bool `json:"allowRestart,omitempty" doc:"restart the VMs that cannot migrate live on other hosts"`
 }
 
 type maintenance struct {
 	named
-	For     string `json:"for" sample:"30m" doc:"duration of the maintenance, such as 30m or 2h"`
-	KeepVMs bool   `json:"keepVMs,omitempty" doc:"do not migrate the VMs; they restart on this host afterwards"`
+	For          string `json:"for" sample:"30m" doc:"duration of the maintenance, such as 30m or 2h"`
+	KeepVMs      bool   `json:"keepVMs,omitempty" doc:"do not migrate the VMs; they restart on this host afterwards"`
+	AllowRestart bool   `json:"allowRestart,omitempty" doc:"restart the VMs that cannot migrate live on other hosts"`
+	Dry          bool   `json:"dryRun,omitempty" doc:"only report which VMs would move and which would stay"`
 }
 
 type retire struct {

@@ -35,20 +35,23 @@ var hostOps = []op{
 			return s.Hosts().IfLost(ctx, in.Name)
 		}),
 	mutate(http.MethodPost, "/hosts/{name}/drain", "drainHost", "Drain a host: move its VMs and replicas to other hosts", []rpc{commandRPC(&pb.Command_SetHost{SetHost: &pb.SetHost{}})},
-		func(in drain) []string { return appendIf([]string{"host", "drain", in.Name}, in.Dry, "--dry-run") },
+		func(in drain) []string {
+			return appendIf(appendIf([]string{"host", "drain", in.Name}, in.Dry, "--dry-run"), in.AllowRestart, "--allow-restart")
+		},
 		func(ctx context.Context, s *admin.Session, in drain) (none, error) {
-			return none{}, s.Hosts().Drain(ctx, in.Name, in.Dry)
+			return none{}, s.Hosts().Drain(ctx, in.Name, admin.Evacuation{AllowRestart: in.AllowRestart, DryRun: in.Dry})
 		}),
 	mutate(http.MethodPost, "/hosts/{name}/maintenance", "awayHost", "Put a host into maintenance: its VMs migrate, and its replicas resync afterwards", []rpc{commandRPC(&pb.Command_MaintainHost{MaintainHost: &pb.MaintainHost{}})},
 		func(in maintenance) []string {
-			return appendIf([]string{"host", "maintenance", in.Name, "--for", in.For}, in.KeepVMs, "--keep-vms")
+			words := appendIf([]string{"host", "maintenance", in.Name, "--for", in.For}, in.KeepVMs, "--keep-vms")
+			return appendIf(appendIf(words, in.Dry, "--dry-run"), in.AllowRestart, "--allow-restart")
 		},
 		func(ctx context.Context, s *admin.Session, in maintenance) (none, error) {
 			span, err := units.ParseSpan(in.For)
 			if err != nil {
 				return none{}, status.Errorf(status.Invalid, "for: %w", err)
 			}
-			return none{}, s.Hosts().BeginMaintenance(ctx, in.Name, span, in.KeepVMs)
+			return none{}, s.Hosts().BeginMaintenance(ctx, in.Name, span, in.KeepVMs, admin.Evacuation{AllowRestart: in.AllowRestart, DryRun: in.Dry})
 		}),
 	mutate(http.MethodPost, "/hosts/{name}/resume", "resumeHost", "End a host's drain or maintenance", []rpc{commandRPC(&pb.Command_SetHost{SetHost: &pb.SetHost{}})},
 		func(in named) []string { return []string{"host", "resume", in.Name} },

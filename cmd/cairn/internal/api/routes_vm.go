@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"strconv"
 	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
@@ -89,10 +90,16 @@ var vmOps = []op{
 	insertDisc, ejectDisc,
 	mutate(http.MethodPost, "/vms/{name}/migrate", "migrateVM", "Migrate a running VM to another host", bindVM,
 		func(in moveVM) []string {
-			return appendIf(appendIf([]string{"vm", "migrate", in.Name}, in.To != "", "--to", in.To), in.Cold, "--cold")
+			words := appendIf(appendIf([]string{"vm", "migrate", in.Name}, in.To != "", "--to", in.To), in.Cold, "--cold")
+			return appendIf(words, in.Bandwidth > 0, "--bandwidth", strconv.FormatUint(in.Bandwidth, 10))
 		},
 		func(ctx context.Context, s *admin.Session, in moveVM) (*admin.Migration, error) {
-			return s.VMs().Migrate(ctx, in.Name, in.To, in.Cold)
+			return s.VMs().Migrate(ctx, in.Name, admin.MigrateVM{To: in.To, Cold: in.Cold, Bandwidth: in.Bandwidth})
+		}),
+	mutate(http.MethodPost, "/vms/{name}/migrate/cancel", "cancelMigration", "Cancel a VM's live migration", []rpc{hostRPC("CancelMigration")},
+		func(in named) []string { return []string{"vm", "migrate", in.Name, "--cancel"} },
+		func(ctx context.Context, s *admin.Session, in named) (*admin.VM, error) {
+			return s.VMs().CancelMigration(ctx, in.Name)
 		}),
 }
 

@@ -14,28 +14,33 @@ import (
 )
 
 func hostDrainCommand(c *command.Cluster) *cobra.Command {
-	var dry bool
+	var how admin.Evacuation
 	cmd := &cobra.Command{
 		Use:   "drain NAME",
 		Short: "Move all VMs and replicas off a host",
 		Long: `Drain a host. It gets no new chunks, VMs or attachments, and all its replicas move to other hosts.
 
-Its VMs migrate a few at a time (see "cairn place policy --moves-at-once"): live where possible, and
-by a restart where the hosts are incompatible. A VM that fits nowhere else stays, and so do volumes
-that you attached manually. The command reports how much data moves and what remains.
+Its VMs migrate live, a few at a time (see "cairn place policy --moves-at-once"). A VM that cannot
+migrate live keeps running on the host, unless you add --allow-restart. Volumes that you attached
+manually stay too. The command reports how much data moves, which VMs stay, and why.
 
 To end the drain, run "cairn host resume". For a short outage, use "cairn host maintenance"
 instead, which moves no replicas.`,
 		Example: "  cairn host drain host-2 --dry-run\n  cairn host drain host-2",
 		Args:    cobra.ExactArgs(1),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.Hosts().Drain(ctx, args[0], dry)
+			return s.Hosts().Drain(ctx, args[0], how)
 		}),
 	}
-	cmd.Flags().BoolVar(&dry, "dry-run", false, "only report how much data would move")
+	evacuationFlags(cmd, &how)
 	return c.WithObject(cmd, func(ctx context.Context, s *admin.Session, args []string) (any, error) {
 		return s.Hosts().Show(ctx, args[0])
 	})
+}
+
+func evacuationFlags(cmd *cobra.Command, how *admin.Evacuation) {
+	cmd.Flags().BoolVar(&how.DryRun, "dry-run", false, "only report what would move and what would stay")
+	cmd.Flags().BoolVar(&how.AllowRestart, "allow-restart", false, "shut down the VMs that cannot migrate live, and start them on other hosts")
 }
 
 func hostResumeCommand(c *command.Cluster) *cobra.Command {
@@ -72,6 +77,7 @@ func hostRemoveCommand(c *command.Cluster) *cobra.Command {
 func hostMaintenanceCommand(c *command.Cluster) *cobra.Command {
 	var away time.Duration
 	var keep, end bool
+	var how admin.Evacuation
 	cmd := &cobra.Command{
 		Use:   "maintenance NAME --for DURATION",
 		Short: "Put a host into maintenance mode for a limited time",
@@ -81,31 +87,35 @@ During maintenance, the host gets no new chunks, VMs or attachments, and its rep
 elsewhere. No warning is raised if the host, or the metadata node on the same machine, is down. A
 lost quorum and unavailable volumes are still critical.
 
-The host's VMs migrate to other hosts. With --keep-vms, they stay and restart on this host. Volumes
-that you attached manually stay, and the command lists them.
+The host's VMs migrate live to other hosts. The command names those that cannot, and why; they keep
+running on the host, unless you add --allow-restart. With --keep-vms, all VMs stay and restart on this
+host. Volumes that you attached manually stay, and the command lists them.
 
 Maintenance ends after the time given by --for, with --end, or with "cairn host resume". To remove a
 host permanently or to empty its disks, use "cairn host drain".`,
-		Example: "  cairn host maintenance host-2 --for 30m\n" +
+		Example: "  cairn host maintenance host-2 --dry-run\n  cairn host maintenance host-2 --for 30m\n" +
 			"  cairn host show host-2   # check that its VMs have moved\n  cairn host maintenance host-2 --end",
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {
 			case end && (away != 0 || keep):
 				return command.Usagef("--end cannot be combined with --for or --keep-vms")
-			case !end && away < time.Second:
+			case !end && !how.DryRun && away < time.Second:
 				return command.Usagef("host maintenance needs --for with a duration of at least one second, such as 30m or 2h")
 			}
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
 				if end {
 					return s.Hosts().EndMaintenance(ctx, args[0])
 				}
-				return s.Hosts().BeginMaintenance(ctx, args[0], away, keep)
+				return s.Hosts().BeginMaintenance(ctx, args[0], away, keep, how)
 			})
 		},
 	}
 	units.SpanVar(cmd.Flags(), &away, "for", 0, "duration of the maintenance, such as 30m or 2h")
 	cmd.Flags().BoolVar(&keep, "keep-vms", false, "leave the VMs on the host and restart them there")
 	cmd.Flags().BoolVar(&end, "end", false, "end the maintenance now")
+	evacuationFlags(cmd, &how)
+	cmd.MarkFlagsMutuallyExclusive("end", "dry-run")
+	cmd.MarkFlagsMutuallyExclusive("end", "allow-restart")
 	return cmd
 }

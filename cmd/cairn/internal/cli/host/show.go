@@ -44,6 +44,9 @@ func hostRows(d *admin.HostDetail) [][]string {
 		rows = append(rows, []string{"store " + st.ID[:8], fmt.Sprintf("%s: %s used of %s; %s", st.State, ids.FormatSize(st.Used), ids.FormatSize(st.Capacity), st.Label())})
 	}
 	rows = append(rows, []string{"attached", units.Dash(strings.Join(d.Volumes, " "))}, []string{"VMs", units.Dash(strings.Join(d.VMs, " "))})
+	for _, w := range d.Departures {
+		rows = append(rows, []string{"VM " + w.VM, w.String()})
+	}
 	out := []string{}
 	for _, c := range d.Copies {
 		if c.InSync {

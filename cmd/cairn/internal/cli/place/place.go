@@ -48,6 +48,7 @@ func placePolicy(c *command.Cluster) *cobra.Command {
 	var age, quantum, delay, restart, cool time.Duration
 	var policy, order, rebalance string
 	var bytes uint64
+	var migration uint64
 	var moves, above uint32
 	var weights map[string]string
 	cmd := out.On(&cobra.Command{
@@ -65,7 +66,8 @@ func placePolicy(c *command.Cluster) *cobra.Command {
 					"age": func() { p.AgeMs = age.Milliseconds() }, "quantum": func() { p.QuantumMs = quantum.Milliseconds() },
 					"delay": func() { p.DelayMs = delay.Milliseconds() }, "restart-after": func() { p.RestartMs = restart.Milliseconds() },
 					"rebalance": func() { p.Rebalance = rebalance }, "moves-at-once": func() { p.MovesAtOnce = moves },
-					"cool-after": func() { p.CoolMs = cool.Milliseconds() }, "cool-above": func() { p.CoolPercent = above },
+					"migration-bandwidth": func() { p.MigrationBandwidthBytes = migration },
+					"cool-after":          func() { p.CoolMs = cool.Milliseconds() }, "cool-above": func() { p.CoolPercent = above },
 					"bytes-at-once": func() { p.BytesAtOnce = bytes }, "weight": func() { p.Weights, err = parseWeights(weights) },
 				} {
 					if cmd.Flags().Changed(flag) {
@@ -94,9 +96,10 @@ func placePolicy(c *command.Cluster) *cobra.Command {
 	units.SpanVar(f, &quantum, "quantum", 0, "time slice of a batch VM (default 1m)")
 	units.SignedVar(f, &delay, "delay", "time that a VM waits for a host with its data, for near-data (default 5s; -1ms for no wait)")
 	units.SignedVar(f, &restart, "restart-after", "time after which the VMs of an unreachable host restart elsewhere (default 30s; -1ms for never)")
-	f.StringVar(&rebalance, "rebalance", "", "automatic rebalancing: off, data, or all, which also moves VMs by restarting them (default off)")
+	f.StringVar(&rebalance, "rebalance", "", "automatic rebalancing: off, data, or all, which also live-migrates VMs (default off)")
 	f.Uint32Var(&moves, "moves-at-once", 0, "maximum number of concurrent VM moves (default 4)")
 	units.SizeVar(f, &bytes, "bytes-at-once", "0", "maximum size of the chunks that move concurrently (default 1G)")
+	units.RateVar(f, &migration, "migration-bandwidth", "", "limit for each live migration, in bytes per second, such as 100M; 0 for none (default none)")
 	units.SignedVar(f, &cool, "cool-after", "idle time after which a chunk may move to a slow store (default 1h; -1ms for never)")
 	f.Uint32Var(&above, "cool-above", 0, "usage of a fast store, in percent, above which idle chunks move to slow stores (default 70)")
 	f.StringToStringVar(&weights, "weight", nil, "tenant=weight, for the fair queue order; may be repeated")

@@ -294,42 +294,6 @@ func show(c *command.Cluster) *cobra.Command {
 	return cmd
 }
 
-// migrateWait is how long `cairn vm migrate` waits. The migration itself continues after that.
-const migrateWait = 35 * time.Minute
-
-func migrate(c *command.Cluster) *cobra.Command {
-	var to string
-	var cold bool
-	var out output.Flag
-	cmd := out.On(&cobra.Command{
-		Use: "migrate NAME", Short: "Live-migrate a VM to another host", Args: cobra.ExactArgs(1),
-		Long: `Live-migrate a running VM to another host. Its memory is copied, its volumes are handed over, and it
-pauses briefly. If the migration fails, the VM keeps running on its current host, and the command
-reports the reason.
-
-Live migration is refused between hosts that differ in QEMU version, KVM support or CPU. In that
-case, use --cold to shut the guest down and start it on the target.`,
-		Example: "  cairn vm migrate web\n  cairn vm migrate web --to host-2\n  cairn vm migrate web --to host-2 --cold",
-		RunE: c.Run(migrateWait, func(ctx context.Context, s *admin.Session, args []string) error {
-			w, err := s.VMs().Migrate(ctx, args[0], to, cold)
-			if err != nil {
-				return err
-			}
-			rows := [][]string{{"VM", w.VM}, {"from", w.From}, {"to", w.To}, {"live", fmt.Sprint(w.Live)}, {"took", fmt.Sprintf("%.1f s", w.Seconds)}}
-			if w.Live {
-				rows = append(rows, []string{"downtime", fmt.Sprintf("%.0f ms", w.StillMs)}, []string{"memory sent", ids.FormatSize(w.Sent)})
-			}
-			return out.Show(w, nil, append(rows, []string{"reason", w.Reason}))
-		}),
-	})
-	f := cmd.Flags()
-	f.StringVar(&to, "to", "", "target host (default: the best other host; see \"cairn place explain\")")
-	f.StringVar(&to, "host", "", "same as --to")
-	cmd.MarkFlagsMutuallyExclusive("to", "host")
-	f.BoolVar(&cold, "cold", false, "shut the guest down and start it on the target host")
-	return cmd
-}
-
 // withVM adds -o json to a command whose first argument is a VM. It prints what `cairn vm show` does.
 func withVM(c *command.Cluster, cmd *cobra.Command) *cobra.Command {
 	return c.WithObject(cmd, func(ctx context.Context, s *admin.Session, args []string) (any, error) {

@@ -1,0 +1,78 @@
+// This file tells which VMs can leave a host, and why the others cannot.
+
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// Evacuation holds the options of a drain or a maintenance.
+type Evacuation struct {
+	AllowRestart bool // restart the VMs that cannot migrate live on other hosts
+	DryRun       bool // only report what would happen
+}
+
+// Departure is the JSON form of what becomes of a VM when its host is evacuated.
+type Departure struct {
+	VM       string `json:"vm"`
+	To       string `json:"to,omitempty"`       // absent if it stays
+	Obstacle string `json:"obstacle,omitempty"` // why it cannot migrate live
+	Failure  string `json:"failure,omitempty"`  // why its last attempt failed
+}
+
+func (d Departure) String() string {
+	switch {
+	case d.To == "":
+		return "stays, because it cannot migrate live: " + d.Obstacle
+	case d.Obstacle != "":
+		return fmt.Sprintf("restarts on host %s, because it cannot migrate live: %s", d.To, d.Obstacle)
+	case d.Failure != "":
+		return fmt.Sprintf("will retry on host %s; %s", d.To, d.Failure)
+	}
+	return "migrates live to host " + d.To
+}
+
+// evacuating reports whether the leader moves a host's VMs away.
+func evacuating(h *pb.Host) bool { return h.Drained || state.Away(h) && !h.KeepsVms }
+
+// departures predicts the evacuation of a host. known is false if the metadata leader is too old.
+func (s HostService) departures(ctx context.Context, host string, restart bool) (out []Departure, known bool, err error) {
+	ans, err := s.Placement().Query(ctx, &pb.PlaceQuestion{Evacuate: host, RestartVms: restart})
+	if errors.Is(err, status.NotFound) { // an older leader looks for a VM without a name
+		return nil, false, nil
+	}
+	for _, d := range ans.GetDepartures() {
+		out = append(out, Departure{d.Vm, d.To, d.Obstacle, d.Failure})
+	}
+	return out, ans.GetDeparturesSaid(), err
+}
+
+// announceDepartures says what an evacuation will do with a host's VMs, and returns how many stay.
+func (s HostService) announceDepartures(ctx context.Context, d *HostDetail, how Evacuation) (stay int, err error) {
+	if len(d.VMs) == 0 {
+		return 0, nil
+	}
+	all, known, err := s.departures(ctx, d.Name, how.AllowRestart)
+	if err != nil {
+		return 0, err
+	}
+	if !known {
+		s.Say("warning: the metadata leader runs an earlier release, with which a VM that cannot migrate live may be restarted")
+	}
+	for _, w := range all {
+		if s.Say("VM %s %s", w.VM, w); w.To == "" {
+			stay++
+		}
+	}
+	if stay > 0 && !how.AllowRestart {
+		s.Say("warning: %s cannot leave host %s: remove the obstacles, or add --allow-restart to restart VMs on other hosts", units.Count(stay, "VM"), d.Name)
+	}
+	return stay, nil
+}

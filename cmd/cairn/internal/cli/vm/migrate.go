@@ -1,0 +1,66 @@
+// This file implements `cairn vm migrate`.
+
+package vm
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/proto/ids"
+)
+
+// migrateWait is how long `cairn vm migrate` waits. The migration itself continues after that.
+const migrateWait = 35 * time.Minute
+
+func migrate(c *command.Cluster) *cobra.Command {
+	var how admin.MigrateVM
+	var cancel bool
+	var out output.Flag
+	cmd := out.On(&cobra.Command{
+		Use: "migrate NAME", Short: "Live-migrate a VM to another host", Args: cobra.ExactArgs(1),
+		Long: `Live-migrate a running VM to another host. Its memory is copied, its volumes are handed over, and it
+pauses briefly. A guest that writes its memory faster than it can be copied is slowed down until the
+migration finishes. If the migration fails, the VM keeps running on its current host, and the command
+reports the reason.
+
+The target needs the same release of QEMU or a newer one, the same accelerator, and the VM's CPU
+model. Otherwise, use --cold to shut the guest down and start it on the target.
+
+Interrupting the command does not stop the migration; --cancel does.`,
+		Example: "  cairn vm migrate web\n  cairn vm migrate web --to host-2 --bandwidth 50M\n  cairn vm migrate web --cancel\n  cairn vm migrate web --to host-2 --cold",
+		RunE: c.Run(migrateWait, func(ctx context.Context, s *admin.Session, args []string) error {
+			if cancel {
+				w, err := s.VMs().CancelMigration(ctx, args[0])
+				if err != nil {
+					return err
+				}
+				return out.Result(w, "")
+			}
+			w, err := s.VMs().Migrate(ctx, args[0], how)
+			if err != nil {
+				return err
+			}
+			rows := [][]string{{"VM", w.VM}, {"from", w.From}, {"to", w.To}, {"live", fmt.Sprint(w.Live)}, {"took", fmt.Sprintf("%.1f s", w.Seconds)}}
+			if w.Live {
+				rows = append(rows, []string{"downtime", fmt.Sprintf("%.0f ms", w.StillMs)}, []string{"memory sent", ids.FormatSize(w.Sent)})
+			}
+			return out.Show(w, nil, append(rows, []string{"reason", w.Reason}))
+		}),
+	})
+	f := cmd.Flags()
+	f.StringVar(&how.To, "to", "", "target host (default: the best other host; see \"cairn place explain\")")
+	f.StringVar(&how.To, "host", "", "same as --to")
+	f.BoolVar(&how.Cold, "cold", false, "shut the guest down and start it on the target host")
+	units.RateVar(f, &how.Bandwidth, "bandwidth", "", "limit for copying the memory, in bytes per second, such as 100M (default: that of \"cairn place policy\")")
+	f.BoolVar(&cancel, "cancel", false, "cancel the VM's live migration and leave it on its current host")
+	cmd.MarkFlagsMutuallyExclusive("to", "host", "cancel")
+	cmd.MarkFlagsMutuallyExclusive("cold", "bandwidth", "cancel")
+	return cmd
+}
