@@ -251,6 +251,7 @@ func (c *control) StopVM(ctx context.Context, r *pb.VMRef) (*pb.HostReply, error
 	if err := c.ready(ctx); err != nil {
 		return reply(err), nil
 	}
+	c.h.recordHardware(ctx, r.Vm)
 	// Force the VM off by this host's clock, before the caller's deadline. If the call itself ends,
 	// the stop counts as cancelled.
 	ctx, cancel := context.WithTimeout(ctx, stopTimeout(r))

@@ -354,6 +354,7 @@ func (h *Host) serveControl(ctx context.Context) error {
 	h.background(h.adopt)
 	h.background(h.watchPlatform)
 	h.background(h.keeper.Run)
+	h.background(h.observeHardware)
 	h.background(h.collectGarbage)
 	h.background(h.watchPeers)
 	h.background(h.keepRoster)
