@@ -43,6 +43,7 @@ var vmFigures = []vmFigure{
 	{name: "clock", what: "guest clock error 2 s after a pause of 10 s", unit: "ms", most: 100, rounds: 5, run: clocks},
 	{name: "migration", what: "network downtime during live migration", unit: "s", most: 1, rounds: 10, run: silences},
 	{name: "pause", what: "difference between measured and reported downtime", unit: "ms", most: 100, rounds: 10, run: reportedPauses},
+	{name: "busy", what: "downtime of a guest that dirties memory faster than a 1 Gbit/s link", unit: "s", most: 1, rounds: 10, run: busyPauses},
 	{name: "network", what: "throughput of a bridged NIC ÷ plain QEMU's", least: 0.9, rounds: 5, run: throughput},
 	{name: "lost", what: "VM failover after a host dies", unit: "s", most: 15, rounds: 50, run: lostHosts},
 	{name: "lost-leader", what: "VM failover after a host and the metadata leader die", unit: "s", most: 15, rounds: 50, run: lostLeaders},
