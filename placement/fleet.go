@@ -79,13 +79,15 @@ type Job struct {
 	Bridges  map[string]string // the host must have all of these; each value is the message for a host that lacks the bridge
 	Keys     []string          // the host must have all of these encryption keys
 	Features map[string]string // like Bridges
-	Group    string            // the group that other jobs' Near and Apart refer to; "" for none
-	Near     string            // affinity: only in a domain that has a job of this group, once the group has any
-	Apart    string            // anti-affinity: never in a domain that has a job of this group
-	Domain   string            // the label that defines domains for Near and Apart; "": the host
-	Tenant   string
-	Class    int // priority: higher goes first and may evict lower
-	Batch    bool
+	// Unfit returns why a host cannot run the VM with the software that it has, or "". It may be nil.
+	Unfit  func(host string) string
+	Group  string // the group that other jobs' Near and Apart refer to; "" for none
+	Near   string // affinity: only in a domain that has a job of this group, once the group has any
+	Apart  string // anti-affinity: never in a domain that has a job of this group
+	Domain string // the label that defines domains for Near and Apart; "": the host
+	Tenant string
+	Class  int // priority: higher goes first and may evict lower
+	Batch  bool
 	// DurationMs is the declared run time; 0 means unknown or unlimited.
 	DurationMs int64
 	// Sliced is the CPU that a batch VM, paused until its time slice, will use when it runs.
@@ -320,6 +322,11 @@ func (h *node) refuse(j *Job) string {
 	case h.Drained:
 		return "is drained"
 	}
+	if j.Unfit != nil {
+		if why := j.Unfit(h.Name); why != "" {
+			return why
+		}
+	}
 	for k := range kinds {
 		if used := h.used[k].Load(); j.Need[k] > h.limit[k]-min(h.limit[k], used) {
 			return "has " + amount(k, h.limit[k]-min(h.limit[k], used)) + " of " + amount(k, h.limit[k]) + " " + kindNames[k] + " free"
@@ -372,7 +379,7 @@ func (h *node) passes(j *Job) bool {
 			return false
 		}
 	}
-	return len(j.Labels)+len(j.Networks)+len(j.Bridges)+len(j.Keys)+len(j.Features) == 0 || h.refuse(j) == ""
+	return j.Unfit == nil && len(j.Labels)+len(j.Networks)+len(j.Bridges)+len(j.Keys)+len(j.Features) == 0 || h.refuse(j) == ""
 }
 
 // amount formats an amount of a resource for humans.

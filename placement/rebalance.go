@@ -33,6 +33,11 @@ type Prices struct {
 // DefaultPrices requires a step to pay off within an hour and to save at least a fifth and 64 MiB.
 var DefaultPrices = Prices{HorizonMs: 3600_000, Hysteresis: 0.2, MinBytes: 64 << 20}
 
+// FollowPrices applies to hot chunks when rebalancing is automatic. A VM normally stays on its host
+// for days, and the heat of one that has just arrived understates its traffic, so each chunk gets a
+// day to repay its move.
+var FollowPrices = Prices{HorizonMs: 24 * 3600_000}
+
 // Case is the input of the cost model for one VM.
 type Case struct {
 	VM      string

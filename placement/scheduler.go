@@ -389,10 +389,11 @@ func (j *Job) BestGain() (best float64) {
 
 // HostScore is the score of one host for a job.
 type HostScore struct {
-	Host    string
-	Refused string    // why the host does not fit; "": it fits
-	Values  []float64 // in the order of the scheduler's weights; 0 if the host does not fit
-	Sum     float64   // Σ weight × value
+	Host     string
+	Refused  string    // why the host does not fit; "": it fits
+	Obstacle string    // why the job cannot migrate live to it; set by the caller
+	Values   []float64 // in the order of the scheduler's weights; 0 if the host does not fit
+	Sum      float64   // Σ weight × value
 }
 
 // Scores returns the scores of all hosts, best first, with the hosts that do not fit last.
@@ -444,6 +445,8 @@ func (s *Scheduler) Explain(scores []HostScore) string {
 		switch {
 		case r.Refused != "":
 			cells = append(cells, r.Refused)
+		case r.Obstacle != "":
+			cells = append(cells, "fits only with a restart: "+r.Obstacle)
 		case i == 0:
 			cells = append(cells, "best")
 		default:

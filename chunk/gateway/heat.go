@@ -39,6 +39,7 @@ func (g *Gateway) heatReport(at time.Duration) (out []*pb.VolumeHeat) {
 	g.heatTold = at
 	vs, left := g.Volumes(), usedBytes
 	for _, v := range vs {
+		v.markReads()
 		hot, used := v.heat.Hottest(at, min(heatChunks, heatVolumes/len(vs)))
 		r := &pb.VolumeHeat{VolumeId: uint64(v.id)}
 		if r.Said = len(used) <= left; r.Said {

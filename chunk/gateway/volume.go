@@ -32,6 +32,7 @@ type Volume struct {
 	clone      bool // the volume has an origin
 	outside    outside
 	heat       placement.Meter
+	readMarks  readMarks
 	troubled   troubled
 
 	ctx    context.Context

@@ -475,7 +475,7 @@ func (e *Engine) viewReply(i ids.ChunkIndex, o *origin, s *source, gen uint64, v
 			generations: map[ids.ChunkID]uint64{q.Chunk: rep.Count64}, index: i, view: v})
 		return
 	case k == status.OK:
-		e.viewed(i, v, rep)
+		e.viewed(i, s.r, v, rep)
 		return
 	case k == status.NotFound && rep.Count64 > 0 && rep.Incarnation == s.incarnation && v.looks > 0 && v.news < e.originUpdates:
 		// Metadata has just confirmed that the replica exists and is in sync, so nothing was ever
@@ -507,8 +507,11 @@ func (e *Engine) viewReply(i ids.ChunkIndex, o *origin, s *source, gen uint64, v
 }
 
 // viewed copies the blocks that an origin has, and continues in the next origin with the rest.
-func (e *Engine) viewed(i ids.ChunkIndex, v *view, rep *wire.Reply) {
+func (e *Engine) viewed(i ids.ChunkIndex, from *replica, v *view, rep *wire.Reply) {
 	holes := holesOf(rep.Entries)
+	if i != ids.HeaderChunk {
+		e.countRead(from, v.rd, v.count, holes)
+	}
 	if len(holes) != 1 || holes[0].n != v.count {
 		v.rd.shown = true
 	}

@@ -13,7 +13,7 @@ import (
 // hintsMax is the maximum number of pending hints per volume.
 const hintsMax = 64
 
-// Hints is an event that suggests moving healthy replicas. It replaces earlier hints that have not
+// Hints is an event that suggests moving replicas. It replaces earlier hints that have not
 // been planned yet. Hints have lower priority than all repairs, and an infeasible hint is dropped.
 type Hints struct{ Moves []*pb.ChunkWish }
 
@@ -32,8 +32,8 @@ func (e *Engine) takeHints(ev *Hints) {
 	}
 }
 
-// hintFits reports whether a hint can be planned: the replica to move exists and is in sync, and
-// nothing else is happening to the chunk.
+// hintFits reports whether a hint can be planned: the replica to move exists, and nothing else is
+// happening to the chunk. If that replica is out of sync, the move is an early rebuild.
 func (e *Engine) hintFits(w *pb.ChunkWish) bool {
 	c := e.chunks.at(ids.ChunkIndex(w.Index))
 	if c == nil || c.id == 0 || c.backfilling() || c.count() != e.copies || !e.hasFreePosition(c) {
@@ -41,7 +41,7 @@ func (e *Engine) hintFits(w *pb.ChunkWish) bool {
 	}
 	from := false
 	for _, r := range c.replicas {
-		from = from || r.index >= 0 && bytes.Equal(r.store[:], w.From) && r.inSync && !e.mustReplace(r)
+		from = from || r.index >= 0 && bytes.Equal(r.store[:], w.From) && !e.mustReplace(r)
 		if r.index >= 0 && bytes.Equal(r.store[:], w.To) {
 			return false
 		}

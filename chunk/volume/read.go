@@ -141,11 +141,12 @@ func (e *Engine) readReply(r *replica, rd *read, pos int, rep *wire.Reply) {
 			e.describe(rd, rep.Entries)
 			return
 		}
-		e.countRead(r, rd)
+		holes := e.holesIn(rep)
+		e.countRead(r, rd, rd.count, holes)
 		if rd.bad != 0 {
 			e.repair(rd, rep)
 		}
-		if holes := e.holesIn(rep); len(holes) > 0 {
+		if len(holes) > 0 {
 			rd.buf = rep.Data
 			e.beginViews(rd, holes)
 			return
@@ -230,16 +231,23 @@ func (e *Engine) layersMoved(rd *read) bool {
 // metadata.
 const movedTries = 3
 
-// countRead records whether a client read was served locally.
-func (e *Engine) countRead(r *replica, rd *read) {
+// countRead records whether a replica that has returned blocks for a client read is local. The
+// holes are counted for the origin that fills them.
+func (e *Engine) countRead(r *replica, rd *read, blocks uint32, holes []run) {
 	if rd.job != nil {
 		return
 	}
-	e.stats.ReadBlocks += uint64(rd.count)
+	for _, h := range holes {
+		blocks -= h.n
+	}
+	e.stats.ReadBlocks += uint64(blocks)
 	if r.local {
-		e.stats.LocalBlocks += uint64(rd.count)
+		e.stats.LocalBlocks += uint64(blocks)
 	}
 }
+
+// BlocksRead returns Stats.ReadBlocks and Stats.LocalBlocks.
+func (e *Engine) BlocksRead() (all, local uint64) { return e.stats.ReadBlocks, e.stats.LocalBlocks }
 
 // splitRead reads the two halves separately, recursively down to the bad blocks. Each replica may
 // have a different bad block that the others can serve, and only bad blocks should be repaired.

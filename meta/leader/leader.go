@@ -58,6 +58,7 @@ type Term struct {
 	cfg         Config
 	leases      *leases
 	relocations relocations
+	follower    follower
 	attempts    attempts
 	maintenance maintenance
 	unclaimed   unclaimed

@@ -42,6 +42,13 @@ func (r *relocations) wanted(volume uint64) bool {
 	return slices.ContainsFunc(r.by[volume], func(x *relocation) bool { return !x.there })
 }
 
+// pending reports whether a move of a chunk has been requested and is not over.
+func (r *relocations) pending(volume uint64, index uint32) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.ContainsFunc(r.by[volume], func(x *relocation) bool { return x.hint.Index == index })
+}
+
 // hints returns the requested moves of the volumes that a host holds or is asked to repair.
 func (r *relocations) hints(kv state.KV, held map[uint64]bool, repair []string) (out []*pb.VolumeWishes) {
 	r.mu.Lock()

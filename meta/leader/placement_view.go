@@ -51,20 +51,33 @@ func (t *Term) chunkViews(kv state.KV, vm *pb.VM, now time.Duration) (out []Chun
 		if v == nil {
 			continue
 		}
-		at := map[string]string{}
-		for _, m := range v.Members {
-			if m.InSync {
-				at[string(m.Store)] = m.Host
-			}
-		}
-		heat := t.heatOf(v.Id, now)
+		at, heat := inSyncHosts(v), t.heatOf(v.Id, now)
 		for _, c := range someChunks(kv, v, heat) {
-			view := chunkView(v, c, at)
-			view.Read, view.Write = float64(heat[c.Index].GetRead()), float64(heat[c.Index].GetWrite())
-			out = append(out, view)
+			out = append(out, t.usedChunk(v, c, at, heat[c.Index]))
 		}
 	}
 	return out
+}
+
+// inSyncHosts maps each in-sync member of a volume to its host.
+func inSyncHosts(v *pb.Volume) map[string]string {
+	at := map[string]string{}
+	for _, m := range v.Members {
+		if m.InSync {
+			at[string(m.Store)] = m.Host
+		}
+	}
+	return at
+}
+
+// usedChunk is chunkView with the chunk's heat, which may be nil, and its pending move.
+func (t *Term) usedChunk(v *pb.Volume, c *pb.Chunk, at map[string]string, heat *pb.ChunkHeat) ChunkView {
+	view := chunkView(v, c, at)
+	view.Read, view.Write = float64(heat.GetRead()), float64(heat.GetWrite())
+	if t.relocations.pending(v.Id, c.Index) {
+		view.Settled, view.Moving = false, true
+	}
+	return view
 }
 
 // chunksLooked limits the chunks of one volume that placement examines. A volume may have 16
@@ -91,12 +104,15 @@ func someChunks(kv state.KV, v *pb.Volume, heat map[uint32]*pb.ChunkHeat) []*pb.
 
 // chunkView converts a chunk. at maps each in-sync member to its host.
 func chunkView(v *pb.Volume, c *pb.Chunk, at map[string]string) ChunkView {
-	view := ChunkView{Volume: v.Id, Name: v.Name, Index: c.Index, Domain: v.Domain, Bytes: v.ChunkBytes, Settled: len(c.Filling) == 0}
+	view := ChunkView{Volume: v.Id, Name: v.Name, Index: c.Index, Domain: v.Domain, Bytes: v.ChunkBytes, Settled: len(c.Filling) == 0, Moving: len(c.Filling) > 0}
 	for _, b := range c.Stores {
 		h := at[string(b)]
 		id, err := ids.StoreIDFromBytes(b)
 		if h == "" || err != nil {
 			view.Settled = false
+			if i := slices.IndexFunc(v.Members, func(m *pb.Member) bool { return string(m.Store) == string(b) }); i >= 0 && err == nil {
+				view.Offline = append(view.Offline, Replica{id, v.Members[i].Host})
+			}
 			continue
 		}
 		view.Hosts, view.Stores = append(view.Hosts, h), append(view.Stores, id)

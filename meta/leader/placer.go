@@ -106,8 +106,16 @@ type ChunkView struct {
 	Domain      string        // label whose values differ between replicas
 	Hosts       []string      // with an in-sync replica
 	Stores      []ids.StoreID // in the order of Hosts
+	Offline     []Replica     // the replicas that are out of sync
+	Moving      bool          // a replica is being built, or has been requested
 	Settled     bool          // all its replicas are in sync and none is being built
 	Bytes       uint64
 	Read, Write float64 // decayed bytes
 	IdleMs      int64   // time since its last use, or -1 if unknown; set in samples only
+}
+
+// Replica is a chunk's replica.
+type Replica struct {
+	Store ids.StoreID
+	Host  string
 }

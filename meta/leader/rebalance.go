@@ -30,7 +30,7 @@ func (t *Term) rebalance(q *pb.PlaceQuestion, person bool, now time.Duration) (a
 	names := map[uint64]*pb.Volume{}
 	rerr := t.cfg.State.Read(func(kv state.KV) {
 		set := state.PlacementOf(kv)
-		if (set.Rebalance == "" || set.Rebalance == "off") && !person {
+		if !state.Rebalances(set) && !person {
 			return
 		}
 		limit := cmp.Or(set.BytesAtOnce, defaultBytes)
@@ -38,11 +38,21 @@ func (t *Term) rebalance(q *pb.PlaceQuestion, person bool, now time.Duration) (a
 			limit = q.BytesMax
 		}
 		q.BytesMax = limit - min(limit, t.relocations.settle(kv, now))
+		picture := t.pictureWithStores
 		if !person {
+			q.BytesMax = min(q.BytesMax, t.follower.allowance(set, limit, now))
+			if set.Rebalance == state.RebalanceFollow {
+				picture = t.followPicture
+			}
 			q.MovesMax = uint32(max(0, t.migrationsLeft(kv)))
 			q.NoVms = set.Rebalance != "all" || q.MovesMax == 0
 		}
-		if ans, err = t.cfg.Placer.Answer(t.pictureWithStores(kv, now), q); err != nil {
+		q.BytesMax = max(q.BytesMax, 1) // 0 would select the default
+		p := picture(kv, now)
+		if p == nil {
+			return
+		}
+		if ans, err = t.cfg.Placer.Answer(p, q); err != nil {
 			return
 		}
 		for _, m := range ans.Moves {
@@ -76,6 +86,7 @@ func (t *Term) carryOut(plan []*pb.PlaceMove, volumes map[uint64]*pb.Volume, now
 			}
 		}
 		t.relocations.add(id, hints, v.ChunkBytes, now)
+		t.follower.spend(uint64(len(hints)) * v.ChunkBytes)
 		for _, way := range slices.Sorted(maps.Keys(count)) {
 			chunks := "1 chunk"
 			if count[way] > 1 {

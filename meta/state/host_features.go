@@ -19,6 +19,7 @@ const (
 	FeatureVhostUser        = "vhost-user"        // it serves its VMs' disks over vhost-user-blk
 	FeatureGuestDevices     = "guest-devices"     // it gives its VMs the devices and settings that NeedsGuestDevices names
 	FeatureMigrationControl = "migration-control" // it limits a live migration's bandwidth, and leaves an evicted VM running if that fails
+	FeatureReplaceOffline   = "replace-offline"   // it follows a placement hint that replaces an out-of-sync replica
 )
 
 // Features returns the features of a host of this version.
@@ -30,6 +31,7 @@ func Features() []string {
 		FeatureEmptyChunks,
 		FeatureNICSettings,
 		FeatureVhostUser,
+		FeatureReplaceOffline,
 		FeatureGuestDevices,
 		FeatureMigrationControl,
 	}

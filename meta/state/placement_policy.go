@@ -3,6 +3,8 @@
 package state
 
 import (
+	"slices"
+
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -12,6 +14,33 @@ const (
 	maxWeights  = 1024
 	maxPolicyMs = 30 * 24 * 3600 * 1000
 )
+
+// RebalanceFollow is the mode of rebalancing in which hot chunks move to their VMs' hosts, and
+// nothing else moves. It is the default of new clusters.
+const RebalanceFollow = "follow"
+
+// followFormat is the first state version with RebalanceFollow and a rate for chunk moves.
+const followFormat = 7
+
+// DefaultMoveRate is the default of Placement.bytes_per_second.
+const DefaultMoveRate = 128 << 20
+
+// Rebalances reports whether a policy lets anything move automatically.
+func Rebalances(p *pb.Placement) bool { return p.GetRebalance() != "" && p.GetRebalance() != "off" }
+
+// usesFollowFormat reports whether a command needs followFormat.
+func usesFollowFormat(cmd *pb.Command) bool {
+	p := cmd.GetSetPlacement().GetPlacement()
+	return p.GetRebalance() == RebalanceFollow || p.GetBytesPerSecond() > 0
+}
+
+// followByDefault sets the default of a new cluster, unless its administrator was faster.
+func (a *apply) followByDefault() {
+	if p := PlacementOf(a.kv); p.Rebalance == "" {
+		p.Rebalance = RebalanceFollow
+		put(a.kv, key(tMeta, "placement"), p)
+	}
+}
 
 // setPlacement implements SetPlacement. Policy names are validated where they are used, because
 // this package does not know the policies.
@@ -30,10 +59,8 @@ func (a *apply) setPlacement(p *pb.Placement) (*pb.Result, error) {
 	if p.CoolPercent > 99 {
 		return nil, status.Errorf(status.Invalid, "invalid cooling threshold of %d %%: use 1 to 99 %%", p.CoolPercent)
 	}
-	switch p.Rebalance {
-	case "", "off", "data", "all":
-	default:
-		return nil, status.Errorf(status.Invalid, "invalid rebalance mode %q: use off, data or all", p.Rebalance)
+	if !slices.Contains([]string{"", "off", "data", "all"}, p.Rebalance) && (p.Rebalance != RebalanceFollow || FormatOf(a.kv) < followFormat) {
+		return nil, status.Errorf(status.Invalid, "invalid rebalance mode %q: use off, follow, data or all", p.Rebalance)
 	}
 	put(a.kv, key(tMeta, "placement"), p)
 	a.event("placement policy %q, queue order %q", p.Policy, p.Order)

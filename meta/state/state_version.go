@@ -53,6 +53,9 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 	if UsesNICSettings(cmd) {
 		return NICSettingsFormat
 	}
+	if usesFollowFormat(cmd) {
+		return followFormat
+	}
 	if isPolicyCommand(cmd) {
 		return policyFormat
 	}
@@ -159,6 +162,9 @@ func (a *apply) raiseFormat(to uint32) {
 		}
 		if now < NICSettingsFormat && to >= NICSettingsFormat {
 			a.dropEarlyNICSettings()
+		}
+		if now == 1 && to >= followFormat { // only a new cluster rises from the first version in one step
+			a.followByDefault()
 		}
 		a.kv.Set(formatKey, put64(uint64(to)))
 		a.event("state version %d is in use: metadata nodes that support only version %d can no longer start", to, now)

@@ -3,7 +3,9 @@
 package driver
 
 import (
+	"cmp"
 	"fmt"
+	"math"
 	"slices"
 
 	"github.com/cairnstore/cairn/meta/leader"
@@ -28,17 +30,27 @@ func (p *plan) relocateHot() {
 		}
 		left--
 		c := p.caseOf(vm, host, -1)
-		best := c.Choose(placement.DefaultPrices)
+		c.FreeBytes = math.Inf(1) // bring moves as many chunks as fit
+		best := c.Choose(p.dataPrices())
 		if best.Step != placement.MoveData {
 			return
 		}
-		stay := placement.StepOf(c.Price(placement.DefaultPrices), placement.Stay)
+		stay := placement.StepOf(c.Price(p.dataPrices()), placement.Stay)
 		views := p.pic.Chunks(vm)
+		slices.SortStableFunc(best.Chunks, func(a, b int) int { return cmp.Compare(views[b].Read, views[a].Read) })
 		for _, i := range best.Chunks {
 			more := placement.Gain([]placement.ChunkHeat{c.Chunks[i]})
 			p.bring(vm, host, views[i], &pb.PlaceMove{Step: string(placement.MoveData), Vm: vm.Name, Gain: share(c.Chunks, i) * (1 - more[host]), StayBytes: stay.Total(), MoveBytes: best.Total()})
 		}
 	})
+}
+
+// dataPrices returns the prices by which hot chunks move.
+func (s *scene) dataPrices() placement.Prices {
+	if state.Rebalances(s.pic.Policy) {
+		return placement.FollowPrices
+	}
+	return placement.DefaultPrices
 }
 
 // share returns a chunk's fraction of its VM's traffic.
@@ -53,36 +65,67 @@ func share(chunks []placement.ChunkHeat, i int) float64 {
 	return (chunks[i].Read + chunks[i].Write) / all
 }
 
-// bring plans the move of one hot chunk to its VM's host, onto a fast store if the host has one. It
-// moves the replica whose failure domain the new one would share, or else the replica on the
-// fullest store.
+// followPercent is how full a store may become with chunks that follow their VMs.
+const followPercent = 80
+
+// bring plans the move of one hot chunk to its VM's host, onto a fast store if the host has one.
+// The replica that it replaces is deleted only after the new one is complete.
 func (p *plan) bring(vm *pb.VM, host int, c leader.ChunkView, m *pb.PlaceMove) {
 	h := p.pic.Hosts[host]
-	to, fast := -1, slices.ContainsFunc(p.stores, func(st leader.StoreView) bool { return st.Host == h.Name && st.Up && !st.Slow })
+	var to *leader.StoreView
+	fast := slices.ContainsFunc(p.stores, func(st leader.StoreView) bool { return st.Host == h.Name && st.Up && !st.Slow })
 	for i, st := range p.stores {
-		if st.Host == h.Name && st.Up && st.Slow != fast && st.UsedBytes+c.Bytes <= st.CapacityBytes && (to < 0 || st.UsedBytes < p.stores[to].UsedBytes) {
-			to = i
+		if st.Host == h.Name && st.Up && st.Slow != fast && st.UsedBytes+c.Bytes <= st.CapacityBytes/100*followPercent && (to == nil || st.UsedBytes < to.UsedBytes) {
+			to = &p.stores[i]
 		}
 	}
-	if to < 0 || state.TakesNothing(h.Host) || !c.Settled || p.bytes < c.Bytes || p.chunks[key(c)] {
+	movable := c.Settled || len(c.Offline) > 0 && !c.Moving && state.HasFeature(h.Host, state.FeatureReplaceOffline)
+	if to == nil || state.TakesNothing(h.Host) || !movable || p.bytes < c.Bytes || p.chunks[key(c)] {
 		return
 	}
-	from, domain := -1, state.Label(h.Host, c.Domain)
-	for _, id := range c.Stores {
-		i, ok := p.at[id]
-		if !ok {
-			return // the store is being removed, and the volume's writer moves the replica
-		}
-		if p.domain(i, c.Domain) == domain {
-			from = i
-			break
-		}
-		if from < 0 || fullness(p.stores[i]) > fullness(p.stores[from]) {
-			from = i
-		}
-	}
-	if from >= 0 {
+	if from := p.replaced(c, h); from != nil && (from.Slow || !to.Slow) { // a slow replica would delay every write
 		m.Chunk = &pb.ChunkWish{Why: fmt.Sprintf("used by VM %s on that host", vm.Name)}
 		p.move(c, from, to, m)
 	}
+}
+
+// replaced chooses the replica that a new one on a host replaces, or returns nil if the chunk should
+// stay. That must be the replica in the host's failure domain, if there is one. Otherwise it is one
+// that is offline, as after a failover, or unavailable, or on the fullest store. While a replica is
+// offline, no other moves.
+func (p *plan) replaced(c leader.ChunkView, to leader.HostView) *leader.StoreView {
+	replicas := slices.Clone(c.Offline)
+	for i, id := range c.Stores {
+		replicas = append(replicas, leader.Replica{Store: id, Host: c.Hosts[i]})
+	}
+	var best *leader.StoreView
+	bestRank, bestOffline := -1.0, false
+	for n, r := range replicas {
+		host, known := p.fleet.Number(r.Host)
+		if !known || r.Host == to.Name { // the replica on that host is about to be resynced
+			return nil
+		}
+		st := &leader.StoreView{ID: r.Store, Host: r.Host}
+		if i, inService := p.at[r.Store]; inService {
+			st = &p.stores[i]
+		} else if !state.Away(p.pic.Hosts[host].Host) {
+			return nil // the store is being removed, and the volume's writer moves the replica
+		}
+		rank, offline := min(fullness(*st), 1), n < len(c.Offline)
+		switch {
+		case state.Label(p.pic.Hosts[host].Host, c.Domain) == state.Label(to.Host, c.Domain):
+			rank = 4
+		case offline:
+			rank = 3
+		case !st.Up:
+			rank = 2
+		}
+		if rank > bestRank {
+			best, bestRank, bestOffline = st, rank, offline
+		}
+	}
+	if len(c.Stores) == 0 || len(c.Offline) > 0 && !bestOffline {
+		return nil
+	}
+	return best
 }

@@ -18,7 +18,7 @@ func (placer) Turn(p *leader.Picture) []*pb.BindVM {
 	if err != nil {
 		return nil // cannot happen: the policy was validated when it was set
 	}
-	t := &turn{scene: s, q: placement.Queue{Order: s.order, AgeMs: p.Policy.GetAgeMs(), Weights: p.Policy.GetWeights()}}
+	t := &turn{scene: s, stopped: map[string]bool{}, q: placement.Queue{Order: s.order, AgeMs: p.Policy.GetAgeMs(), Weights: p.Policy.GetWeights()}}
 	t.fill()
 	for t.refused < refusalsMax {
 		if j, _ := t.q.Pop(p.NowMs, false, t.fits); j == nil {
@@ -37,7 +37,8 @@ type turn struct {
 	q       placement.Queue
 	binds   []*pb.BindVM
 	refused int
-	first   *placement.Job // the first job that found no host
+	stopped map[string]bool // the VMs that giveUp has stopped
+	first   *placement.Job  // the first job that found no host
 }
 
 // fill queues the waiting VMs, longest-waiting first, and charges tenants for their running VMs.
@@ -72,6 +73,9 @@ func (t *turn) fits(j *placement.Job) bool {
 	t.gains(j)
 	d := t.sched.Decide(j)
 	switch {
+	case d.Host < 0 && t.hopeless(j) != "": // it must not hold up the others
+		t.giveUp(vm, j)
+		return false
 	case d.Host < 0:
 		if host, ok := placement.ShareHost(t.fleet, j); ok {
 			return t.share(j, vm, host)
@@ -105,6 +109,7 @@ func (t *turn) share(j *placement.Job, vm *pb.VM, host int) bool {
 }
 
 func (t *turn) bind(vm *pb.VM, host int, q *pb.VMQueue) {
+	afterFailures(vm, q)
 	t.binds = append(t.binds, &pb.BindVM{Vm: vm.Name, Revision: vm.Revision, Host: t.pic.Hosts[host].Name, Desired: "running", Queue: q})
 }
 

@@ -62,6 +62,9 @@ func (s *scene) rebalance(q *pb.PlaceQuestion) *pb.PlaceAnswer {
 		"cool and warm: bytes read and written by slow stores); a move, or both moves of a swap, must save "+
 		"at least %.0f %% and %s\n",
 		t.HorizonMs/1000, 100*t.Hysteresis, ids.FormatSize(uint64(t.MinBytes)))
+	if state.Rebalances(s.pic.Policy) {
+		p.ans.Text += fmt.Sprintf("with automatic rebalancing, a hot chunk follows its VM if that pays off within %d s\n", placement.FollowPrices.HorizonMs/1000)
+	}
 	if len(p.ans.Moves) == 0 {
 		p.ans.Text += "nothing is worth moving\n"
 	} else {
@@ -142,8 +145,7 @@ func (p *plan) domain(store int, label string) string {
 func key(c leader.ChunkView) string { return fmt.Sprint(c.Volume, " ", c.Index) }
 
 // move adds a chunk move to the plan.
-func (p *plan) move(c leader.ChunkView, from, to int, m *pb.PlaceMove) {
-	f, t := &p.stores[from], &p.stores[to]
+func (p *plan) move(c leader.ChunkView, f, t *leader.StoreView, m *pb.PlaceMove) {
 	f.UsedBytes -= min(f.UsedBytes, c.Bytes)
 	t.UsedBytes += c.Bytes
 	p.bytes -= min(p.bytes, c.Bytes)

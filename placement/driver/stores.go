@@ -87,7 +87,7 @@ func (p *plan) tiers(label string) {
 	t.Above = cmp.Or(t.Above, defaultCoolPercent/100.0)
 	views, chunks := p.settled(label)
 	for _, m := range placement.PlanTiers(p.plannedStores(label), chunks, t, p.bytes) {
-		p.move(views[m.Chunk], p.at[m.From], p.at[m.To], &pb.PlaceMove{Step: string(m.Step), StayBytes: m.Stay, MoveBytes: m.Price, Chunk: &pb.ChunkWish{Why: m.Why}})
+		p.move(views[m.Chunk], &p.stores[p.at[m.From]], &p.stores[p.at[m.To]], &pb.PlaceMove{Step: string(m.Step), StayBytes: m.Stay, MoveBytes: m.Price, Chunk: &pb.ChunkWish{Why: m.Why}})
 	}
 }
 
@@ -102,7 +102,7 @@ func (p *plan) even(label string) {
 	}
 	for _, mv := range placement.Even(p.plannedStores(label), placed, 0, int(p.bytes/most)) {
 		if c := views[mv.Chunk]; !p.chunks[key(c)] {
-			p.move(c, p.at[mv.From], p.at[mv.To], &pb.PlaceMove{Step: stepEven, Chunk: &pb.ChunkWish{Why: "its store is fuller than average, and the target is emptier"}})
+			p.move(c, &p.stores[p.at[mv.From]], &p.stores[p.at[mv.To]], &pb.PlaceMove{Step: stepEven, Chunk: &pb.ChunkWish{Why: "its store is fuller than average, and the target is emptier"}})
 		}
 	}
 }

@@ -5,6 +5,8 @@ package driver
 import (
 	"cmp"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/cairnstore/cairn/meta/leader"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/placement"
@@ -60,16 +62,25 @@ func (s *scene) asNew(vm *pb.VM) *placement.Job {
 			panic("driver: a VM of the scene cannot be taken out: " + err.Error())
 		}
 	}
-	j := s.job(&pb.VM{Name: vm.Name, Cpus: vm.Cpus, MemoryBytes: vm.MemoryBytes, Needs: vm.Needs, Nics: vm.Nics, Transports: vm.Transports})
+	fresh := proto.CloneOf(vm)
+	fresh.Host, fresh.MachineCpus, fresh.MachineMemoryBytes, fresh.OverheadBytes = "", 0, 0, 0
+	if fresh.Desired == "stopped" {
+		fresh.Queue = nil // a new start tries every host again
+	}
+	j := s.job(fresh)
 	s.gains(j)
 	return j
 }
 
-// decide runs the scheduler. It returns status.Unavailable if only a host that is down would fit.
+// decide runs the scheduler. It returns status.Unavailable if only a host that is down would fit,
+// and status.NotFound if no host has what the VM needs.
 func (s *scene) decide(j *placement.Job) (placement.Decision, error) {
 	d := s.sched.Decide(j)
 	if d.Host >= 0 {
 		return d, nil
+	}
+	if why := s.hopeless(j); why != "" {
+		return d, status.Errorf(status.NotFound, "no host can run VM %s: %s", j.Name, why)
 	}
 	err := s.sched.None(j)
 	for i, h := range s.pic.Hosts {

@@ -21,7 +21,7 @@ type held struct {
 }
 
 // start starts a VM that was bound to this host. Transient failures are retried at the next
-// heartbeat. On a permanent failure the VM is marked stopped, with the reason.
+// heartbeat. For permanent failures, see startFailed.
 func (k *Keeper) start(ctx context.Context, vm *pb.VM) {
 	ctx, cancel := context.WithTimeout(ctx, startWait)
 	defer cancel()
@@ -54,7 +54,7 @@ func (k *Keeper) start(ctx context.Context, vm *pb.VM) {
 		k.cfg.Log.Warn("cannot start a VM yet; will retry", "vm", vm.Name, "err", err)
 	default:
 		k.cfg.Log.Error("cannot start a VM", "vm", vm.Name, "err", err)
-		k.bind(ctx, vm, "", "stopped", &pb.VMQueue{Reason: "host " + k.cfg.Host + " could not start it: " + err.Error()})
+		k.startFailed(ctx, vm, err)
 	}
 }
 
