@@ -57,6 +57,7 @@ type Disk struct {
 	Socket string
 	Target string // for example, vda
 	Alias  string // its device's alias in QEMU; running machines only
+	SATA   bool   // the bus of a target sdX, instead of SCSI
 }
 
 // URI returns the disk's NBD URI.
@@ -77,6 +78,9 @@ func (d Disk) element(v Version, device, more string) (string, error) {
 	}
 	if bus == "" {
 		return "", status.Errorf(status.Invalid, "%q is not a valid disk target: use vda to vdz (virtio), or sda to sdz (SCSI)", d.Target)
+	}
+	if d.SATA {
+		bus = "sata"
 	}
 	reconnect := ""
 	if v >= knowsReconnect {

@@ -5,31 +5,32 @@ package libvirt
 import (
 	"cmp"
 	"fmt"
-	"slices"
 	"strings"
 
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
 // Domain converts a cairn VM to a libvirt domain whose disks are served from a host's socket. The
 // result lacks lists what the VM has and the domain will not.
 func Domain(vm *pb.VM, socket string, v Version) (text string, lacks []string, err error) {
+	if vm, err = state.WithDrives(vm); err != nil {
+		return "", nil, err
+	}
 	var b strings.Builder
 	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
 	line("<domain type='kvm'>\n  <name>%s</name>\n  <memory unit='KiB'>%d</memory>\n  <vcpu>%d</vcpu>", attribute(vm.Name), vm.MemoryBytes>>10, vm.Cpus)
-	b.WriteString(osXML(vm))
+	b.WriteString(osXML(vm) + clockXML(vm))
 	hardware, lacks := hardwareXML(vm.Hardware, v)
-	line("  <features><acpi/>%s</features>\n%s\n  <devices>", map[string]string{"uefi-secure": "<smm state='on'/>"}[vm.Firmware], hardware)
-	var disks, discs byte
+	line("  <features><acpi/>%s</features>\n%s\n  <devices>", map[string]string{"uefi-secure": "<smm state='on'/>"}[vm.Firmware]+hypervXML(vm), hardware)
+	targets := map[string]byte{}
+	target := func(prefix string) string {
+		targets[prefix]++
+		return prefix + string(rune('a'+targets[prefix]-1))
+	}
 	for i, name := range append([]string{vm.Volume}, vm.Disks...) {
-		more := ""
-		if at := slices.Index(vm.Boot, name); vm.Kernel == "" {
-			if at < 0 {
-				at = len(vm.Boot) + i
-			}
-			more = fmt.Sprintf("<boot order='%d'/>", 1+at)
-		}
-		disk, device := Disk{Export: name, Socket: socket, Target: "vd" + string(rune('a'+disks))}, "disk"
+		sata := state.SATAOf(vm, name)
+		disk, device, prefix, more := Disk{Export: name, Socket: socket, SATA: sata != nil}, "disk", "vd", bootXML(vm, i, name)
 		switch vm.Roles[name] {
 		case "firmware":
 			lacks = append(lacks, "its UEFI variables")
@@ -38,27 +39,36 @@ func Domain(vm *pb.VM, socket string, v Version) (text string, lacks []string, e
 			lacks = append(lacks, "the keys in its TPM")
 			line("    <tpm model='tpm-crb'><backend type='emulator' version='2.0'/></tpm>")
 			continue
-		case "cdrom", "seed":
-			disk.Target, device, more = "sd"+string(rune('a'+discs)), "cdrom", more+"<readonly/>"
-			discs++
+		case "cdrom":
+			device, more = "cdrom", driveBootXML(vm, sata)+"<readonly/>"
+		case "seed":
+			device, prefix, more = "cdrom", "sd", more+"<readonly/>"
 		default:
 			more += fmt.Sprintf("<serial>%s</serial>", attribute(name[:min(len(name), 20)]))
-			disks++
 		}
+		if disk.SATA {
+			prefix, more = "sd", more+sataAddress(sata)
+		}
+		disk.Target = target(prefix)
 		text, err := disk.element(v, device, "  "+more+"\n")
 		if err != nil {
 			return "", nil, err
 		}
 		line("    %s", strings.ReplaceAll(text, "\n", "\n    "))
 	}
-	if discs > 0 {
+	for _, drive := range state.Drives(vm) {
+		if drive.Volume == "" {
+			line("    <disk type='file' device='cdrom'><target dev='%s' bus='sata'/>%s<readonly/>%s</disk>", target("sd"), driveBootXML(vm, drive), sataAddress(drive))
+		}
+	}
+	if state.VolumeWithRole(vm, state.RoleSeed) != "" {
 		line("    <controller type='scsi' model='virtio-scsi'/>")
 	}
 	for _, card := range vm.Nics {
-		line("    %s", cardXML(card))
+		line("    %s", cardXML(card, bootXML(vm, -1, state.BootDevice+card.Name)))
 	}
 	if len(vm.Nics) > 0 {
-		lacks = append(lacks, "the addresses, firewall rules and forwarded ports of its NICs")
+		lacks = append(lacks, "the addresses, boot files, firewall rules and forwarded ports of its NICs")
 	}
 	if vm.Display != "" {
 		line("    <graphics type='vnc' autoport='yes'/>\n    <video><model type='vga'/></video>")
@@ -84,7 +94,7 @@ func osXML(vm *pb.VM) string {
 	return "  " + text + "\n  </os>\n"
 }
 
-func cardXML(card *pb.NIC) string {
+func cardXML(card *pb.NIC, boot string) string {
 	kind, way := "user", ""
 	if !strings.HasPrefix(card.Bridge, ":") {
 		kind, way = "bridge", fmt.Sprintf("<source bridge='%s'/>", attribute(card.Bridge))
@@ -92,5 +102,5 @@ func cardXML(card *pb.NIC) string {
 	if card.Vlan != 0 {
 		way += fmt.Sprintf("<vlan><tag id='%d'/></vlan>", card.Vlan)
 	}
-	return fmt.Sprintf("<interface type='%s'>%s<mac address='%s'/><model type='virtio'/></interface>", kind, way, attribute(card.Mac))
+	return fmt.Sprintf("<interface type='%s'>%s<mac address='%s'/><model type='%s'/>%s</interface>", kind, way, attribute(card.Mac), attribute(cmp.Or(card.Model, state.ModelVirtio)), boot)
 }

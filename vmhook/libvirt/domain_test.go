@@ -39,6 +39,20 @@ func TestDomainExport(t *testing.T) {
 	}
 }
 
+func TestDomainHasGuestSettings(t *testing.T) {
+	text, _, err := Domain(&pb.VM{Name: "win", Cpus: 1, MemoryBytes: 1 << 30, Volume: "c", Disks: []string{"setup"}, Roles: map[string]string{"setup": "cdrom"},
+		Sata: []*pb.SATADevice{{Volume: "c"}, {Port: 1, Cdrom: true, Volume: "setup"}, {Port: 4, Cdrom: true}}, Boot: []string{":cdrom1", ":nic0"},
+		Nics:    []*pb.NIC{{Name: "nic0", Bridge: "br0", Mac: "52:54:00:00:00:01", Model: "e1000e"}},
+		Profile: "windows", Timezone: "Europe/Paris", GenerationId: "00112233-4455-6677-8899-aabbccddeeff"}, "/run/nbd.sock", 0)
+	for _, want := range []string{"dev='sda' bus='sata'", "dev='sdb' bus='sata'", "<target dev='sdc' bus='sata'/><boot order='1'/>", "unit='4'",
+		"<model type='e1000e'/><boot order='2'/>", "<stimer state='on'/>", "timezone='Europe/Paris'", "<genid>00112233-"} {
+		if err != nil || !strings.Contains(text, want) {
+			t.Fatalf("no %s (%v):\n%s", want, err, text)
+		}
+	}
+	validate(t, text)
+}
+
 // validate checks a domain definition against libvirt's schema.
 func validate(t *testing.T, text string) {
 	t.Helper()

@@ -57,7 +57,7 @@ func (b *block) failed() bool { return b.IOStatus == "failed" || b.IOStatus == "
 // findBlock finds a device by its libvirt alias, which is a component of QEMU's device path.
 func findBlock(blocks []block, alias string) *block {
 	for i := range blocks {
-		if alias != "" && strings.Contains(blocks[i].QDev+"/", "/"+alias+"/") {
+		if alias != "" && strings.Contains("/"+blocks[i].QDev+"/", "/"+alias+"/") {
 			return &blocks[i]
 		}
 	}

@@ -62,7 +62,7 @@ func argv(s *Spec, f files, accel Accel, sandbox bool) ([]string, error) {
 	args := []string{
 		"-name", "guest=" + s.Name,
 		"-no-user-config", "-nodefaults", "-display", "none",
-		"-machine", cmp.Or(s.Layout.MachineType, "q35"), "-accel", accelArg(accel), "-cpu", s.cpuArg(accel) + s.Guest.cpuFlags(accel),
+		"-machine", cmp.Or(s.Layout.MachineType, "q35"), "-accel", accelArg(accel), "-cpu", s.cpuArg(accel) + s.Layout.cpuFlags(),
 		"-smp", s.smpArg(), "-m", memoryArg(s.MemoryBytes, accel),
 		"-pidfile", f.pid,
 		"-chardev", socketChardev("console", consoleFD) + ",logfile=" + chardevPath(f.consoleLog) + ",logappend=on",

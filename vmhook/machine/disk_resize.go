@@ -85,12 +85,17 @@ func (m *Machine) topNode(ctx context.Context, disk int) (name string, sizeBytes
 		return "", 0, err
 	}
 	for _, d := range list {
-		// The device is named vdN, or by its path, /machine/peripheral/vdN/…
-		if strings.Contains("/"+d.QDev+"/", "/"+qdevOf(disk)+"/") {
+		if isDeviceOf(d.QDev, disk) {
 			return d.Inserted.Node, d.Inserted.Image.Size, nil
 		}
 	}
 	return "", 0, status.Errorf(status.NotFound, "VM %s has no disk %d", m.spec.Name, disk)
+}
+
+// isDeviceOf reports whether QEMU means a disk's device by name: its ID for a SATA device, and
+// /machine/peripheral/ID/… for a virtio one.
+func isDeviceOf(name string, disk int) bool {
+	return strings.Contains("/"+name+"/", "/"+qdevOf(disk)+"/")
 }
 
 // replaceNode runs the sequence; a sizeBytes of 0 keeps the size. The caller must hold m.ops.

@@ -13,7 +13,7 @@ import (
 // Guest holds the settings for guests that need more than virtio devices and a clock in UTC.
 type Guest struct {
 	Drives       []Drive `json:"drives,omitempty"`        // cdrom0, cdrom1, …
-	Windows      bool    `json:"windows,omitempty"`       // Hyper-V enlightenments, and timers that suit Windows
+	Windows      bool    `json:"windows,omitempty"`       // timers that suit Windows, and Hyper-V enlightenments if KVM has them
 	Timezone     string  `json:"timezone,omitempty"`      // of the hardware clock; "": UTC
 	GenerationID string  `json:"generation_id,omitempty"` // a UUID; "": no such device
 }
@@ -22,9 +22,9 @@ type Guest struct {
 // The guest's state depends on them, so a change needs a new layout version.
 const enlightenments = ",hv-relaxed=on,hv-vapic=on,hv-spinlocks=0x1fff,hv-time=on,hv-vpindex=on,hv-runtime=on,hv-synic=on,hv-stimer=on,hv-reset=on,hv-tlbflush=on,hv-ipi=on"
 
-// cpuFlags returns the suffix of the CPU model. The emulator has no enlightenments.
-func (g Guest) cpuFlags(accel Accel) string {
-	if g.Windows && accel.Name == "kvm" {
+// cpuFlags returns the suffix of the CPU model.
+func (l Layout) cpuFlags() string {
+	if l.Enlightened {
 		return enlightenments
 	}
 	return ""

@@ -12,6 +12,7 @@ import (
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/vmhook/kvm"
 )
 
 // Layout is a machine's virtual hardware apart from its vCPUs, memory, disks and NICs. Both machines
@@ -44,6 +45,8 @@ type Layout struct {
 	// The order of the buses of a VM that an earlier release created; see pb.VMHardware.
 	PortsBeforeNICs int      `json:"ports_before_nics,omitempty"`
 	NICPorts        []uint32 `json:"nic_ports,omitempty"`
+
+	Enlightened bool `json:"enlightened,omitempty"` // the guest has Hyper-V enlightenments
 }
 
 // LayoutNow is the newest layout version that this binary supports.
@@ -95,6 +98,7 @@ func (s *Spec) assignLayout() error {
 		if !l.fixed() {
 			*l = Layout{Version: 3, Ports: min(disksMax, max(state.MinPortsBeforeNICs, len(s.Disks)+sparePorts))}
 		}
+		l.Enlightened = s.Guest.Windows && s.Accel.Name == "kvm" && kvm.HasHyperV()
 		l.CPUsMax, l.VhostQueues = max(s.CPUs, min(runtime.NumCPU(), cpusToGrow)), 0
 		if len(s.vhostDisks()) > 0 {
 			l.VhostQueues = cmp.Or(l.Queues, min(s.CPUs, queuesMax))

@@ -108,6 +108,9 @@ func Start(ctx context.Context, spec Spec) (*Machine, error) {
 	if err != nil {
 		return nil, err
 	}
+	if spec.Accel.Name == "" {
+		spec.Accel = Choose(kvm.Probe(ctx))
+	}
 	if err := spec.assignLayout(); err != nil {
 		return nil, err
 	}
@@ -115,9 +118,6 @@ func Start(ctx context.Context, spec Spec) (*Machine, error) {
 		if err := spec.checkVhostDisk(d); err != nil {
 			return nil, err
 		}
-	}
-	if spec.Accel.Name == "" {
-		spec.Accel = Choose(kvm.Probe(ctx))
 	}
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()

@@ -4,7 +4,6 @@ package machine
 
 import (
 	"context"
-	"strings"
 
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
@@ -70,7 +69,7 @@ func (m *Machine) Usage(ctx context.Context) (Usage, error) {
 			u.Disks[d.Name] = before.Disks[d.Name]
 		}
 		for _, is := range list {
-			if s := is.Stats; strings.Contains(is.QDev+"/", "/"+qdevOf(d.Slot)+"/") {
+			if s := is.Stats; isDeviceOf(is.QDev, d.Slot) {
 				u.Disks[d.Name] = before.Disks[d.Name].Plus(DiskUsage{s.Reads, s.Writes, s.Flushes, s.ReadBytes, s.WriteBytes, float64(s.ReadNs) / 1e9, float64(s.WriteNs) / 1e9, float64(s.FlushNs) / 1e9})
 			}
 		}
