@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -13,13 +14,23 @@ import (
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
-// This file reports store failures and the damage that scrubs find.
+// This file reports store failures, lost staging areas, and the damage that scrubs find.
 
 // scrubNews tracks which scrub results of a store have been reported.
 type scrubNews struct {
 	pass  uint64 // the scrub pass that was reported, as the number of passes completed before it
 	told  uint64 // the number of bad blocks that was reported
 	ended bool   // the store's failure was reported
+	stage bool   // the loss of its staging area was reported
+}
+
+// stageNews returns a message, once, if the store was opened without the staging area that it needed.
+func (n *scrubNews) stageNews(lost bool) string {
+	if !lost || n.stage {
+		return ""
+	}
+	n.stage = true
+	return "it has lost its staging area in a crash, and with it any writes that were not flushed: keep the files " + mount.StageDir + "/cairn-stage-* across restarts"
 }
 
 // news returns a message if the store has failed or a scrub has found bad blocks, and "" if there
@@ -82,7 +93,10 @@ func (h *Host) reportDamage(ctx context.Context) {
 				sums[id] = n
 			}
 			next := told[id]
-			what := next.news(stopped(s), s.ScrubStatus())
+			what := next.stageNews(s.StageLost())
+			if what == "" {
+				what = next.news(stopped(s), s.ScrubStatus())
+			}
 			if what == "" {
 				continue
 			}
