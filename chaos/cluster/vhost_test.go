@@ -99,6 +99,9 @@ func TestLongVhostDevice(t *testing.T) {
 	for _, disk := range []string{"d1", "d2", "copy"} {
 		m.cairn("vm", "disk", "set", vmName, disk, "--transport", "nbd")
 	}
+	if out := m.cairn("vm", "show", vmName); !strings.Contains(out, "[copy d1 d2]; from the next start: []") {
+		t.Errorf("the transports in use are not shown:\n%s", out)
+	}
 	m.restart()
 	if now := m.sh(places); now != before {
 		t.Errorf("the disks were %q, and over NBD they are %q", before, now)
@@ -147,7 +150,7 @@ func TestLongVhostSurvivesHostRestarts(t *testing.T) {
 	if v, err := m.show(); err != nil || v.Why == "" { // a later QEMU
 		m.grow(256)
 		m.sees(256)
-	} else if !strings.Contains(v.Why, "sees a new size") {
+	} else if !strings.Contains(v.Why, "sees a new size") || !strings.HasSuffix(v.Why, "d1, d2") {
 		t.Errorf("the VM is %+v", v)
 	}
 	m.migrate("host-2")

@@ -7,9 +7,11 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/nbd/vhost"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -106,6 +108,7 @@ func (a *Agent) restartDevices(e *vm) {
 func (e *vm) status() machine.Status {
 	s := e.m.Status()
 	all := e.devices.all()
+	var fixedSize []string
 	for _, volume := range slices.Sorted(maps.Keys(all)) {
 		d := all[volume].Status()
 		s.IOErrors += d.Stalls
@@ -117,11 +120,31 @@ func (e *vm) status() machine.Status {
 			s.State, s.Detail = "io-error", fmt.Sprintf("disk %s: %s", volume, d.Trouble)
 		case d.Trouble != "":
 			s.Detail = fmt.Sprintf("disk %s: %s", volume, d.Trouble)
-		case d.NoResize && s.Detail == "":
-			s.Detail = fmt.Sprintf("disk %s works, but the guest sees a new size of it only after the VM is stopped and started", volume)
+		case d.NoResize:
+			fixedSize = append(fixedSize, volume)
 		}
 	}
+	if len(fixedSize) > 0 && s.Detail == "" {
+		s.Detail = "the guest sees a new size of these disks only after the VM is stopped and started: " + strings.Join(fixedSize, ", ")
+	}
 	return s
+}
+
+// Transports returns the transport that each disk of a running machine uses, by volume.
+func (a *Agent) Transports(ctx context.Context, name string) map[string]string {
+	e, err := a.find(ctx, name)
+	if err != nil {
+		return nil
+	}
+	transports := map[string]string{}
+	for _, d := range e.m.Spec().Disks {
+		if d.VhostUser {
+			transports[d.Name] = state.TransportVhostUser
+		} else if d.Kind == machine.Plain {
+			transports[d.Name] = state.TransportNBD
+		}
+	}
+	return transports
 }
 
 // draining reports whether QEMU is waiting for one of the machine's back ends.

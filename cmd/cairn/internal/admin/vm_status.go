@@ -39,8 +39,9 @@ type VM struct {
 	Why     string   `json:"why,omitempty"`       // why it is paused
 	Last    []string `json:"lastLines,omitempty"` // after a crash: the last lines of its console, then of QEMU
 
-	Hardware   *VMHardware       `json:"hardware,omitempty"`
-	Transports map[string]string `json:"transports,omitempty"` // by volume, for the disks that do not use NBD: vhost-user
+	Hardware        *VMHardware       `json:"hardware,omitempty"`
+	Transports      map[string]string `json:"transports,omitempty"`      // by volume, for the disks that are defined not to use NBD: vhost-user
+	TransportsInUse map[string]string `json:"transportsInUse,omitempty"` // by volume, while it runs: nbd or vhost-user
 	VMGuest
 
 	Step     string `json:"step,omitempty"`   // scheduling step: queued, starting, evicting, migrating, switched, landed, returning
@@ -102,6 +103,7 @@ func (s VMService) View(ctx context.Context, vm *pb.VM) VM {
 	case err == nil:
 		w.State, w.Accel, w.Pid, w.Console, w.Log, w.Why, w.IPs = rep.State, rep.Accel, rep.Pid, rep.Console, rep.Log, rep.Why, rep.Addresses
 		w.NICs = nicViews(vm, rep.Nics)
+		w.TransportsInUse = rep.Transports
 		w.Migration = progressOf(rep.Migration)
 	case rep == nil || status.Of(err) != status.NotFound:
 		w.State = "unknown: " + err.Error()
@@ -127,9 +129,7 @@ func (w VM) Rows() [][]string {
 	if w.Migration != nil {
 		rows = append(rows, []string{"migration", w.Migration.String()})
 	}
-	if len(w.Transports) > 0 {
-		rows = append(rows, []string{"vhost-user disks", fmt.Sprint(slices.Sorted(maps.Keys(w.Transports)))})
-	}
+	rows = append(rows, w.transportRows()...)
 	rows = append(rows, w.VMGuest.rows()...)
 	for _, n := range w.NICs {
 		rows = append(rows, []string{n.Name, n.String()})

@@ -303,6 +303,7 @@ func (c *control) ShowVM(ctx context.Context, r *pb.VMRef) (*pb.VMReply, error) 
 		return &pb.VMReply{Status: uint32(status.Of(err)), Detail: err.Error(), Name: r.Vm, LastLines: c.lastLines(ctx, r.Vm)}, nil
 	}
 	rep := &pb.VMReply{Name: r.Vm, State: s.State, Accel: s.Accel, Pid: int64(s.PID), Console: s.Console, Log: s.Log, Qmp: s.QMP, Why: s.Detail, SharedMemory: s.Shared, Migration: c.h.migrations.last(r.Vm), Addresses: c.h.vms.Addresses(ctx, r.Vm)}
+	rep.Transports = c.h.vms.Transports(ctx, r.Vm)
 	if rep.Nics, err = c.h.vms.NICs(ctx, r.Vm); err != nil {
 		c.h.log.Warn("cannot read the NICs of a VM", "vm", r.Vm, "err", err)
 	}
