@@ -154,8 +154,8 @@ func (m *machine) powerOn() {
 	must(m.t, os.Symlink("/proc/"+m.pid+"/root", m.path("/")))
 }
 
-// reboot shuts all the machines down, and boots them once the last one is off.
-func reboot(machines ...*machine) {
+// powerOff shuts all the machines down at once.
+func powerOff(machines ...*machine) {
 	const poweroff = "RTMIN+4" // `systemctl poweroff` could be killed before it reports success
 	for _, m := range machines {
 		output(m.t, "bash", "-c", "kill -"+poweroff+" "+m.pid)
@@ -168,6 +168,11 @@ func reboot(machines ...*machine) {
 			m.t.Fatalf("%s does not shut down", m.name)
 		}
 	}
+}
+
+// reboot shuts all the machines down, and boots them once the last one is off.
+func reboot(machines ...*machine) {
+	powerOff(machines...)
 	for _, m := range machines {
 		m.powerOn()
 	}

@@ -100,6 +100,8 @@ type Agent struct {
 	mu     sync.Mutex
 	vms    map[string]*vm // running, starting or just exited; ≤ machinesMax
 	closed bool
+
+	refusing bool // see RefuseStarts; guarded by mu
 }
 
 // vm is one machine of the agent.
@@ -188,7 +190,7 @@ func (a *Agent) reserve(v *pb.VM) (*vm, error) {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.closed {
+	if a.closed || a.refusing {
 		return nil, status.Errorf(status.Shutdown, "the host is shutting down")
 	}
 	if a.vms[e.name] != nil {

@@ -19,7 +19,7 @@ const haltDetachWait = 5 * time.Second
 func (a *Agent) RefuseStarts() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.closed = true
+	a.refusing = true
 }
 
 // Halt shuts a guest down, and forces it off at ctx's deadline. It reports whether it had to. The

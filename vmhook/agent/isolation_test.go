@@ -82,7 +82,7 @@ func TestIsolationGivesEachMachineAUser(t *testing.T) {
 	}
 	left, err := filepath.Glob(filepath.Join(f.x.dir, "vm", "*", "to", "*"))
 	for uid := range seen {
-		groups, gerr := filepath.Glob("/sys/fs/cgroup/*/cairn-vm-" + uid)
+		groups, gerr := filepath.Glob("/sys/fs/cgroup/*/cairn-vms/cairn-vm-" + uid)
 		left, err = append(left, groups...), errors.Join(err, gerr)
 	}
 	if err != nil || len(left) != 0 {

@@ -14,11 +14,11 @@ import (
 // Every service reports when it is ready, and stops only after what depends on it.
 func TestSystemdUnitsAreOrderedBeforeTheirUsers(t *testing.T) {
 	for unit, settings := range map[string]string{
-		"meta":    "",
-		"guard":   "",
+		"meta":    "Slice=cairn.slice OOMScoreAdjust=-900",
+		"guard":   "Slice=cairn.slice",
 		"libvirt": "After=cairn-host.service Before=libvirt-guests.service",
 		"device":  "Wants=remote-fs-pre.target Before=remote-fs-pre.target Before=kubelet.service Before=containerd.service",
-		"host": "After=cairn-meta.service After=cairn-guard.service Wants=remote-fs-pre.target Before=remote-fs-pre.target " +
+		"host": "Slice=cairn.slice After=cairn-meta.service After=cairn-guard.service Wants=remote-fs-pre.target Before=remote-fs-pre.target " +
 			"Before=cairn-device.service Before=pve-storage.target Before=pve-guests.service Before=libvirt-guests.service",
 	} {
 		text, err := samples.Files.ReadFile("cairn-" + unit + ".service")
