@@ -2,6 +2,7 @@ package machine
 
 import (
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -73,21 +74,16 @@ func TestWindowsProfileStartsWithEachAccelerator(t *testing.T) {
 	}
 }
 
-// A migration target has the enlightenments of its source, whatever its own host offers. The emulator
-// ignores them, but checks their names.
+// A migration target has the enlightenments of its source, whatever its own host offers.
 func TestEnlightenmentsFollowTheLayout(t *testing.T) {
-	ctx, dir := t.Context(), shortDir(t)
-	m, err := Start(ctx, Spec{Name: "win", CPUs: 1, MemoryBytes: memoryMin, Dir: filepath.Join(dir, "vm"), Incoming: true, Accel: Accel{Name: "tcg"},
-		Guest: Guest{Windows: true}, Layout: Layout{Version: 3, Ports: 1, CPUsMax: 1, Enlightened: true}, Disks: []Disk{{Name: "c", URI: newExport(t, dir, 1<<20).uri()}}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer m.Release()
-	if !enlightened(t, m) {
-		t.Error("it has no enlightenments")
-	}
-	if err := m.Stop(ctx, true); err != nil {
-		t.Error(err)
+	for _, source := range []bool{false, true} {
+		s := &Spec{Name: "win", CPUs: 1, Incoming: true, Accel: Accel{Name: "kvm"}, Guest: Guest{Windows: true}, Layout: Layout{Version: 3, Enlightened: source}}
+		if err := s.assignLayout(); err != nil {
+			t.Fatal(err)
+		}
+		if args, err := argv(s, files{}, s.Accel, false); err != nil || slices.Contains(args, "max"+enlightenments) != source {
+			t.Errorf("the source is enlightened: %v; the target has %q, %v", source, args, err)
+		}
 	}
 }
 
