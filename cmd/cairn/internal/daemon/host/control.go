@@ -233,15 +233,9 @@ func (c *control) ready(ctx context.Context) error {
 
 // StartVM implements pb.HostControlServer.
 func (c *control) StartVM(ctx context.Context, r *pb.VMRef) (*pb.HostReply, error) {
-	if err := c.ready(ctx); err != nil {
-		return reply(err), nil
-	}
-	vm, err := c.vm(ctx, r.Vm)
+	vm, err := c.vmToRun(ctx, r.Vm)
 	if err != nil {
 		return reply(err), nil
-	}
-	if vm.Host != c.h.cfg.Name {
-		return reply(status.Errorf(status.Conflict, "VM %s is assigned to host %s, not to %s", vm.Name, vm.Host, c.h.cfg.Name)), nil
 	}
 	return reply(c.h.startNow(ctx, vm)), nil
 }
@@ -268,7 +262,7 @@ func stopTimeout(r *pb.VMRef) time.Duration {
 
 // RebootVM implements pb.HostControlServer.
 func (c *control) RebootVM(ctx context.Context, r *pb.VMRef) (*pb.HostReply, error) {
-	if err := c.ready(ctx); err != nil {
+	if _, err := c.vmToRun(ctx, r.Vm); err != nil {
 		return reply(err), nil
 	}
 	if r.Force {
@@ -287,7 +281,7 @@ func (c *control) PauseVM(ctx context.Context, r *pb.VMRef) (*pb.HostReply, erro
 
 // ResumeVM implements pb.HostControlServer.
 func (c *control) ResumeVM(ctx context.Context, r *pb.VMRef) (*pb.HostReply, error) {
-	if err := c.ready(ctx); err != nil {
+	if _, err := c.vmToRun(ctx, r.Vm); err != nil {
 		return reply(err), nil
 	}
 	return reply(c.h.vms.Resume(ctx, r.Vm)), nil
@@ -327,12 +321,13 @@ func (c *control) lastLines(ctx context.Context, name string) []string {
 // HostStatus implements pb.HostControlServer.
 func (c *control) HostStatus(ctx context.Context, r *pb.HostStatusRequest) (*pb.HostStatusReply, error) {
 	if r.GetMachinesOnly() {
-		names, known := c.h.machines()
-		return &pb.HostStatusReply{Host: c.h.cfg.Name, Machines: names, KnowsMachines: known, ShuttingDown: c.h.shutdown.begun.Load()}, nil
+		names, reports := c.h.machineReports()
+		return &pb.HostStatusReply{Host: c.h.cfg.Name, Machines: names, KnowsMachines: reports != nil, ShuttingDown: c.h.shutdown.begun.Load()}, nil
 	}
 	rep := &pb.HostStatusReply{Host: c.h.cfg.Name, Stores: c.h.usage(), Session: c.h.gw.Session(), UnixNs: time.Now().UnixNano(), Program: build.Program(), VmsOpen: c.h.vms.Open(ctx), Plain: c.h.keys.Plain(), Trust: c.h.keys.Number(), Nbd: c.h.cfg.NBD, Armed: c.h.gw.Armed(), VmsTrouble: c.h.vmsTrouble(linux.SinceBoot())}
 	rep.Version, rep.ShuttingDown = build.Version(), c.h.shutdown.begun.Load()
-	rep.Machines, rep.KnowsMachines = c.h.machines()
+	rep.Machines, rep.MachineReports = c.h.machineReports()
+	rep.KnowsMachines = rep.MachineReports != nil
 	rep.DiskProblems = c.h.diskProblems()
 	rep.Keys, rep.Retries = c.h.keyFiles.troubles(), c.h.failedWork()
 	for _, t := range c.h.services.Troubles() {

@@ -299,7 +299,7 @@ func (h *Host) introduce(ctx context.Context) error {
 }
 
 func (h *Host) startGateway() error {
-	h.keeper = keeper.New(keeper.Config{Host: h.cfg.Name, Machines: keptVMs{h}, Migrator: haltingMigrator{migrator{h}}, Meta: h.meta, Epoch: h.epoch, Look: func() { h.gw.RenewNow() }, Log: h.log})
+	h.keeper = keeper.New(keeper.Config{Host: h.cfg.Name, Machines: keptVMs{h}, Migrator: haltingMigrator{migrator{h}}, Meta: h.meta, Epoch: h.epoch, Report: h.machineReport, Look: func() { h.gw.RenewNow() }, Log: h.log})
 	h.worker = newSupervisor(workerSetup{Host: h.cfg.Name, Identity: h.keys.Dir(), Keys: h.cfg.Wraps}, h.metaAddrs, h.log)
 	var leaseCap func() time.Duration
 	if h.guard != nil {

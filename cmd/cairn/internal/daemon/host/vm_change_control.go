@@ -33,18 +33,6 @@ func (c *control) UnplugVM(ctx context.Context, r *pb.UnplugVMRequest) (*pb.Host
 	return reply(err), nil
 }
 
-// vmHere reads the definition of a VM, which must be assigned to this host.
-func (c *control) vmHere(ctx context.Context, name string) (*pb.VM, error) {
-	if err := c.ready(ctx); err != nil {
-		return nil, err
-	}
-	vm, err := c.vm(ctx, name)
-	if err == nil && vm.Host != c.h.cfg.Name {
-		err = status.Errorf(status.Conflict, "VM %s is assigned to host %s, not to %s", vm.Name, vm.Host, c.h.cfg.Name)
-	}
-	return vm, err
-}
-
 // freeze freezes the file systems of the guest that uses a volume, for a snapshot. If that fails,
 // the snapshot is only crash-consistent.
 func (h *Host) freeze(ctx context.Context, volume string) {

@@ -67,7 +67,7 @@ func (h *Host) hasVM(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	if vm := rep.Vms[0]; vm.Host != h.cfg.Name || vm.GetQueue().GetStep() == state.StepStarting && !h.keeper.HasDisks(ctx, vm) {
+	if vm := rep.Vms[0]; vm.Host != h.cfg.Name || vm.Desired == "stopped" || vm.GetQueue().GetStep() == state.StepStarting && !h.keeper.HasDisks(ctx, vm) {
 		return status.Errorf(status.Fenced, "VM %s has left this host, and its disks may have changed", name)
 	}
 	began, err := h.vms.Epochs(ctx, name)
@@ -131,7 +131,7 @@ func (h *Host) reportExit(name string, note func(context.Context) error) {
 
 // fillHeartbeat adds the running VMs to a heartbeat, once they have been adopted.
 func (h *Host) fillHeartbeat(req *pb.RenewRequest) {
-	req.Machines, _ = h.machines()
+	req.Machines, req.MachineReports = h.machineReports()
 	req.ShuttingDown, req.Evacuate = h.shutdown.begun.Load(), h.shutdown.evacuating.Load()
 	if len(req.Machines) > 0 {
 		req.Running = h.vms.Running(h.platform.Load())
@@ -144,20 +144,6 @@ func (h *Host) fillHeartbeat(req *pb.RenewRequest) {
 func (h *Host) heard(rep *pb.RenewReply) {
 	h.keeper.Heard(rep)
 	h.worker.assign(rep.Tasks)
-}
-
-// machines returns the VMs that run here. known is false until those of the previous process have
-// been adopted.
-func (h *Host) machines() (names []string, known bool) {
-	select {
-	case <-h.adopted:
-		for _, m := range h.vms.List() {
-			names = append(names, m.Name)
-		}
-		return names, true
-	default:
-		return nil, false
-	}
 }
 
 // serveVM serves a VM's disks on its own socket.

@@ -75,7 +75,7 @@ func (h *Host) offer() *pb.HostPromise {
 
 // nicMetrics emits the traffic counters of the local VMs' NICs.
 func (h *Host) nicMetrics(emit func(prometheus.Metric)) {
-	names, _ := h.machines()
+	names, _ := h.machineReports()
 	for _, vm := range names {
 		nics, err := h.vms.NICs(h.ctx, vm)
 		if err != nil {
@@ -99,10 +99,7 @@ func (h *Host) nicMetrics(emit func(prometheus.Metric)) {
 
 // PlugNIC implements pb.HostControlServer.
 func (c *control) PlugNIC(ctx context.Context, r *pb.NICRequest) (*pb.HostReply, error) {
-	if err := c.ready(ctx); err != nil {
-		return reply(err), nil
-	}
-	vm, err := c.vm(ctx, r.Vm)
+	vm, err := c.vmHere(ctx, r.Vm)
 	if err != nil {
 		return reply(err), nil
 	}
