@@ -124,6 +124,9 @@ func (t *Term) recordHeartbeat(req *pb.RenewRequest, attached attachments, now t
 		}
 		t.growth[id].note(u.UsedBytes, now)
 	}
+	if last := t.hosts[req.Host]; b.evacuate && (last == nil || !last.evacuate) {
+		t.attempts.forget(req.Host)
+	}
 	t.hosts[req.Host] = b
 }
 

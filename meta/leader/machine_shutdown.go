@@ -3,6 +3,7 @@
 package leader
 
 import (
+	"maps"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -26,4 +27,11 @@ func (t *Term) forVMs(h *pb.Host, now time.Duration) (_ *pb.Host, shuttingDown b
 	h = proto.CloneOf(h)
 	h.AwayUntilUnixNs, h.KeepsVms = max(h.AwayUntilUnixNs, 1), h.KeepsVms || !b.evacuate
 	return h, true
+}
+
+// forget lets the VMs of a host migrate at once, whatever has failed or was cancelled before.
+func (as *attempts) forget(host string) {
+	as.mu.Lock()
+	defer as.mu.Unlock()
+	maps.DeleteFunc(as.by, func(_ string, a *attempt) bool { return a.from.host == host })
 }
