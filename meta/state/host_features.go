@@ -17,6 +17,7 @@ const (
 	FeatureEmptyChunks      = "empty-chunks"      // it has an empty chunk charged before it writes to it
 	FeatureNICSettings      = "nic-settings"      // it applies the settings that NeedsNICSettings names
 	FeatureVhostUser        = "vhost-user"        // it serves its VMs' disks over vhost-user-blk
+	FeatureHardware         = "vm-hardware"       // it builds its VMs from their recorded hardware
 	FeatureGuestDevices     = "guest-devices"     // it gives its VMs the devices and settings that NeedsGuestDevices names
 	FeatureMigrationControl = "migration-control" // it limits a live migration's bandwidth, and leaves an evicted VM running if that fails
 	FeatureReplaceOffline   = "replace-offline"   // it follows a placement hint that replaces an out-of-sync replica
@@ -32,6 +33,7 @@ func Features() []string {
 		FeatureNICSettings,
 		FeatureVhostUser,
 		FeatureReplaceOffline,
+		FeatureHardware,
 		FeatureGuestDevices,
 		FeatureMigrationControl,
 	}

@@ -134,6 +134,9 @@ func (a *apply) setHardware(old, vm *pb.VM) error {
 	if hw.Uuid == "" || old == nil && slices.ContainsFunc(VMs(a.kv), func(o *pb.VM) bool { return o.GetHardware().GetUuid() == hw.Uuid }) {
 		hw.Uuid = a.newUUID(vm.Name)
 	}
+	if n := len(VolumesOf(vm)); old != nil && n > max(DiskSlots, len(VolumesOf(old))) {
+		return status.Errorf(status.TooBig, "VM %s cannot have more than %d volumes, including its discs, seed, UEFI variables and TPM state: remove one first", vm.Name, DiskSlots)
+	}
 	inheritSlots(old, vm)
 	assignSlots(vm, hw)
 	a.pinHardware(old, vm)
@@ -161,6 +164,15 @@ func (a *apply) pinHardware(old, vm *pb.VM) {
 		hw.CpuModel = a.best(vm.Host, (*pb.HostPlatform).GetCpuModels)
 	}
 	hw.Queues = cmp.Or(hw.Queues, min(vm.Cpus, MaxQueues))
+}
+
+// checkHardwareHost keeps a VM with a machine type off a host of an earlier release, where its guest
+// would find other hardware.
+func (a *apply) checkHardwareHost(vm *pb.VM, h *pb.Host) error {
+	if FormatOf(a.kv) < HardwareFormat || vm.GetHardware().GetMachineType() == "" || h.Platform != nil || HasFeature(h, FeatureHardware) {
+		return nil
+	}
+	return status.Errorf(status.Unsupported, "VM %s cannot run on host %s: the host runs a version of cairn that would change the VM's hardware: upgrade it", vm.Name, h.Name)
 }
 
 // newUUID returns a version 8 UUID (RFC 9562), which is the same on every metadata node.

@@ -3,6 +3,7 @@ package state
 import (
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
@@ -71,6 +72,18 @@ func TestHostsWithNothingInCommonPinTheirOwn(t *testing.T) {
 	}
 }
 
+func TestPinnedVMAvoidsHostsOfEarlierReleases(t *testing.T) {
+	c := mixedHosts(t)
+	c.ok(putVM(vmWithDisks("m"), true))
+	if hw := c.to("m", "h0").GetVm().GetHardware(); hw == nil || hw.MachineType+hw.CpuModel != "" {
+		t.Errorf("on a host that ignores its hardware it has %v", hw)
+	}
+	c.halt("m")
+	c.to("m", "new")
+	c.halt("m")
+	wantKind(t, c.to("m", "h0"), status.Unsupported, "would change the VM's hardware")
+}
+
 func TestChosenHardwareIsValidated(t *testing.T) {
 	c := mixedHosts(t)
 	c.ok(putVM(vmWithDisks("m"), true))
@@ -109,6 +122,7 @@ func TestDisksKeepTheirSlots(t *testing.T) {
 	if got := vm.Hardware.DiskSlots; err != nil || !maps.Equal(got, map[string]uint32{"n": 0, "c": 3, "b": 4}) {
 		t.Errorf("in a copy: %v, %v", got, err)
 	}
+	wantKind(t, c.edit("m", func(vm *pb.VM) { vm.Disks = append(vm.Disks, strings.Split("defghijklmnop", "")...) }), status.TooBig, "more than 16 volumes")
 	full := &pb.VMHardware{DiskSlots: map[string]uint32{"m": 0, "last": DiskSlots - 1}}
 	if assignSlots(vmWithDisks("m", "last", "new"), full); full.DiskSlots["new"] != 1 {
 		t.Errorf("after the last slot: %v", full.DiskSlots)

@@ -108,6 +108,9 @@ func (a *apply) checkRoomOn(old, vm *pb.VM, host string) error {
 		return err
 	}
 	if !stays {
+		if err := a.checkHardwareHost(vm, h); err != nil {
+			return err
+		}
 		if why := a.unfit(vm, h); why != "" {
 			return status.Errorf(status.Conflict, "VM %s cannot run on host %s: the host %s", vm.Name, h.Name, why)
 		}
