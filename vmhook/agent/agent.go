@@ -61,6 +61,8 @@ type Config struct {
 	// status.Fenced if the VM has left this host: another host may have written to the disks, so
 	// the guest must not continue.
 	Here func(ctx context.Context, vm string) error
+	// RenewSeed, if not nil, is called before a VM with a stale seed starts. The volume is attached.
+	RenewSeed func(ctx context.Context, vm, volume string)
 	// Epoch, if not nil, returns the epoch in which this host has a volume attached, or 0 if it has
 	// not.
 	Epoch func(volume string) uint32
@@ -235,6 +237,10 @@ func (a *Agent) start(ctx context.Context, v *pb.VM, e *vm) (*machine.Machine, e
 			err = fillUEFI(ctx, uri, spec.Firmware)
 		case machine.TPM:
 			spec.TPMState, err = loadTPM(ctx, uri)
+		case machine.Seed:
+			if v.StaleSeed != nil && a.cfg.RenewSeed != nil {
+				a.cfg.RenewSeed(ctx, v.Name, name)
+			}
 		}
 		if err != nil {
 			return fail(fmt.Errorf("VM %s: %w", e.name, err))

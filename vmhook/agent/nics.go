@@ -24,6 +24,10 @@ type Network struct {
 	Gate    *gate.Gate // nil: no bridged NICs
 	Bridges []string
 	User    bool // NAT is allowed too
+
+	// Upgraded, if not nil, reports whether the cluster has state version 7. Before that, an older
+	// leader would let a tenant give a NIC trunks and further MACs.
+	Upgraded func() bool
 }
 
 // allow returns an error if this host does not offer the NIC's network.
@@ -35,6 +39,8 @@ func (n *Network) allow(card *pb.NIC) error {
 		return nil
 	case n.Gate == nil || !slices.Contains(n.Bridges, card.Bridge):
 		return status.Errorf(status.Permission, "NIC %s: this host has no bridge %s for VMs (bridges in its configuration)", card.Name, card.Bridge)
+	case len(card.Trunks)+len(card.ExtraMacs) > 0 && n.Upgraded != nil && !n.Upgraded():
+		return status.Errorf(status.Unsupported, "NIC %s: trunks and further MACs need `cairn upgrade finish`", card.Name)
 	}
 	return nil
 }
@@ -131,6 +137,9 @@ func (a *Agent) card(ctx context.Context, e *vm, card *pb.NIC, spec *machine.Spe
 // openTap creates the tap of a bridged NIC, and opens the files of its queues.
 func (a *Agent) openTap(vm string, card *pb.NIC, queues int) (n machine.NIC, err error) {
 	n.Card = card
+	if err := nic.Fits(card); err != nil { // a migration target joins its bridge only when it is too late to refuse
+		return n, err
+	}
 	if n.Host, err = nic.Tap(a.network.Load().Gate, a.tap(vm, card), vm, card, queues > 1); err != nil {
 		return n, err
 	}
@@ -266,7 +275,7 @@ func (a *Agent) NICs(ctx context.Context, name string) ([]*pb.NICState, error) {
 	return out, err
 }
 
-// PlugNIC hot-plugs a NIC into a running machine, or updates the firewall rules of an existing one.
+// PlugNIC hot-plugs a NIC into a running machine, or changes an existing one.
 func (a *Agent) PlugNIC(ctx context.Context, name string, card *pb.NIC) error {
 	e, err := a.find(ctx, name)
 	if err == nil {
@@ -279,7 +288,7 @@ func (a *Agent) PlugNIC(ctx context.Context, name string, card *pb.NIC) error {
 		return status.Errorf(status.Unsupported, "cannot hot-plug a NAT interface into VM %s: stop it first", name)
 	}
 	if slices.ContainsFunc(e.m.Cards(), func(c *pb.NIC) bool { return c.Name == card.Name }) {
-		return errors.Join(nic.Rule(a.network.Load().Gate, a.tap(name, card), card), e.m.Rule(card))
+		return a.changeNIC(e, card)
 	}
 	n, err := a.openTap(name, card, e.m.Spec().Layout.NICQueues(card))
 	if err != nil {
@@ -293,6 +302,23 @@ func (a *Agent) PlugNIC(ctx context.Context, name string, card *pb.NIC) error {
 		err = e.m.PlugNIC(ctx, n)
 	}
 	return errors.Join(err, n.Close()) // QEMU has its own descriptors
+}
+
+// changeNIC applies the settings of a NIC that the host enforces, without the guest's help.
+func (a *Agent) changeNIC(e *vm, card *pb.NIC) error {
+	e.attaching.Lock()
+	defer e.attaching.Unlock()
+	if e.detached {
+		return status.Errorf(status.NotFound, "VM %s has exited", e.name)
+	}
+	now, err := e.m.Rule(card)
+	if err == nil {
+		err = nic.Rule(a.network.Load().Gate, a.tap(e.name, now), now)
+	}
+	if err != nil {
+		return err
+	}
+	return errors.Join(e.closeHelpersOf(card.Name), a.join(e, []*pb.NIC{now}), nic.Fits(card))
 }
 
 // UnplugNIC hot-unplugs a NIC from a running machine. The guest must release it.

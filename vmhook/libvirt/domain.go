@@ -102,5 +102,11 @@ func cardXML(card *pb.NIC, boot string) string {
 	if card.Vlan != 0 {
 		way += fmt.Sprintf("<vlan><tag id='%d'/></vlan>", card.Vlan)
 	}
+	if card.Mtu != 0 {
+		way += fmt.Sprintf("<mtu size='%d'/>", card.Mtu)
+	}
+	if card.BandwidthBytes != 0 {
+		way += fmt.Sprintf("<bandwidth><inbound average='%d'/><outbound average='%[1]d'/></bandwidth>", card.BandwidthBytes>>10)
+	}
 	return fmt.Sprintf("<interface type='%s'>%s<mac address='%s'/><model type='%s'/>%s</interface>", kind, way, attribute(card.Mac), attribute(cmp.Or(card.Model, state.ModelVirtio)), boot)
 }

@@ -125,19 +125,26 @@ func (m *Machine) PlugNIC(ctx context.Context, n NIC) error {
 	return m.place(n.Card, slot)
 }
 
-// Rule records the new inbound firewall rules of an existing NIC.
-func (m *Machine) Rule(card *pb.NIC) error {
+// Rule records the settings of an existing NIC that can change while the guest runs, and returns the NIC
+// as it now is.
+func (m *Machine) Rule(card *pb.NIC) (*pb.NIC, error) {
+	m.ops.Lock()
+	defer m.ops.Unlock()
+	if err := m.settled(); err != nil {
+		return nil, err
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for i, n := range m.rec.Spec.NICs {
-		if n.Card.Name == card.Name {
-			now := proto.Clone(n.Card).(*pb.NIC)
-			now.Allow = card.Allow
-			m.rec.Spec.NICs = slices.Clone(m.rec.Spec.NICs)
-			m.rec.Spec.NICs[i].Card = now
-		}
+	at := slices.IndexFunc(m.rec.Spec.NICs, func(n NIC) bool { return n.Card.Name == card.Name })
+	if at < 0 {
+		return nil, status.Errorf(status.NotFound, "VM %s is running without NIC %s", m.spec.Name, card.Name)
 	}
-	return m.rec.save(m.files)
+	now := proto.CloneOf(m.rec.Spec.NICs[at].Card)
+	now.Allow, now.Trunks, now.ExtraMacs, now.BandwidthBytes = card.Allow, card.Trunks, card.ExtraMacs, card.BandwidthBytes
+	now.Addrs, now.Gateways, now.Dns = card.Addrs, card.Gateways, card.Dns
+	m.rec.Spec.NICs = slices.Clone(m.rec.Spec.NICs)
+	m.rec.Spec.NICs[at].Card = now
+	return now, m.rec.save(m.files)
 }
 
 // UnplugNIC hot-unplugs a NIC. The guest must release it.

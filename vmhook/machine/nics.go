@@ -96,6 +96,9 @@ func Relayed(card *pb.NIC) bool { return strings.HasPrefix(card.GetBridge(), ":"
 // device describes the guest's device.
 func (n *NIC) device(l Layout) object {
 	device := object{"driver": "virtio-net-pci", "id": nicDevice(n.Card.Name), "netdev": n.Card.Name, "mac": n.Card.Mac, "romfile": "", "bus": l.nicPort(n)}
+	if n.Card.Mtu != 0 && n.Card.Model == "" {
+		device["host_mtu"] = n.Card.Mtu
+	}
 	if q := n.queues(); q > 1 {
 		device["mq"], device["vectors"] = true, 2*q+2 // two for each pair, the control queue, and configuration changes
 	}

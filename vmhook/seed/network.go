@@ -4,6 +4,8 @@ package seed
 
 import (
 	"encoding/json"
+	"net/netip"
+	"slices"
 	"strings"
 )
 
@@ -14,6 +16,7 @@ type Card struct {
 	Addrs    []string // for example 10.0.0.5/24; none: DHCP
 	Gateways []string
 	DNS      []string
+	MTU      uint32 // 0: the guest's default
 }
 
 // The schema of cloud-init's network-config version 2, which netplan shares.
@@ -25,6 +28,7 @@ type (
 	ethernet struct {
 		Match       match       `json:"match"`
 		DHCP4       bool        `json:"dhcp4"`
+		MTU         uint32      `json:"mtu,omitempty"`
 		Addresses   []string    `json:"addresses,omitempty"`
 		Routes      []route     `json:"routes,omitempty"`
 		Nameservers *nameserver `json:"nameservers,omitempty"`
@@ -33,25 +37,27 @@ type (
 		MAC string `json:"macaddress"`
 	}
 	route struct {
-		To  string `json:"to"`
-		Via string `json:"via"`
+		To     string `json:"to"`
+		Via    string `json:"via"`
+		OnLink bool   `json:"on-link,omitempty"` // the gateway is outside the NIC's subnets
 	}
 	nameserver struct {
 		Addresses []string `json:"addresses"`
 	}
 )
 
-// networkData returns network-config as JSON, which is valid YAML.
+// networkData returns network-config as JSON, which is valid YAML. Without NICs there is none.
 func networkData(cards []Card) []byte {
+	if len(cards) == 0 {
+		return nil
+	}
 	c := networkConfig{Version: 2, Ethernets: map[string]ethernet{}}
 	for _, n := range cards {
-		e := ethernet{Match: match{n.MAC}, DHCP4: len(n.Addrs) == 0, Addresses: n.Addrs}
+		e := ethernet{Match: match{n.MAC}, DHCP4: len(n.Addrs) == 0, MTU: n.MTU, Addresses: n.Addrs}
 		for _, gw := range n.Gateways {
-			to := "0.0.0.0/0" // old versions do not understand "default"
-			if strings.Contains(gw, ":") {
-				to = "::/0"
+			if slices.ContainsFunc(n.Addrs, func(a string) bool { return strings.Contains(a, ":") == strings.Contains(gw, ":") }) {
+				e.Routes = append(e.Routes, n.defaultRoute(gw))
 			}
-			e.Routes = append(e.Routes, route{to, gw})
 		}
 		if len(n.DNS) > 0 {
 			e.Nameservers = &nameserver{n.DNS}
@@ -63,4 +69,17 @@ func networkData(cards []Card) []byte {
 		panic(err) // cannot happen: the types are always encodable
 	}
 	return b
+}
+
+func (n Card) defaultRoute(gateway string) route {
+	gw, _ := netip.ParseAddr(gateway)         // validated with the NIC
+	r := route{To: "0.0.0.0/0", Via: gateway} // old versions do not understand "default"
+	if gw.Is6() {
+		r.To = "::/0"
+	}
+	r.OnLink = !slices.ContainsFunc(n.Addrs, func(addr string) bool {
+		p, err := netip.ParsePrefix(addr)
+		return err == nil && p.Contains(gw)
+	})
+	return r
 }

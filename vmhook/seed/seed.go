@@ -1,14 +1,13 @@
 // Package seed builds the cloud-init seed disk that configures a cloud image.
 //
 // The disk has the format of cloud-init's NoCloud data source: the label cidata and the files
-// user-data, meta-data and network-config. The package knows nothing of VMs or volumes and does not
-// interpret the user data.
+// user-data, meta-data and network-config. The package knows nothing of VMs or volumes and does no
+// I/O.
 package seed
 
 import (
 	"bytes"
 	"encoding/json"
-	"fmt"
 	"regexp"
 	"strings"
 
@@ -17,8 +16,13 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// userDataMax bounds user data.
-const userDataMax = 1 << 20
+// Limits of a seed.
+const (
+	userDataMax = 1 << 20
+	keysMax     = 256
+	keyBytesMax = 8 << 10
+	metaDataMax = 3 * keysMax * keyBytesMax
+)
 
 // Seed is the configuration that a guest reads at its first boot.
 type Seed struct {
@@ -31,28 +35,12 @@ type Seed struct {
 
 // Image returns the disk image.
 func (s Seed) Image() []byte {
-	user := s.UserData
-	if len(user) == 0 {
-		user = []byte("#cloud-config\n{}\n")
-	}
-	files := []file{{"user-data", user}, {"meta-data", s.metaData()}}
+	meta := metaData{Instance: s.Instance, Hostname: s.Hostname, Keys: s.Keys}
+	files := []file{{"user-data", userData(s.UserData)}, {"meta-data", meta.encode()}}
 	if len(s.Cards) > 0 {
 		files = append(files, file{"network-config", networkData(s.Cards)})
 	}
 	return iso("cidata", files)
-}
-
-// metaData returns the meta-data file. It is YAML, in which JSON strings are valid.
-func (s Seed) metaData() []byte {
-	var b bytes.Buffer
-	fmt.Fprintf(&b, "instance-id: %s\nlocal-hostname: %s\n", quoted(s.Instance), quoted(s.Hostname))
-	if len(s.Keys) > 0 {
-		fmt.Fprintln(&b, "public-keys:")
-	}
-	for _, k := range s.Keys {
-		fmt.Fprintf(&b, "  - %s\n", quoted(k))
-	}
-	return b.Bytes()
 }
 
 func quoted(text string) string {
@@ -72,6 +60,13 @@ func (s Seed) Possible() error {
 		return status.Errorf(status.Invalid, "%q is not a valid host name: use letters, digits and '-', with dots between labels", s.Hostname)
 	case len(s.UserData) > userDataMax:
 		return status.Errorf(status.TooBig, "the user data has %d bytes, the limit is %d: make it download the rest", len(s.UserData), userDataMax)
+	case len(s.Keys) > keysMax:
+		return status.Errorf(status.TooBig, "there are %d SSH keys, the limit is %d", len(s.Keys), keysMax)
+	}
+	for _, key := range s.Keys {
+		if len(key) > keyBytesMax {
+			return status.Errorf(status.TooBig, "the SSH key %.40q has %d bytes, the limit is %d", key, len(key), keyBytesMax)
+		}
 	}
 	return nil
 }

@@ -47,6 +47,7 @@ type groupMember struct {
 	prepared     bool
 	contested    bool   // another snapshot may be holding its writes
 	frozen       string // the VM that uses the volume, if its file systems were frozen
+	vm, thawed   string // the running VM that uses the volume, and why its file systems may not be frozen
 }
 
 // Taken is the JSON form of a newly created snapshot.
@@ -56,6 +57,8 @@ type Taken struct {
 	CutMs     float64  `json:"cutMs"`               // from the cut until the snapshot was named
 	HeldMs    float64  `json:"heldMs"`              // the longest time for which writes were held
 	Frozen    []string `json:"frozenVMs,omitempty"` // VMs whose file systems were frozen for the snapshot
+
+	NotFrozen map[string]string `json:"notFrozenVMs,omitempty"` // the other running VMs, each with the reason
 }
 
 // Create takes a user's snapshot of one or more volumes. An empty name defaults to the current
@@ -136,7 +139,30 @@ func (s SnapshotService) take(ctx context.Context, g groupSnapshot) (taken *Take
 	}
 	ms := func(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 	taken.FlushedMs, taken.CutMs, taken.HeldMs = ms(cut.Sub(began)), ms(time.Since(cut)), ms(held)
+	s.reportFreezes(group, taken)
 	return taken, nil
+}
+
+// reportFreezes tells the user, and records in taken, whether the guests' file systems were frozen.
+func (s SnapshotService) reportFreezes(group []*groupMember, taken *Taken) {
+	for _, vm := range taken.Frozen {
+		s.Say("the file systems of VM %s were frozen for the snapshot", vm)
+	}
+	taken.NotFrozen = map[string]string{}
+	for _, m := range group {
+		if m.vm != "" && !slices.Contains(taken.Frozen, m.vm) && taken.NotFrozen[m.vm] == "" {
+			taken.NotFrozen[m.vm] = m.thawed
+			s.Say("the file systems of VM %s were not frozen, so the snapshot is crash-consistent: %s", m.vm, m.thawed)
+		}
+	}
+}
+
+// whyThawed says, from the reply to PrepareCut, why a guest's file systems were not frozen at the cut.
+func whyThawed(prepared *pb.CutReply) string {
+	if prepared.GetFrozenVm() != "" {
+		return "the freeze expired before the snapshot was taken"
+	}
+	return cmp.Or(prepared.GetFreezeProblem(), "the guest is paused, or does not run qemu-guest-agent")
 }
 
 // abandonCuts releases the cuts of a snapshot that failed.
@@ -180,8 +206,8 @@ func (s SnapshotService) cutGroup(ctx context.Context, group []*groupMember, own
 	opened := make(chan error, 1)
 	go func() { opened <- s.Meta.Open(ctx) }() // connect now, so that naming the cuts does not wait for it
 	err = together.Do(group, func(m *groupMember) error {
-		_, err := metaclient.AskHost(ctx, addr[m.host], m.conn, pb.HostControlClient.PrepareCut, &pb.CutRequest{Volume: m.volume, Owner: &owner})
-		m.prepared = err == nil
+		rep, err := metaclient.AskHost(ctx, addr[m.host], m.conn, pb.HostControlClient.PrepareCut, &pb.CutRequest{Volume: m.volume, Owner: &owner})
+		m.prepared, m.vm, m.thawed = err == nil, rep.GetRunningVm(), whyThawed(rep)
 		return err
 	})
 	if err = errors.Join(err, <-opened); err != nil {

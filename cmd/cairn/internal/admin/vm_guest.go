@@ -150,20 +150,3 @@ func nicModel(word string) (string, error) {
 	}
 	return "", status.Errorf(status.Invalid, "%.40q is not a valid NIC model: use %s or %s", word, state.ModelVirtio, state.ModelE1000E)
 }
-
-// SetNICDevice sets the model and the boot file of a NIC; nil changes nothing. A running VM gets
-// them at its next start.
-func (s VMService) SetNICDevice(ctx context.Context, name, card string, model, bootFile *string) error {
-	return s.changeVM(ctx, name, func(vm *pb.VM) (err error) {
-		at := slices.IndexFunc(vm.Nics, func(n *pb.NIC) bool { return n.Name == card })
-		if at < 0 {
-			return noNIC(name, card)
-		}
-		n := vm.Nics[at]
-		if n.BootFile = valueOr(bootFile, n.BootFile); model != nil {
-			n.Model, err = nicModel(*model)
-		}
-		s.warnOfNetworkBoot(vm)
-		return err
-	})
-}

@@ -168,7 +168,7 @@ func (s VMService) define(ctx context.Context, vm *pb.VM, transport, bus string,
 	disks := append([]string{vm.Volume}, vm.Disks...)
 	for i, disk := range disks {
 		var err error
-		if disks[i], err = s.diskName(ctx, disk); err != nil {
+		if disks[i], err = s.plainDiskName(ctx, disk); err != nil {
 			return nil, err
 		}
 		if at := slices.Index(vm.Boot, disk); at >= 0 {
@@ -182,7 +182,7 @@ func (s VMService) define(ctx context.Context, vm *pb.VM, transport, bus string,
 	if err := cmp.Or(addSATA(vm, bus, discs), markBootDevices(vm), s.checkGuest(ctx, vm), s.resolveNetworks(ctx, vm.Nics)); err != nil {
 		return nil, err
 	}
-	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: vm, Create: true}}})
+	res, err := s.doWithNICs(ctx, &pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: vm, Create: true}}})
 	s.warnOfNetworkBoot(res.GetVm())
 	return res.GetVm(), err
 }

@@ -11,13 +11,14 @@ import (
 	"strconv"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
-	"github.com/cairnstore/cairn/vmhook/seed"
 )
 
 // NIC is the JSON form of a VM's network interface.
@@ -30,6 +31,13 @@ type NIC struct {
 	Addrs   []string `json:"addresses"`
 	Allow   []string `json:"allow,omitempty"` // inbound firewall rules; empty allows everything
 
+	Gateways  []string `json:"gateways,omitempty"`
+	DNS       []string `json:"dns,omitempty"`
+	MTU       uint32   `json:"mtu,omitempty"`
+	Trunks    []string `json:"trunks,omitempty"` // VLANs that the guest tags itself, as 20 or 30-39
+	ExtraMACs []string `json:"extraMACs,omitempty"`
+	Bandwidth uint64   `json:"bandwidthBytes,omitempty"` // limit per second in each direction
+
 	Model    string `json:"model,omitempty"`    // e1000e; empty for virtio
 	BootFile string `json:"bootFile,omitempty"` // for network boot
 
@@ -37,20 +45,22 @@ type NIC struct {
 	Tap     string `json:"tap,omitempty"`
 	RxBytes uint64 `json:"rxBytes,omitempty"` // received by the guest
 	TxBytes uint64 `json:"txBytes,omitempty"`
-	Forged  uint64 `json:"forged,omitempty"` // packets dropped because their source address was spoofed
-	Closed  uint64 `json:"closed,omitempty"` // packets dropped while the host was fenced off the network
+	Forged  uint64 `json:"forged,omitempty"`  // packets dropped because their source address was spoofed
+	Closed  uint64 `json:"closed,omitempty"`  // packets dropped while the host was fenced off the network
+	Limited uint64 `json:"limited,omitempty"` // packets dropped by the bandwidth limit
 }
 
 func nicViews(vm *pb.VM, running []*pb.NICState) (out []NIC) {
 	for _, n := range vm.Nics {
 		w := NIC{Name: n.Name, MAC: n.Mac, Bridge: n.Bridge, VLAN: n.Vlan, Network: n.Network, Addrs: append([]string{}, n.Addrs...), Allow: n.Allow}
+		w.Gateways, w.DNS, w.MTU, w.Trunks, w.ExtraMACs, w.Bandwidth = n.Gateways, n.Dns, n.Mtu, n.Trunks, n.ExtraMacs, n.BandwidthBytes
 		w.Model, w.BootFile = n.Model, n.BootFile
 		if n.Bridge == state.UserMode {
 			w.Bridge = ""
 		}
 		for _, r := range running {
 			if r.GetNic().GetName() == n.Name {
-				w.Tap, w.RxBytes, w.TxBytes, w.Forged, w.Closed = r.Tap, r.RxBytes, r.TxBytes, r.Forged, r.Closed
+				w.Tap, w.RxBytes, w.TxBytes, w.Forged, w.Closed, w.Limited = r.Tap, r.RxBytes, r.TxBytes, r.Forged, r.Closed, r.Limited
 			}
 		}
 		out = append(out, w)
@@ -74,6 +84,18 @@ func (w NIC) String() string {
 	if w.BootFile != "" {
 		text += "; boot file " + w.BootFile
 	}
+	if w.MTU > 0 {
+		text += fmt.Sprintf("; MTU %d", w.MTU)
+	}
+	if len(w.Trunks) > 0 {
+		text += "; trunks " + strings.Join(w.Trunks, " ")
+	}
+	if len(w.ExtraMACs) > 0 {
+		text += "; also " + strings.Join(w.ExtraMACs, " ")
+	}
+	if w.Bandwidth > 0 {
+		text += "; limit " + ids.FormatSize(w.Bandwidth) + "/s"
+	}
 	if len(w.Allow) > 0 {
 		text += "; allows " + strings.Join(w.Allow, " ")
 	}
@@ -83,11 +105,14 @@ func (w NIC) String() string {
 	if w.Forged > 0 {
 		text += fmt.Sprintf("; %s dropped", units.Count(w.Forged, "spoofed packet"))
 	}
+	if w.Limited > 0 {
+		text += fmt.Sprintf("; %s over the limit", units.Count(w.Limited, "packet"))
+	}
 	return text
 }
 
 // nicForm describes the NIC syntax in error messages.
-const nicForm = "use bridge=BRIDGE[,vlan=N][,mac=MAC][,ip=ADDRESS][,allow=tcp:PORT][,model=e1000e][,boot-file=URL], network=NETWORK[,…], or user[,forward=PORT:PORT]"
+const nicForm = "use bridge=BRIDGE[,vlan=N][,mac=MAC][,ip=ADDRESS][,allow=tcp:PORT][,model=e1000e][,boot-file=URL], network=NETWORK[,…], or user[,forward=PORT:PORT]; further options are gateway, dns, mtu, trunk, extra-mac and bandwidth"
 
 // ParseNIC parses a NIC specification. For a NIC on a named network, the bridge and the VLAN stay
 // empty until resolveNetworks fills them in.
@@ -114,6 +139,24 @@ func ParseNIC(text string) (*pb.NIC, error) {
 			n.Addrs = append(n.Addrs, v)
 		case k == "allow" && v != "":
 			n.Allow = append(n.Allow, v)
+		case k == "gateway" && v != "":
+			n.OwnGateways = append(n.OwnGateways, v)
+		case k == "dns" && v != "":
+			n.OwnDns = append(n.OwnDns, v)
+		case k == "trunk" && v != "":
+			n.Trunks = append(n.Trunks, v)
+		case k == "extra-mac" && v != "":
+			n.ExtraMacs = append(n.ExtraMacs, v)
+		case k == "mtu":
+			mtu, err := strconv.ParseUint(v, 10, 32)
+			if n.Mtu = uint32(mtu); err != nil {
+				return nil, status.Errorf(status.Invalid, "NIC %q: invalid MTU %q: use a number of bytes, such as 9000", text, v)
+			}
+		case k == "bandwidth":
+			var err error
+			if n.BandwidthBytes, err = units.ParseRate(v); err != nil {
+				return nil, fmt.Errorf("NIC %q: %w", text, err)
+			}
 		case k == "model":
 			var err error
 			if n.Model, err = nicModel(v); err != nil {
@@ -181,7 +224,7 @@ func (s VMService) resolveNetworks(ctx context.Context, nics []*pb.NIC) error {
 
 // AddNIC adds a NIC to a VM, and hot-plugs it if the VM is running.
 func (s VMService) AddNIC(ctx context.Context, name string, card *pb.NIC) (NIC, error) {
-	if err := cmp.Or(s.checkGuest(ctx, &pb.VM{Nics: []*pb.NIC{card}}), s.resolveNetworks(ctx, []*pb.NIC{card})); err != nil {
+	if err := s.resolveNetworks(ctx, []*pb.NIC{card}); err != nil {
 		return NIC{}, err
 	}
 	vm, had, err := s.changeNICs(ctx, name, func(vm *pb.VM) error { vm.Nics = append(vm.Nics, card); return nil })
@@ -198,32 +241,13 @@ func (s VMService) AddNIC(ctx context.Context, name string, card *pb.NIC) (NIC, 
 	if err != nil {
 		ctx, cancel := uninterruptible(ctx)
 		defer cancel()
-		_, _, uerr := s.changeNICs(ctx, name, func(vm *pb.VM) error { return deleteNIC(vm, added.Name) })
+		vm, _, uerr := s.changeNICs(ctx, name, func(vm *pb.VM) error { return deleteNIC(vm, added.Name) })
+		if uerr == nil {
+			uerr = s.renewSeed(ctx, vm)
+		}
 		return NIC{}, errors.Join(err, uerr)
 	}
-	return nicViews(&pb.VM{Nics: []*pb.NIC{added}}, nil)[0], nil
-}
-
-// AllowNIC replaces a NIC's inbound firewall rules, with immediate effect if the VM is running. An
-// empty list allows everything.
-func (s VMService) AllowNIC(ctx context.Context, name, card string, allow []string) error {
-	vm, _, err := s.changeNICs(ctx, name, func(vm *pb.VM) error {
-		for _, n := range vm.Nics {
-			if n.Name == card {
-				n.Allow = allow
-				return nil
-			}
-		}
-		return noNIC(vm.Name, card)
-	})
-	if err != nil || vm.Host == "" {
-		return err
-	}
-	err = metaclient.TellHost(ctx, s.Meta, vm.Host, pb.HostControlClient.PlugNIC, &pb.NICRequest{Vm: name, Nic: card})
-	if status.Of(err) == status.NotFound { // the VM is not running yet
-		return nil
-	}
-	return err
+	return nicViews(&pb.VM{Nics: []*pb.NIC{added}}, nil)[0], s.followNICs(ctx, had, vm)
 }
 
 func noNIC(vm, card string) error {
@@ -245,8 +269,11 @@ func (s VMService) RemoveNIC(ctx context.Context, name, card string) error {
 			return err
 		}
 	}
-	_, _, err = s.changeNICs(ctx, name, func(vm *pb.VM) error { return deleteNIC(vm, card) })
-	return err
+	vm, had, err := s.changeNICs(ctx, name, func(vm *pb.VM) error { return deleteNIC(vm, card) })
+	if err != nil {
+		return err
+	}
+	return s.followNICs(ctx, had, vm)
 }
 
 func deleteNIC(vm *pb.VM, card string) error {
@@ -258,19 +285,22 @@ func deleteNIC(vm *pb.VM, card string) error {
 	return nil
 }
 
-// changeNICs changes the NICs in a VM's definition, and returns the new and the old definition.
+// changeNICs changes the NICs in a VM's definition, retrying after concurrent changes, and returns the
+// new and the old definition.
 func (s VMService) changeNICs(ctx context.Context, name string, change func(*pb.VM) error) (vm, had *pb.VM, err error) {
-	if had, err = s.Get(ctx, name); err != nil {
-		return nil, nil, err
+	for try := 0; ; try++ {
+		if had, err = s.Get(ctx, name); err != nil {
+			return nil, nil, err
+		}
+		vm = proto.CloneOf(had)
+		if err := cmp.Or(change(vm), s.checkGuest(ctx, vm)); err != nil {
+			return nil, nil, err
+		}
+		res, err := s.doWithNICs(ctx, &pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: vm, Revision: had.Revision}}})
+		if !errors.Is(err, status.Conflict) || try == maxConflictRetries {
+			return res.GetVm(), had, err
+		}
 	}
-	if vm, err = s.Get(ctx, name); err != nil {
-		return nil, nil, err
-	}
-	if err := change(vm); err != nil {
-		return nil, nil, err
-	}
-	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: vm}}})
-	return res.GetVm(), had, err
 }
 
 // Set applies change to a VM network, which it creates if it does not exist.
@@ -284,15 +314,8 @@ func (s NetworkService) Set(ctx context.Context, name string, change func(*pb.Ne
 		n = all[at]
 	}
 	change(n)
-	return s.Do(ctx, &pb.Command{Op: &pb.Command_PutNetwork{PutNetwork: &pb.PutNetwork{Network: n}}})
-}
-
-// seedCards describes a VM's NICs for its cloud-init seed.
-func seedCards(vm *pb.VM) (out []seed.Card) {
-	for _, n := range vm.GetNics() {
-		out = append(out, seed.Card{Name: n.Name, MAC: n.Mac, Addrs: n.Addrs, Gateways: n.Gateways, DNS: n.Dns})
-	}
-	return out
+	_, err = s.doWithNICs(ctx, &pb.Command{Op: &pb.Command_PutNetwork{PutNetwork: &pb.PutNetwork{Network: n}}})
+	return err
 }
 
 // VMNetwork is the JSON form of a VM network.
@@ -305,11 +328,14 @@ type VMNetwork struct {
 	Gateways []string `json:"gateways,omitempty"`
 	DNS      []string `json:"dns,omitempty"`
 	Tenants  []string `json:"tenants,omitempty"`
+
+	MTU       uint32 `json:"mtu,omitempty"`
+	Bandwidth uint64 `json:"bandwidthBytes,omitempty"` // limit of each NIC, per second in each direction
 }
 
 // NetworkView converts a network to its JSON form.
 func NetworkView(n *pb.Network) VMNetwork {
-	return VMNetwork{n.Name, n.Bridge, n.Vlan, append([]string{}, n.Subnets...), n.Ranges, n.Gateways, n.Dns, n.Tenants}
+	return VMNetwork{n.Name, n.Bridge, n.Vlan, append([]string{}, n.Subnets...), n.Ranges, n.Gateways, n.Dns, n.Tenants, n.Mtu, n.BandwidthBytes}
 }
 
 // Remove removes a network from which no VM has an address.

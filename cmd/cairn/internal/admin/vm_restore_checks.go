@@ -129,10 +129,11 @@ func (r RestoreVM) checkAsTenant(vm *pb.VM) error {
 // checkTenantsNetworks is checkAsTenant for the NICs.
 func (r RestoreVM) checkTenantsNetworks(vm *pb.VM, networks []*pb.Network) error {
 	for _, n := range vm.Nics {
-		if r.writtenBy != "" && !slices.ContainsFunc(networks, func(net *pb.Network) bool {
+		at := slices.IndexFunc(networks, func(net *pb.Network) bool {
 			return net.Bridge == n.Bridge && net.Vlan == n.Vlan && slices.Contains(net.Tenants, r.writtenBy)
-		}) {
-			return status.Errorf(status.Permission, "backup %s is in a repository of tenant %s, which may not use the network of %s: restore the VM with --nic or --no-nics",
+		})
+		if r.writtenBy != "" && (at < 0 || state.CheckTenantNIC(r.writtenBy, n, nil, networks[at]) != nil) {
+			return status.Errorf(status.Permission, "backup %s is in a repository of tenant %s, which may not use the network of %s, or not with its trunks, further MACs or bandwidth limit: restore the VM with --nic or --no-nics",
 				r.Backup, r.writtenBy, n.Name)
 		}
 	}

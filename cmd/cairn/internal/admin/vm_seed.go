@@ -1,84 +1,212 @@
-// This file makes a VM's cloud-init seed match a new name and new addresses.
+// This file makes a VM's cloud-init seed follow its definition, and changes its keys and user data. The
+// host that serves the seed's volume does the writing.
 
 package admin
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
+	"reflect"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/cairnstore/cairn/chunk/copier"
+	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/vmhook/agent"
 	"github.com/cairnstore/cairn/vmhook/seed"
 )
 
 // randomWord returns eight characters that make a name unique.
 func randomWord() string { return strings.ToLower(rand.Text()[:8]) }
 
-// renewSeed rewrites a VM's seed if the metadata marks it as stale, and updates vm. The VM cannot start
-// meanwhile, and Start calls renewSeed, so an interrupted renewal is completed before the guest
-// sees the seed.
+// SeedChange describes new content for a VM's seed. A nil field changes nothing.
+type SeedChange struct {
+	Keys     *[]string // lines of authorized_keys
+	UserData *[]byte
+}
+
+// checkSeed validates the content of a seed, and warns of user data that cloud-init would ignore.
+func (s VMService) checkSeed(content seed.Seed) error {
+	if err := content.Possible(); err != nil {
+		return err
+	}
+	if problem := seed.UserDataProblem(content.UserData); problem != "" {
+		s.Say("warning: cloud-init may ignore the user data: %s", problem)
+	}
+	return nil
+}
+
+// SetSeed replaces the SSH keys or the user data in a VM's seed, from the guest's next boot. A stopped VM
+// without a seed gets one.
+func (s VMService) SetSeed(ctx context.Context, name string, to SeedChange) error {
+	content := seed.Seed{Hostname: seed.HostnameOf(name), Keys: valueOr(to.Keys, nil), UserData: valueOr(to.UserData, nil)}
+	vm, err := s.Get(ctx, name)
+	if err == nil {
+		err = s.checkSeed(content)
+	}
+	if err == nil && state.VolumeWithRole(vm, state.RoleSeed) == "" {
+		vm, err = s.addSeed(ctx, vm, content)
+	}
+	if err != nil {
+		return err
+	}
+	req := &pb.RenewSeedRequest{Hostname: content.Hostname, SetKeys: to.Keys != nil, Keys: content.Keys}
+	if to.UserData != nil {
+		req.UserData = append([]byte{}, content.UserData...)
+	}
+	changed, err := s.writeSeed(ctx, vm, req)
+	if errors.Is(err, errSeedTooSmall) {
+		return fmt.Errorf("%w: stop the VM, then run this command again", err)
+	}
+	if err != nil {
+		return err
+	}
+	if changed && vm.Host != "" {
+		s.Say("the guest applies the change at its next boot: `cairn vm reboot %s`", name)
+	}
+	return s.renewSeed(ctx, vm)
+}
+
+// addSeed gives a VM a blank seed with room for content, and returns the new definition.
+func (s VMService) addSeed(ctx context.Context, vm *pb.VM, content seed.Seed) (*pb.VM, error) {
+	disk, err := s.Meta.Volume(ctx, vm.Volume)
+	if err != nil {
+		return nil, err
+	}
+	c, name := newDeviceChange(vm), withSuffix(vm.Name, roleSuffixes[state.RoleSeed])
+	c.Creates = append(c.Creates, &pb.CreateVolume{Name: name, SizeBytes: seedBytes(vm, content), Tenant: disk.Tenant, WrappedBy: disk.WrappedBy})
+	c.replace(state.RoleSeed, name)
+	if err := s.commitDevices(ctx, c); err != nil {
+		return nil, err
+	}
+	s.Say("VM %s had no cloud-init seed, so cloud-init sets its guest up as a new machine at the next boot", vm.Name)
+	return s.Get(ctx, vm.Name)
+}
+
+func seedBytes(vm *pb.VM, content seed.Seed) uint64 {
+	content.Cards = agent.SeedCards(vm)
+	return seed.VolumeBytes(len(content.Image()))
+}
+
+// fillSeed writes the first content of a VM's blank seed.
+func (s VMService) fillSeed(ctx context.Context, vm *pb.VM, content seed.Seed) error {
+	_, err := s.writeSeed(ctx, vm, &pb.RenewSeedRequest{Hostname: content.Hostname, SetKeys: true, Keys: content.Keys, UserData: content.UserData})
+	if !errors.Is(err, errOldHost) {
+		return cmp.Or(err, ctx.Err())
+	}
+	v, err := s.Meta.Volume(ctx, state.VolumeWithRole(vm, state.RoleSeed))
+	if err != nil {
+		return err
+	}
+	content.Instance, content.Cards = vm.Name+"-"+randomWord(), agent.SeedCards(vm)
+	img := content.Image()
+	ret, err := s.Volumes().writeVolume(ctx, v.Id, v.Name, func(dev *copier.Target) error {
+		_, err := dev.WriteAt(append(img, make([]byte, ids.BlockSize-len(img)%ids.BlockSize)...), 0)
+		return err
+	})
+	ret()
+	return err
+}
+
+// renewSeed rewrites a VM's seed if the metadata marks it as stale, removes the mark, and updates vm.
+// Start calls it, so an interrupted renewal is completed before the guest sees the seed. If only the
+// NICs have changed, a failure is a warning, because the host tries again when it starts the VM.
 func (s VMService) renewSeed(ctx context.Context, vm *pb.VM) error {
-	if vm.StaleSeed == nil {
+	for try := 0; vm.StaleSeed != nil; try++ {
+		soft, volume := vm.StaleSeed.NicsOnly, state.VolumeWithRole(vm, state.RoleSeed)
+		var err error
+		if volume != "" {
+			_, err = s.writeSeed(ctx, vm, &pb.RenewSeedRequest{})
+		}
+		switch {
+		case soft && errors.Is(err, errForeignSeed):
+			s.Say("warning: cairn has not written the cloud-init seed %s, and leaves its network configuration as it is", volume)
+		case soft && err != nil && ctx.Err() == nil:
+			s.Say("warning: the cloud-init seed gets the NICs of VM %s when you next stop and start it: %s", vm.Name, status.Plain(err))
+			return nil
+		case err != nil:
+			return fmt.Errorf("the cloud-init seed %s does not match VM %s yet; `cairn vm start %[2]s` tries again, and `cairn vm disk rm %[2]s %[1]s` removes it: %[3]w", volume, vm.Name, err)
+		}
+		vm.StaleSeed = nil // the host has seen this revision or a later one
+		res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: vm, Revision: vm.Revision}}})
+		now := res.GetVm()
+		if errors.Is(err, status.Conflict) && try < maxConflictRetries {
+			now, err = s.Get(ctx, vm.Name)
+		}
+		if err != nil {
+			return err
+		}
+		proto.Reset(vm)
+		proto.Merge(vm, now)
+	}
+	return nil
+}
+
+// followNICs makes the seed of a VM follow a change of its NICs.
+func (s VMService) followNICs(ctx context.Context, old, vm *pb.VM) error {
+	if state.VolumeWithRole(vm, state.RoleSeed) == "" {
 		return nil
 	}
-	if name := state.VolumeWithRole(vm, state.RoleSeed); name != "" {
-		identity := seed.Seed{Instance: vm.Name + "-" + randomWord(), Hostname: vm.StaleSeed.Hostname, Cards: seedCards(vm)}
-		if err := s.rewriteSeed(ctx, name, identity); err != nil {
-			return fmt.Errorf("the cloud-init seed %s does not match VM %s yet; `cairn vm start %[2]s` tries again, and `cairn vm disk rm %[2]s %[1]s` removes it: %[3]w", name, vm.Name, err)
+	changed := !reflect.DeepEqual(agent.SeedCards(old), agent.SeedCards(vm))
+	if changed && vm.StaleSeed == nil { // before state version 7 nothing records that the seed is stale
+		if _, err := s.writeSeed(ctx, vm, &pb.RenewSeedRequest{Nics: true}); err != nil {
+			s.Say("warning: the cloud-init seed of VM %s keeps its old NICs, so configure them in the guest: %s", vm.Name, status.Plain(err))
+			return nil
 		}
 	}
-	vm.StaleSeed = nil
-	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: vm, Revision: vm.Revision}}})
-	if err == nil {
-		vm.Revision = res.Vm.Revision
+	err := s.renewSeed(ctx, vm)
+	if err == nil && changed && vm.StaleSeed == nil && vm.Host != "" {
+		s.Say("cloud-init configures the guest's network at its next boot: `cairn vm reboot %s`", vm.Name)
 	}
 	return err
 }
 
-func (s VMService) rewriteSeed(ctx context.Context, name string, identity seed.Seed) error {
-	v, err := s.Meta.Volume(ctx, name)
-	if err != nil {
-		return err
-	}
-	img := make([]byte, min(v.SizeBytes, seed.ImageMax))
-	err = s.onVolume(ctx, v, func(dev *copier.Target) error {
-		_, err := dev.ReadAt(img, 0)
-		return err
-	})
-	if err != nil {
-		return err
-	}
-	if img, err = identity.Renew(img); err != nil {
-		return err
-	}
-	if uint64(len(img)) > v.SizeBytes {
-		if err := s.Do(ctx, &pb.Command{Op: &pb.Command_ResizeVolume{ResizeVolume: &pb.ResizeVolume{Volume: byID(v.Id), SizeBytes: uint64(len(img))}}}); err != nil {
-			return err
-		}
-	}
-	return s.onVolume(ctx, v, func(dev *copier.Target) error {
-		const from, to = seed.DirectoryAt, seed.DirectoryAt + seed.BlockBytes
-		for _, part := range [][2]int{{to, len(img)}, {0, from}, {from, to}} { // the directory comes last
-			if _, err := dev.WriteAt(img[part[0]:part[1]], int64(part[0])); err != nil {
-				return err
-			}
-			if err := dev.Flush(); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-}
+var (
+	errOldHost      = errors.New("its host runs a version of cairn that cannot change a seed: upgrade it")
+	errForeignSeed  = errors.New("cairn has not written it, and cannot change it")
+	errSeedTooSmall = errors.New("it must grow, which a running guest would not see")
+)
 
-// onVolume borrows a volume and opens it for f.
-func (s VMService) onVolume(ctx context.Context, v *pb.Volume, f func(*copier.Target) error) error {
-	l, err := s.Volumes().borrow(ctx, v.Name)
-	if err != nil {
-		return err
+// writeSeed has a VM's seed written, and reports whether it has changed. The volume grows if necessary.
+func (s VMService) writeSeed(ctx context.Context, vm *pb.VM, req *pb.RenewSeedRequest) (changed bool, err error) {
+	req.Volume, req.SeedOf = state.VolumeWithRole(vm, state.RoleSeed), vm.Name
+	refuse := func(kind status.Kind, why error) error {
+		return status.Errorf(kind, "cannot change the cloud-init seed %s: %w", req.Volume, why)
 	}
-	defer func() { l.end() }() // onDevice may replace the loan
-	return s.Volumes().onDevice(ctx, v.Id, v.Name, l, f)
+	for range maxConflictRetries {
+		var rep *pb.RenewSeedReply
+		err := s.Volumes().WhileAttached(ctx, req.Volume, func(host string) (err error) {
+			if rep, err = metaclient.OnHost(ctx, s.Meta, host, pb.HostControlClient.RenewSeed, req); status.Of(err) == status.Unsupported {
+				return refuse(status.Unsupported, errOldHost)
+			}
+			return err
+		})
+		switch {
+		case err != nil:
+			return false, err
+		case rep.Foreign:
+			return false, refuse(status.Unsupported, errForeignSeed)
+		case rep.NeedsBytes == 0:
+			return rep.Changed, nil
+		}
+		now, err := s.Get(ctx, vm.Name)
+		if err == nil && now.Host != "" {
+			err = refuse(status.Held, errSeedTooSmall)
+		}
+		if err == nil {
+			err = s.Volumes().Grow(ctx, req.Volume, seed.VolumeBytes(int(rep.NeedsBytes)))
+		}
+		if err != nil {
+			return false, err
+		}
+	}
+	return false, status.Errorf(status.Conflict, "the cloud-init seed %s is being changed by other commands: retry", req.Volume)
 }

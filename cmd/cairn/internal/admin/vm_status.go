@@ -42,6 +42,7 @@ type VM struct {
 	Hardware        *VMHardware       `json:"hardware,omitempty"`
 	Transports      map[string]string `json:"transports,omitempty"`      // by volume, for the disks that are defined not to use NBD: vhost-user
 	TransportsInUse map[string]string `json:"transportsInUse,omitempty"` // by volume, while it runs: nbd or vhost-user
+	StaleSeed       bool              `json:"staleSeed,omitempty"`       // its cloud-init seed is renewed at its next start
 	VMGuest
 
 	Step     string `json:"step,omitempty"`   // scheduling step: queued, starting, evicting, migrating, switched, landed, returning
@@ -78,7 +79,7 @@ func (s VMService) View(ctx context.Context, vm *pb.VM) VM {
 	w := VM{Name: vm.Name, State: "stopped", Desired: vm.Desired, Host: vm.Host, CPUs: vm.Cpus, Memory: vm.MemoryBytes, Display: vm.Display, Transports: vm.Transports,
 		Disks: append([]string{vm.Volume}, vm.Disks...), Step: vm.GetQueue().GetStep(), Reason: vm.GetQueue().GetReason(),
 		Class: class(vm), Tenant: vm.GetNeeds().GetTenant(), Restart: cmp.Or(vm.GetNeeds().GetRestart(), state.RestartAlways), Priority: vm.GetNeeds().GetPriority(), Revision: vm.Revision}
-	w.VMGuest = guestView(vm)
+	w.VMGuest, w.StaleSeed = guestView(vm), vm.StaleSeed != nil
 	if w.Step == state.StepQueued {
 		w.State = "pending"
 	}
@@ -131,6 +132,9 @@ func (w VM) Rows() [][]string {
 	}
 	rows = append(rows, w.transportRows()...)
 	rows = append(rows, w.VMGuest.rows()...)
+	if w.StaleSeed {
+		rows = append(rows, []string{"cloud-init seed", "out of date until the next `cairn vm start`"})
+	}
 	for _, n := range w.NICs {
 		rows = append(rows, []string{n.Name, n.String()})
 	}

@@ -65,15 +65,20 @@ func nonEmpty(words []string) []string {
 }
 
 // Update copies the settings that flags names from to into a VM's definition, after it has changed
-// the devices. The settings take effect immediately where possible.
-func (s VMService) Update(ctx context.Context, name string, to *pb.VM, flags []string, devices VMDevices) error {
+// the devices and the seed. The settings take effect immediately where possible.
+func (s VMService) Update(ctx context.Context, name string, to *pb.VM, flags []string, devices VMDevices, content SeedChange) error {
 	if err := s.checkHardware(ctx, to.Hardware); err != nil {
 		return err
 	}
+	var err error
 	if devices != (VMDevices{}) {
-		if err := s.setDevices(ctx, name, devices); err != nil || !slices.ContainsFunc(flags, func(f string) bool { return vmSetters[f] != nil }) {
-			return err
-		}
+		err = s.setDevices(ctx, name, devices)
+	}
+	if err == nil && content != (SeedChange{}) {
+		err = s.SetSeed(ctx, name, content)
+	}
+	if changed := devices != (VMDevices{}) || content != (SeedChange{}); err != nil || changed && !slices.ContainsFunc(flags, func(f string) bool { return vmSetters[f] != nil }) {
+		return err
 	}
 	return s.changeVM(ctx, name, func(vm *pb.VM) error {
 		if vm.Needs == nil {
@@ -155,7 +160,7 @@ func (s VMService) AddDisk(ctx context.Context, name, volume, role, transport, b
 	if role != "" {
 		return s.addDevice(ctx, name, volume, role)
 	}
-	volume, err := s.diskName(ctx, volume)
+	volume, err := s.plainDiskName(ctx, volume)
 	if err == nil && transport == state.TransportVhostUser {
 		err = s.checkSharedMemory(ctx, name, volume)
 	}
@@ -228,6 +233,20 @@ func (s VMService) diskName(ctx context.Context, volume string) (string, error) 
 	name, err := s.Meta.ResolveVolume(ctx, volume)
 	if err == nil {
 		_, err = s.Meta.Volume(ctx, name)
+	}
+	return name, err
+}
+
+// plainDiskName is diskName for a disk that the guest writes to.
+func (s VMService) plainDiskName(ctx context.Context, volume string) (string, error) {
+	name, err := s.Meta.ResolveVolume(ctx, volume)
+	if err != nil {
+		return "", err
+	}
+	v, err := s.Meta.Volume(ctx, name)
+	if _, image := v.GetTags()[imageTag]; image {
+		err = status.Errorf(status.Invalid, "%s is an image, which a guest must not write to: use a clone from `cairn volume clone %[1]s@%s NAME`, "+
+			"`cairn vm create --image %[1]s`, or `cairn vm cdrom insert VM %[1]s`", name, imageSnapshot)
 	}
 	return name, err
 }

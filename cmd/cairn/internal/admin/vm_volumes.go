@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 
-	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -27,6 +26,9 @@ type VMFrom struct {
 	Seed  *seed.Seed // cloud-init seed; nil: none
 	TPM   bool
 
+	WrappedBy string // with Image: the encryption key of the new volumes; "": the tenant's or the image's
+	Replicas  uint32 // with Image: their replica count; 0: the default
+
 	CDROMs []string // a base image or EmptyDrive for each CD-ROM drive
 	Bus    string   // of all its disks; "": virtio
 }
@@ -37,6 +39,11 @@ type VMFrom struct {
 func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from VMFrom, transport string) (_ *pb.VM, err error) {
 	if err := s.checkNameFree(ctx, vm.Name); err != nil {
 		return nil, err
+	}
+	if from.Seed != nil {
+		if err := s.checkSeed(*from.Seed); err != nil {
+			return nil, err
+		}
 	}
 	var made []string
 	defer func() {
@@ -51,8 +58,11 @@ func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from VMFrom
 		disk, err = s.Meta.Volume(ctx, vm.Volume)
 	} else {
 		vm.Volume = cmp.Or(vm.Volume, vm.Name)
-		if disk, err = s.Images().clone(ctx, from.Image, vm.Volume, vm.GetNeeds().GetTenant(), from.Size); err == nil {
+		if disk, err = s.Images().clone(ctx, from.Image, vm.Volume, vm.GetNeeds().GetTenant(), from.WrappedBy, from.Size); err == nil {
 			made = append(made, disk.Name)
+		}
+		if err == nil && from.Replicas != 0 {
+			err = s.Volumes().SetReplicas(ctx, disk.Name, from.Replicas)
 		}
 	}
 	if err != nil {
@@ -79,17 +89,17 @@ func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from VMFrom
 		if image != EmptyDrive && err == nil {
 			err = own(vm, machine.CDROM, func(name string) (err error) {
 				disc = name
-				_, err = s.Images().clone(ctx, image, name, disk.Tenant, 0)
+				_, err = s.Images().clone(ctx, image, name, disk.Tenant, "", 0)
 				return err
 			})
 		}
 		discs = append(discs, disc)
 	}
 	if err == nil && vm.Firmware != "" {
-		err = own(vm, machine.Firmware, s.stateVolumeCreator(ctx, disk, machine.MemoryOfUEFI))
+		err = own(vm, machine.Firmware, s.stateVolumeCreator(ctx, disk, from.Replicas, machine.MemoryOfUEFI))
 	}
 	if err == nil && from.TPM {
-		err = own(vm, machine.TPM, s.stateVolumeCreator(ctx, disk, agent.TPMVolumeBytes))
+		err = own(vm, machine.TPM, s.stateVolumeCreator(ctx, disk, from.Replicas, agent.TPMVolumeBytes))
 	}
 	if err != nil {
 		return nil, err
@@ -101,18 +111,22 @@ func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from VMFrom
 		return def, err
 	}
 	// The seed contains the NICs' addresses, which are known only now.
-	first := *from.Seed
-	first.Instance, first.Cards = vm.Name+"-"+randomWord(), seedCards(def)
 	if def.Roles == nil {
 		def.Roles = map[string]string{}
 	}
-	err = own(def, machine.Seed, func(name string) error {
-		return s.fillSeed(ctx, &pb.CreateVolume{Name: name, Tenant: disk.Tenant}, first)
-	})
+	err = own(def, machine.Seed, s.stateVolumeCreator(ctx, disk, from.Replicas, seedBytes(def, *from.Seed)))
+	if err == nil {
+		var res *pb.Result
+		res, err = s.Meta.Do(whole, &pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: def}}})
+		def = res.GetVm()
+	}
+	if err == nil {
+		err = s.fillSeed(ctx, def, *from.Seed)
+	}
 	whole, cancel = uninterruptible(ctx)
 	defer cancel()
 	if err == nil {
-		err = s.Do(whole, &pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: def}}})
+		err = s.renewSeed(whole, def)
 	}
 	if err != nil {
 		err = errors.Join(err, s.Do(whole, &pb.Command{Op: &pb.Command_DeleteVm{DeleteVm: &pb.DeleteVM{Name: vm.Name}}}))
@@ -122,22 +136,22 @@ func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from VMFrom
 
 // stateVolumeCreator returns a function that creates an empty volume for the VM's host to fill. The
 // volume has the same tenant and wrapping key as disk.
-func (s VMService) stateVolumeCreator(ctx context.Context, disk *pb.Volume, sizeBytes uint64) func(name string) error {
+func (s VMService) stateVolumeCreator(ctx context.Context, disk *pb.Volume, replicas uint32, sizeBytes uint64) func(name string) error {
 	return func(name string) error {
 		ctx, cancel := uninterruptible(ctx)
 		defer cancel()
-		return s.Do(ctx, &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: name, SizeBytes: sizeBytes, Tenant: disk.Tenant, WrappedBy: disk.WrappedBy}}})
+		return s.Do(ctx, &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: name, SizeBytes: sizeBytes, Replicas: replicas, Tenant: disk.Tenant, WrappedBy: disk.WrappedBy}}})
 	}
 }
 
 // clone creates a volume from a base image. A size of 0 keeps the image's size, and an empty tenant
 // keeps the image's tenant.
-func (s ImageService) clone(ctx context.Context, golden, name, tenant string, size uint64) (*pb.Volume, error) {
+func (s ImageService) clone(ctx context.Context, golden, name, tenant, wrappedBy string, size uint64) (*pb.Volume, error) {
 	g, err := s.find(ctx, golden)
 	if err != nil {
 		return nil, err
 	}
-	op := &pb.CloneVolume{Volume: golden, Snapshot: imageSnapshot, Name: name}
+	op := &pb.CloneVolume{Volume: golden, Snapshot: imageSnapshot, Name: name, WrappedBy: wrappedBy}
 	if tenant != "" && tenant != g.Tenant {
 		op.Tenant = &tenant
 	}
@@ -159,15 +173,4 @@ func (s ImageService) clone(ctx context.Context, golden, name, tenant string, si
 		return nil, errors.Join(err, s.Volumes().discardVolume(name))
 	}
 	return res.Volume, nil
-}
-
-// fillSeed creates the volume of a cloud-init seed.
-func (s VMService) fillSeed(ctx context.Context, op *pb.CreateVolume, first seed.Seed) error {
-	img := first.Image()
-	img = append(img, make([]byte, (ids.BlockSize-len(img)%ids.BlockSize)%ids.BlockSize)...)
-	op.SizeBytes = uint64(len(img))
-	return s.Volumes().fillVolume(ctx, op, func(dev *copier.Target, _ bool) error {
-		_, err := dev.WriteAt(img, 0)
-		return err
-	})
 }

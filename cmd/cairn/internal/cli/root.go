@@ -77,6 +77,7 @@ Get started:
 	root.SetHelpFunc(printHelp)
 	command.Walk(root, respellExamples)
 	addSynonyms(root)
+	command.Walk(root, readDecimal)
 	addConfirmations(root)
 	resolveIDs(c, root)
 	addUsageErrors(root)

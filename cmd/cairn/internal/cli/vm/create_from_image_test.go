@@ -16,7 +16,7 @@ func TestSeedFilesMayStartWithATilde(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	flags := imageFlags{keys: []string{"~/key.pub"}, userData: "~/user"}
+	flags := imageFlags{seedFlags: seedFlags{keys: []string{"~/key.pub"}, userData: "~/user"}}
 	if got, err := flags.seed("web"); err != nil || len(got.Keys) != 1 || len(got.UserData) == 0 {
 		t.Errorf("%+v, %v", got, err)
 	}

@@ -41,28 +41,44 @@ func nic(c *command.Cluster) *cobra.Command {
 			return s.VMs().RemoveNIC(ctx, args[0], args[1])
 		}),
 	}
-	var allow []string
-	var model, bootFile string
-	set := &cobra.Command{
-		Use: "set VM NIC", Short: "Set a NIC's inbound firewall rules, model or boot file", Args: cobra.ExactArgs(2),
-		Long: `Set a NIC's inbound firewall rules. They apply immediately to a running VM. Replies to connections
-that the guest opens are always allowed. Without any flag, all inbound traffic is allowed.
+	return command.Group(&cobra.Command{Use: "nic", Short: "Manage a VM's NICs, which \"cairn vm show\" lists"}, add, nicSet(c), rm)
+}
 
-A running VM gets another --model or --boot-file at its next start.`,
-		Example: "  cairn vm nic set web nic0 --allow tcp:22 --allow tcp:8000-8080 --allow icmp\n  cairn vm nic set web nic0 --allow none\n  cairn vm nic set web nic0",
+func nicSet(c *command.Cluster) *cobra.Command {
+	var n pb.NIC
+	cmd := &cobra.Command{
+		Use: "set VM NIC", Short: "Change a NIC's firewall rules, addresses or other settings", Args: cobra.ExactArgs(2),
+		Long: `Change a NIC. A flag that may be repeated replaces the whole list, and '' empties it. Without any flag,
+the command removes the firewall rules, so that all inbound traffic is allowed. Replies to connections
+that the guest opens are always allowed.
+
+The firewall of a running VM follows immediately: after --ip, the guest can no longer use its old
+addresses. cloud-init configures the new ones at the next boot. A running VM gets another --mtu, --model
+or --boot-file at its next start.`,
+		Example: "  cairn vm nic set web nic0 --allow tcp:22@10.0.0.0/8 --allow tcp:8000-8080 --allow icmp\n  cairn vm nic set web nic0 --allow none\n  cairn vm nic set web nic0\n" +
+			"  cairn vm nic set web nic0 --ip 10.0.5.20 --mtu 9000 --bandwidth 100M\n  cairn vm nic set router nic1 --ip none --trunk 10 --trunk 20-29",
 	}
-	set.RunE = c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-		if model, file := ifChanged(set, "model", model), ifChanged(set, "boot-file", bootFile); model != nil || file != nil {
-			if err := s.VMs().SetNICDevice(ctx, args[0], args[1], model, file); err != nil || !set.Flags().Changed("allow") {
-				return err
-			}
+	f := cmd.Flags()
+	f.StringSliceVar(&n.Allow, "allow", nil, "allowed inbound traffic: tcp:PORT, udp:PORT-PORT or icmp, each with an optional @SUBNET of sources; any@SUBNET; or none; may be repeated")
+	f.StringSliceVar(&n.Addrs, "ip", nil, "IP address of the guest, or none to let the guest choose any; may be repeated")
+	f.StringSliceVar(&n.OwnGateways, "gateway", nil, "default gateway instead of the network's; one per address family")
+	f.StringSliceVar(&n.OwnDns, "dns", nil, "DNS server instead of the network's; may be repeated")
+	f.Uint32Var(&n.Mtu, "mtu", 0, "MTU in bytes, at most the bridge's; 0 for the guest's default")
+	f.StringSliceVar(&n.Trunks, "trunk", nil, "VLAN ID or range, such as 20-29, that the guest tags itself; may be repeated")
+	f.StringSliceVar(&n.ExtraMacs, "extra-mac", nil, "further MAC address that the guest may use; may be repeated")
+	units.RateVar(f, &n.BandwidthBytes, "bandwidth", "", "limit in bytes per second for each direction, such as 100M; 0 for none")
+	f.StringVar(&n.Model, "model", "", "device that the guest sees: virtio, or e1000e for guests without virtio drivers")
+	f.StringVar(&n.BootFile, "boot-file", "", "tftp://ADDRESS/FILE for network boot, if cairn assigns the NIC's address; empty removes it")
+	cmd.RunE = c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
+		to := admin.NICChange{Allow: ifChanged(cmd, "allow", n.Allow), Addrs: ifChanged(cmd, "ip", n.Addrs), Gateways: ifChanged(cmd, "gateway", n.OwnGateways),
+			DNS: ifChanged(cmd, "dns", n.OwnDns), MTU: ifChanged(cmd, "mtu", n.Mtu), Trunks: ifChanged(cmd, "trunk", n.Trunks), ExtraMACs: ifChanged(cmd, "extra-mac", n.ExtraMacs),
+			Bandwidth: ifChanged(cmd, "bandwidth", n.BandwidthBytes), Model: ifChanged(cmd, "model", n.Model), BootFile: ifChanged(cmd, "boot-file", n.BootFile)}
+		if to == (admin.NICChange{}) {
+			to.Allow = &n.Allow
 		}
-		return s.VMs().AllowNIC(ctx, args[0], args[1], allow)
+		return s.VMs().SetNIC(ctx, args[0], args[1], to)
 	})
-	set.Flags().StringVar(&model, "model", "", "device that the guest sees: virtio, or e1000e for guests without virtio drivers")
-	set.Flags().StringVar(&bootFile, "boot-file", "", "tftp://ADDRESS/FILE for network boot, if cairn assigns the NIC's address; empty removes it")
-	set.Flags().StringSliceVar(&allow, "allow", nil, "allowed inbound traffic: tcp:PORT, udp:PORT-PORT, icmp or none; may be repeated")
-	return command.Group(&cobra.Command{Use: "nic", Short: "Manage a VM's NICs, which \"cairn vm show\" lists"}, add, set, rm)
+	return cmd
 }
 
 func network(c *command.Cluster) *cobra.Command {
@@ -83,10 +99,12 @@ func networkSet(c *command.Cluster) *cobra.Command {
 	f := cmd.Flags()
 	f.StringVar(&n.Bridge, "bridge", "", "bridge on the hosts that carries the network")
 	f.Uint32Var(&n.Vlan, "vlan", 0, "VLAN ID, 1 to 4094 (default: untagged)")
+	f.Uint32Var(&n.Mtu, "mtu", 0, "MTU of its NICs in bytes, at most the bridge's; 0 for the guest's default")
+	units.RateVar(f, &n.BandwidthBytes, "bandwidth", "", "limit of each NIC in bytes per second for each direction, such as 100M; 0 for none")
 	lists := map[string]*[]string{"subnet": &n.Subnets, "range": &n.Ranges, "gateway": &n.Gateways, "dns": &n.Dns, "tenant": &n.Tenants}
 	for name, help := range map[string]string{
 		"subnet": "subnet, such as 10.0.5.0/24; one per address family", "range": "address range for VMs, FIRST-LAST (default: the whole subnet); may be repeated",
-		"gateway": "default gateway; one per address family", "dns": "DNS server; may be repeated", "tenant": "tenant whose users may attach NICs; may be repeated",
+		"gateway": "default gateway, which may be outside the subnet; one per address family", "dns": "DNS server; may be repeated", "tenant": "tenant whose users may attach NICs; may be repeated",
 	} {
 		f.StringArrayVar(lists[name], name, nil, help)
 	}
@@ -97,6 +115,12 @@ func networkSet(c *command.Cluster) *cobra.Command {
 			}
 			if f.Changed("vlan") {
 				is.Vlan = n.Vlan
+			}
+			if f.Changed("mtu") {
+				is.Mtu = n.Mtu
+			}
+			if f.Changed("bandwidth") {
+				is.BandwidthBytes = n.BandwidthBytes
 			}
 			for name, to := range map[string]*[]string{"subnet": &is.Subnets, "range": &is.Ranges, "gateway": &is.Gateways, "dns": &is.Dns, "tenant": &is.Tenants} {
 				if f.Changed(name) {

@@ -97,7 +97,7 @@ func create(c *command.Cluster) *cobra.Command {
 	cmd.Flags().StringVar(&v.vm.Firmware, "firmware", "", "firmware: uefi, or uefi-secure for Secure Boot (default: BIOS)")
 	cmd.Flags().StringArrayVar(&v.vm.Disks, "disk", nil, "additional volume; may be repeated")
 	cmd.Flags().StringArrayVar(&nics, "nic", nil, "NIC: bridge=BRIDGE[,vlan=N][,mac=MAC][,ip=ADDRESS][,allow=tcp:PORT][,model=e1000e][,boot-file=URL], network=NETWORK, or "+
-		"user[,forward=PORT:PORT] for NAT in tests; may be repeated")
+		"user[,forward=PORT:PORT] for NAT in tests; may be repeated; the flags of \"cairn vm nic set\" are options too")
 	cmd.Flags().StringVar(&transport, "transport", "", "transport of all its disks: nbd or vhost-user (default: nbd)")
 	from.register(cmd)
 	return withVM(c, cmd)
@@ -106,6 +106,7 @@ func create(c *command.Cluster) *cobra.Command {
 func set(c *command.Cluster) *cobra.Command {
 	var v vmFlags
 	var firmware string
+	var files seedFlags
 	var discs discsFlag
 	var tpm bool
 	cmd := &cobra.Command{
@@ -120,15 +121,22 @@ func set(c *command.Cluster) *cobra.Command {
 			if firmware == "bios" {
 				firmware = ""
 			}
+			keys, userData, err := files.read()
+			if err != nil {
+				return err
+			}
+			content := admin.SeedChange{Keys: ifChanged(cmd, "ssh-key", keys), UserData: ifChanged(cmd, "user-data", userData)}
 			devices := admin.VMDevices{Firmware: ifChanged(cmd, "firmware", firmware), TPM: ifChanged(cmd, "tpm", tpm), CDROMs: ifChanged(cmd, "cdrom", []string(discs))}
 			return c.With(cmd.Context(), 2*command.Wait, func(ctx context.Context, s *admin.Session) error {
-				return s.VMs().Update(ctx, args[0], v.vm, flags, devices)
+				return s.VMs().Update(ctx, args[0], v.vm, flags, devices, content)
 			})
 		},
 	}
 	v.register(cmd)
 	f := cmd.Flags()
 	f.StringVar(&firmware, "firmware", "", "firmware of a stopped VM: bios, uefi or uefi-secure; another firmware starts with new UEFI variables")
+	f.StringArrayVar(&files.keys, "ssh-key", nil, "file with SSH public keys that replace those in the cloud-init seed, from the next boot; may be repeated; '' removes all")
+	f.StringVar(&files.userData, "user-data", "", "file that replaces the cloud-init user data, which runs at the next boot; '' removes it")
 	f.BoolVar(&tpm, "tpm", false, "add a TPM 2.0 device to a stopped VM; --tpm=false removes it")
 	f.Var(&discs, "cdrom", "ISO image for each CD-ROM drive of a stopped VM, or - for an empty drive; may be repeated; '' removes all drives")
 	return cmd

@@ -90,6 +90,8 @@ type Host struct {
 
 	introducing sync.Mutex // held during a registration, and while the network field changes
 
+	seedLocks [64]sync.Mutex // serialise the writers of cloud-init seeds, by a hash of the volume name
+
 	platform atomic.Pointer[pb.HostPlatform] // what introduce registers; nil until it is known
 
 	armed   armedVolumes
@@ -332,7 +334,7 @@ func (h *Host) serveControl(ctx context.Context) error {
 	living, end := context.WithCancel(context.Background())
 	h.ctx = living
 	h.cleanups = append(h.cleanups, func() error { end(); return nil })
-	h.vms = agent.New(agent.Config{Dir: filepath.Join(h.cfg.Dir, "vm"), Volumes: vmVolumes{h}, Vhost: h.vhost, Log: h.log, OnExit: h.vmEnded, Here: h.hasVM, Epoch: h.epochOf, Listen: h.listenMemory, Dial: h.dialMemory,
+	h.vms = agent.New(agent.Config{Dir: filepath.Join(h.cfg.Dir, "vm"), Volumes: vmVolumes{h}, Vhost: h.vhost, Log: h.log, OnExit: h.vmEnded, Here: h.hasVM, RenewSeed: h.renewSeedAtStart, Epoch: h.epochOf, Listen: h.listenMemory, Dial: h.dialMemory,
 		Network: h.network, Isolation: &agent.Isolation{Users: h.cfg.Users(), Serve: h.serveVM}, QEMU: h.cfg.QEMU, BootDirs: h.cfg.BootDirs, Unfiltered: h.cfg.VMUnfiltered})
 	// Keepalives detect a command whose machine has died, so that the volumes it borrowed are
 	// released.

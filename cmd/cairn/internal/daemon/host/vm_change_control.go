@@ -6,6 +6,7 @@ package host
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -34,15 +35,20 @@ func (c *control) UnplugVM(ctx context.Context, r *pb.UnplugVMRequest) (*pb.Host
 }
 
 // freeze freezes the file systems of the guest that uses a volume, for a snapshot. If that fails,
-// the snapshot is only crash-consistent.
-func (h *Host) freeze(ctx context.Context, volume string) {
-	vm := h.vms.UserOf(volume)
-	if vm == "" {
-		return
+// the snapshot is only crash-consistent. The reply names the VM, as FrozenVm too if it is frozen now.
+func (h *Host) freeze(ctx context.Context, volume string) *pb.CutReply {
+	rep := &pb.CutReply{RunningVm: h.vms.UserOf(volume)}
+	if rep.RunningVm == "" {
+		return rep
 	}
-	if err := h.vms.Freeze(ctx, vm); err != nil && !errors.Is(err, status.Unsupported) {
-		h.log.Warn("cannot freeze the guest's file systems; the snapshot is only crash-consistent", "vm", vm, "volume", volume, "err", err)
+	switch err := h.vms.Freeze(ctx, rep.RunningVm); {
+	case err == nil:
+		rep.FrozenVm = rep.RunningVm
+	case !errors.Is(err, status.Unsupported):
+		h.log.Warn("cannot freeze the guest's file systems; the snapshot is only crash-consistent", "vm", rep.RunningVm, "volume", volume, "err", err)
+		rep.FreezeProblem = fmt.Sprintf("the freeze failed: %.300q", status.Plain(err)) // the guest has written part of it
 	}
+	return rep
 }
 
 // thaw thaws the guest's file systems, and returns the VM's name if they were still frozen.

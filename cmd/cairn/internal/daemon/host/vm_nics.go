@@ -23,7 +23,7 @@ const gateRetry = time.Second
 // openGate opens the filter that bridged NICs need. If that fails, the host runs without bridged
 // NICs.
 func (h *Host) openGate() {
-	h.network = agent.Network{User: h.cfg.UserNICs}
+	h.network = agent.Network{User: h.cfg.UserNICs, Upgraded: h.pastDowngrade}
 	if len(h.cfg.Bridges) == 0 {
 		return
 	}
@@ -90,7 +90,7 @@ func (h *Host) nicMetrics(emit func(prometheus.Metric)) {
 				v    uint64
 				kind string
 			}{{metrics.NICBytes, n.RxBytes, "in"}, {metrics.NICBytes, n.TxBytes, "out"}, {metrics.NICPackets, n.RxPackets, "in"}, {metrics.NICPackets, n.TxPackets, "out"},
-				{metrics.NICDropped, n.Forged, "forged"}, {metrics.NICDropped, n.Closed, "closed"}} {
+				{metrics.NICDropped, n.Forged, "forged"}, {metrics.NICDropped, n.Closed, "closed"}, {metrics.NICDropped, n.Limited, "limited"}} {
 				emit(m.f.Of(float64(m.v), vm, n.Nic.Name, m.kind))
 			}
 		}

@@ -59,15 +59,16 @@ func cutReply(c *gateway.Frozen, err error) *pb.CutReply {
 // PrepareCut implements pb.HostControlServer. If a guest with a guest agent uses the volume, its
 // file systems stay frozen until the last step of the snapshot.
 func (c *control) PrepareCut(ctx context.Context, r *pb.CutRequest) (*pb.CutReply, error) {
-	c.h.freeze(ctx, r.Volume)
+	rep := c.h.freeze(ctx, r.Volume)
 	err := c.h.vms.SaveTPM(ctx, r.Volume) // now, so that HoldCut rarely has to while other volumes wait
 	if err == nil {
 		err = c.h.gw.PrepareFreeze(ctx, r.Volume, r.Owner)
 	}
 	if err != nil {
 		c.h.thaw(r.Volume)
+		return cutReply(nil, err), nil
 	}
-	return cutReply(&gateway.Frozen{}, err), nil
+	return rep, nil
 }
 
 // HoldCut implements pb.HostControlServer.

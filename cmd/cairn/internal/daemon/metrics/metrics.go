@@ -169,7 +169,7 @@ var (
 	NbdConns    = gauge("nbd_connections", "NBD connections.", "volume")
 	NICBytes    = counter("vm_nic_bytes_total", "Bytes that a VM's NIC has received (in) and sent (out) since the VM started on this host.", "vm", "nic", "direction")
 	NICPackets  = counter("vm_nic_packets_total", "Packets that a VM's NIC has received (in) and sent (out) since the VM started on this host.", "vm", "nic", "direction")
-	NICDropped  = counter("vm_nic_dropped_packets_total", "Packets dropped at a VM's NIC: sent from a spoofed address (forged), or while this host was fenced (closed).", "vm", "nic", "reason")
+	NICDropped  = counter("vm_nic_dropped_packets_total", "Packets dropped at a VM's NIC: sent from a spoofed address (forged), while this host was fenced (closed), or over its bandwidth limit (limited).", "vm", "nic", "reason")
 	NbdLatency  = prometheus.NewDesc("cairn_nbd_latency_seconds", "NBD latency, from the last byte of a request to its reply.", []string{"volume", "op"}, nil)
 )
 

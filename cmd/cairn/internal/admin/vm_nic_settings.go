@@ -1,0 +1,93 @@
+// This file changes the settings of a VM's NIC.
+
+package admin
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// NICChange describes new settings of a NIC. A nil field changes nothing.
+type NICChange struct {
+	Allow     *[]string // inbound firewall rules; empty allows everything
+	Addrs     *[]string // or state.NoAddress
+	Gateways  *[]string // empty: the network's
+	DNS       *[]string // likewise
+	Trunks    *[]string
+	ExtraMACs *[]string
+	MTU       *uint32
+	Bandwidth *uint64 // bytes per second
+	Model     *string
+	BootFile  *string
+}
+
+func (to NICChange) apply(n *pb.NIC) (err error) {
+	list := func(change *[]string, was []string) []string { return nonEmpty(valueOr(change, was)) }
+	n.Allow, n.Addrs, n.OwnGateways, n.OwnDns = valueOr(to.Allow, n.Allow), list(to.Addrs, n.Addrs), list(to.Gateways, n.OwnGateways), list(to.DNS, n.OwnDns)
+	n.Trunks, n.ExtraMacs = list(to.Trunks, n.Trunks), list(to.ExtraMACs, n.ExtraMacs)
+	n.Mtu, n.BandwidthBytes, n.BootFile = valueOr(to.MTU, n.Mtu), valueOr(to.Bandwidth, n.BandwidthBytes), valueOr(to.BootFile, n.BootFile)
+	if to.Addrs != nil && len(n.Addrs) == 0 {
+		return status.Errorf(status.Invalid, "give the NIC an address, or %s", state.NoAddress)
+	}
+	if to.Model != nil {
+		n.Model, err = nicModel(*to.Model)
+	}
+	return err
+}
+
+// SetNIC changes a NIC. The firewall of a running VM follows immediately; its guest gets another MTU,
+// model or boot file at the next start.
+func (s VMService) SetNIC(ctx context.Context, name, card string, to NICChange) error {
+	vm, old, err := s.changeNICs(ctx, name, func(vm *pb.VM) error {
+		at := slices.IndexFunc(vm.Nics, func(n *pb.NIC) bool { return n.Name == card })
+		switch {
+		case at < 0:
+			return noNIC(name, card)
+		case state.InMotion(vm): // the target would keep the old rules
+			return status.Errorf(status.Held, "VM %s is migrating: retry when it has arrived", name)
+		}
+		if to.Addrs != nil && vm.Host != "" {
+			if h, err := s.Meta.Host(ctx, vm.Host); err != nil || !state.HasFeature(h.Host, state.FeatureNICSettings) {
+				return cmp.Or(err, status.Errorf(status.Unsupported, "host %s cannot change the addresses of a running VM: upgrade it, or stop the VM first", vm.Host))
+			}
+		}
+		return to.apply(vm.Nics[at])
+	})
+	if err != nil {
+		return err
+	}
+	if to.Addrs != nil || to.BootFile != nil {
+		s.warnOfNetworkBoot(vm)
+	}
+	at := slices.IndexFunc(vm.Nics, func(n *pb.NIC) bool { return n.Name == card })
+	was, is := old.Nics[at], vm.Nics[at]
+	if vm.Host != "" && is.Bridge != state.UserMode {
+		err = metaclient.TellHost(ctx, s.Meta, vm.Host, pb.HostControlClient.PlugNIC, &pb.NICRequest{Vm: name, Nic: card})
+		if err != nil && status.Of(err) != status.NotFound { // NotFound: it is not running yet
+			return status.Errorf(status.Of(err), "the definition of VM %s has changed, but the running VM could not follow; run the command again: %w", name, err)
+		}
+		if !slices.Equal(was.Addrs, is.Addrs) && len(is.Addrs) > 0 {
+			s.Say("from now on the guest can send only from the new addresses of %s", card)
+		}
+	}
+	if vm.Host != "" && (was.Mtu != is.Mtu || was.Model != is.Model || was.BootFile != is.BootFile) {
+		s.Say("VM %s must be stopped and started to get the MTU, model or boot file of %s; a guest reboot is not enough", name, card)
+	}
+	return s.followNICs(ctx, old, vm)
+}
+
+// doWithNICs submits a command that may have NIC settings, which an older leader would store without
+// effect.
+func (s *Session) doWithNICs(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
+	if state.UsesNICSettings(cmd) && slices.ContainsFunc(s.Meta.Nodes(ctx), func(n *pb.NodeReply) bool { return n.Leader && n.Format < state.NICSettingsFormat }) {
+		return nil, status.Errorf(status.Unsupported, "this cluster cannot yet give NICs an MTU, trunks, further MACs, a bandwidth limit, source rules or such gateways: "+
+			"upgrade every machine, then run `cairn upgrade finish`")
+	}
+	return s.Meta.Do(ctx, cmd)
+}

@@ -1,0 +1,61 @@
+// This file finds the mistakes for which cloud-init ignores user data.
+
+package seed
+
+import (
+	"bytes"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// userData returns the content of the file user-data, which must not be empty.
+func userData(given []byte) []byte {
+	if len(given) == 0 {
+		return []byte("#cloud-config\n{}\n")
+	}
+	return given
+}
+
+// otherFormats are the beginnings by which cloud-init recognises the formats other than cloud-config.
+var otherFormats = []string{"\x1f\x8b", "#!", "#include", "#part-handler", "#cloud-boothook", "#cloud-config-archive", "#cloud-config-jsonp", "## template: jinja"}
+
+// oddSpace matches a space other than ASCII's where YAML needs one. Web pages put them there.
+var oddSpace = regexp.MustCompile(`^ *(- +)*(-|[\w-]+:)?[\x{a0}\x{2000}-\x{200b}\x{202f}\x{3000}]`)
+
+// UserDataProblem says why cloud-init would ignore all or part of the user data, or returns "".
+func UserDataProblem(data []byte) string {
+	head := data[:min(len(data), 4096)]
+	begins := func(prefix string) bool {
+		text := bytes.TrimSpace(data)
+		return len(text) >= len(prefix) && bytes.EqualFold(text[:len(prefix)], []byte(prefix))
+	}
+	switch {
+	case len(data) == 0 || slices.ContainsFunc(otherFormats, begins) || bytes.Contains(bytes.ToLower(head), []byte("mime-version:")):
+		return ""
+	case !begins("#cloud-config"):
+		first, _, _ := bytes.Cut(bytes.TrimSpace(head), []byte("\n"))
+		return fmt.Sprintf("it does not begin with #cloud-config or #!, but with %.40q", first)
+	}
+	for i, line := range bytes.Split(data, []byte("\n")) {
+		if oddSpace.Match(line) {
+			return fmt.Sprintf("line %d has a no-break space or another special space: replace it with an ordinary one", i+1)
+		}
+	}
+	var top any
+	if err := yaml.Unmarshal(data, &top); err != nil {
+		text := "it is not valid YAML: " + strings.Join(strings.Fields(strings.TrimPrefix(err.Error(), "yaml: ")), " ")
+		if bytes.Contains(data, []byte("\t")) {
+			text += "; indent with spaces, not tabs"
+		}
+		return text
+	}
+	switch top.(type) {
+	case nil, map[string]any, map[any]any:
+		return ""
+	}
+	return "it is not a YAML mapping: write lines such as `hostname: web`"
+}
