@@ -30,6 +30,7 @@ type vmFigure struct {
 	rounds     int
 	most       float64 // limit for every round; 0: the round only has to succeed
 	least      float64 // minimum for the median; 0: none
+	follows    bool    // on four hosts, with the default rebalancing of a new cluster
 	run        func(ctx context.Context, l *vmLab) error
 }
 
@@ -45,6 +46,8 @@ var vmFigures = []vmFigure{
 	{name: "pause", what: "difference between measured and reported downtime", unit: "ms", most: 100, rounds: 10, run: reportedPauses},
 	{name: "busy", what: "downtime of a guest that dirties memory faster than a 1 Gbit/s link", unit: "s", most: 1, rounds: 10, run: busyPauses},
 	{name: "network", what: "throughput of a bridged NIC ÷ plain QEMU's", least: 0.9, rounds: 5, run: throughput},
+	{name: "follow", what: "live migration to a host without the data, until 90 % of reads are local", unit: "s", most: 120, rounds: 5, follows: true, run: followMigration},
+	{name: "follow-lost", what: "failover to a host without the data, until 90 % of reads are local", unit: "s", most: 120, rounds: 5, follows: true, run: followFailover},
 	{name: "lost", what: "VM failover after a host dies", unit: "s", most: 15, rounds: 50, run: lostHosts},
 	{name: "lost-leader", what: "VM failover after a host and the metadata leader die", unit: "s", most: 15, rounds: 50, run: lostLeaders},
 	{name: "gateway", what: "automatic I/O recovery of a libvirt guest after its gateway dies", unit: "s", rounds: 20, run: libvirtKills},
@@ -133,7 +136,7 @@ func chosen(names []string) (out []vmFigure, err error) {
 func (c *VMConfig) measure(ctx context.Context, f vmFigure) (out VMFigure, accel string, err error) {
 	out = VMFigure{Name: f.name, What: f.what, Wanted: f.wanted(), Unit: f.unit, Rounds: cmp.Or(c.Rounds, f.rounds), Each: []float64{}}
 	c.talk("%s: %s", f.name, f.what)
-	l, err := startVMs(ctx, c, &out)
+	l, err := startVMs(ctx, c, &out, f.follows)
 	if err != nil {
 		return out, "", err
 	}

@@ -59,12 +59,19 @@ const (
 	wrongMax = 3                      // failed rounds after which the rest are skipped
 )
 
-func startVMs(ctx context.Context, cfg *VMConfig, out *VMFigure) (*vmLab, error) {
-	c, err := cluster.Start(ctx, cluster.Config{Bin: cfg.Bin, Args: []string{"--bridge", lanBridge}})
+func startVMs(ctx context.Context, cfg *VMConfig, out *VMFigure, follows bool) (*vmLab, error) {
+	hosts := 3
+	if follows {
+		hosts = 4
+	}
+	c, err := cluster.Start(ctx, cluster.Config{Bin: cfg.Bin, Hosts: hosts, Args: []string{"--bridge", lanBridge}})
 	if err != nil {
 		return nil, err
 	}
 	l := &vmLab{Cluster: c, cfg: cfg, out: out}
+	if follows {
+		return l, nil
+	}
 	if err := l.do(ctx, "place", "policy", "--rebalance", "off"); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}

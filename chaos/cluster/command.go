@@ -204,6 +204,8 @@ type VM struct {
 	Accel   string `json:"accel"`
 	Console string `json:"console"` // the socket of its serial port
 	Pid     int    `json:"pid"`     // of its QEMU
+
+	LocalReads float64 `json:"localReads"` // share of its recent reads
 }
 
 // ShowVM returns a VM's state.

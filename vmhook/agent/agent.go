@@ -226,6 +226,9 @@ func (a *Agent) start(ctx context.Context, v *pb.VM, e *vm) (*machine.Machine, e
 	}
 	for _, name := range e.volumes.all() {
 		uri, err := a.cfg.Volumes.Attach(ctx, name)
+		if errors.Is(err, status.Permission) { // its key is wrong, or its key service refuses it
+			err = platform.Fault(err)
+		}
 		if err != nil {
 			return fail(fmt.Errorf("VM %s: attach volume %s: %w", e.name, name, err))
 		}
@@ -441,6 +444,16 @@ func (a *Agent) UserOf(volume string) string {
 		}
 	}
 	return ""
+}
+
+// Volumes returns the volumes of a running machine.
+func (a *Agent) Volumes(name string) []string {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if e := a.vms[name]; e != nil {
+		return e.volumes.all()
+	}
+	return nil
 }
 
 // Pause stops the guest's vCPUs.

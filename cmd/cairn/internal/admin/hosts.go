@@ -34,7 +34,7 @@ func (s HostService) Show(ctx context.Context, name string) (*HostDetail, error)
 	if err != nil {
 		return nil, err
 	}
-	d := &HostDetail{Host: health.ViewHost(h), Volumes: []string{}, VMs: []string{}, Copies: []HostCopy{}, Labels: h.Host.Labels}
+	d := &HostDetail{Host: health.ViewHost(h), Volumes: []string{}, VMs: []string{}, Copies: []HostCopy{}, Labels: h.Host.Labels, Platform: viewPlatform(h.Host)}
 	err = s.Volumes().Each(ctx, AllVolumes(), func(v *pb.Volume) error {
 		if v.HolderHost == name && v.HolderSession != "" {
 			d.Volumes = append(d.Volumes, v.Name)
@@ -113,6 +113,8 @@ type HostDetail struct {
 	Volumes []string          `json:"attached"` // volumes attached on the host
 	VMs     []string          `json:"vms"`
 	Copies  []HostCopy        `json:"copies"` // volumes with a replica on the host
+
+	Platform HostPlatform `json:"platform"`
 
 	Departures []Departure `json:"departures,omitempty"` // while it is being evacuated
 }

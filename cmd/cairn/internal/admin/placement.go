@@ -29,11 +29,12 @@ type Explained struct {
 
 // Score is a host's placement score.
 type Score struct {
-	Host    string             `json:"host"`
-	Refused string             `json:"refused,omitempty"` // why the VM does not fit
-	Sum     float64            `json:"sum"`               // sum of weight × value
-	Values  map[string]float64 `json:"values"`
-	Weights map[string]float64 `json:"weights"`
+	Host     string             `json:"host"`
+	Refused  string             `json:"refused,omitempty"`  // why the VM does not fit
+	Obstacle string             `json:"obstacle,omitempty"` // why a running VM cannot migrate live to the host
+	Sum      float64            `json:"sum"`                // sum of weight × value
+	Values   map[string]float64 `json:"values"`
+	Weights  map[string]float64 `json:"weights"`
 }
 
 // PlaceStep is a possible next step for a VM, with its cost.
@@ -50,7 +51,7 @@ type PlaceStep struct {
 func ViewExplain(vm string, ans *pb.PlaceAnswer) Explained {
 	v := Explained{VM: vm, Host: ans.Host, Reason: ans.Reason, Scores: []Score{}, Steps: []PlaceStep{}}
 	for _, s := range ans.Scores {
-		x := Score{Host: s.Host, Refused: s.Refused, Sum: s.Sum, Values: map[string]float64{}, Weights: map[string]float64{}}
+		x := Score{Host: s.Host, Refused: s.Refused, Obstacle: s.Obstacle, Sum: s.Sum, Values: map[string]float64{}, Weights: map[string]float64{}}
 		for _, t := range s.Terms {
 			x.Values[t.Name], x.Weights[t.Name] = t.Value, t.Weight
 		}
@@ -70,10 +71,11 @@ type Policy struct {
 	QuantumMs int64              `json:"quantumMs"`
 	DelayMs   int64              `json:"delayMs"`
 	RestartMs int64              `json:"restartMs"` // -1: never
-	Rebalance string             `json:"rebalance"` // off, data, all
+	Rebalance string             `json:"rebalance"` // off, follow, data, all
 	Moves     uint32             `json:"movesAtOnce"`
 	Bytes     uint64             `json:"bytesAtOnce"`
-	CoolMs    int64              `json:"coolAfterMs"` // -1: never
+	Rate      uint64             `json:"bytesPerSecond"` // of automatic chunk moves
+	CoolMs    int64              `json:"coolAfterMs"`    // -1: never
 	CoolAbove uint32             `json:"coolAbovePercent"`
 	Weights   map[string]float64 `json:"weights"`
 
@@ -85,6 +87,7 @@ func ViewPolicy(p *pb.Placement) Policy {
 	return Policy{Policy: cmp.Or(p.GetPolicy(), "local"), Order: cmp.Or(p.GetOrder(), "fifo"), AgeMs: cmp.Or(p.GetAgeMs(), 3600_000), QuantumMs: cmp.Or(p.GetQuantumMs(), 60_000),
 		DelayMs: cmp.Or(p.GetDelayMs(), 5000), Weights: p.GetWeights(), MigrationBandwidth: p.GetMigrationBandwidthBytes(),
 		RestartMs: cmp.Or(p.GetRestartMs(), 30_000), Rebalance: cmp.Or(p.GetRebalance(), "off"), Moves: uint32(cmp.Or(int64(p.GetMovesAtOnce()), 4)), Bytes: uint64(cmp.Or(int64(p.GetBytesAtOnce()), 1<<30)),
+		Rate:   cmp.Or(p.GetBytesPerSecond(), state.DefaultMoveRate),
 		CoolMs: cmp.Or(p.GetCoolMs(), 3600_000), CoolAbove: uint32(cmp.Or(int64(p.GetCoolPercent()), 70))}
 }
 
@@ -101,7 +104,7 @@ func (v Policy) Rows() [][]string {
 	}
 	return [][]string{{"policy", placement.InWords(v.Policy)}, {"queue order", placement.InWords(v.Order)}, {"ageing limit", ms(v.AgeMs)}, {"batch VM time slice", ms(v.QuantumMs)},
 		{"wait for a local host", ms(max(v.DelayMs, 0))}, {"weights", formatWeights(v.Weights)},
-		{"restart VMs of a down host after", restart}, {"automatic rebalancing", v.Rebalance},
+		{"restart VMs of a down host after", restart}, {"automatic rebalancing", v.Rebalance}, {"rebalancing rate", ids.FormatSize(v.Rate) + "/s"},
 		{"move to slow stores", tieringRule(v)},
 		{"bandwidth of a live migration", bandwidth},
 		{"concurrent moves", fmt.Sprintf("%s, %s of chunks", units.Count(v.Moves, "VM"), ids.FormatSize(v.Bytes))}}

@@ -18,6 +18,7 @@ import (
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/vmhook/platform"
 )
 
 // maxConflictRetries limits the retries after a concurrent change of the same VM.
@@ -61,30 +62,7 @@ func (s VMService) Start(ctx context.Context, name, host string, noWait bool) er
 	case host != "":
 		return s.startOn(ctx, vm, host)
 	}
-	for range maxConflictRetries {
-		rep, perr := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_PlaceVm{PlaceVm: &pb.PlaceVM{Vm: name}}})
-		if k := status.Of(perr); !noWait && (k == status.NoSpace || k == status.Unavailable) {
-			if err := s.setDesired(ctx, name, "running", "", &pb.VMQueue{Step: state.StepQueued, Reason: perr.Error()}); err != nil {
-				return err
-			}
-			s.Say("%v", perr)
-			return s.waitStart(ctx, name)
-		}
-		if perr != nil {
-			return perr
-		}
-		if err = s.startOn(ctx, vm, rep.PlaceHost); state.IsOverVMQuota(err) {
-			return err
-		}
-		s.Say("on %s: %s", rep.PlaceHost, rep.PlaceReason)
-		if !errors.Is(err, status.Conflict) && !errors.Is(err, status.NoSpace) {
-			return err
-		}
-		if vm, err = s.Get(ctx, name); err != nil { // a concurrent change came first
-			return err
-		}
-	}
-	return status.Errorf(status.Conflict, "VM %s could not be placed after %d attempts because of concurrent changes: retry", name, maxConflictRetries)
+	return s.startAnywhere(ctx, vm, noWait)
 }
 
 // startOn binds a VM to a host and starts it there.
@@ -93,7 +71,10 @@ func (s VMService) startOn(ctx context.Context, vm *pb.VM, host string) error {
 	if err := s.Do(ctx, &pb.Command{Op: &pb.Command_BindVm{BindVm: &pb.BindVM{Vm: vm.Name, Revision: vm.Revision, Host: host, Desired: "running"}}}); err != nil {
 		return err
 	}
-	err := metaclient.TellHost(ctx, s.Meta, host, pb.HostControlClient.StartVM, &pb.VMRef{Vm: vm.Name})
+	rep, err := metaclient.OnHost(ctx, s.Meta, host, pb.HostControlClient.StartVM, &pb.VMRef{Vm: vm.Name})
+	if rep.GetHostFault() {
+		err = platform.Fault(err)
+	}
 	if err == nil || before == "running" {
 		return err
 	}
@@ -115,6 +96,8 @@ func (s VMService) waitStart(ctx context.Context, name string) error {
 			return err
 		}
 		switch q := vm.GetQueue(); {
+		case len(q.GetFailedStarts()) > 0 && vm.Desired == "stopped":
+			return status.Errorf(status.Conflict, "VM %s was not started: %s", name, q.Reason)
 		case vm.Desired == "stopped":
 			return status.Errorf(status.Conflict, "VM %s was stopped while it waited for a host: %s", name, units.Dash(q.GetReason()))
 		case q.GetStep() == "":
@@ -210,7 +193,7 @@ func (s VMService) Stop(ctx context.Context, name string, force bool, timeout ti
 	}
 	if vm.Host == "" {
 		s.Say("VM %s is stopped", name)
-		if vm.Desired == "stopped" && vm.GetQueue().GetCrashedOn() == "" {
+		if vm.Desired == "stopped" && vm.GetQueue().GetCrashedOn() == "" && len(vm.GetQueue().GetFailedStarts()) == 0 {
 			return nil
 		}
 		return s.setDesired(ctx, name, "stopped", "", nil) // it was waiting for a host

@@ -45,6 +45,10 @@ type VM struct {
 	StaleSeed       bool              `json:"staleSeed,omitempty"`       // its cloud-init seed is renewed at its next start
 	VMGuest
 
+	// LocalReads is the share of its recent reads, from 0 to 1, that its host has served from its own
+	// stores. It is absent until the VM has read on that host.
+	LocalReads *float64 `json:"localReads,omitempty"`
+
 	Step     string `json:"step,omitempty"`   // scheduling step: queued, starting, evicting, migrating, switched, landed, returning
 	Reason   string `json:"reason,omitempty"` // why it is on this host, or still waiting
 	Class    string `json:"class,omitempty"`  // service or batch
@@ -104,6 +108,10 @@ func (s VMService) View(ctx context.Context, vm *pb.VM) VM {
 	case err == nil:
 		w.State, w.Accel, w.Pid, w.Console, w.Log, w.Why, w.IPs = rep.State, rep.Accel, rep.Pid, rep.Console, rep.Log, rep.Why, rep.Addresses
 		w.NICs = nicViews(vm, rep.Nics)
+		if rep.ReadBlocks > 0 {
+			share := float64(rep.LocalBlocks) / float64(rep.ReadBlocks)
+			w.LocalReads = &share
+		}
 		w.TransportsInUse = rep.Transports
 		w.Migration = progressOf(rep.Migration)
 	case rep == nil || status.Of(err) != status.NotFound:
@@ -134,6 +142,9 @@ func (w VM) Rows() [][]string {
 	rows = append(rows, w.VMGuest.rows()...)
 	if w.StaleSeed {
 		rows = append(rows, []string{"cloud-init seed", "out of date until the next `cairn vm start`"})
+	}
+	if share := w.LocalReads; share != nil {
+		rows = append(rows, []string{"local reads", fmt.Sprintf("%d %%", int(*share*100))})
 	}
 	for _, n := range w.NICs {
 		rows = append(rows, []string{n.Name, n.String()})

@@ -101,7 +101,7 @@ func (m *machines) config(sample string, n int, more ...string) string {
 func rackOf(n int) string { return fmt.Sprintf("r%d", min(n, 3)) }
 
 // start runs a daemon and waits for its ready line.
-func (m *machines) start(name string) {
+func (m *machines) start(name string, env ...string) {
 	m.t.Helper()
 	kind, n, _ := strings.Cut(name, "-")
 	file := name
@@ -109,7 +109,7 @@ func (m *machines) start(name string) {
 		file = "host-" + n
 	}
 	cmd := exec.Command(bin(m.t), kind, "run", "--config", filepath.Join(m.dir, file+".toml"))
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	cmd.Env, cmd.SysProcAttr = append(os.Environ(), env...), &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		m.t.Fatal(err)

@@ -29,6 +29,9 @@ func DownVMs(vms []*pb.VM, said map[string]*pb.HostStatusReply) (out []DownVM) {
 		case q.GetCrashedOn() != "":
 			d.What, d.Severity = "is stopped on host "+q.CrashedOn+": "+q.Reason, Critical
 			d.Next = fmt.Sprintf("`cairn vm show %[1]s` shows its last output; `cairn vm start %[1]s` retries, and `cairn vm stop %[1]s` clears this finding", vm.Name)
+		case vm.Desired == "stopped" && len(q.GetFailedStarts()) > 0:
+			d.What, d.Severity = "is stopped: "+q.Reason, Critical
+			d.Next = fmt.Sprintf("remove the cause and run `cairn vm start %[1]s`; `cairn vm stop %[1]s` clears this finding", vm.Name)
 		case vm.Desired == "stopped" || vm.GetNeeds().GetBatch():
 			continue
 		case q.GetStep() == state.StepQueued:

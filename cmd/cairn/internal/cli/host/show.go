@@ -40,6 +40,7 @@ func hostListCommand(c *command.Cluster) *cobra.Command {
 func hostRows(d *admin.HostDetail) [][]string {
 	rows := [][]string{{"host", d.Name}, {"state", health.Seen(d.Host)}, {"labels", units.Dash(health.FormatTags(d.Labels))},
 		{"addresses", fmt.Sprintf("data %s, control %s", d.Data, d.Control)}, {"VM capacity", fmt.Sprintf("%d CPUs, %s", d.CPUs, ids.FormatSize(d.Memory))}}
+	rows = append(rows, d.Platform.Rows()...)
 	for _, st := range d.Stores {
 		rows = append(rows, []string{"store " + st.ID[:8], fmt.Sprintf("%s: %s used of %s; %s", st.State, ids.FormatSize(st.Used), ids.FormatSize(st.Capacity), st.Label())})
 	}

@@ -47,7 +47,7 @@ func placePolicy(c *command.Cluster) *cobra.Command {
 	var out output.Flag
 	var age, quantum, delay, restart, cool time.Duration
 	var policy, order, rebalance string
-	var bytes uint64
+	var bytes, rate uint64
 	var migration uint64
 	var moves, above uint32
 	var weights map[string]string
@@ -68,7 +68,8 @@ func placePolicy(c *command.Cluster) *cobra.Command {
 					"rebalance": func() { p.Rebalance = rebalance }, "moves-at-once": func() { p.MovesAtOnce = moves },
 					"migration-bandwidth": func() { p.MigrationBandwidthBytes = migration },
 					"cool-after":          func() { p.CoolMs = cool.Milliseconds() }, "cool-above": func() { p.CoolPercent = above },
-					"bytes-at-once": func() { p.BytesAtOnce = bytes }, "weight": func() { p.Weights, err = parseWeights(weights) },
+					"rebalance-rate": func() { p.BytesPerSecond = rate },
+					"bytes-at-once":  func() { p.BytesAtOnce = bytes }, "weight": func() { p.Weights, err = parseWeights(weights) },
 				} {
 					if cmd.Flags().Changed(flag) {
 						put()
@@ -96,7 +97,8 @@ func placePolicy(c *command.Cluster) *cobra.Command {
 	units.SpanVar(f, &quantum, "quantum", 0, "time slice of a batch VM (default 1m)")
 	units.SignedVar(f, &delay, "delay", "time that a VM waits for a host with its data, for near-data (default 5s; -1ms for no wait)")
 	units.SignedVar(f, &restart, "restart-after", "time after which the VMs of an unreachable host restart elsewhere (default 30s; -1ms for never)")
-	f.StringVar(&rebalance, "rebalance", "", "automatic rebalancing: off, data, or all, which also live-migrates VMs (default off)")
+	f.StringVar(&rebalance, "rebalance", "", "automatic rebalancing: off; follow, which moves hot chunks to their VMs (default in new clusters); data, which also evens out stores; or all, which also migrates VMs")
+	units.SizeVar(f, &rate, "rebalance-rate", "0", "average rate of automatic chunk moves in the cluster, in bytes per second (default 128M)")
 	f.Uint32Var(&moves, "moves-at-once", 0, "maximum number of concurrent VM moves (default 4)")
 	units.SizeVar(f, &bytes, "bytes-at-once", "0", "maximum size of the chunks that move concurrently (default 1G)")
 	units.RateVar(f, &migration, "migration-bandwidth", "", "limit for each live migration, in bytes per second, such as 100M; 0 for none (default none)")

@@ -19,6 +19,7 @@ import (
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/vmhook/platform"
 )
 
 // control implements the HostControl gRPC service, which the command line and other hosts call. Its
@@ -237,7 +238,10 @@ func (c *control) StartVM(ctx context.Context, r *pb.VMRef) (*pb.HostReply, erro
 	if err != nil {
 		return reply(err), nil
 	}
-	return reply(c.h.startNow(ctx, vm)), nil
+	err = c.h.startNow(ctx, vm)
+	rep := reply(err)
+	rep.HostFault = platform.IsFault(err)
+	return rep, nil
 }
 
 // StopVM implements pb.HostControlServer.
@@ -298,6 +302,7 @@ func (c *control) ShowVM(ctx context.Context, r *pb.VMRef) (*pb.VMReply, error) 
 	}
 	rep := &pb.VMReply{Name: r.Vm, State: s.State, Accel: s.Accel, Pid: int64(s.PID), Console: s.Console, Log: s.Log, Qmp: s.QMP, Why: s.Detail, SharedMemory: s.Shared, Migration: c.h.migrations.last(r.Vm), Addresses: c.h.vms.Addresses(ctx, r.Vm)}
 	rep.Transports = c.h.vms.Transports(ctx, r.Vm)
+	c.h.addLocality(rep)
 	if rep.Nics, err = c.h.vms.NICs(ctx, r.Vm); err != nil {
 		c.h.log.Warn("cannot read the NICs of a VM", "vm", r.Vm, "err", err)
 	}
