@@ -234,6 +234,7 @@ test-packages: $(DEBIAN) $(RELEASED)
 # LONG=PATTERN runs only the matching long tests.
 PACKAGE_TESTS = $(shell grep -ho '^func Test[A-Za-z]*' cmd/packaging/*_test.go | cut -c 6- | grep -E '$(value LONG)')
 test-long: test-tools $(if $(PACKAGE_TESTS),test-packages) $(if $(LONG),,test-cores-full test-race) $(VERSITYGW) $(CINDER) $(QEMU_NEW)
+	CAIRN_TEST_LONG=1 $(TEST) -run TestLongEnsureWithoutVirtio ./chaos/guest # fetches its kernel
 	$(ISOLATED) CAIRN_TEST_LONG=1 CAIRN_QEMU_NEW=$(CURDIR)/$(QEMU_NEW)/usr/bin/qemu-system-x86_64 \
 	  CAIRN_VERSITYGW=$(CURDIR)/$(VERSITYGW) CAIRN_CINDER=$(CURDIR)/$(CINDER)/usr/lib/python3/dist-packages \
 	  $(TEST) -p 1 -timeout 6h -run '$(or $(value LONG),^TestLong)' \

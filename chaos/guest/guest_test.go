@@ -73,6 +73,15 @@ func TestEnsureAtOnce(t *testing.T) {
 	}
 }
 
+func TestLongEnsureWithoutVirtio(t *testing.T) {
+	testenv.Long(t)
+	img := ensure(t, testContext(t), Config{NoVirtio: true, Progress: func(s string) { t.Log(s) }})
+	modules, err := os.ReadFile(filepath.Join(filepath.Dir(img.Kernel), moduleOrderFile))
+	if err != nil || strings.Contains(string(modules), "virtio") || !strings.Contains(string(modules), "ahci") {
+		t.Errorf("it loads %q, %v", modules, err)
+	}
+}
+
 // boot starts a guest without a disk.
 func boot(t *testing.T, ctx context.Context) *machine.Machine {
 	t.Helper()

@@ -546,7 +546,7 @@ func (a *Agent) Refresh(ctx context.Context, volume string, sizeBytes uint64) er
 	var failed error
 	for _, e := range a.running() {
 		for _, d := range e.m.Spec().Disks {
-			if d.Name != volume || d.Kind != machine.Plain {
+			if d.Name != volume || d.Kind != machine.Plain || d.SATA { // see machine.Grow
 				continue
 			}
 			if !d.VhostUser {

@@ -50,8 +50,10 @@ const (
 // Grow tells the guest that the disk in the given slot now has sizeBytes. The disk's server must
 // already export that size. The current size is accepted, and a smaller one is an error.
 func (m *Machine) Grow(ctx context.Context, disk int, sizeBytes uint64) error {
-	if _, err := m.diskIn(disk); err != nil {
+	if d, err := m.diskIn(disk); err != nil {
 		return err
+	} else if d.SATA { // Linux takes a SATA disk with another size for another disk, and disables it
+		return status.Errorf(status.Unsupported, "VM %s gets the new size of SATA disk %s at its next start", m.spec.Name, d.Name)
 	}
 	if sizeBytes == 0 || sizeBytes%512 != 0 {
 		return status.Errorf(status.Invalid, "disk %d of VM %s: size %d is not a multiple of 512 bytes", disk, m.spec.Name, sizeBytes)

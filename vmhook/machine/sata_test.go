@@ -17,7 +17,7 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// A SATA disk flushes, discards, grows, and pauses its guest instead of failing, as a virtio disk does.
+// A SATA disk flushes, discards, and pauses its guest instead of failing, as a virtio disk does.
 func TestLongSATADiskKeepsTheGuarantees(t *testing.T) {
 	testenv.Long(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
@@ -60,18 +60,14 @@ func TestLongSATADiskKeepsTheGuarantees(t *testing.T) {
 	}
 
 	r.nbd.grow(2 * gib)
-	if err := r.m.Grow(ctx, sataSlot+2, 2*gib); err != nil {
-		t.Fatal(err)
-	}
-	if got := r.sh("echo 1 > /sys/block/sda/device/rescan; cat /sys/block/sda/size"); got != fmt.Sprint(2*gib/512) {
-		t.Errorf("the grown disk has %s sectors", got)
-	}
-	if err := r.m.Unplug(ctx, "v"); !errors.Is(err, status.Unsupported) {
-		t.Errorf("hot-unplug: %v", err)
+	for _, err := range []error{r.m.Grow(ctx, sataSlot+2, 2*gib), r.m.Unplug(ctx, "v")} {
+		if !errors.Is(err, status.Unsupported) {
+			t.Errorf("growth or hot-unplug: %v", err)
+		}
 	}
 
 	written := r.failWhileWriting("file")
-	r.state("io-error")
+	await(t, ctx, "a new connection fails too", func() bool { return r.m.Status().IOErrors >= 3 })
 	if err := os.Remove(r.nbd.errs); err != nil {
 		t.Fatal(err)
 	}
@@ -93,6 +89,9 @@ func TestLongSATADiskKeepsTheGuarantees(t *testing.T) {
 	r.guestErrors()
 	if out := r.sh("dmesg | grep -E 'exception Emask|resetting link' || true"); out != "" {
 		t.Errorf("the guest saw: %s", out)
+	}
+	if got := r.sh("for h in /sys/class/scsi_host/*; do echo - - - > $h/scan; done; cat /sys/block/sda/size"); got != fmt.Sprint(gib/512) {
+		t.Errorf("when the guest identifies its disk again, that has %s sectors", got)
 	}
 }
 

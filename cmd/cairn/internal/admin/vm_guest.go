@@ -140,6 +140,16 @@ func (s VMService) warnOfNetworkBoot(vm *pb.VM) {
 	}
 }
 
+// noteSATADisk says so if a running VM does not see the new size of a volume.
+func (s *Session) noteSATADisk(ctx context.Context, volume string) {
+	vms, _ := s.VMs().List(ctx) // the caller may not be allowed to, and the resize has succeeded
+	for _, vm := range vms {
+		if vm.Host != "" && state.SATAOf(vm, volume) != nil {
+			s.Say("VM %s must be stopped and started to see the new size of its SATA disk %s", vm.Name, volume)
+		}
+	}
+}
+
 // nicModel returns the stored form of a user's word for a NIC model.
 func nicModel(word string) (string, error) {
 	switch word {

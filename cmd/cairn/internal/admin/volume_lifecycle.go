@@ -95,6 +95,7 @@ func (s VolumeService) awaitNewSize(ctx context.Context, v *pb.Volume) error {
 	if err != nil {
 		return fmt.Errorf("volume %s has been resized, but its client on host %s does not see the new size yet: %w", v.Name, v.HolderHost, err)
 	}
+	s.noteSATADisk(ctx, v.Name)
 	return nil
 }
 
