@@ -62,7 +62,7 @@ func MigrationCancelled(vm *pb.VM) bool {
 	return vm.GetQueue().GetStep() == "" && strings.HasPrefix(vm.GetQueue().GetReason(), CancelledBy)
 }
 
-// minMigrationBandwidth keeps a limit without a unit from making a migration last for years.
+// minMigrationBandwidth refuses limits under which hardly any guest would arrive.
 const minMigrationBandwidth = 1 << 20
 
 // CheckMigrationBandwidth refuses an unusable limit, in bytes per second.

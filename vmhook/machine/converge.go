@@ -21,9 +21,9 @@ const (
 
 	throttleFirst, throttleStep, throttleMax = 30, 20, 99 // percent
 
-	throttledFor = 10 * time.Second // at throttleMax, before the limit exceeds downtimeUsual
-	lastCopies   = 3                // of the whole memory at downtimeMax, before the migration fails
-	stalledFor   = time.Minute      // without a byte sent, before the migration fails
+	throttledFor = 3 * time.Second // at throttleMax, before the limit exceeds downtimeUsual
+	lastCopies   = 3               // of the whole memory at downtimeMax, before the migration fails
+	stalledFor   = time.Minute     // without a byte sent, before the migration fails
 )
 
 // parameters returns QEMU's migration parameters. A bandwidth of 0 is unlimited.
