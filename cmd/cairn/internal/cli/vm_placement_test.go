@@ -78,7 +78,7 @@ func TestFailedStartTriesTheNextHost(t *testing.T) {
 	kernel := filepath.Join(m.dir, "boot", "kernel")
 	// The smallest kernel that QEMU accepts: a Multiboot header, and an instruction that halts.
 	image := "\x02\xb0\xad\x1b\x00\x00\x01\x00\xfe\x4f\x51\xe4" + "\x00\x00\x10\x00\x00\x00\x10\x00\x00\x00\x00\x00\x00\x00\x00\x00\x20\x00\x10\x00" + "\xfa\xf4"
-	if err := errors.Join(os.Mkdir(filepath.Dir(kernel), 0o755), os.WriteFile(kernel, []byte(image+strings.Repeat("\x00", 8192)), 0o644)); err != nil {
+	if err := errors.Join(os.MkdirAll(filepath.Dir(kernel), 0o755), os.WriteFile(kernel, []byte(image+strings.Repeat("\x00", 8192)), 0o644)); err != nil {
 		t.Fatal(err)
 	}
 	for n := 1; n <= 3; n++ {
