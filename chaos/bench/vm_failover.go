@@ -52,18 +52,18 @@ func (l *vmLab) lose(ctx context.Context, leader bool) error {
 	})
 }
 
-// awaitHealthy waits until all hosts and their fencing agents are up.
+// awaitHealthy waits until all hosts and their fencing agents are up. The number of witnesses is odd.
 func (l *vmLab) awaitHealthy(ctx context.Context) error {
 	return l.await(ctx, askEach, "all hosts and fencing agents respond", func() bool {
 		hosts, err := l.Hosts(ctx)
 		var witnesses []struct {
 			Heard bool `json:"heard"`
 		}
-		if err != nil || l.QueryWithin(ctx, vmWait, &witnesses, "host", "witnesses") != nil || len(witnesses) != len(hosts) {
+		if err != nil || l.QueryWithin(ctx, vmWait, &witnesses, "host", "witnesses") != nil || len(witnesses) < (len(hosts)-1)|1 {
 			return false
 		}
 		for i, h := range hosts {
-			if !h.Up || !witnesses[i].Heard {
+			if !h.Up || i < len(witnesses) && !witnesses[i].Heard {
 				return false
 			}
 		}
