@@ -68,7 +68,7 @@ func Domain(vm *pb.VM, socket string, v Version) (text string, lacks []string, e
 		line("    %s", cardXML(card, bootXML(vm, -1, state.BootDevice+card.Name)))
 	}
 	if len(vm.Nics) > 0 {
-		lacks = append(lacks, "the addresses, boot files, firewall rules and forwarded ports of its NICs")
+		lacks = append(lacks, "the addresses, boot files, firewall rules, VLAN trunks and forwarded ports of its NICs")
 	}
 	if vm.Display != "" {
 		line("    <graphics type='vnc' autoport='yes'/>\n    <video><model type='vga'/></video>")

@@ -52,10 +52,11 @@ func Blank(img []byte) bool {
 	return len(img) >= finish && bytes.Count(img[:finish], []byte{0}) == finish
 }
 
-// VolumeBytes returns the size of a volume for an image, with room for changes. A running guest does
+// VolumeBytes returns the size of a volume for an image, with room for changes even if its free space
+// is in two parts. A running guest does
 // not see its seed grow.
 func VolumeBytes(imageBytes int) uint64 {
-	return uint64(min(ImageMax, (2*imageBytes/blockBytes)*blockBytes+64<<10))
+	return uint64(min(ImageMax, (3*imageBytes/blockBytes)*blockBytes+64<<10))
 }
 
 // Fill plans to write the seed to a blank volume, which stays blank until the last phase.

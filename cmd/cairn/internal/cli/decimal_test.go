@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/spf13/cobra"
@@ -13,12 +14,12 @@ func TestFlagsWithLeadingZerosAreDecimal(t *testing.T) {
 	flags := 0
 	command.Walk(RootCommand(), func(cmd *cobra.Command) {
 		cmd.Flags().VisitAll(func(f *pflag.Flag) {
-			if f.Value.Set("10") != nil || f.Value.String() != "10" || f.Value.Type() == "string" {
+			if !strings.Contains(f.Value.Type(), "int") || strings.HasSuffix(f.Value.Type(), "Slice") {
 				return
 			}
 			flags++
 			for text, want := range map[string]string{"010": "10", "0090": "90", "100": "100"} {
-				if err := f.Value.Set(text); err != nil || f.Value.String() != want && f.Value.String() != text {
+				if err := f.Value.Set(text); err != nil || f.Value.String() != want {
 					t.Errorf("%s --%s %s is %s, %v", cmd.CommandPath(), f.Name, text, f.Value, err)
 				}
 			}
