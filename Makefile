@@ -215,6 +215,14 @@ $(QEMU_NEW): | deps
 	for d in *.deb; do dpkg-deb -x $$d ..; done; cd ..; rm -r apt; usr/bin/qemu-system-x86_64 --version
 	mv $@.new $@
 
+# A minimal Debian with cloud-init, which the tests of package seed run in namespaces.
+CLOUD_INIT := .cache/cloud-init
+$(CLOUD_INIT): | deps
+	rm -rf $@.new; mkdir -p $(@D); . /etc/os-release; \
+	from=$$(apt-get indextargets --format '$$(REPO_URI)' 'Created-By: Packages' "Codename: $$VERSION_CODENAME" 'Component: main' | head -n 1); \
+	mmdebstrap --quiet --variant=essential --include=cloud-init,netplan.io,openssh-client --dpkgopt=force-unsafe-io "$$VERSION_CODENAME" $@.new "$$from"
+	mv $@.new $@
+
 # The package of the last release, built from the git history by that release's own Makefile.
 RELEASED := .cache/package-978e5665
 .cache/package-%: | $(NFPM)
@@ -233,10 +241,10 @@ test-packages: $(DEBIAN) $(RELEASED)
 # race detector.
 # LONG=PATTERN runs only the matching long tests.
 PACKAGE_TESTS = $(shell grep -ho '^func Test[A-Za-z]*' cmd/packaging/*_test.go | cut -c 6- | grep -E '$(value LONG)')
-test-long: test-tools $(if $(PACKAGE_TESTS),test-packages) $(if $(LONG),,test-cores-full test-race) $(VERSITYGW) $(CINDER) $(QEMU_NEW)
+test-long: test-tools $(if $(PACKAGE_TESTS),test-packages) $(if $(LONG),,test-cores-full test-race) $(VERSITYGW) $(CINDER) $(CLOUD_INIT) $(QEMU_NEW)
 	CAIRN_TEST_LONG=1 $(TEST) -run TestLongEnsureWithoutVirtio ./chaos/guest # fetches its kernel
 	$(ISOLATED) CAIRN_TEST_LONG=1 CAIRN_QEMU_NEW=$(CURDIR)/$(QEMU_NEW)/usr/bin/qemu-system-x86_64 \
-	  CAIRN_VERSITYGW=$(CURDIR)/$(VERSITYGW) CAIRN_CINDER=$(CURDIR)/$(CINDER)/usr/lib/python3/dist-packages \
+	  CAIRN_CLOUD_INIT=$(CURDIR)/$(CLOUD_INIT) CAIRN_VERSITYGW=$(CURDIR)/$(VERSITYGW) CAIRN_CINDER=$(CURDIR)/$(CINDER)/usr/lib/python3/dist-packages \
 	  $(TEST) -p 1 -timeout 6h -run '$(or $(value LONG),^TestLong)' \
 	  $$(git grep -l '^func TestLong' -- '*_test.go' ':!cmd/packaging' | xargs -n 1 dirname | sort -u | sed 's,^,./,')
 

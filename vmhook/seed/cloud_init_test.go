@@ -58,10 +58,11 @@ func TestLongCloudInitAppliesOnlyTheChange(t *testing.T) {
 		if err := os.MkdirAll(filepath.Dir(name), 0o755); err != nil {
 			t.Fatal(err)
 		}
-		if err := os.WriteFile(name, []byte(text), 0o644); err != nil {
+		if err := os.WriteFile(name, []byte(text), 0o755); err != nil {
 			t.Fatal(err)
 		}
 	}
+	write("usr/local/bin/udevadm", "#!/bin/sh\n") // no udev runs here
 	write("etc/cloud/cloud.cfg", guestConfig)
 	write("etc/ssh/ssh_host_ed25519_key", "of the image")
 	write("etc/ssh/ssh_host_ed25519_key.pub", "of the image")

@@ -45,6 +45,18 @@ func (s ImageService) Import(ctx context.Context, name string, src image.Source,
 	return s.Volumes().startImport(ctx, importArgs{Name: name, Replicas: replicas, Image: true}, src)
 }
 
+// ImportOnHost is Import for a server, whose files and network its callers may not use: only a task
+// downloads the image.
+func (s ImageService) ImportOnHost(ctx context.Context, name string, src image.Source, replicas uint32) error {
+	if !image.IsHTTP(src.Path) {
+		return status.Errorf(status.Invalid, "%.80q is not an HTTP or HTTPS URL", src.Path)
+	}
+	if err := s.Volumes().Unnamed(ctx, name); err != nil {
+		return err
+	}
+	return s.Volumes().startImport(ctx, importArgs{Name: name, Replicas: replicas, Image: true, onlyTask: true}, src)
+}
+
 // finishImage turns an imported volume into a base image. It can be repeated.
 func (s ImageService) finishImage(ctx context.Context, name, from string) error {
 	if s.run == nil {

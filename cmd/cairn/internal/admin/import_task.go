@@ -41,6 +41,8 @@ type importArgs struct {
 	URL       string `json:"url"`
 	Format    string `json:"format,omitempty"`
 	SHA256    []byte `json:"sha256,omitempty"`
+
+	onlyTask bool // this process must not read the image itself
 }
 
 // importCursor is the cursor of stepCopy.
@@ -68,6 +70,9 @@ func (s VolumeService) startImport(ctx context.Context, args importArgs, src ima
 		if why, err = s.importAsTask(ctx, args); why == "" {
 			return err
 		}
+	}
+	if args.onlyTask {
+		return status.Errorf(status.Invalid, "no host can import this image (%s): run `cairn image import` on a host", why)
 	}
 	run, err := s.Tasks().Here(why)
 	if err != nil {
@@ -121,6 +126,9 @@ func (s VolumeService) importAsTask(ctx context.Context, args importArgs) (why s
 		return "", err
 	}
 	if t, _ = s.Tasks().Get(ctx, t.Id); t.GetState() != pb.TaskState_TASK_STATE_FAILED || t.GetProgress().GetStep() != "" {
+		return "", err
+	}
+	if args.onlyTask {
 		return "", err
 	}
 	s.Say("task %d failed on host %s, so this command tries itself: %s", t.Id, t.Host, t.Reason)

@@ -96,16 +96,6 @@ type eventsAfter struct {
 	Last  uint64 `json:"-" query:"last" doc:"return only this many of the latest events"`
 }
 
-type newVM struct {
-	Name    string   `json:"name" doc:"name"`
-	Disks   []string `json:"disks" doc:"volumes to use as disks; the VM boots from the first"`
-	CPUs    uint32   `json:"cpus,omitempty" doc:"number of vCPUs; default 1"`
-	Memory  uint64   `json:"memoryBytes,omitempty" doc:"memory in bytes; default 512 MiB"`
-	Display bool     `json:"display,omitempty" doc:"add a VNC display"`
-
-	Transport string `json:"transport,omitempty" sample:"vhost-user" doc:"transport of all its disks: nbd or vhost-user; default nbd"`
-}
-
 type startVM struct {
 	named
 	Host string `json:"host,omitempty" doc:"host to start on; default: chosen by the scheduler"`

@@ -5,10 +5,8 @@ package api
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"net/http"
 	"strconv"
-	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -45,7 +43,6 @@ var vmOps = []op{
 			vm, err := s.VMs().Get(ctx, in.Name)
 			return viewVM(ctx, s, vm, err)
 		}),
-	mutate(http.MethodPost, "/vms", "createVM", "Create a VM", putVM, createVMCommandLine, createVM),
 	mutate(http.MethodPost, "/vms/{name}/start", "startVM", "Start a VM", bindVM,
 		func(in startVM) []string {
 			return appendIf([]string{"vm", "start", in.Name}, in.Host != "", "--host", in.Host)
@@ -118,26 +115,4 @@ func removeVM(ctx context.Context, s *admin.Session, in vmRemoval) (none, error)
 		return none{}, status.Errorf(status.Invalid, "keep: %w", err)
 	}
 	return none{}, s.VMs().Remove(ctx, in.Name, keep)
-}
-
-func createVMCommandLine(in newVM) []string {
-	cmd := []string{"vm", "create", in.Name, "--volume", strings.Join(in.Disks[:min(1, len(in.Disks))], "")}
-	for _, d := range in.Disks[min(1, len(in.Disks)):] {
-		cmd = append(cmd, "--disk", d)
-	}
-	cmd = appendIf(cmd, in.CPUs > 0, "--cpus", fmt.Sprint(in.CPUs))
-	cmd = appendIf(cmd, in.Transport != "", "--transport", in.Transport)
-	return appendIf(appendIf(cmd, in.Memory > 0, "--memory", sizeWord(in.Memory)), in.Display, "--display", "vnc")
-}
-
-func createVM(ctx context.Context, s *admin.Session, in newVM) (*admin.VM, error) {
-	if len(in.Disks) == 0 {
-		return nil, status.Errorf(status.Invalid, "a VM needs a boot volume: specify one in disks")
-	}
-	vm := &pb.VM{Name: in.Name, Volume: in.Disks[0], Disks: in.Disks[1:], Cpus: in.CPUs, MemoryBytes: in.Memory}
-	if in.Display {
-		vm.Display = "vnc"
-	}
-	vm, err := s.VMs().Create(ctx, vm, admin.VMFrom{}, in.Transport)
-	return viewVM(ctx, s, vm, err)
 }

@@ -67,6 +67,11 @@ export interface Bucket {
   maxUs: number;
 }
 
+export interface CDROM {
+  name: string;
+  volume?: string;
+}
+
 export interface Chunk {
   chunk: number;
   copies: ChunkCopy[];
@@ -123,6 +128,13 @@ export interface DeletedVM {
   until: string;
 }
 
+export interface Departure {
+  failure?: string;
+  obstacle?: string;
+  to?: string;
+  vm: string;
+}
+
 export interface DiskProblem {
   model?: string;
   path: string;
@@ -168,6 +180,14 @@ export interface Finding {
   what: string;
 }
 
+export interface Golden {
+  clones: string[];
+  created: string;
+  from: string;
+  name: string;
+  sizeBytes: number;
+}
+
 export interface Heat {
   known: boolean;
   volumes: HotVolume[];
@@ -207,6 +227,7 @@ export interface HostDetail {
   copies: HostCopy[];
   cpus: number;
   dataAddr: string;
+  departures?: Departure[];
   diskProblems?: DiskProblem[];
   drained: boolean;
   keyTroubles?: KeyTrouble[];
@@ -216,6 +237,7 @@ export interface HostDetail {
   maintenanceUntil?: string;
   memoryBytes: number;
   name: string;
+  platform: HostPlatform;
   program: string;
   silent: boolean;
   stores: Store[];
@@ -223,6 +245,21 @@ export interface HostDetail {
   vms: string[];
   vmsNotIsolated?: string;
   vmsTrouble?: string;
+}
+
+export interface HostPlatform {
+  accelerator?: string;
+  bridges?: string[];
+  cpuModels?: string[];
+  firmware?: string[];
+  keys?: string[];
+  machineTypes?: string[];
+  nat: boolean;
+  problem?: string;
+  qemu?: string;
+  qemuVersion?: string;
+  reported: boolean;
+  tpm: boolean;
 }
 
 export interface HostReport {
@@ -345,17 +382,37 @@ export interface Migration {
   vm: string;
 }
 
+export interface MigrationProgress {
+  bytesPerSecond: number;
+  downtimeLimitMs: number;
+  pass: number;
+  percent: number;
+  remainingBytes: number;
+  sentBytes: number;
+  throttlePercent: number;
+  totalBytes: number;
+}
+
 export interface NIC {
   addresses: string[];
   allow?: string[];
+  bandwidthBytes?: number;
+  bootFile?: string;
   bridge?: string;
   closed?: number;
+  dns?: string[];
+  extraMACs?: string[];
   forged?: number;
+  gateways?: string[];
+  limited?: number;
   mac: string;
+  model?: string;
+  mtu?: number;
   name: string;
   network?: string;
   rxBytes?: number;
   tap?: string;
+  trunks?: string[];
   txBytes?: number;
   vlan?: number;
 }
@@ -747,6 +804,7 @@ export interface Taken {
   flushedMs: number;
   frozenVMs?: string[];
   heldMs: number;
+  notFrozenVMs?: Record<string, string>;
   snapshots: string[];
 }
 
@@ -805,28 +863,39 @@ export interface User {
 export interface VM {
   accel?: string;
   addresses?: string[];
+  boot?: string[];
+  cdroms?: CDROM[];
   class?: string;
   console?: string;
   cpus: number;
   desired: string;
   disks: string[];
   display?: string;
+  generationId?: string;
+  hardware?: VMHardware;
   host?: string;
   lastLines?: string[];
+  localReads?: number;
   log?: string;
   memoryBytes: number;
+  migration?: MigrationProgress;
   name: string;
   nics?: NIC[];
   pid?: number;
   priority: number;
+  profile?: string;
   qemu?: QEMU;
   reason?: string;
   restart: string;
   revision: number;
+  sataDisks?: string[];
+  staleSeed?: boolean;
   state: string;
   step?: string;
   tenant?: string;
+  timezone?: string;
   transports?: Record<string, string>;
+  transportsInUse?: Record<string, string>;
   why?: string;
 }
 
@@ -843,6 +912,26 @@ export interface VMBackup {
   vm: string;
   volumes: string[];
   writtenBytes: number;
+}
+
+export interface VMHardware {
+  cpuModel?: string;
+  machineType?: string;
+  queues?: number;
+  uuid: string;
+}
+
+export interface VMNetwork {
+  bandwidthBytes?: number;
+  bridge: string;
+  dns?: string[];
+  gateways?: string[];
+  mtu?: number;
+  name: string;
+  ranges?: string[];
+  subnets: string[];
+  tenants?: string[];
+  vlan: number;
 }
 
 export interface VMSnapshot {
