@@ -116,6 +116,14 @@ func TestVMsRunInScopes(t *testing.T) {
 	m.await("! systemctl list-units --all | grep cairn-vm-")
 }
 
+// Tasks do not run with the weight of the daemons.
+func TestWorkerLeavesTheDaemonsSlice(t *testing.T) {
+	m := newNetwork(t).machine("host-1", "10.0.0.1")
+	m.run("dpkg --install new/*.deb; " + smallStore + `; systemctl enable --now cairn-meta cairn-host
+		head -c 1M /dev/urandom >data; cairn volume import v data; cairn snapshot create v@s; cairn volume clone v@s w; cairn volume flatten w`)
+	m.await("grep . /sys/fs/cgroup/system.slice/cairn-worker-*.scope/cgroup.procs")
+}
+
 // A reboot shuts guests down, forces those off that do not react, and starts them all again.
 func TestRebootShutsGuestsDown(t *testing.T) {
 	m := newNetwork(t).machine("host-1", "10.0.0.1")
