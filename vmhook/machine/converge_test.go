@@ -1,10 +1,17 @@
 package machine
 
 import (
+	"bufio"
+	"encoding/json"
+	"fmt"
+	"net"
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
+
+	"github.com/cairnstore/cairn/vmhook/qmp"
 )
 
 // The downtime limit rises with the passes, exceeds the usual maximum only after throttling has
@@ -57,4 +64,37 @@ func TestPacerGivesUpOnStalledStream(t *testing.T) {
 	if err := p.observe(Migration{Pass: 1, Sent: 5}, now.Add(stalledFor)); err == nil {
 		t.Error("a stalled migration continues")
 	}
+}
+
+// QEMU answers no query while it sends the final state, which must not fail the migration.
+func TestFinishOutlastsSilentQEMU(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ours, theirs := net.Pipe()
+		go func() {
+			fmt.Fprintln(theirs, `{"QMP": {"version": {"qemu": {"major": 7, "minor": 2, "micro": 22}}, "capabilities": []}}`)
+			state, silentUntil := "pre-switchover", time.Time{}
+			for in := bufio.NewScanner(theirs); in.Scan(); {
+				var r struct {
+					ID      uint64
+					Execute string
+				}
+				if json.Unmarshal(in.Bytes(), &r) != nil || time.Now().Before(silentUntil) {
+					continue
+				}
+				if r.Execute == "migrate-continue" {
+					state, silentUntil = "completed", time.Now().Add(2*queryTimeout)
+				}
+				fmt.Fprintf(theirs, `{"return": {"status": %q}, "id": %d}`+"\n", state, r.ID)
+			}
+		}()
+		c, err := qmp.New(t.Context(), ours)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		m := &Machine{client: c, changed: make(chan struct{}), proc: &process{done: make(chan struct{})}}
+		if err := m.Finish(t.Context()); err != nil {
+			t.Error(err)
+		}
+	})
 }

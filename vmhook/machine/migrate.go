@@ -147,15 +147,20 @@ func (m *Machine) Migration(ctx context.Context) (Migration, error) {
 		Pass: q.RAM.Pass, Rate: uint64(max(q.RAM.Mbps, 0) * 1e6 / 8), Throttle: q.Throttle, Limit: m.downtime}, nil
 }
 
-// await waits until want returns true or the migration is over.
+// await waits until want returns true or the migration is over. QEMU does not answer while it
+// flushes the disks or sends the final state, so want then sees the last answer again.
 func (m *Machine) await(ctx context.Context, want func(Migration) bool) (Migration, error) {
-	for {
+	for g := (Migration{State: "unknown"}); ; {
 		m.mu.Lock()
 		changed := m.changed
 		m.mu.Unlock()
-		g, err := m.Migration(ctx)
-		if err != nil || want(g) || g.over() {
+		if now, err := m.Migration(ctx); err == nil {
+			g = now
+		} else if !errors.Is(err, status.Timeout) {
 			return g, err
+		}
+		if want(g) || g.over() {
+			return g, nil
 		}
 		select {
 		case <-changed:
@@ -215,13 +220,12 @@ func (m *Machine) converge(ctx context.Context) error {
 	p := newPacer(time.Now())
 	for {
 		var hopeless error
+		limit := p.limit
 		g, err := m.await(ctx, func(g Migration) bool {
 			hopeless = p.observe(g, time.Now())
-			return g.State == "pre-switchover" || hopeless != nil || g.Limit != p.limit
+			return g.State == "pre-switchover" || hopeless != nil || p.limit != limit
 		})
 		switch {
-		case errors.Is(err, status.Timeout) && ctx.Err() == nil && time.Since(p.sentAt) < stalledFor:
-			continue // QEMU does not answer while it flushes the disks, or collects the dirty pages of a large guest
 		case err != nil || g.State == "pre-switchover":
 			return err
 		case g.over():

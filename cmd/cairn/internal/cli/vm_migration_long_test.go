@@ -66,10 +66,8 @@ func TestLongMigrateBusyGuest(t *testing.T) {
 	m.tells([]string{"vm", "migrate", "m", "--to", "host-2", "--bandwidth", "120M"}, "guest slowed by", "live-migrated from host host-1")
 }
 
-// Three machines of the last release, with six writing guests, get this version of cairn and a newer
-// QEMU in turn.
-func TestLongRollingUpgradeOfQEMU(t *testing.T) {
-	qemu := newerQEMU(t)
+// startReleaseForVMs starts three machines of the last release.
+func startReleaseForVMs(t *testing.T) *upgrade {
 	u := newUpgrade(t, releasedProgram(t, secondRelease))
 	u.size = 3
 	u.configure(secondRelease)
@@ -81,6 +79,35 @@ func TestLongRollingUpgradeOfQEMU(t *testing.T) {
 			u.start(fmt.Sprint(kind, "-", n))
 		}
 	}
+	return u
+}
+
+// During an upgrade, a VM migrates in both directions between hosts of the two releases. An older
+// host does not restart a guest whose evacuation fails.
+func TestLongMigrateBetweenReleases(t *testing.T) {
+	testenv.Long(t)
+	needQEMU(t)
+	u := startReleaseForVMs(t)
+	u.prepend("host-3", fmt.Sprintf("qemu = %q", rejectingQEMU(t)))
+	u.restart(u.current, "meta-1", "meta-2", "meta-3", "host-1", "host-3")
+	u.startSector("m", guest.Writer, "host-1")
+	u.ok("vm", "migrate", "m", "--to", "host-2")
+	u.keepsWriting("m")
+	u.ok("host", "maintenance", "host-1", "--for", "10m")
+	u.ok("host", "maintenance", "host-2", "--for", "10m")
+	until(t, "the migration to host-3 fails", func() bool { return strings.Contains(u.ok("host", "show", "host-2"), "will retry") })
+	u.ok("host", "resume", "host-1")
+	if v := u.vmOn("m", "host-2"); v.Host != "host-1" {
+		t.Errorf("it has moved to %+v", v)
+	}
+	u.keepsWriting("m")
+}
+
+// Three machines of the last release, with six writing guests, get this version of cairn and a newer
+// QEMU in turn.
+func TestLongRollingUpgradeOfQEMU(t *testing.T) {
+	qemu := newerQEMU(t)
+	u := startReleaseForVMs(t)
 	var guests []string
 	for i := range 6 {
 		guests = append(guests, fmt.Sprint("m", i))

@@ -54,6 +54,12 @@ func patchedQEMU(t *testing.T, from, to string) string {
 	return path
 }
 
+// rejectingQEMU installs a QEMU that fails at the end of an incoming migration, because it does not
+// know the state of the watchdog, i6300esb_wdt.
+func rejectingQEMU(t *testing.T) string {
+	return patchedQEMU(t, "i6300esb_wdt\x00", "i6300esb_xyz\x00")
+}
+
 // startSector starts a VM that runs a boot sector, and waits for its first output.
 func (m *machines) startSector(name string, s guest.Sector, host string) {
 	m.t.Helper()
@@ -121,7 +127,7 @@ func TestMaintenanceAfterQEMUUpdate(t *testing.T) {
 	if version == nil {
 		testenv.Missing(t, "a QEMU with a package version")
 	}
-	m := qemuHosts(t, "", patchedQEMU(t, version[1], version[1][:len(version[1])-1]+"~"), patchedQEMU(t, "i6300esb_wdt\x00", "i6300esb_xyz\x00"))
+	m := qemuHosts(t, "", patchedQEMU(t, version[1], version[1][:len(version[1])-1]+"~"), rejectingQEMU(t))
 	m.startSector("m", guest.Writer, "host-1")
 	m.ok("host", "maintenance", "host-2", "--for", "10m")
 	m.ok("host", "maintenance", "host-3", "--for", "10m")
