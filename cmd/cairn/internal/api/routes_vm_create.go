@@ -29,6 +29,11 @@ type newVM struct {
 	CDROMs    []string `json:"cdroms,omitempty" doc:"an ISO image for each CD-ROM drive, or - for an empty drive"`
 	Tenant    string   `json:"tenant,omitempty" doc:"tenant that owns the VM and its new volumes"`
 
+	Bus      string   `json:"bus,omitempty" sample:"sata" doc:"bus of all its disks: virtio or sata; default virtio"`
+	Boot     []string `json:"boot,omitempty" sample:"nic0" doc:"volumes, CD-ROM drives and NICs to boot from first"`
+	Profile  string   `json:"profile,omitempty" sample:"windows" doc:"guest profile: windows"`
+	Timezone string   `json:"timezone,omitempty" sample:"Europe/Paris" doc:"time zone of the hardware clock; default UTC"`
+
 	Image    string   `json:"image,omitempty" doc:"image to clone as the first disk, which gets the VM's name"`
 	Size     uint64   `json:"sizeBytes,omitempty" doc:"with image: size of the first disk; default: the image's"`
 	Replicas uint32   `json:"replicas,omitempty" doc:"with image: number of replicas of the new volumes"`
@@ -78,6 +83,8 @@ func createVMCommandLine(in newVM) []string {
 	cmd = appendIf(cmd, in.Transport != "", "--transport", in.Transport)
 	cmd = appendIf(appendIf(cmd, in.Memory > 0, "--memory", sizeWord(in.Memory)), in.Display, "--display", "vnc")
 	cmd = appendEach(appendEach(cmd, "--nic", in.NICs), "--cdrom", in.CDROMs)
+	cmd = appendEach(appendIf(cmd, in.Bus != "", "--bus", in.Bus), "--boot", in.Boot)
+	cmd = appendIf(appendIf(cmd, in.Profile != "", "--profile", in.Profile), in.Profile+in.Timezone != "", "--timezone", cmp.Or(in.Timezone, "UTC"))
 	cmd = appendIf(appendIf(cmd, in.Firmware != "", "--firmware", in.Firmware), in.TPM, "--tpm")
 	cmd = appendIf(appendIf(cmd, in.Tenant != "", "--tenant", in.Tenant), in.Size > 0, "--size", sizeWord(in.Size))
 	cmd = appendIf(appendIf(cmd, in.Replicas > 0, "--replicas", fmt.Sprint(in.Replicas)), in.Key != "", "--encrypt="+in.Key)
@@ -86,11 +93,12 @@ func createVMCommandLine(in newVM) []string {
 }
 
 func createVM(ctx context.Context, s *admin.Session, in newVM) (_ *admin.VM, err error) {
-	vm := &pb.VM{Name: in.Name, Cpus: in.CPUs, MemoryBytes: in.Memory, Firmware: in.Firmware, Needs: &pb.VMNeeds{Tenant: in.Tenant}}
+	vm := &pb.VM{Name: in.Name, Cpus: in.CPUs, MemoryBytes: in.Memory, Firmware: in.Firmware, Needs: &pb.VMNeeds{Tenant: in.Tenant},
+		Boot: in.Boot, Profile: in.Profile, Timezone: in.Timezone}
 	if vm.Volume, vm.Disks = in.split(); in.Display {
 		vm.Display = "vnc"
 	}
-	from := admin.VMFrom{Image: in.Image, Size: in.Size, TPM: in.TPM, CDROMs: in.CDROMs, WrappedBy: in.Key, Replicas: in.Replicas}
+	from := admin.VMFrom{Image: in.Image, Size: in.Size, TPM: in.TPM, CDROMs: in.CDROMs, Bus: in.Bus, WrappedBy: in.Key, Replicas: in.Replicas}
 	switch {
 	case in.Image != "":
 		from.Seed = &seed.Seed{Hostname: cmp.Or(in.Hostname, seed.HostnameOf(in.Name)), UserData: []byte(in.UserData)}
