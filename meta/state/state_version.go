@@ -41,17 +41,8 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 	if isTaskCommand(cmd) || cmd.Task != nil || cmd.GetAttach().GetTask() != nil {
 		return TaskFormat
 	}
-	if vm := cmd.GetPutVm().GetVm(); isWholeVMCommand(cmd) || vm.GetId() != 0 || vm.GetStaleSeed() != nil || UsesVhostUser(vm) || NeedsGuestDevices(vm) {
-		return wholeVMFormat
-	}
-	if usesMigrationFormat(cmd) {
-		return MigrationFormat
-	}
-	if cmd.GetPutVm().GetVm().GetHardware() != nil || cmd.GetBindVm().GetObserved() != nil {
-		return HardwareFormat
-	}
-	if UsesNICSettings(cmd) {
-		return NICSettingsFormat
+	if need := vmFormatOf(cmd); need > 0 {
+		return need
 	}
 	if usesFollowFormat(cmd) {
 		return followFormat
@@ -126,6 +117,21 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 		return 2
 	}
 	return 1
+}
+
+// vmFormatOf is NeedsFormat for the VM features of state version 7. It returns 0 if cmd uses none.
+func vmFormatOf(cmd *pb.Command) uint32 {
+	switch vm := cmd.GetPutVm().GetVm(); {
+	case isWholeVMCommand(cmd) || vm.GetId() != 0 || vm.GetStaleSeed() != nil || UsesVhostUser(vm) || NeedsGuestDevices(vm):
+		return wholeVMFormat
+	case usesMigrationFormat(cmd):
+		return MigrationFormat
+	case vm.GetHardware() != nil || cmd.GetBindVm().GetObserved() != nil:
+		return HardwareFormat
+	case UsesNICSettings(cmd):
+		return NICSettingsFormat
+	}
+	return 0
 }
 
 // CheckFormat refuses a command that some member would not understand.
