@@ -71,6 +71,9 @@ func (r *round) checkDaemons() error {
 		if d.exited() {
 			return violated(progress, "%s exited unexpectedly: %s", d.name, d.logTail(1))
 		}
+		if d.guard != nil && d.guard.exited() {
+			return violated(progress, "the fencing agent of %s exited unexpectedly: %s", d.name, d.logTail(3))
+		}
 	}
 	return nil
 }
@@ -86,8 +89,8 @@ func (r *round) settle(ctx context.Context) error {
 				return err
 			}
 		}
-		for _, name := range sortedKeys(r.volumes) {
-			if err := r.checkReplicas(ctx, r.volumes[name]); err != nil {
+		for _, v := range slices.Concat(r.byAge(), r.guestVolumes) {
+			if err := r.checkReplicas(ctx, v); err != nil {
 				return err
 			}
 		}

@@ -46,6 +46,8 @@ type daemon struct {
 	ownsConfig bool   // a command is changing its configuration, so a start must not rewrite that
 	program    string // not "": an upgrade has installed this one
 
+	guard *daemon // a host's fencing agent, if it has been started; it outlives the host's process
+
 	process *os.Process // nil: it was stopped
 	started time.Time
 	ended   chan struct{} // closed when process has ended
@@ -61,6 +63,7 @@ type cluster struct {
 	metas     []*daemon
 	machines  int            // the highest number given to one
 	disks     int            // how many have been made
+	guarded   bool           // hosts have fencing agents and a bridge
 	emptied   bool           // a disk was taken out of a running host
 	names     map[string]int // how many have been given, by kind
 	meta      *client.Client
@@ -201,13 +204,19 @@ func (c *cluster) configure(d *daemon) error {
 		}
 		d.config["name"], d.config["meta"], d.config["store"] = d.name, c.metaAddresses(), stores
 		d.config["data"], d.config["control"] = c.address(d.machine, 7110), c.address(d.machine, 7111)
+		if c.guarded {
+			d.config["guard"], d.config["bridges"] = c.address(d.machine, 7113), []string{guestBridge}
+		}
 	}
 	return d.writeConfig(d.config)
 }
 
-// writeConfig omits fencing agents, consoles and metrics, which no step uses.
+// writeConfig omits consoles and metrics, which no step uses, and fencing agents unless a bridge needs them.
 func (d *daemon) writeConfig(config map[string]any) error {
-	for _, key := range []string{"guard", "metrics", "http", "boot_dirs"} {
+	if config["bridges"] == nil {
+		delete(config, "guard")
+	}
+	for _, key := range []string{"metrics", "http", "boot_dirs"} {
 		delete(config, key)
 	}
 	config["log_format"] = "text"
@@ -227,23 +236,44 @@ func (c *cluster) start(daemons ...*daemon) error {
 		if err := c.configure(d); err != nil {
 			return err
 		}
-		log, err := os.OpenFile(d.logFile(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-		if err != nil {
+		if c.guarded && d.kind == "host" && d.guard == nil {
+			d.guard = &daemon{kind: "guard"}
+			if err := c.spawn(d.guard, d); err != nil {
+				return err
+			}
+		}
+		if err := c.spawn(d, d); err != nil {
 			return err
 		}
-		cmd := exec.Command(cmp.Or(d.program, c.program), d.kind, "run", "--config", d.configFile())
-		cmd.Env, cmd.Stdout, cmd.Stderr = c.environment(), log, log
-		if err := errors.Join(cmd.Start(), log.Close()); err != nil {
-			return err
-		}
-		ended := make(chan struct{})
-		d.process, d.started, d.ended = cmd.Process, time.Now(), ended
-		go func() {
-			_ = cmd.Wait() // an unexpected exit is detected by checkDaemons
-			close(ended)
-		}()
 	}
 	return nil
+}
+
+// spawn starts the process of d with the program, the configuration and the log of owner.
+func (c *cluster) spawn(d, owner *daemon) error {
+	log, err := os.OpenFile(owner.logFile(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	cmd := exec.Command(cmp.Or(owner.program, c.program), d.kind, "run", "--config", owner.configFile())
+	cmd.Env, cmd.Stdout, cmd.Stderr = c.environment(), log, log
+	if err := errors.Join(cmd.Start(), log.Close()); err != nil {
+		return err
+	}
+	ended := make(chan struct{})
+	d.process, d.started, d.ended = cmd.Process, time.Now(), ended
+	go func() {
+		_ = cmd.Wait() // an unexpected exit is detected by checkDaemons
+		close(ended)
+	}()
+	return nil
+}
+
+func (d *daemon) stopGuard() {
+	if d.guard != nil {
+		stop(syscall.SIGKILL, d.guard)
+		d.guard = nil
+	}
 }
 
 // stopWait is how long a daemon may take to shut down, as with systemd, before it is killed.
@@ -322,6 +352,10 @@ func (c *cluster) connect() (err error) {
 
 func (c *cluster) close() error {
 	stop(syscall.SIGKILL, c.daemons()...)
+	for _, d := range c.hosts {
+		d.stopGuard()
+	}
+	c.killQEMUs("")
 	if c.meta == nil {
 		return nil
 	}

@@ -41,6 +41,9 @@ type command struct {
 	scratch string       // a file that is removed before the command runs, with what a killed export has left
 	first   func() error // makes that file, if it is the command's input
 
+	until func(context.Context) bool // the command is killed as soon as this holds
+	ended func(outcome)              // is told the outcome of each attempt
+
 	// then is a further check after status 0. It gets the command's standard output.
 	then func(ctx context.Context, out string) error
 }
@@ -52,6 +55,9 @@ func (r *round) execute(ctx context.Context, op *operation, c *command, plan *In
 	}
 	if plan != nil && plan.How == crash && r.impaired() {
 		plan = nil // one failure at a time
+	}
+	if c.until != nil {
+		plan = &Interrupt{How: kill}
 	}
 	if c.resumes {
 		return r.executeTwice(ctx, op, c, plan)
@@ -154,9 +160,12 @@ func (r *round) attempt(ctx context.Context, c *command, plan *Interrupt) (res r
 		stopGuest = r.busyGuest(ctx, c.volumes[0])
 	}
 	var cut bool
-	if plan == nil {
+	switch {
+	case c.until != nil:
+		res, cut, err = r.abandonWhen(ctx, c)
+	case plan == nil:
 		res, err = r.cairn(ctx, nil, c.args...)
-	} else {
+	default:
 		res, cut, err = r.interrupted(ctx, *plan, nil, c.args)
 	}
 	writes, guestErr := stopGuest()
@@ -182,6 +191,9 @@ func (r *round) attempt(ctx context.Context, c *command, plan *Interrupt) (res r
 		o, possible = refused, aborted
 	default:
 		o, possible = refused, []effect{nil}
+	}
+	if c.ended != nil {
+		c.ended(o)
 	}
 	if cut {
 		err = r.quiesce(ctx, plan.How == crash)
@@ -282,7 +294,7 @@ func (r *round) quiesce(ctx context.Context, crashed bool) error {
 		if err := inOrder(ctx, r.awaitTasks, r.observe); err != nil {
 			return err
 		}
-		now := fmt.Sprint(r.volumes)
+		now := fmt.Sprint(r.volumes, r.guestVMs)
 		if now == last {
 			break
 		}

@@ -73,6 +73,14 @@ func newGenerator(r *round, seed, number uint64) (*generator, Shape) {
 	if r.hasProtection {
 		chosen = append(chosen, protectionOfRound(seed, number)...)
 	}
+	if r.alwaysGuests && shape.Hosts < 3 {
+		shape.Hosts = 3
+	}
+	if r.hasProtection && r.hasQEMU && shape.Hosts >= 3 {
+		var more []string
+		more, g.queue = guestsOfRound(seed, number, r.alwaysGuests)
+		chosen = append(chosen, more...)
+	}
 	g.enabled = withPartners(chosen)
 	return g, shape
 }
@@ -83,7 +91,7 @@ func protectionOfRound(seed, number uint64) (chosen []string) {
 	rng := rand.New(rand.NewPCG(^seed, number))
 	share := pick(rng, []float64{0, 0, 0.3, 0.7})
 	for _, op := range operations {
-		if op.protection && rng.Float64() < share {
+		if op.protection && !op.guests && rng.Float64() < share {
 			chosen = append(chosen, op.name)
 		}
 	}

@@ -66,6 +66,7 @@ func (r *round) newHost(ctx context.Context, stores int, tokenFlags ...string) (
 // forget ends a daemon and takes it out of the round's cluster.
 func (r *round) forget(d *daemon) {
 	stop(syscall.SIGKILL, d)
+	r.powerOff(false, d)
 	is := func(other *daemon) bool { return other == d }
 	r.hosts, r.metas = slices.DeleteFunc(r.hosts, is), slices.DeleteFunc(r.metas, is)
 }
@@ -124,6 +125,7 @@ func reinstall(ctx context.Context, r *round, a []string) error {
 		return err
 	}
 	stop(syscall.SIGTERM, d)
+	r.powerOff(true, d)
 	r.machinesChanged()
 	token, err := r.insist(ctx, "host", "token", "--for", d.name)
 	if err != nil {
@@ -299,7 +301,7 @@ func loseHost(ctx context.Context, r *round, a []string) error {
 	if err != nil || len(r.hosts) < 4 || r.machines >= maxMachines {
 		return cmp.Or(err, errSkipped)
 	}
-	if err := inOrder(ctx, r.returnToService, r.undeleteAll, r.settle); err != nil {
+	if err := inOrder(ctx, r.returnToService, r.undeleteAll, r.resumeGuests, r.settle); err != nil {
 		return err
 	}
 	if err := r.expendable(ctx, d); err != nil {

@@ -23,6 +23,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/cell"
 	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/vmhook/platform"
 )
 
 // Name and Question describe the test in the list of scenarios.
@@ -44,6 +45,7 @@ type Config struct {
 	Seed     uint64        // together with a round's number, determines that round
 	Steps    int           // commands and machine events, over all rounds
 	AllPairs bool          // after Steps, add rounds for the pairs of operations that have not met
+	Guests   bool          // every round has running VMs; otherwise a fifth of them, if QEMU is installed
 	Round    int           // > 0: only this round
 	Script   *Script       // not nil: these steps, instead of drawn ones
 	Jobs     int           // rounds at the same time, 1 to MaxJobs
@@ -69,6 +71,10 @@ func Run(ctx context.Context, cfg Config) (_ *Report, err error) {
 	run := &run{Config: cfg, dir: dir, total: newCoverage()}
 	help, _ := exec.CommandContext(ctx, cfg.Program, "--help").Output() // the first round reports a program that does not run
 	run.hasProtection = strings.Contains(string(help), "\n  protect ")
+	_, missing := platform.System{}.FindQEMU()
+	if run.hasQEMU = missing == nil; cfg.Guests && missing != nil {
+		return nil, missing
+	}
 	run.nextRelease = sync.OnceValues(func() (string, error) { return relabel(ctx, cfg.Program, dir) })
 	report := &Report{Seed: cfg.Seed, Began: time.Now(), Failures: []*Failure{}}
 	var jobs sync.WaitGroup
@@ -94,6 +100,7 @@ type run struct {
 	Config
 	dir           string
 	hasProtection bool
+	hasQEMU       bool
 	nextRelease   func() (program string, err error)
 	looksFor      rule // of the failure that is being shrunk
 
@@ -176,7 +183,7 @@ func (run *run) play(ctx context.Context, job, number, steps int, script *Script
 		trace = io.MultiWriter(&log, run.Progress)
 	}
 	r := &round{cluster: &cluster{program: run.Program, dir: filepath.Join(run.dir, fmt.Sprint(job)), subnet: job + 1}, patience: run.Patience, looksFor: run.looksFor, coverage: newCoverage(),
-		hasProtection: run.hasProtection, nextRelease: run.nextRelease}
+		hasProtection: run.hasProtection, hasQEMU: run.hasQEMU && pair == nil, alwaysGuests: run.Guests, nextRelease: run.nextRelease}
 	r.trace = func(format string, args ...any) {
 		fmt.Fprintf(trace, "%s %6.2fs  %s\n", time.Now().UTC().Format("15:04:05.000"), time.Since(began).Seconds(), fmt.Sprintf(format, args...))
 	}
@@ -217,7 +224,7 @@ const logLines = 150
 
 // explain logs the state of a cluster that has failed.
 func (r *round) explain(ctx context.Context, w io.Writer) {
-	for _, args := range [][]string{{"status"}, {"task", "ls", "--all"}, {"events", "--last", "80"}} {
+	for _, args := range [][]string{{"status"}, {"task", "ls", "--all"}, {"vm", "ls"}, {"events", "--last", "80"}} {
 		if res, err := r.cairn(ctx, nil, args...); err == nil {
 			fmt.Fprintf(w, "\n== cairn %s\n%s%s", res.line, res.out, res.err)
 		}

@@ -151,6 +151,7 @@ func reboot(ctx context.Context, r *round, a []string) error {
 	}
 	machine, before := r.onMachine(d.machine), r.incarnations(d)
 	stop(signalFor(a[1]), machine...)
+	r.powerOff(false, machine...)
 	if len(d.disks) == 2 && a[2] == "reordered" {
 		slices.Reverse(d.disks)
 	}
@@ -187,6 +188,7 @@ func powerCut(ctx context.Context, r *round, _ []string) error {
 		return errSkipped
 	}
 	stop(syscall.SIGKILL, r.daemons()...)
+	r.powerOff(false, r.hosts...)
 	if err := r.start(r.daemons()...); err != nil {
 		return err
 	}
@@ -272,6 +274,8 @@ func restoreImage(ctx context.Context, r *round, a []string) error {
 		crashed = r.daemons()
 	}
 	stop(syscall.SIGKILL, crashed...)
+	r.powerOff(true, d)
+	r.powerOff(false, crashed...)
 	for _, dir := range []string{d.stateDir(), filepath.Join(d.dir, "disks")} {
 		if err := errors.Join(os.RemoveAll(dir), os.Rename(filepath.Join(r.imageDir(), filepath.Base(dir)), dir)); err != nil {
 			return err

@@ -62,6 +62,7 @@ func restoreMetadata(ctx context.Context, r *round, _ []string) error {
 		return err
 	}
 	saved, latest, predictable := r.saved, r.model, r.predictable()
+	running := r.qemus()
 	r.machinesChanged()
 	r.restored, r.late = true, nil
 	stop(syscall.SIGTERM, r.hosts...)
@@ -87,7 +88,10 @@ func restoreMetadata(ctx context.Context, r *round, _ []string) error {
 	}
 	r.model = saved.model
 	r.model.backups, r.model.vmBackup, r.model.vmBackupName = latest.backups, latest.vmBackup, latest.vmBackupName
-	if err := r.afterMetadataRestore(ctx); err != nil {
+	if err := r.checkSpared(ctx, running); err != nil {
+		return err
+	}
+	if err := inOrder(ctx, r.afterMetadataRestore, r.removeGuests); err != nil {
 		return err
 	}
 	unpredictable := r.incompleteVolumes()

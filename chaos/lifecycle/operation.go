@@ -19,6 +19,7 @@ type operation struct {
 	after    string // an operation without which it is pointless
 
 	protection bool // the released programs lack its command
+	guests     bool // it needs QEMU, and only some rounds have it
 	slow       bool // it is drawn at most once in a round, and then mostly interrupted
 
 	// draw returns arguments that make sense now, or nil if there are none.
@@ -46,6 +47,9 @@ func init() {
 		clusterOperations(), machineEvents(), identityEvents(), metadataEvents())
 	for _, op := range slices.Concat(protectionOperations(), vmOperations(), diskOperations(), upgradeOperations(), joinOperations(), trimOperations()) {
 		op.protection, operations = true, append(operations, op)
+	}
+	for _, op := range slices.Concat(runningEvents(), runningOperations()) {
+		op.protection, op.guests, operations = true, true, append(operations, op)
 	}
 }
 
@@ -125,8 +129,10 @@ func (a argument) valid(word string) bool {
 	case argKey:
 		return slices.Contains([]string{noKey, defaultKey, secondKey, rareKey}, word)
 	}
-	return slices.Contains(strings.Split(string(a), "|"), word)
+	return slices.Contains(a.choices(), word)
 }
+
+func (a argument) choices() []string { return strings.Split(string(a), "|") }
 
 // bytesOf is the value of a valid SIZE.
 func bytesOf(size string) int64 {

@@ -20,14 +20,17 @@ import (
 type rule string
 
 const (
-	data     rule = "data"     // volumes, snapshots and backups hold what they should
-	settings rule = "settings" // status 0 did what it says, and a refusal changed nothing
-	refusal  rule = "refusal"  // a command that the manual promises is carried out
-	truth    rule = "status"   // status is never better than the truth
-	identity rule = "identity" // nothing foreign is taken, and nothing is made where something was
-	progress rule = "progress" // commands end, daemons stay up, replicas return to sync
-	space    rule = "space"    // what is removed frees its space
-	trouble  rule = "trouble"  // no rule of the product: the test itself could not go on
+	data       rule = "data"       // volumes, snapshots and backups hold what they should
+	settings   rule = "settings"   // status 0 did what it says, and a refusal changed nothing
+	refusal    rule = "refusal"    // a command that the manual promises is carried out
+	truth      rule = "status"     // status is never better than the truth
+	identity   rule = "identity"   // nothing foreign is taken, and nothing is made where something was
+	progress   rule = "progress"   // commands end, daemons stay up, replicas return to sync
+	space      rule = "space"      // what is removed frees its space
+	uptime     rule = "uptime"     // a guest that was not told to stop keeps running, or is failed over
+	hardware   rule = "hardware"   // a guest sees the same devices after every start
+	accounting rule = "accounting" // every QEMU is known and within its tenant's quota
+	trouble    rule = "trouble"    // no rule of the product: the test itself could not go on
 )
 
 // A violation is a broken rule. Any other error is a failure of the test harness.
@@ -52,6 +55,8 @@ type round struct {
 	looksFor      rule          // while a failure is shrunk: the rule that it breaks
 	coverage      *coverage
 	hasProtection bool // the program has tasks, policies and snapshots of VMs
+	hasQEMU       bool
+	alwaysGuests  bool
 	nextRelease   func() (program string, err error)
 	trace         func(format string, args ...any)
 
@@ -65,6 +70,11 @@ type round struct {
 	vms        []string
 	takenOfVMs []string  // the names of all snapshots of VMs that were attempted
 	observed   time.Time // before they were asked for
+
+	guests       map[string]*guest // the model of the VMs that run
+	guestVMs     map[string]*pb.VM // as the metadata had them last; they are not in vms
+	guestVolumes []*pb.Volume      // likewise, and not in volumes; by age
+	lastEvent    uint64            // the last one that was searched for failovers
 
 	down            *daemon         // the host that is off or hangs
 	stranded        map[string]bool // volumes that have data on that host alone
@@ -101,6 +111,10 @@ func (r *round) take(ctx context.Context, step Step) error {
 	r.trace("%v", step)
 	r.step = Step{Op: step.Op, Args: step.Args}
 	op := operationNamed(step.Op)
+	if r.guarded && slices.Contains(needUnguarded, op.name) {
+		r.trace("  skipped")
+		return nil
+	}
 	if op.event != nil {
 		before := sortedKeys(r.model.volumes)
 		err := op.event(ctx, r, step.Args)
@@ -121,7 +135,7 @@ func (r *round) take(ctx context.Context, step Step) error {
 	} else if err := r.execute(ctx, op, c, step.Interrupt); err != nil {
 		return err
 	}
-	if err := r.checkDaemons(); err != nil || r.down == nil {
+	if err := cmp.Or(r.checkDaemons(), r.checkGuests(ctx)); err != nil || r.down == nil {
 		return err
 	}
 	return r.checkStatus(ctx)
@@ -130,7 +144,7 @@ func (r *round) take(ctx context.Context, step Step) error {
 // end repairs all machines, verifies everything, removes it, and waits for its space.
 func (r *round) end(ctx context.Context) error {
 	r.trace("# the end: everything is verified and removed")
-	if err := inOrder(ctx, r.repair, r.undeleteAll, r.settle); err != nil {
+	if err := inOrder(ctx, r.repair, r.undeleteAll, r.settle, r.checkGuests, r.removeGuests); err != nil {
 		return err
 	}
 	if err := r.verifyAll(ctx, ""); err != nil {
@@ -215,12 +229,15 @@ func (r *round) observe(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.volumes, r.hostStates = map[string]*pb.Volume{}, hosts.Hosts
+	r.volumes, r.guestVolumes, r.hostStates = map[string]*pb.Volume{}, nil, hosts.Hosts
 	for _, v := range volumes.Volumes {
-		if v.DeletedUnixNs == 0 || r.volumes[v.Name] == nil {
+		if strings.HasPrefix(v.Name, guestPrefix) {
+			r.guestVolumes = append(r.guestVolumes, v)
+		} else if v.DeletedUnixNs == 0 || r.volumes[v.Name] == nil {
 			r.volumes[v.Name] = v
 		}
 	}
+	slices.SortFunc(r.guestVolumes, func(a, b *pb.Volume) int { return cmp.Compare(a.Id, b.Id) })
 	return r.observeVMs(ctx)
 }
 
@@ -341,20 +358,28 @@ func (r *round) discard(ctx context.Context, names ...string) error {
 		if !slices.Contains(names, v.Name) {
 			continue
 		}
-		commands := [][]string{{"volume", "detach", v.Name, "--force"}, {"volume", "rm", v.Name, "--now", "--force"}}
-		if v.DeletedUnixNs > 0 {
-			commands = [][]string{{"volume", "purge", fmt.Sprint("id:", v.Id)}}
-		} else if v.HolderHost == "" {
-			commands = commands[1:]
-		}
-		for _, args := range commands {
-			if _, err := r.insist(ctx, args...); err != nil {
-				return err
-			}
+		if err := r.destroy(ctx, v, r.insist); err != nil {
+			return err
 		}
 	}
 	maps.DeleteFunc(r.model.volumes, func(_ string, v *volume) bool { return slices.Contains(names, v.name) })
 	return r.observe(ctx)
+}
+
+// destroy runs the commands that remove one volume permanently.
+func (r *round) destroy(ctx context.Context, v *pb.Volume, run func(context.Context, ...string) (string, error)) error {
+	commands := [][]string{{"volume", "detach", v.Name, "--force"}, {"volume", "rm", v.Name, "--now", "--force"}}
+	if v.DeletedUnixNs > 0 {
+		commands = [][]string{{"volume", "purge", fmt.Sprint("id:", v.Id)}}
+	} else if v.HolderHost == "" {
+		commands = commands[1:]
+	}
+	for _, args := range commands {
+		if _, err := run(ctx, args...); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (r *round) undeleteAll(ctx context.Context) error {

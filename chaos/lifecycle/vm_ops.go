@@ -68,12 +68,16 @@ func (r *round) ofVM(snapshot string) bool {
 	return slices.Contains(r.takenOfVMs, snapshot)
 }
 
-// observeVMs reads the names of the VMs that are not deleted.
+// observeVMs reads the VMs that are not deleted.
 func (r *round) observeVMs(ctx context.Context) error {
 	reply, err := r.query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Vms{Vms: true}})
-	r.vms = nil
+	r.vms, r.guestVMs = nil, map[string]*pb.VM{}
 	for _, m := range reply.GetVms() {
-		r.vms = append(r.vms, m.Name)
+		if strings.HasPrefix(m.Name, guestPrefix) {
+			r.guestVMs[m.Name] = m
+		} else {
+			r.vms = append(r.vms, m.Name)
+		}
 	}
 	return err
 }

@@ -34,15 +34,14 @@ var notInLifecycle = map[string][]string{
 	"it is `store retire --undo`":                        {"store resume"},
 	"every round sets up and runs its cluster with them": {"config new", "config key", "host run", "meta run"},
 	"they make a cluster of their own":                   {"up", "down", "demo", "bench", "chaos", "net lab"},
-	"they need QEMU and guards; `chaos run migration` and the simulator break VMs": {
-		"vm start", "vm stop", "vm pause", "vm resume", "vm reboot", "vm reset", "vm migrate", "vm exec", "guard", "host witnesses", "libvirt"},
-	"they change a VM's devices or networks, not its data":                              {"vm set", "vm disk", "vm cdrom", "vm nic", "vm network create", "vm network rm"},
-	"they need the kernel's NBD client; chaos/guest tests them in a guest":              {"device", "csi"},
-	"they change routes, not storage; `chaos run fabric` breaks the network":            {"net run", "route add", "route rm"},
-	"they change who has access, not what is stored":                                    {"user", "login", "logout", "api token", "secure"},
-	"an image is an import and a snapshot, which are drawn":                             {"image import", "image rm"},
-	"they run Argon2id for a second; chunk/backup interrupts them at every operation":   {"repo encrypt", "repo passphrase"},
-	"it declares another key file to be the right one, and rounds have only right ones": {"key adopt"},
+	"they need a guest agent, libvirt or more hosts; their own tests and the simulator have them": {"vm exec", "host witnesses", "libvirt"},
+	"they change a VM's transports or networks, which the test's guest does not use":              {"vm disk set", "vm nic set", "vm network create", "vm network rm"},
+	"they need the kernel's NBD client; chaos/guest tests them in a guest":                        {"device", "csi"},
+	"they change routes, not storage; `chaos run fabric` breaks the network":                      {"net run", "route add", "route rm"},
+	"they change who has access, not what is stored":                                              {"user", "login", "logout", "api token", "secure"},
+	"an image is an import and a snapshot, which are drawn":                                       {"image import", "image rm"},
+	"they run Argon2id for a second; chunk/backup interrupts them at every operation":             {"repo encrypt", "repo passphrase"},
+	"it declares another key file to be the right one, and rounds have only right ones":           {"key adopt"},
 }
 
 // A new command must join the lifecycle test, or be listed above.
