@@ -72,3 +72,25 @@ func TestRestoredMetadataSparesMachinesThatMayBeNewer(t *testing.T) {
 		t.Errorf("h1 is to end %v", end)
 	}
 }
+
+// A machine that is larger than its VM is ended only if a quota is at stake, and never on the word
+// of a backup.
+func TestHostEndsOversizedMachineOfATenantWithAQuota(t *testing.T) {
+	kv, do := fleetDoes(t, "h1")
+	req := &pb.RenewRequest{Host: "h1", Machines: []string{"vm-h1"}, MachineReports: &pb.MachineReports{Machines: []*pb.MachineReport{{Vm: "vm-h1", Cpus: 2}}}}
+	ends := func(kv state.KV) bool {
+		end, _ := judgeMachines(kv, req, nil)
+		return len(end) > 0
+	}
+	if ends(kv) {
+		t.Error("it is ended without a quota")
+	}
+	state.Apply(kv, &pb.Command{Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Format: state.Format}}})
+	do(&pb.Command{Op: &pb.Command_SetTenant{SetTenant: &pb.SetTenant{Tenant: "acme", CpuQuota: new(uint32(1))}}})
+	vm := state.VMByName(kv, "vm-h1")
+	vm.Needs = &pb.VMNeeds{Tenant: "acme"}
+	do(&pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: vm}}})
+	if now, restored := ends(kv), ends(restoreState(kv)); !now || restored {
+		t.Errorf("with a quota it is ended: %v; after a restore: %v", now, restored)
+	}
+}

@@ -2,7 +2,10 @@
 
 package state
 
-import "github.com/cairnstore/cairn/proto/pb"
+import (
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
 
 // machinesFormat is the state version from which quotas count the size of a running machine, and a
 // paused VM cannot be removed.
@@ -32,6 +35,15 @@ func (a *apply) recordMachine(old, vm *pb.VM, hasRevision bool) {
 	case bound(old) && (always || hasRevision): // a running VM keeps its resources until it is restarted
 		vm.MachineCpus, vm.MachineMemoryBytes = Counted(old)
 	}
+}
+
+// CheckNotMoving refuses to start, pause, resume or reboot a VM that is on its way to another host.
+// Until it has arrived, only the VM supervisors decide whether its guest runs.
+func CheckNotMoving(vm *pb.VM) error {
+	if !InMotion(vm) && vm.GetQueue().GetStep() != StepEvicting {
+		return nil
+	}
+	return status.Errorf(status.Conflict, "VM %s is moving to another host: retry when `cairn vm show %[1]s` says that it has arrived", vm.Name)
 }
 
 // HasVMQuota reports whether a VM's tenant has a vCPU or memory quota.

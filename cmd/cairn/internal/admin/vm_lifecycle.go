@@ -31,6 +31,9 @@ func (s VMService) setDesired(ctx context.Context, name, desired, host string, q
 		if verr != nil {
 			return verr
 		}
+		if host != "" && desired != "stopped" && (vm.Host != host || state.CheckNotMoving(vm) != nil) { // binding it back would end its guest
+			return status.Errorf(status.Conflict, "VM %s was stopped or moved at the same time: check it with `cairn vm show %[1]s`, and retry", name)
+		}
 		err = s.Do(ctx, &pb.Command{Op: &pb.Command_BindVm{BindVm: &pb.BindVM{Vm: name, Revision: vm.Revision, Host: host, Desired: desired, Queue: q}}})
 		if !errors.Is(err, status.Conflict) {
 			return err
@@ -43,15 +46,13 @@ func (s VMService) setDesired(ctx context.Context, name, desired, host string, q
 // capacity, the VM is queued, unless noWait is set.
 func (s VMService) Start(ctx context.Context, name, host string, noWait bool) error {
 	vm, err := s.Get(ctx, name)
-	if err == nil {
+	if err = cmp.Or(err, state.CheckNotMoving(vm)); err == nil {
 		err = s.renewSeed(ctx, vm)
 	}
 	if err != nil {
 		return err
 	}
 	switch {
-	case state.InMotion(vm):
-		return status.Errorf(status.Exists, "VM %s is already running, and is migrating: `cairn vm show %[1]s` shows its progress", name)
 	case vm.Host != "" && vm.Desired != "stopped":
 		if host != "" && host != vm.Host {
 			return status.Errorf(status.Held, "VM %s is %s on host %s: stop it first", name, vm.Desired, vm.Host)
@@ -261,7 +262,7 @@ func (s VMService) reboot(ctx context.Context, ask *pb.VMRef) error {
 // switchState makes a call to a running VM's host, and then records the VM's new desired state.
 func (s VMService) switchState(ctx context.Context, name, desired string, call metaclient.HostCall[*pb.VMRef, *pb.HostReply]) error {
 	vm, err := s.Get(ctx, name)
-	if err != nil {
+	if err = cmp.Or(err, state.CheckNotMoving(vm)); err != nil {
 		return err
 	}
 	if vm.Host == "" {

@@ -28,17 +28,20 @@ func (s VMService) startAnywhere(ctx context.Context, vm *pb.VM, noWait bool) er
 		rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_PlaceVm{PlaceVm: ask}})
 		// After a failure, only a short wait is worthwhile. The queue then tries the same hosts again.
 		if k := status.Of(err); !noWait && (k == status.Unavailable || k == status.NoSpace && len(failed) == 0) {
-			s.Say("%v", err)
 			if err := s.setDesired(ctx, vm.Name, "running", "", &pb.VMQueue{Step: state.StepQueued, Reason: err.Error()}); err != nil {
 				return err
 			}
+			s.Say("%v", err)
 			return s.waitStart(ctx, vm.Name)
 		}
 		if err != nil {
 			return giveUp(err)
 		}
+		if err = s.startOn(ctx, vm, rep.PlaceHost); state.IsOverVMQuota(err) {
+			return err
+		}
 		s.Say("on %s: %s", rep.PlaceHost, rep.PlaceReason)
-		switch err = s.startOn(ctx, vm, rep.PlaceHost); {
+		switch {
 		case err == nil:
 			return nil
 		case errors.Is(err, status.Conflict) && !platform.IsFault(err), errors.Is(err, status.NoSpace) && !platform.IsFault(err):

@@ -35,12 +35,10 @@ func (c *control) vmToRun(ctx context.Context, name string) (*pb.VM, error) {
 	switch {
 	case err != nil:
 		return nil, err
-	case state.InMotion(vm):
-		return nil, status.Errorf(status.Conflict, "VM %s is migrating: retry when the migration has finished", name)
 	case vm.GetQueue().GetSliced():
 		return nil, status.Errorf(status.Conflict, "VM %s is waiting for its time slice, and resumes automatically", name)
 	}
-	return vm, nil
+	return vm, state.CheckNotMoving(vm)
 }
 
 // machineReports describes the machines that run here. It returns nil until those of the previous
