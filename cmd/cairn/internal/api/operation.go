@@ -74,7 +74,7 @@ func (o *op) allowed(p keyring.Peer) error {
 }
 
 // plainFlag matches a flag that needs no shell quoting.
-var plainFlag = regexp.MustCompile(`^--?[a-z][a-z-]*(=[\w.-]+)?$`)
+var plainFlag = regexp.MustCompile(`^--?[a-z][a-z0-9-]*(=[\w.-]+)?$`)
 
 // sizeWord formats a size as a command-line argument, such as 10G.
 func sizeWord(n uint64) string {

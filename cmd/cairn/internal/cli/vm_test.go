@@ -143,7 +143,7 @@ func TestLongVMGuestAgent(t *testing.T) {
 	g := bootVM(t, 1)
 	g.sh("ip link set lo up; ip addr add 192.0.2.7/32 dev lo",
 		"mkfs.ext4 -q -F /dev/vda && mount /dev/vda /mnt")
-	if taken := decodeJSON[admin.Taken](t, g.ok("volume", "snapshot", "v", "--name", "before", "-o", "json")); len(taken.Frozen) != 0 {
+	if taken := decodeJSON[admin.Taken](t, g.ok("volume", "snapshot", "v", "--name", "before", "-o", "json")); len(taken.Frozen) != 0 || !strings.Contains(taken.NotFrozen["m"], "qemu-guest-agent") {
 		t.Errorf("without an agent %v stood still", taken.Frozen)
 	}
 	g.sh(`mkdir -p /run /var/run; qemu-ga -d -m virtio-serial -p /dev/$(basename $(dirname $(grep -l org.qemu.guest_agent.0 /sys/class/virtio-ports/*/name))) -f /tmp/ga.pid -t /tmp -l /tmp/ga.log`)
