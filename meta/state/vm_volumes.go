@@ -243,8 +243,8 @@ func KeepAddresses(vm *pb.VM) {
 // addresses where a network assigns them. The VM's seed is marked as stale.
 func ForgetAddresses(vm *pb.VM) {
 	for _, n := range vm.Nics {
-		if n.Mac, n.Addrs, n.ExtraMacs, n.OwnGateways = "", nil, nil, nil; n.Network == "" && n.Bridge != UserMode {
-			n.Addrs, n.OwnDns = []string{NoAddress}, nil
+		if n.Mac, n.Addrs, n.ExtraMacs, n.OwnGateways, n.OwnDns = "", nil, nil, nil, nil; n.Network == "" && n.Bridge != UserMode {
+			n.Addrs = []string{NoAddress}
 		}
 	}
 	if VolumeWithRole(vm, RoleSeed) != "" {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -127,4 +128,17 @@ func FuzzRenew(f *testing.F) {
 			t.Fatalf("%d bytes, %v", r.Bytes, err)
 		}
 	})
+}
+
+// The fixture is a seed whose key was replaced. Its guest may not have booted since.
+func TestRenewKeepsWhatAStoredSeedRecords(t *testing.T) {
+	img, err := os.ReadFile("testdata/changed.iso")
+	if err != nil {
+		t.Fatal(err)
+	}
+	files := contents(t, renewed(t, img, Change{Cards: &[]Card{{Name: "nic0"}}}))
+	id, _, _ := strings.Cut(contents(t, img)["meta-data"], `+0"`)
+	if !strings.HasPrefix(files["meta-data"], id+"+") || !strings.Contains(files["meta-data"], otherKey) || !strings.Contains(files["vendor-data"], strings.Fields(key)[1]) {
+		t.Errorf("%q", files)
+	}
 }

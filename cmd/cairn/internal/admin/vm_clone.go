@@ -191,8 +191,8 @@ func (s VMService) giveNewIdentity(vm *pb.VM, hostname string) {
 		if len(n.Forwards) > 0 {
 			s.Say("%s does not get the original's forwarded ports: specify others with --nic", n.Name)
 		}
-		if len(n.ExtraMacs)+len(n.OwnGateways) > 0 {
-			s.Say("%s does not get the original's further MACs or own gateways: specify them with `cairn vm nic set`", n.Name)
+		if len(n.ExtraMacs)+len(n.OwnGateways)+len(n.OwnDns) > 0 {
+			s.Say("%s does not get the original's further MACs, own gateways or own DNS servers: specify them with `cairn vm nic set`", n.Name)
 		}
 		n.Forwards = nil
 	}
