@@ -68,7 +68,7 @@ func (l *vmLab) follow(ctx context.Context, move func(context.Context, *vmGuest)
 		if err := l.emptyBareHost(ctx, g.name); err != nil {
 			return 0, err
 		}
-		defer func() { err = errors.Join(err, l.ReleaseAll()) }()
+		defer func() { err = errors.Join(err, l.Release(homeHost), l.Release(homeHost+"-guard")) }()
 		begun := time.Now()
 		if err := move(ctx, g); err != nil {
 			return 0, err
