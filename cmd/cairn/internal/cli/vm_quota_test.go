@@ -10,6 +10,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
 	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -28,7 +29,7 @@ func (u quotaTenant) as(args ...string) result {
 // want requires a command of the user to succeed or, if says is not empty, to fail with just that message.
 func (u quotaTenant) want(says string, args ...string) {
 	u.t.Helper()
-	if r := u.as(args...); (r.status == 0) != (says == "") || !strings.Contains(r.err, says) || says != "" && strings.Count(r.err, "\n") != 1 {
+	if r := u.as(args...); (r.status == 0) != (says == "") || !strings.Contains(r.err, says) || says != "" && strings.Contains(strings.TrimSpace(r.err), "\n") {
 		u.t.Fatalf("%v: status %d: %s", args, r.status, r.err)
 	}
 }
@@ -70,7 +71,9 @@ func TestTenantRunsNoMachineThatIsNotCounted(t *testing.T) {
 	if err != nil || len(logins) != 1 {
 		t.Fatal(logins, err)
 	}
-	u.meta = metaclient.New(metaclient.Config{Addrs: layout.MetaAddrs(), Keys: u.withKey(filepath.Dir(logins[0]))})
+	keys, err := keyring.Open(filepath.Dir(logins[0]))
+	u.must(err)
+	u.meta = metaclient.New(metaclient.Config{Addrs: layout.MetaAddrs(), Keys: keys})
 	defer u.meta.Close()
 
 	host := u.bind("stopped")
