@@ -293,7 +293,7 @@ func (s VMService) changeNICs(ctx context.Context, name string, change func(*pb.
 			return nil, nil, err
 		}
 		vm = proto.CloneOf(had)
-		if err := cmp.Or(change(vm), s.checkGuest(ctx, vm)); err != nil {
+		if err := cmp.Or(checkChangeable(had), change(vm), s.checkGuest(ctx, vm)); err != nil {
 			return nil, nil, err
 		}
 		res, err := s.doWithNICs(ctx, &pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: vm, Revision: had.Revision}}})

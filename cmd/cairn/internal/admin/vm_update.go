@@ -112,7 +112,7 @@ func (s VMService) changeVM(ctx context.Context, name string, change func(vm *pb
 			return err
 		}
 		vm = proto.CloneOf(old)
-		if err := cmp.Or(change(vm), s.checkGuest(ctx, vm)); err != nil {
+		if err := cmp.Or(checkChangeable(old), change(vm), s.checkGuest(ctx, vm)); err != nil {
 			return err
 		}
 		err = s.Do(ctx, &pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: vm, Revision: old.Revision}}})
@@ -124,6 +124,15 @@ func (s VMService) changeVM(ctx context.Context, name string, change func(vm *pb
 		}
 	}
 	return s.applyDefinition(ctx, vm)
+}
+
+// checkChangeable refuses a change during a live migration. The machine could not follow it, and the
+// migration would start over.
+func checkChangeable(vm *pb.VM) error {
+	if !state.InMotion(vm) {
+		return nil
+	}
+	return state.CheckNotMoving(vm)
 }
 
 // applyDefinition makes a running VM follow its stored definition as far as it can.
