@@ -1,0 +1,167 @@
+package cli
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"encoding/hex"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/cairnstore/cairn/chaos/guest"
+	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/vmhook/machine"
+)
+
+// importDisc imports an ISO image whose file "name" holds the image's name.
+func (n *localCluster) importDisc(name string) {
+	n.t.Helper()
+	files, iso := n.t.TempDir(), filepath.Join(n.t.TempDir(), name+".iso")
+	if err := os.WriteFile(filepath.Join(files, "name"), []byte(name), 0o600); err != nil {
+		n.t.Fatal(err)
+	}
+	tool(n.t, "genisoimage", "-quiet", "-r", "-o", iso, files)
+	n.ok("image", "import", name, iso)
+}
+
+// wantDiscs requires the guest's drives to have these discs, or none for "-".
+func (g *vmGuest) wantDiscs(when, want string) {
+	g.t.Helper()
+	// After an exchange, QEMU reports an empty drive once, so that no guest misses the change.
+	const read = `until [ -b /dev/sr1 ]; do usleep 100000; done; try() { mount -t iso9660 -o ro $1 /var/log 2>/dev/null; }; ` +
+		`for d in /dev/sr?; do if try $d || try $d || try $d; then cat /var/log/name; umount /var/log; else printf -- -; fi; printf ' '; done`
+	if got := g.sh(read); got != want {
+		g.t.Errorf("%s the guest's drives have %q, want %q", when, got, want)
+	}
+}
+
+// generation reads the generation ID from the guest's memory, where its ACPI table says that it is.
+func (g *vmGuest) generation() string {
+	g.t.Helper()
+	table, err := hex.DecodeString(g.sh(`hexdump -ve '1/1 "%02x"' $(grep -l VGIA /sys/firmware/acpi/tables/SSDT*)`))
+	_, address, found := bytes.Cut(table, []byte("VGIA\x0c"))
+	if err != nil || !found {
+		g.t.Fatalf("ACPI table %x: %v", table, err)
+	}
+	var id []byte
+	for _, offset := range []uint32{40, 48} {
+		word, err := strconv.ParseUint(g.sh(fmt.Sprintf("devmem %d 64", binary.LittleEndian.Uint32(address)+offset)), 0, 64)
+		if err != nil {
+			g.t.Fatal(err)
+		}
+		id = binary.LittleEndian.AppendUint64(id, word)
+	}
+	return fmt.Sprintf("%08x-%04x-%04x-%x-%x", binary.LittleEndian.Uint32(id), binary.LittleEndian.Uint16(id[4:]), binary.LittleEndian.Uint16(id[6:]), id[8:10], id[10:])
+}
+
+// A guest without virtio drivers, set up as for Windows, keeps its disk, discs, network, clock and
+// generation ID through live migrations, a restart of its host process and a failover.
+func TestLongGuestWithoutVirtio(t *testing.T) {
+	testenv.Long(t)
+	testenv.Programs(t, "genisoimage")
+	boot := guestImage(t, guest.Config{NoVirtio: true})
+	if !inOwnNetwork(t) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 14*time.Minute)
+	defer cancel()
+	t.Setenv("TZ", "America/New_York") // of the hosts
+	boot.Append += " nopat"            // lets devmem map the page of the generation ID
+	const zone = "Asia/Kathmandu"
+	tool(t, "ip", "addr", "add", "10.0.5.1/24", "dev", "br0")
+	g := &vmGuest{startUp(t, dir(t), "--processes", "--hosts", "3", "--meta-nodes", "1", "--store-size", "1G", "--bridge", "br0"), ctx, "win"}
+	g.ok("place", "policy", "--restart-after", "5s", "--rebalance", "off")
+	g.ok("vm", "network", "set", "lan", "--bridge", "br0", "--subnet", "10.0.5.0/24", "--gateway", "10.0.5.1")
+	for _, name := range []string{"setup", "drivers", "tools"} {
+		g.importDisc(name)
+	}
+	g.ok("volume", "create", "c", "--size", "64M")
+	g.ok("volume", "create", "d", "--size", "1M")
+	first := g.vmJSON(append(strings.Fields("vm create win --volume c --bus sata --cdrom setup --cdrom drivers --nic network=lan,model=e1000e --profile windows --timezone "+zone),
+		boot.CreateFlags(guest.MemoryBytes)...)...)
+	t.Cleanup(func() { g.cairn("vm", "stop", "win", "--force") })
+	g.ok("vm", "start", "win", "--host", "host-1")
+
+	const up = "until [ -b /dev/sda ]; do usleep 100000; done; ip addr add 10.0.5.2/24 dev eth0; ip link set eth0 up; ! grep virtio /proc/modules"
+	g.sh(up, "mkfs.ext4 -q /dev/sda && mount /dev/sda /mnt")
+	// The kernel opens the tray at the last close, and closes it at the next open.
+	const eject = "echo 1 > /proc/sys/dev/cdrom/autoeject; head -c 1 /dev/sr1 >/dev/null; echo 0 > /proc/sys/dev/cdrom/autoeject"
+	written := ""
+	check := func(when, discs, generation string) {
+		t.Helper()
+		t.Log("checking", when)
+		g.wantDiscs(when, discs)
+		if got := g.sh("touch /mnt/log; echo 3 > /proc/sys/vm/drop_caches; cat /mnt/log"); got != written {
+			t.Errorf("%s the disk has %q, want %q", when, got, written)
+		}
+		written += "x"
+		g.sh("printf x >> /mnt/log; sync", "for i in $(seq 30); do ping -c 1 -W 1 10.0.5.1 && break; done | grep ' 0% packet loss'")
+		if got := g.generation(); got != generation {
+			t.Errorf("%s the guest has generation ID %s, want %s", when, got, generation)
+		}
+		local, err := machine.LoadTimezone(zone)
+		if err != nil {
+			t.Fatal(err)
+		}
+		clock, err := time.ParseInLocation(time.DateTime, g.sh("echo $(cat /sys/class/rtc/rtc0/date /sys/class/rtc/rtc0/time)"), local)
+		if err != nil || time.Since(clock).Round(15*time.Minute) != 0 { // time zones differ by at least this much
+			t.Errorf("%s the hardware clock shows %v: %v", when, clock, err)
+		}
+	}
+	check("at first", "setup drivers", first.GenerationID)
+	g.refuses("SATA disks cannot be hot-plugged", "vm", "disk", "add", "win", "d", "--bus", "sata")
+	g.refuses("drives cannot be hot-plugged", "vm", "cdrom", "insert", "win", "tools", "--drive", "cdrom2")
+
+	g.sh("mount -t iso9660 -o ro /dev/sr0 /var/log") // which locks the tray
+	g.ok("vm", "cdrom", "eject", "win", "--drive", "cdrom0")
+	g.sh("umount /var/log")
+	g.ok("vm", "cdrom", "insert", "win", "tools", "--drive", "cdrom1")
+	g.wantDiscs("after an eject and an exchange", "- tools")
+	if r := g.cairn("volume", "resize", "c", "--size", "128M"); r.status != 0 || !strings.Contains(r.err, "must be stopped and started") {
+		t.Errorf("growing a SATA disk: %+v", r)
+	}
+	g.move("host-2")
+	g.sh("for h in /sys/class/scsi_host/*; do echo - - - > $h/scan; done; ! dmesg | grep mismatch") // it is still the same disk
+	check("after a migration", "- tools", first.GenerationID)
+
+	g.ok("vm", "cdrom", "insert", "win", "drivers")
+	g.sh(eject)
+	g.move("host-3")
+	if says := g.vmJSON("vm", "show", "win", "--qemu").QEMU.Says["query-block"]; !bytes.Contains(bytes.Join(bytes.Fields(says), nil), []byte(`"tray_open":true`)) {
+		t.Errorf("the tray that the guest opened is closed: %s", says)
+	}
+	check("after its own eject and a migration", "drivers tools", first.GenerationID)
+
+	host := g.pid("host-3")
+	g.signal(syscall.SIGKILL, "host-3") // its supervisor restarts it
+	until(t, "the host process ends", func() bool { return !isAlive(int64(host)) })
+	was := g.awaitVM("win", func(vm admin.VM) bool { return vm.State == "running" })
+	g.ok("vm", "cdrom", "eject", "win", "--drive", "cdrom0")
+	check("after a restart of its host process", "- tools", first.GenerationID)
+	g.ok("vm", "snapshot", "win@a")
+	snapshot := written
+
+	g.sh(eject)
+	g.signal(syscall.SIGSTOP, was.Host)
+	g.awaitVM("win", func(vm admin.VM) bool { return vm.State == "running" && vm.Host != was.Host })
+	g.signal(syscall.SIGCONT, was.Host)
+	until(t, "the old QEMU ends", func() bool { return !isAlive(was.Pid) })
+	g.sh(up, "mount /dev/sda /mnt")
+	check("after a failover", "- tools", first.GenerationID)
+
+	g.ok("vm", "stop", "win", "--force")
+	back := g.vmJSON("vm", "rollback", "win@a")
+	if written = snapshot; back.GenerationID == first.GenerationID {
+		t.Error("a rollback keeps the generation ID")
+	}
+	g.ok("vm", "start", "win")
+	g.sh(up, "mount /dev/sda /mnt")
+	check("after a rollback", "- tools", back.GenerationID)
+}
