@@ -252,6 +252,9 @@ func (s VMService) reboot(ctx context.Context, ask *pb.VMRef) error {
 	if vm.Host == "" {
 		return Stopped(vm.Name)
 	}
+	if err := s.renewSeed(ctx, vm); err != nil {
+		return err
+	}
 	err = metaclient.TellHost(ctx, s.Meta, vm.Host, pb.HostControlClient.RebootVM, ask)
 	if err != nil || vm.Desired != "paused" {
 		return err

@@ -196,7 +196,7 @@ func TestLongRunningGuestGetsSeedAndNICSettings(t *testing.T) {
 	}
 	until(t, "it runs", func() bool { return l.show("web").State == "running" })
 	wantTexts(t, seed()+l.run("web", "echo mtu=$(cat /sys/class/net/eth0/mtu)"), "10.0.5.4/24", "bob", "mtu=1300")
-	if l.ok("vm", "start", "web"); l.show("web").StaleSeed {
+	if l.ok("vm", "reset", "web"); l.show("web").StaleSeed {
 		t.Error("the seed is still marked as stale")
 	}
 }
