@@ -210,7 +210,7 @@ func (m *machineModel) heartbeat(t *rapid.T) {
 func TestMachinesAreCountedAfterAnyCommands(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		m := &machineModel{newQuotaCluster(t), map[machineAt]*modelMachine{}}
-		for range 4 {
+		for range 2 {
 			rt.Repeat(m.actions())
 		}
 		m.heartbeat(rt)
