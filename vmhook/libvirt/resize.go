@@ -54,7 +54,7 @@ type block struct {
 
 func (b *block) failed() bool { return b.IOStatus == "failed" || b.IOStatus == "nospace" }
 
-// findBlock finds a device by its libvirt alias, which is a component of QEMU's device path.
+// findBlock finds a device by its libvirt alias, which is QEMU's name for it or a component of that.
 func findBlock(blocks []block, alias string) *block {
 	for i := range blocks {
 		if alias != "" && strings.Contains("/"+blocks[i].QDev+"/", "/"+alias+"/") {
@@ -185,6 +185,9 @@ func nodesOf(now string) (n nodes, ok bool) {
 
 // swap replaces a disk's nodes and tells the guest the new size.
 func (m *machine) swap(d Disk, discard string, size uint64) error {
+	if strings.HasPrefix(d.Alias, "sata") || strings.HasPrefix(d.Alias, "ide") { // Linux disables such a disk if its size changes
+		return status.Errorf(status.Unsupported, "disk %s is a SATA or IDE disk and sees its new size after a restart", d.Target)
+	}
 	blocks, err := m.blocks()
 	if err != nil {
 		return err
