@@ -61,6 +61,37 @@ func (g *vmGuest) generation() string {
 	return fmt.Sprintf("%08x-%04x-%04x-%x-%x", binary.LittleEndian.Uint32(id), binary.LittleEndian.Uint16(id[4:]), binary.LittleEndian.Uint16(id[6:]), id[8:10], id[10:])
 }
 
+// ejectInGuest makes the kernel open a tray at the last close. It closes the tray at the next open.
+const ejectInGuest = "echo 1 > /proc/sys/dev/cdrom/autoeject; head -c 1 /dev/sr1 >/dev/null; echo 0 > /proc/sys/dev/cdrom/autoeject"
+
+// guestZone differs from the hosts' time zone and from UTC.
+const guestZone = "Asia/Kathmandu"
+
+// wantIntact checks the guest's discs, disk, network, generation ID and clock. It appends to the file
+// on the disk, and returns the new content.
+func (g *vmGuest) wantIntact(when, written, discs, generation string) string {
+	t := g.t
+	t.Helper()
+	t.Log("checking", when)
+	g.wantDiscs(when, discs)
+	if got := g.sh("touch /mnt/log; echo 3 > /proc/sys/vm/drop_caches; cat /mnt/log"); got != written {
+		t.Errorf("%s the disk has %q, want %q", when, got, written)
+	}
+	g.sh("printf x >> /mnt/log; sync", "for i in $(seq 30); do ping -c 1 -W 1 10.0.5.1 && break; done | grep ' 0% packet loss'")
+	if got := g.generation(); got != generation {
+		t.Errorf("%s the guest has generation ID %s, want %s", when, got, generation)
+	}
+	local, err := machine.LoadTimezone(guestZone)
+	if err != nil {
+		t.Fatal(err)
+	}
+	clock, err := time.ParseInLocation(time.DateTime, g.sh("echo $(cat /sys/class/rtc/rtc0/date /sys/class/rtc/rtc0/time)"), local)
+	if err != nil || time.Since(clock).Round(15*time.Minute) != 0 { // time zones differ by at least this much
+		t.Errorf("%s the hardware clock shows %v: %v", when, clock, err)
+	}
+	return written + "x"
+}
+
 // A guest without virtio drivers, set up as for Windows, keeps its disk, discs, network, clock and
 // generation ID through live migrations, a restart of its host process and a failover.
 func TestLongGuestWithoutVirtio(t *testing.T) {
@@ -74,7 +105,6 @@ func TestLongGuestWithoutVirtio(t *testing.T) {
 	defer cancel()
 	t.Setenv("TZ", "America/New_York") // of the hosts
 	boot.Append += " nopat"            // lets devmem map the page of the generation ID
-	const zone = "Asia/Kathmandu"
 	tool(t, "ip", "addr", "add", "10.0.5.1/24", "dev", "br0")
 	g := &vmGuest{startUp(t, dir(t), "--processes", "--hosts", "3", "--meta-nodes", "1", "--store-size", "1G", "--bridge", "br0"), ctx, "win"}
 	g.ok("place", "policy", "--restart-after", "5s", "--rebalance", "off")
@@ -84,37 +114,15 @@ func TestLongGuestWithoutVirtio(t *testing.T) {
 	}
 	g.ok("volume", "create", "c", "--size", "64M")
 	g.ok("volume", "create", "d", "--size", "1M")
-	first := g.vmJSON(append(strings.Fields("vm create win --volume c --bus sata --cdrom setup --cdrom drivers --nic network=lan,model=e1000e --profile windows --timezone "+zone),
+	first := g.vmJSON(append(strings.Fields("vm create win --volume c --bus sata --cdrom setup --cdrom drivers --nic network=lan,model=e1000e --profile windows --timezone "+guestZone),
 		boot.CreateFlags(guest.MemoryBytes)...)...)
 	t.Cleanup(func() { g.cairn("vm", "stop", "win", "--force") })
 	g.ok("vm", "start", "win", "--host", "host-1")
 
 	const up = "until [ -b /dev/sda ]; do usleep 100000; done; ip addr add 10.0.5.2/24 dev eth0; ip link set eth0 up; ! grep virtio /proc/modules"
 	g.sh(up, "mkfs.ext4 -q /dev/sda && mount /dev/sda /mnt")
-	// The kernel opens the tray at the last close, and closes it at the next open.
-	const eject = "echo 1 > /proc/sys/dev/cdrom/autoeject; head -c 1 /dev/sr1 >/dev/null; echo 0 > /proc/sys/dev/cdrom/autoeject"
 	written := ""
-	check := func(when, discs, generation string) {
-		t.Helper()
-		t.Log("checking", when)
-		g.wantDiscs(when, discs)
-		if got := g.sh("touch /mnt/log; echo 3 > /proc/sys/vm/drop_caches; cat /mnt/log"); got != written {
-			t.Errorf("%s the disk has %q, want %q", when, got, written)
-		}
-		written += "x"
-		g.sh("printf x >> /mnt/log; sync", "for i in $(seq 30); do ping -c 1 -W 1 10.0.5.1 && break; done | grep ' 0% packet loss'")
-		if got := g.generation(); got != generation {
-			t.Errorf("%s the guest has generation ID %s, want %s", when, got, generation)
-		}
-		local, err := machine.LoadTimezone(zone)
-		if err != nil {
-			t.Fatal(err)
-		}
-		clock, err := time.ParseInLocation(time.DateTime, g.sh("echo $(cat /sys/class/rtc/rtc0/date /sys/class/rtc/rtc0/time)"), local)
-		if err != nil || time.Since(clock).Round(15*time.Minute) != 0 { // time zones differ by at least this much
-			t.Errorf("%s the hardware clock shows %v: %v", when, clock, err)
-		}
-	}
+	check := func(when, discs, generation string) { written = g.wantIntact(when, written, discs, generation) }
 	check("at first", "setup drivers", first.GenerationID)
 	g.refuses("SATA disks cannot be hot-plugged", "vm", "disk", "add", "win", "d", "--bus", "sata")
 	g.refuses("drives cannot be hot-plugged", "vm", "cdrom", "insert", "win", "tools", "--drive", "cdrom2")
@@ -132,7 +140,7 @@ func TestLongGuestWithoutVirtio(t *testing.T) {
 	check("after a migration", "- tools", first.GenerationID)
 
 	g.ok("vm", "cdrom", "insert", "win", "drivers")
-	g.sh(eject)
+	g.sh(ejectInGuest)
 	g.move("host-3")
 	if says := g.vmJSON("vm", "show", "win", "--qemu").QEMU.Says["query-block"]; !bytes.Contains(bytes.Join(bytes.Fields(says), nil), []byte(`"tray_open":true`)) {
 		t.Errorf("the tray that the guest opened is closed: %s", says)
@@ -148,7 +156,7 @@ func TestLongGuestWithoutVirtio(t *testing.T) {
 	g.ok("vm", "snapshot", "win@a")
 	snapshot := written
 
-	g.sh(eject)
+	g.sh(ejectInGuest)
 	g.signal(syscall.SIGSTOP, was.Host)
 	g.awaitVM("win", func(vm admin.VM) bool { return vm.State == "running" && vm.Host != was.Host })
 	g.signal(syscall.SIGCONT, was.Host)
