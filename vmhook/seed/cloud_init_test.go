@@ -43,6 +43,19 @@ system_info:
   network: {renderers: [netplan]}
 `
 
+// bootCloudInit runs bootScript, and returns the guest's state and cloud-init's messages.
+func bootCloudInit(t *testing.T, dir, debian string) (state, log string) {
+	t.Helper()
+	var stderr strings.Builder
+	cmd := exec.CommandContext(t.Context(), "unshare", "--mount", "--net", "--uts", "--ipc", "--pid", "--fork", "--kill-child", "sh", "-ec", bootScript, "boot", dir, debian)
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatalf("%v\n%s", err, &stderr)
+	}
+	return strings.TrimSpace(string(out)), stderr.String()
+}
+
 // The real cloud-init applies each change at the next boot, and nothing else.
 func TestLongCloudInitAppliesOnlyTheChange(t *testing.T) {
 	testenv.Long(t)
@@ -98,14 +111,7 @@ func TestLongCloudInitAppliesOnlyTheChange(t *testing.T) {
 		for _, name := range []string{"meta-data", "user-data", "vendor-data", "network-config"} {
 			write("var/lib/cloud/seed/nocloud/"+name, files[name])
 		}
-		var log strings.Builder
-		cmd := exec.CommandContext(t.Context(), "unshare", "--mount", "--net", "--uts", "--ipc", "--pid", "--fork", "--kill-child", "sh", "-ec", bootScript, "boot", dir, debian)
-		cmd.Stderr = &log
-		out, err := cmd.Output()
-		if err != nil {
-			t.Fatalf("%s: %v\n%s", boot.what, err, &log)
-		}
-		state := strings.TrimSpace(string(out))
+		state, log := bootCloudInit(t, dir, debian)
 		for _, text := range boot.has {
 			if !strings.Contains(state, text) {
 				t.Errorf("after %s, the guest lacks %q", boot.what, text)
@@ -121,7 +127,7 @@ func TestLongCloudInitAppliesOnlyTheChange(t *testing.T) {
 			t.Errorf("after %s, the host key %q is %q", boot.what, last, hostKey)
 		}
 		if t.Failed() {
-			t.Fatalf("%s\n%s", state, &log)
+			t.Fatalf("%s\n%s", state, log)
 		}
 	}
 }

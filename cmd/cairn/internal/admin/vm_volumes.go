@@ -37,13 +37,11 @@ type VMFrom struct {
 // and grown to size, a cloud-init seed with a new instance ID, its discs, and the UEFI and TPM
 // state. If a step fails, the earlier steps are rolled back.
 func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from VMFrom, transport string) (_ *pb.VM, err error) {
-	if err := s.checkNameFree(ctx, vm.Name); err != nil {
-		return nil, err
+	if err = s.checkNameFree(ctx, vm.Name); err == nil && from.Seed != nil {
+		err = s.checkSeed(*from.Seed)
 	}
-	if from.Seed != nil {
-		if err := s.checkSeed(*from.Seed); err != nil {
-			return nil, err
-		}
+	if err != nil {
+		return nil, err
 	}
 	var made []string
 	defer func() {
@@ -110,28 +108,40 @@ func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from VMFrom
 	if err != nil || from.Seed == nil {
 		return def, err
 	}
-	// The seed contains the NICs' addresses, which are known only now.
-	if def.Roles == nil {
-		def.Roles = map[string]string{}
+	return s.createSeed(ctx, def, *from.Seed, func(bytes uint64) error {
+		return own(def, machine.Seed, s.stateVolumeCreator(ctx, disk, from.Replicas, bytes))
+	})
+}
+
+// createSeed gives a VM that has just been defined its seed, which needs the NICs' addresses. addVolume
+// adds a blank one to vm. If a step fails, the VM is deleted.
+func (s VMService) createSeed(ctx context.Context, vm *pb.VM, content seed.Seed, addVolume func(bytes uint64) error) (*pb.VM, error) {
+	do := func(cmd *pb.Command) (*pb.Result, error) {
+		ctx, cancel := uninterruptible(ctx)
+		defer cancel()
+		return s.Meta.Do(ctx, cmd)
 	}
-	err = own(def, machine.Seed, s.stateVolumeCreator(ctx, disk, from.Replicas, seedBytes(def, *from.Seed)))
+	if vm.Roles == nil {
+		vm.Roles = map[string]string{}
+	}
+	var res *pb.Result
+	err := addVolume(seedBytes(vm, content))
 	if err == nil {
-		var res *pb.Result
-		res, err = s.Meta.Do(whole, &pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: def}}})
-		def = res.GetVm()
+		res, err = do(&pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: vm}}})
 	}
 	if err == nil {
-		err = s.fillSeed(ctx, def, *from.Seed)
+		err = s.fillSeed(ctx, res.Vm, content)
 	}
-	whole, cancel = uninterruptible(ctx)
-	defer cancel()
 	if err == nil {
-		err = s.renewSeed(whole, def)
+		whole, cancel := uninterruptible(ctx)
+		defer cancel()
+		err = s.renewSeed(whole, res.Vm)
 	}
 	if err != nil {
-		err = errors.Join(err, s.Do(whole, &pb.Command{Op: &pb.Command_DeleteVm{DeleteVm: &pb.DeleteVM{Name: vm.Name}}}))
+		_, derr := do(&pb.Command{Op: &pb.Command_DeleteVm{DeleteVm: &pb.DeleteVM{Name: vm.Name}}})
+		return nil, errors.Join(err, derr)
 	}
-	return def, err
+	return res.Vm, nil
 }
 
 // stateVolumeCreator returns a function that creates an empty volume for the VM's host to fill. The
