@@ -44,9 +44,6 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 	if need := vmFormatOf(cmd); need > 0 {
 		return need
 	}
-	if usesFollowFormat(cmd) {
-		return followFormat
-	}
 	if isPolicyCommand(cmd) {
 		return policyFormat
 	}
@@ -130,6 +127,8 @@ func vmFormatOf(cmd *pb.Command) uint32 {
 		return HardwareFormat
 	case UsesNICSettings(cmd):
 		return NICSettingsFormat
+	case usesFollowFormat(cmd):
+		return followFormat
 	}
 	return 0
 }
