@@ -70,6 +70,8 @@ type Picture struct {
 	// failed automatic migrations. Both may be nil.
 	Running     func(vm *pb.VM) *pb.RunningVM
 	FailedMoves func(vm *pb.VM) FailedMoves
+	// Stays reports whether rebalancing must leave a VM on its host. It may be nil.
+	Stays func(vm *pb.VM) bool
 	// Hot reports whether any heat is known for a VM's volumes. If Hot is nil, every VM counts as
 	// hot.
 	Hot func(vm *pb.VM) bool

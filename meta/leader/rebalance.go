@@ -33,6 +33,7 @@ func (t *Term) rebalance(q *pb.PlaceQuestion, person bool, now time.Duration) (a
 		if !state.Rebalances(set) && !person {
 			return
 		}
+		t.attempts.settle(kv, now)
 		limit := cmp.Or(set.BytesAtOnce, defaultBytes)
 		if q.BytesMax > 0 {
 			limit = q.BytesMax
@@ -100,22 +101,12 @@ func (t *Term) carryOut(plan []*pb.PlaceMove, volumes map[uint64]*pb.Volume, now
 	}
 	var binds []*pb.BindVM
 	err := t.cfg.State.Read(func(kv state.KV) {
-		t.attempts.settle(kv, now)
 		for _, m := range plan {
 			vm := state.VMByName(kv, m.Vm)
 			if m.Chunk != nil || vm == nil || vm.Host != m.From || vm.Desired != "running" || vm.GetQueue().GetStep() != "" {
 				continue // the VM has changed since the plan
 			}
-			if !t.attempts.due(vm.Name, now) {
-				continue
-			}
-			// An evicted VM waits for room on its target, as the first VM of a swap must. An older
-			// host would restart it if its migration failed.
-			step := state.StepMigrating
-			if state.HasFeature(state.HostByName(kv, vm.Host), state.FeatureMigrationControl) {
-				step = state.StepEvicting
-			}
-			binds = append(binds, &pb.BindVM{Vm: vm.Name, Revision: vm.Revision, Host: vm.Host, Desired: "running", Queue: &pb.VMQueue{Step: step, NextHost: m.To,
+			binds = append(binds, &pb.BindVM{Vm: vm.Name, Revision: vm.Revision, Host: vm.Host, Desired: "running", Queue: &pb.VMQueue{Step: state.StepEvicting, NextHost: m.To,
 				Reason: fmt.Sprintf("moving to host %s, where %+.0f %% of its traffic is local", m.To, 100*m.Gain)}})
 		}
 		t.attempts.begin(kv, binds)

@@ -81,5 +81,9 @@ func TestRebalanceMovesOnlyVMsThatCanMigrateLive(t *testing.T) {
 		if ans, err := New().Answer(p, &pb.PlaceQuestion{Rebalance: true}); err != nil || len(ans.Moves) != want {
 			t.Errorf("to QEMU %s: %v, %v", version, ans.GetMoves(), err)
 		}
+		p.Stays = func(*pb.VM) bool { return true }
+		if ans, err := New().Answer(p, &pb.PlaceQuestion{Rebalance: true}); err != nil || len(ans.Moves) > 0 {
+			t.Errorf("a VM that must stay: %v, %v", ans.GetMoves(), err)
+		}
 	}
 }

@@ -111,7 +111,7 @@ func (p *plan) worthMigrating(ms []placement.Move) bool {
 		if vm.Desired != "running" || vm.GetQueue().GetStep() != "" || i > 0 && !p.fleet.Fits(p.job(vm), m.To) {
 			return false
 		}
-		if vm.GetQueue().GetSliced() || p.obstacle(vm, m.To) != "" {
+		if vm.GetQueue().GetSliced() || p.pic.Stays != nil && p.pic.Stays(vm) || p.obstacle(vm, m.To) != "" {
 			return false
 		}
 		if len(p.stores) > 0 && p.caseOf(p.vms[m.VM], m.From, m.To).Choose(placement.DefaultPrices).Step == placement.MoveData {

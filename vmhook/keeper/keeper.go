@@ -150,7 +150,7 @@ func (k *Keeper) step(ctx context.Context, vm *pb.VM) {
 	case vm.Queue.Step == state.StepStarting:
 		k.start(ctx, vm)
 	case vm.Queue.Step == state.StepEvicting && k.live(vm):
-		k.bind(ctx, vm, vm.Host, "running", &pb.VMQueue{Step: state.StepMigrating, NextHost: vm.Queue.NextHost, Reason: vm.Queue.Reason})
+		k.beginMigration(ctx, vm)
 	case vm.Queue.Step == state.StepEvicting, vm.Queue.Step == state.StepMigrating && k.cfg.Migrator == nil:
 		k.evict(ctx, vm)
 	case k.cfg.Migrator == nil:

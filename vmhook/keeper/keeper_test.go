@@ -60,6 +60,11 @@ func (h *fakeHost) Query(ctx context.Context, q *pb.QueryRequest) (*pb.QueryRepl
 	if ctx.Err() != nil {
 		return nil, status.Errorf(status.Timeout, "metadata does not answer")
 	}
+	if q.GetVms() {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		return &pb.QueryReply{Vms: state.VMs(h.kv)}, nil
+	}
 	if vm := h.vm(q.GetVm()); vm != nil {
 		return &pb.QueryReply{Vms: []*pb.VM{vm}}, nil
 	}

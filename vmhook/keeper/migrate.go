@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -71,6 +72,26 @@ const (
 	goBackWait  = 60 * time.Second // longer than a lease
 	landWait    = 60 * time.Second
 )
+
+// beginMigration makes an evicted VM migrate. If its target is full, it waits as long as another VM
+// is leaving that host, as in a swap, and otherwise stays.
+func (k *Keeper) beginMigration(ctx context.Context, vm *pb.VM) {
+	to := vm.Queue.NextHost
+	_, err := k.cfg.Meta.Do(ctx, &pb.Command{Op: &pb.Command_BindVm{BindVm: &pb.BindVM{Vm: vm.Name, Revision: vm.Revision, Host: vm.Host, Desired: "running",
+		Queue: &pb.VMQueue{Step: state.StepMigrating, NextHost: to, Reason: vm.Queue.Reason}}}})
+	switch status.Of(err) {
+	case status.OK, status.Conflict, status.Unknown, status.Unavailable, status.Timeout: // the next heartbeat reply shows the step
+		return
+	case status.NoSpace:
+		rep, qerr := k.cfg.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Vms{Vms: true}})
+		if qerr != nil || slices.ContainsFunc(rep.Vms, func(o *pb.VM) bool {
+			return o.Name != vm.Name && state.HasMachine(o, to) && (state.InMotion(o) || o.GetQueue().GetStep() == state.StepEvicting)
+		}) {
+			return
+		}
+	}
+	k.bind(ctx, vm, vm.Host, "running", &pb.VMQueue{Reason: shorten(fmt.Sprintf("live migration to host %s failed: %v", to, err))})
+}
 
 // migrate sends a VM's memory and hands the VM over.
 func (k *Keeper) migrate(ctx context.Context, vm *pb.VM) {

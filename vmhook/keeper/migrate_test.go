@@ -323,6 +323,21 @@ func TestEvictionDoesNotRestartGuest(t *testing.T) {
 	}
 }
 
+// The first VM of a swap waits for the second to make room, and stays if that has failed to leave.
+func TestEvictionGivesUpOnFullTarget(t *testing.T) {
+	j := &migrationSim{fakeHost: newFakeHost(t), machines: map[string]string{"me": "running"}, procs: map[string]*proc{}}
+	j.start("me")
+	second := j.put("b", 4, "other", false, &pb.VMQueue{Step: state.StepEvicting, NextHost: "me"})
+	j.put("a", 1, "me", false, &pb.VMQueue{Step: state.StepEvicting, NextHost: "other"})
+	if j.beat("me"); j.vm("a").GetQueue().GetStep() != state.StepEvicting {
+		t.Fatalf("it does not wait: %v", j.vm("a"))
+	}
+	j.do(&pb.Command{Op: &pb.Command_BindVm{BindVm: &pb.BindVM{Vm: "b", Revision: second.Revision, Host: "other", Desired: "running"}}})
+	if j.beat("me"); j.vm("a").GetQueue().GetStep() != "" || j.machines["me"] != "running" {
+		t.Errorf("it does not stay: %v", j.vm("a"))
+	}
+}
+
 // migrating returns a simulation in which a VM that may be restarted begins to migrate.
 func migrating(t *testing.T) *migrationSim {
 	j := &migrationSim{fakeHost: newFakeHost(t), machines: map[string]string{"me": "running"}, procs: map[string]*proc{}}
