@@ -19,7 +19,8 @@ const (
 	workingSet = 1 << 30
 	readBytes  = 64 << 10
 	localShare = 0.9
-	followWait = 3 * time.Minute // longer than the target, so that a miss is measured too
+	followWait = 3 * time.Minute  // longer than the target, so that a miss is measured too
+	drainWait  = 10 * time.Minute // between rounds
 
 	// The VM moves between these two of four hosts. Its volume has three replicas.
 	homeHost, bareHost = "host-1", "host-4"
@@ -63,8 +64,8 @@ func (l *vmLab) follow(ctx context.Context, move func(context.Context, *vmGuest)
 	if err != nil {
 		return err
 	}
-	defer func() { _ = g.con.Close() }() // the guest's host may have been killed
-	return l.each(ctx, func(ctx context.Context, _ int) (took float64, err error) {
+	defer func() { _ = g.con.Close() }()                                      // the guest's host may have been killed
+	return l.each(ctx, func(context.Context, int) (took float64, err error) { // every wait has its own limit
 		if err := l.emptyBareHost(ctx, g.name); err != nil {
 			return 0, err
 		}
@@ -138,11 +139,11 @@ func (l *vmLab) emptyBareHost(ctx context.Context, name string) error {
 	if err := errors.Join(l.awaitHealthy(ctx), l.do(ctx, "host", "drain", bareHost)); err != nil {
 		return err
 	}
-	err := l.await(ctx, time.Second, bareHost+" has none of the VM's data", func() bool {
+	err := cluster.Poll(ctx, time.Second, drainWait, bareHost+" has none of the VM's data", func() (bool, error) {
 		vm, verr := l.vm(ctx, name)
 		v, err := l.ShowVolume(ctx, name)
 		return verr == nil && err == nil && vm.Host == homeHost && vm.Step == "" &&
-			!slices.ContainsFunc(v.Members, func(m cluster.Member) bool { return m.Host == bareHost || !m.InSync })
+			!slices.ContainsFunc(v.Members, func(m cluster.Member) bool { return m.Host == bareHost || !m.InSync }), nil
 	})
 	return errors.Join(err, l.do(ctx, "host", "resume", bareHost))
 }

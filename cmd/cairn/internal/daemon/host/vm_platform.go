@@ -20,7 +20,7 @@ const probeDelay = 2 * time.Second
 // watchPlatform registers the host again whenever QEMU, the firmware or swtpm changes.
 func (h *Host) watchPlatform(ctx context.Context) {
 	registered := h.platform.Load()
-	if registered != nil && linux.Sleep(ctx, probeDelay) != nil {
+	if registered != nil && registered.Problem == "" && linux.Sleep(ctx, probeDelay) != nil {
 		return
 	}
 	var logged *pb.HostPlatform
