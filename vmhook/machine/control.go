@@ -219,7 +219,7 @@ func (m *Machine) resume(ctx context.Context, replace bool) error {
 }
 
 // healer resumes a guest that a disk error has paused, as soon as the servers of all its disks are
-// back. It runs until m.ctx ends.
+// back, and ends a migration that was given up. It runs until m.ctx ends.
 func (m *Machine) healer() {
 	attempt, last := 0, time.Time{}
 	for {
@@ -244,10 +244,18 @@ func (m *Machine) healer() {
 	}
 }
 
+func (m *Machine) wakeHealer() {
+	select {
+	case m.heal <- struct{}{}:
+	default: // a wake-up is already pending
+	}
+}
+
 func (m *Machine) needsHeal() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return (m.state == "io-error" || m.state == "shutdown") && !m.rec.Paused && !m.rec.Incoming && !m.migrating && !m.stopping && m.ctx.Err() == nil
+	stuck := (m.state == "io-error" || m.state == "shutdown") && !m.rec.Paused && !m.migrating
+	return (stuck || m.aborting) && !m.rec.Incoming && !m.stopping && m.ctx.Err() == nil
 }
 
 // healOnce makes one recovery attempt. The first attempt relies on QEMU's own reconnect. Later
@@ -260,6 +268,9 @@ func (m *Machine) healOnce(attempt int) error {
 	}
 	ctx, cancel := context.WithTimeout(m.ctx, replaceTimeout)
 	defer cancel()
+	if m.isAborting() {
+		return m.goBack(ctx)
+	}
 	if m.isOff() {
 		return m.reset(ctx)
 	}

@@ -71,6 +71,7 @@ type Machine struct {
 	heal      chan struct{} // capacity 1: wakes the healer
 	migrating bool          // its memory is being sent; pausing and resizing are refused
 	downtime  time.Duration // the limit of that migration
+	aborting  bool          // that migration was given up, but QEMU may not have ended it yet
 	version   string        // of QEMU, from its monitor's greeting
 	stopped   time.Time     // when its vCPUs were last seen to stop
 }

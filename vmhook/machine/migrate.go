@@ -61,6 +61,9 @@ type Migration struct {
 	Limit    time.Duration // of the downtime
 }
 
+// stateUnknown is the state of a migration until QEMU has answered.
+const stateUnknown = "unknown"
+
 // over reports whether the migration is in a terminal state or has not started.
 func (g Migration) over() bool {
 	switch g.State {
@@ -147,16 +150,23 @@ func (m *Machine) Migration(ctx context.Context) (Migration, error) {
 		Pass: q.RAM.Pass, Rate: uint64(max(q.RAM.Mbps, 0) * 1e6 / 8), Throttle: q.Throttle, Limit: m.downtime}, nil
 }
 
-// await waits until want returns true or the migration is over. QEMU does not answer while it
-// flushes the disks or sends the final state, so want then sees the last answer again.
+// silent reports whether a command failed only because QEMU is not answering, as it does not while it
+// flushes the disks or sends the final state.
+func (m *Machine) silent(err error) bool {
+	kind := status.Of(err)
+	return (kind == status.Unknown || kind == status.Timeout || kind == status.Unavailable) && m.Exit() == ""
+}
+
+// await waits until want returns true or the migration is over. While QEMU is silent, want sees the
+// last answer again.
 func (m *Machine) await(ctx context.Context, want func(Migration) bool) (Migration, error) {
-	for g := (Migration{State: "unknown"}); ; {
+	for g := (Migration{State: stateUnknown}); ; {
 		m.mu.Lock()
 		changed := m.changed
 		m.mu.Unlock()
 		if now, err := m.Migration(ctx); err == nil {
 			g = now
-		} else if !errors.Is(err, status.Timeout) {
+		} else if !m.silent(err) {
 			return g, err
 		}
 		if want(g) || g.over() {
@@ -181,19 +191,29 @@ func (m *Machine) Receive(ctx context.Context) (socket string, err error) {
 }
 
 // Send sends the guest's memory to a Unix socket. It returns when only the final state remains,
-// with the guest paused and its disks flushed. After an error the caller must call GoBack. Any
-// migration left by an earlier process is cancelled first. A bytesPerSecond of 0 is unlimited.
-func (m *Machine) Send(ctx context.Context, socket string, bytesPerSecond uint64) error {
+// with the guest paused and its disks flushed. After an error the migration is aborted in the
+// background, and GoBack waits for that. Any migration left by an earlier process is cancelled first.
+// A bytesPerSecond of 0 is unlimited.
+func (m *Machine) Send(ctx context.Context, socket string, bytesPerSecond uint64) (err error) {
 	m.ops.Lock()
 	defer m.ops.Unlock()
-	if g, err := m.Migration(ctx); err != nil || !g.over() {
-		if err = errors.Join(err, m.goBack(ctx)); err != nil {
-			return err
-		}
+	g, err := m.Migration(ctx)
+	if err == nil && (!g.over() || m.isAborting()) {
+		back, cancel := context.WithTimeout(ctx, finishMax)
+		err = m.goBack(back)
+		cancel()
 	}
-	if err := m.sendable(ctx); err != nil {
+	if err == nil {
+		err = m.sendable(ctx)
+	}
+	if err != nil {
 		return err
 	}
+	defer func() {
+		if err != nil {
+			m.abort()
+		}
+	}()
 	if err := m.endFreeze(ctx); err != nil { // the target host would not know about the freeze
 		return err
 	}
@@ -268,7 +288,22 @@ func (m *Machine) sendable(ctx context.Context) error {
 func (m *Machine) setMoving(on bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.migrating = on
+	m.migrating, m.aborting = on, false
+}
+
+// abort makes the healer repeat goBack until QEMU has ended the migration. Otherwise QEMU could still
+// reach the switchover, where it keeps the guest paused until it is told what to do.
+func (m *Machine) abort() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.aborting = true
+	m.wakeHealer()
+}
+
+func (m *Machine) isAborting() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.aborting
 }
 
 func (m *Machine) failed(g Migration) error {
@@ -296,7 +331,8 @@ func (m *Machine) Finish(ctx context.Context) error {
 	return err
 }
 
-// GoBack aborts a migration and resumes the guest here with its existing disks.
+// GoBack aborts a migration and resumes the guest here with its existing disks. If QEMU does not
+// answer in time, that happens as soon as it does.
 func (m *Machine) GoBack(ctx context.Context) error {
 	m.ops.Lock()
 	defer m.ops.Unlock()
@@ -304,15 +340,15 @@ func (m *Machine) GoBack(ctx context.Context) error {
 }
 
 func (m *Machine) goBack(ctx context.Context) error {
-	g, err := m.Migration(ctx)
+	g, err := m.await(ctx, func(g Migration) bool { return g.State != stateUnknown })
 	if err == nil && !g.over() {
 		// Cancelling fails if the migration has just ended on its own.
-		if cerr := m.do(ctx, "migrate_cancel", nil, nil); cerr != nil && !errors.Is(cerr, status.Invalid) {
-			return cerr
+		if err = m.do(ctx, "migrate_cancel", nil, nil); err == nil || errors.Is(err, status.Invalid) {
+			_, err = m.await(ctx, func(Migration) bool { return false })
 		}
-		_, err = m.await(ctx, func(Migration) bool { return false })
 	}
 	if err != nil {
+		m.abort()
 		return err
 	}
 	m.setMoving(false)

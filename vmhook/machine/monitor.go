@@ -192,10 +192,7 @@ func (m *Machine) setState(state string) {
 		m.trouble = ""
 	}
 	if state == "io-error" || state == "shutdown" {
-		select {
-		case m.heal <- struct{}{}:
-		default: // a wake-up is already pending
-		}
+		m.wakeHealer()
 	}
 }
 

@@ -52,6 +52,9 @@ func (m migrator) Send(ctx context.Context, vm *pb.VM, host string) error {
 	if _, gone := m.h.vms.Show(ctx, vm.Name); err != nil && errors.Is(gone, status.NotFound) {
 		return keeper.ErrDied
 	}
+	if errors.Is(err, status.Timeout) { // this host has given up, which is also why the target exits
+		return err
+	}
 	return m.explained(ctx, vm.Name, host, err)
 }
 
