@@ -67,11 +67,11 @@ func (a *Agent) Offer(ctx context.Context, name string) (r *pb.ReceiveVMRequest,
 	if r.Layout, err = json.Marshal(l); err != nil {
 		return nil, status.Errorf(status.Internal, "device layout of VM %s: %w", name, err)
 	}
-	r.Running = describe(name, e.m.QEMUVersion(), e.m.Accel().Name, l, a.Platform(ctx))
-	version, err := e.m.Version(ctx)
+	version, err := e.m.Version(ctx) // the monitor of an adopted machine may not have answered before
 	if err != nil {
 		return nil, err
 	}
+	r.Running = describe(name, e.m.QEMUVersion(), e.m.Accel().Name, l, a.Platform(ctx))
 	tail, err := featuresTail(r.Running.Accelerator, l)
 	r.Features = version + ", " + r.Running.Accelerator + tail
 	if !r.Running.Legacy { // an older host would build another machine
