@@ -199,6 +199,13 @@ func (s VMService) warnOfHostNeeds(ctx context.Context, vm *pb.VM) error {
 	if err != nil || !slices.ContainsFunc(hosts, func(h *pb.HostState) bool { return h.Host.Cpus > 0 }) { // a tenant's users do not see what hosts have
 		return err
 	}
+	if !slices.ContainsFunc(hosts, func(h *pb.HostState) bool { return state.Lacks(h.Host.Platform, vm) == "" }) {
+		first, advice := hosts[0].Host, ""
+		if state.Lacks(first.Platform, &pb.VM{}) == "" && state.Lacks(first.Platform, &pb.VM{Hardware: vm.Hardware}) != "" {
+			advice = fmt.Sprintf(". Change its hardware with `cairn vm set %s --cpu default --machine-type default`", vm.Name)
+		}
+		s.Say("warning: VM %s cannot start on any host yet: the first, %s, %s%s", vm.Name, first.Name, state.Lacks(first.Platform, vm), advice)
+	}
 	for _, bridge := range state.Bridges(vm) {
 		if !slices.ContainsFunc(hosts, func(h *pb.HostState) bool { return slices.Contains(h.Host.GetPromise().GetBridges(), bridge) }) {
 			s.Say("warning: VM %s cannot start on any host yet: the first, %s, %s", vm.Name, hosts[0].Host.Name, state.WithoutBridge(bridge))

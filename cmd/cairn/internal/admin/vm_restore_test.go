@@ -1,6 +1,8 @@
 package admin
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -46,6 +48,26 @@ func TestRemovedDeviceIsKeptForAUsersSnapshot(t *testing.T) {
 		m.answer(&pb.QueryReply{Volumes: []*pb.Volume{{Id: 7}}, VmSnapshots: []*pb.VMSnapshot{{Vm: vm, Owner: owner, Volumes: []*pb.VMVolume{{Name: "tpm", VolumeId: 7}}}}})
 		if keep, err := m.session(nil).VMs().keepRemoved(t.Context(), vm, "tpm"); err != nil || keep != want {
 			t.Errorf("with a snapshot of %q: %v, %v", owner, keep, err)
+		}
+	}
+}
+
+// The cluster that restores a VM may have other hosts than the one that chose its hardware.
+func TestRestoreWarnsOfWhatNoHostHas(t *testing.T) {
+	m := newTaskMeta(t)
+	platform := &pb.HostPlatform{MachineTypes: []string{"pc-q35-7.2"}, CpuModels: []string{"EPYC-v1"}}
+	m.answer(&pb.QueryReply{Hosts: []*pb.HostState{{Host: &pb.Host{Name: "h", Cpus: 1, Platform: platform}}}})
+	for want, vm := range map[string]*pb.VM{
+		"":                       {Hardware: &pb.VMHardware{MachineType: "pc-q35-7.2", CpuModel: "EPYC-v1"}},
+		"--cpu default":          {Hardware: &pb.VMHardware{CpuModel: "Haswell-v1"}},
+		"--machine-type default": {Hardware: &pb.VMHardware{MachineType: "pc-q35-10.0"}},
+		"ovmf":                   {Firmware: "uefi"},
+	} {
+		s, said := m.session(nil), ""
+		s.Say = func(format string, args ...any) { said += fmt.Sprintf(format, args...) }
+		m.must(s.VMs().warnOfHostNeeds(t.Context(), vm))
+		if (said == "") != (want == "") || !strings.Contains(said, want) {
+			t.Errorf("%v: got %q, want %q", vm, said, want)
 		}
 	}
 }
