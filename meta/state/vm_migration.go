@@ -41,7 +41,7 @@ func MigrationObstacle(m *pb.RunningVM, to *pb.HostPlatform) string {
 	case !slices.Contains(to.MachineTypes, m.MachineType):
 		return fmt.Sprintf("has QEMU %s, which lacks the VM's machine type %s", to.QemuVersion, m.MachineType)
 	case followsHost && m.Accelerator == "kvm" && to.HostCpu != m.HostCpu:
-		return "has a different CPU, and the VM uses all features of its host's CPU"
+		return "offers different CPU features, and the VM uses all those of its host: both hosts need the same CPU, microcode, kernel and installed QEMU"
 	case !followsHost && !slices.Contains(to.CpuModels, m.CpuModel):
 		return "cannot run the VM's CPU model " + m.CpuModel
 	}
