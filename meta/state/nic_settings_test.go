@@ -165,6 +165,38 @@ func TestTenantCannotWidenANIC(t *testing.T) {
 	}
 }
 
+func TestTenantCannotRollBackToRevokedAddresses(t *testing.T) {
+	for _, x := range []struct {
+		then, now string // now "": the NIC is removed
+		renew     bool
+		may       bool
+	}{
+		{then: "10.0.5.2", now: "10.0.5.3", may: true},
+		{then: "10.0.5.2", may: true},
+		{then: NoAddress, now: NoAddress, may: true},
+		{then: NoAddress, now: "10.0.5.3"},
+		{then: NoAddress, now: "10.0.5.3", renew: true},
+		{then: NoAddress},
+		{then: "192.0.2.9/24", now: "192.0.2.9/24", may: true},
+		{then: "192.0.2.9/24", now: "10.0.5.3"},
+		{then: "192.0.2.9/24", now: "10.0.5.3", renew: true, may: true},
+	} {
+		c := newVMCluster(t)
+		c.edit(func(vm *pb.VM) { vm.Nics[0].Addrs = []string{x.then} })
+		c.snapshotWeb("a", "")
+		c.edit(func(vm *pb.VM) {
+			if vm.Nics[0].Addrs = []string{x.now}; x.now == "" {
+				vm.Nics = nil
+			}
+		})
+		cmd := rollbackVM("a")
+		cmd.GetRollbackVm().NewAddresses = x.renew
+		if err := Narrow(c.kv, "acme", cmd); x.may && err != nil || !x.may && status.Of(err) != status.Permission {
+			t.Errorf("%+v: %v", x, err)
+		}
+	}
+}
+
 func TestChangedNICsMarkTheSeedButDoNotBlockAStart(t *testing.T) {
 	c, vm := newYard(t, 1), withNICs("m", &pb.NIC{Bridge: "br0"})
 	c.raise(Format)

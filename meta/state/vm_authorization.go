@@ -6,6 +6,9 @@ import (
 	"cmp"
 	"math"
 	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -88,7 +91,27 @@ func (s scope) rollbackVM(op *pb.RollbackVM) error {
 	if was := snap.Vm; was.Kernel+was.Initrd+was.Append != "" && (was.Kernel != vm.Kernel || was.Initrd != vm.Initrd || was.Append != vm.Append) {
 		return s.adminOnly("booting a kernel from a host's files")
 	}
-	return s.reinstate(snap.Vm, vm, snap.Volumes, op.Without)
+	return cmp.Or(s.reinstate(snap.Vm, vm, snap.Volumes, op.Without), s.earlierAddresses(snap.Vm, vm, op.NewAddresses))
+}
+
+// earlierAddresses refuses a rollback to addresses that only an administrator may choose, and that the
+// NIC no longer has. A NIC without an address may send from any.
+func (s scope) earlierAddresses(stored, now *pb.VM, newAddresses bool) error {
+	stored = proto.CloneOf(stored)
+	if KeepAddresses(stored); newAddresses {
+		ForgetAddresses(stored)
+	}
+	for _, n := range stored.Nics {
+		has, network := nicNamed(now, n.Name), networkAt(s.kv, n.Bridge, n.Vlan)
+		for _, text := range n.Addrs {
+			kept := sameLink(has, n) && (slices.Contains(has.Addrs, text) || len(has.Addrs) == 0)
+			addr, _, _ := strings.Cut(text, "/")
+			if !kept && len(network.GetSubnets()) > 0 && !inRanges(network, addr) {
+				return s.adminOnly("restoring NIC " + n.Name + " with ip=" + text + ", which is not in its network's ranges,")
+			}
+		}
+	}
+	return nil
 }
 
 func (s scope) undeleteVM(op *pb.UndeleteVM) error {
