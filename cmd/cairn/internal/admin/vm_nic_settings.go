@@ -5,6 +5,8 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"slices"
 
 	metaclient "github.com/cairnstore/cairn/meta/client"
@@ -46,11 +48,8 @@ func (to NICChange) apply(n *pb.NIC) (err error) {
 func (s VMService) SetNIC(ctx context.Context, name, card string, to NICChange) error {
 	vm, old, err := s.changeNICs(ctx, name, func(vm *pb.VM) error {
 		at := slices.IndexFunc(vm.Nics, func(n *pb.NIC) bool { return n.Name == card })
-		switch {
-		case at < 0:
+		if at < 0 {
 			return noNIC(name, card)
-		case state.InMotion(vm): // the target would keep the old rules
-			return status.Errorf(status.Held, "VM %s is migrating: retry when it has arrived", name)
 		}
 		if to.Addrs != nil && vm.Host != "" {
 			if h, err := s.Meta.Host(ctx, vm.Host); err != nil || !state.HasFeature(h.Host, state.FeatureNICSettings) {
@@ -69,6 +68,9 @@ func (s VMService) SetNIC(ctx context.Context, name, card string, to NICChange) 
 	was, is := old.Nics[at], vm.Nics[at]
 	if vm.Host != "" && is.Bridge != state.UserMode {
 		err = metaclient.TellHost(ctx, s.Meta, vm.Host, pb.HostControlClient.PlugNIC, &pb.NICRequest{Vm: name, Nic: card})
+		if status.Of(err) == status.Unsupported && is.Mtu > was.Mtu {
+			return s.restoreMTU(ctx, old, was, err)
+		}
 		if err != nil && status.Of(err) != status.NotFound { // NotFound: it is not running yet
 			return status.Errorf(status.Of(err), "the definition of VM %s has changed, but the running VM could not follow; run the command again: %w", name, err)
 		}
@@ -80,6 +82,25 @@ func (s VMService) SetNIC(ctx context.Context, name, card string, to NICChange) 
 		s.Say("VM %s must be stopped and started to get the MTU, model or boot file of %s; a guest reboot is not enough", name, card)
 	}
 	return s.followNICs(ctx, old, vm)
+}
+
+// restoreMTU takes back an MTU that the VM's host has refused, because the VM could not restart there,
+// and probably not fail over either. old and was are the VM and its NIC before the change.
+func (s VMService) restoreMTU(ctx context.Context, old *pb.VM, was *pb.NIC, refusal error) error {
+	ctx, cancel := uninterruptible(ctx)
+	defer cancel()
+	vm, _, err := s.changeNICs(ctx, old.Name, func(vm *pb.VM) error {
+		for _, n := range vm.Nics {
+			if n.Name == was.Name {
+				n.Mtu = was.Mtu
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return errors.Join(refusal, err)
+	}
+	return errors.Join(fmt.Errorf("VM %s keeps its MTU, and any other change is saved: %w", old.Name, refusal), s.followNICs(ctx, old, vm))
 }
 
 // doWithNICs submits a command that may have NIC settings, which an older leader would store without

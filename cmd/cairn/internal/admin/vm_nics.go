@@ -260,7 +260,7 @@ func (s VMService) RemoveNIC(ctx context.Context, name, card string) error {
 	if err != nil {
 		return err
 	}
-	if err := deleteNIC(vm, card); err != nil {
+	if err := cmp.Or(checkChangeable(vm), deleteNIC(vm, card)); err != nil {
 		return err
 	}
 	if vm.Host != "" {
