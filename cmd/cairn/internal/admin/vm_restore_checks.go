@@ -136,6 +136,10 @@ func (r RestoreVM) checkTenantsNetworks(vm *pb.VM, networks []*pb.Network) error
 			return status.Errorf(status.Permission, "backup %s is in a repository of tenant %s, which may not use the network of %s, or not with its trunks, further MACs or bandwidth limit: restore the VM with --nic or --no-nics",
 				r.Backup, r.writtenBy, n.Name)
 		}
+		if r.writtenBy != "" && n.Network == "" && len(networks[at].Subnets) > 0 { // it would get no address, and could send from any
+			return status.Errorf(status.Permission, "backup %s is in a repository of tenant %s, which may not give %s ip=none: restore the VM with --nic or --no-nics",
+				r.Backup, r.writtenBy, n.Name)
+		}
 	}
 	return nil
 }
