@@ -45,7 +45,7 @@ type nicChange struct {
 	Gateways  *[]string `json:"gateways,omitempty" doc:"default gateways instead of the network's"`
 	DNS       *[]string `json:"dns,omitempty" doc:"DNS servers instead of the network's"`
 	Trunks    *[]string `json:"trunks,omitempty" doc:"VLAN IDs or ranges, such as 20-29, that the guest tags itself"`
-	ExtraMACs *[]string `json:"extraMACs,omitempty" doc:"further MAC addresses that the guest may use"`
+	ExtraMACs *[]string `json:"extraMACs,omitempty" doc:"extra MAC addresses that the guest may use"`
 	MTU       *uint32   `json:"mtu,omitempty" doc:"MTU; 0 for the guest's default"`
 	Bandwidth *uint64   `json:"bandwidthBytes,omitempty" doc:"limit in bytes per second for each direction; 0 for none"`
 }

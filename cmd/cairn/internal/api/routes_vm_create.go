@@ -34,6 +34,10 @@ type newVM struct {
 	Profile  string   `json:"profile,omitempty" sample:"windows" doc:"guest profile: windows"`
 	Timezone string   `json:"timezone,omitempty" sample:"Europe/Paris" doc:"time zone of the hardware clock; default UTC"`
 
+	CPUModel    string `json:"cpuModel,omitempty" sample:"host" doc:"CPU model: one of QEMU's, or host; default: the best that all hosts support"`
+	MachineType string `json:"machineType,omitempty" sample:"pc-q35-7.2" doc:"QEMU machine type; default: the newest that all hosts support"`
+	Queues      uint32 `json:"queues,omitempty" doc:"number of queues of each virtio disk and NIC; default: the number of vCPUs at the first start"`
+
 	Image    string   `json:"image,omitempty" doc:"image to clone as the first disk, which gets the VM's name"`
 	Size     uint64   `json:"sizeBytes,omitempty" doc:"with image: size of the first disk; default: the image's"`
 	Replicas uint32   `json:"replicas,omitempty" doc:"with image: number of replicas of the new volumes"`
@@ -85,6 +89,8 @@ func createVMCommandLine(in newVM) []string {
 	cmd = appendEach(appendEach(cmd, "--nic", in.NICs), "--cdrom", in.CDROMs)
 	cmd = appendEach(appendIf(cmd, in.Bus != "", "--bus", in.Bus), "--boot", in.Boot)
 	cmd = appendIf(appendIf(cmd, in.Profile != "", "--profile", in.Profile), in.Profile+in.Timezone != "", "--timezone", cmp.Or(in.Timezone, "UTC"))
+	cmd = appendIf(appendIf(cmd, in.CPUModel != "", "--cpu", in.CPUModel), in.MachineType != "", "--machine-type", in.MachineType)
+	cmd = appendIf(cmd, in.Queues > 0, "--queues", fmt.Sprint(in.Queues))
 	cmd = appendIf(appendIf(cmd, in.Firmware != "", "--firmware", in.Firmware), in.TPM, "--tpm")
 	cmd = appendIf(appendIf(cmd, in.Tenant != "", "--tenant", in.Tenant), in.Size > 0, "--size", sizeWord(in.Size))
 	cmd = appendIf(appendIf(cmd, in.Replicas > 0, "--replicas", fmt.Sprint(in.Replicas)), in.Key != "", "--encrypt="+in.Key)
@@ -97,6 +103,9 @@ func createVM(ctx context.Context, s *admin.Session, in newVM) (_ *admin.VM, err
 		Boot: in.Boot, Profile: in.Profile, Timezone: in.Timezone}
 	if vm.Volume, vm.Disks = in.split(); in.Display {
 		vm.Display = "vnc"
+	}
+	if in.CPUModel+in.MachineType != "" || in.Queues > 0 { // without any, older clusters accept the definition
+		vm.Hardware = &pb.VMHardware{CpuModel: in.CPUModel, MachineType: in.MachineType, Queues: in.Queues}
 	}
 	from := admin.VMFrom{Image: in.Image, Size: in.Size, TPM: in.TPM, CDROMs: in.CDROMs, Bus: in.Bus, WrappedBy: in.Key, Replicas: in.Replicas}
 	switch {

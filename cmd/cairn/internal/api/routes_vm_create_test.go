@@ -46,8 +46,10 @@ func TestVMFromImageWithNetworkAndKeys(t *testing.T) {
 	operator.want(400, "POST", "/vms", body{"name": "web", "image": "debian", "sshKeys": []string{"no key"}}, nil)
 	var vm admin.VM
 	operator.want(200, "POST", "/vms", body{"name": "web", "image": "debian", "sizeBytes": 8 << 20, "disks": []string{"data"}, "firmware": "uefi",
+		"cpuModel": "host", "queues": 2,
 		"nics": []string{"network=lan"}, "sshKeys": []string{key}, "userData": "#cloud-config\npassword: secret\n"}, &vm)
-	if fmt.Sprint(vm.Disks, vm.NICs[0].Addrs, vm.NICs[0].MTU, vm.StaleSeed) != "[web data web-uefi web-seed] [10.0.5.2/24] 1400 false" {
+	if fmt.Sprint(vm.Disks, vm.NICs[0].Addrs, vm.NICs[0].MTU, vm.StaleSeed) != "[web data web-uefi web-seed] [10.0.5.2/24] 1400 false" ||
+		vm.Hardware.CPUModel != "host" || vm.Hardware.Queues != 2 {
 		t.Errorf("created %+v", vm)
 	}
 	operator.want(200, "POST", "/vms/web/nics", body{"nic": "bridge=br0,vlan=7,ip=10.0.7.2/24"}, nil)
