@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/gateway"
+	"github.com/cairnstore/cairn/meta/access"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
@@ -313,8 +314,8 @@ func (c *control) ExplainArrival(ctx context.Context, r *pb.VMRef) (*pb.HostRepl
 }
 
 // CancelMigration implements pb.HostControlServer.
-func (c *control) CancelMigration(_ context.Context, r *pb.CancelMigrationRequest) (*pb.HostReply, error) {
-	return reply(c.h.keeper.Cancel(r.Vm, r.Who)), nil
+func (c *control) CancelMigration(ctx context.Context, r *pb.CancelMigrationRequest) (*pb.HostReply, error) {
+	return reply(c.h.keeper.Cancel(r.Vm, access.Who(keyring.Caller(ctx), r.Who))), nil
 }
 
 // ArriveVM implements pb.HostControlServer.
