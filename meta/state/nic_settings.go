@@ -1,4 +1,4 @@
-// This file validates and authorizes a NIC's MTU, trunks, further MACs, bandwidth limit and gateways.
+// This file validates and authorizes a NIC's MTU, trunks, extra MACs, bandwidth limit and gateways.
 
 package state
 
@@ -21,7 +21,7 @@ import (
 const NICSettingsFormat = wholeVMFormat
 
 // WithoutNICSettings says why a host that lacks FeatureNICSettings cannot run a VM.
-const WithoutNICSettings = "runs a version of cairn without the MTU, trunks, further MACs, bandwidth limit or source rules of the VM's NICs: upgrade it"
+const WithoutNICSettings = "runs a version of cairn without the MTU, trunks, extra MACs, bandwidth limit or source rules of the VM's NICs: upgrade it"
 
 // Limits of these settings.
 const (
@@ -79,7 +79,7 @@ func (a *apply) setNICSettings(vm *pb.VM, n, was *pb.NIC) error {
 	}
 	if n.Bridge == UserMode {
 		if needsSettings(n) || len(n.OwnGateways)+len(n.OwnDns) > 0 {
-			return status.Errorf(status.Invalid, "a NAT interface cannot have an MTU, trunks, further MACs, a bandwidth limit, gateways or name servers")
+			return status.Errorf(status.Invalid, "a NAT interface cannot have an MTU, trunks, extra MACs, a bandwidth limit, gateways or name servers")
 		}
 		return nil
 	}
@@ -161,10 +161,10 @@ func checkTrunks(n *pb.NIC) error {
 	return nil
 }
 
-// setExtraMACs validates a NIC's further MACs. Several NICs may share one, as VRRP routers do.
+// setExtraMACs validates a NIC's extra MACs. Several NICs may share one, as VRRP routers do.
 func (a *apply) setExtraMACs(vm *pb.VM, n, was *pb.NIC) error {
 	if len(n.ExtraMacs) > extraMACsMax {
-		return status.Errorf(status.TooBig, "too many further MACs: %d (the limit is %d)", len(n.ExtraMacs), extraMACsMax)
+		return status.Errorf(status.TooBig, "too many extra MACs: %d (the limit is %d)", len(n.ExtraMacs), extraMACsMax)
 	}
 	for i, text := range n.ExtraMacs {
 		mac, err := canonicalMAC(text)
@@ -224,7 +224,7 @@ func CheckTenantNIC(tenant string, n, was *pb.NIC, network *pb.Network) error {
 	case adds(n.Trunks, was.GetTrunks()):
 		return s.adminOnly("giving a NIC a VLAN trunk")
 	case adds(n.ExtraMacs, was.GetExtraMacs()):
-		return s.adminOnly("giving a NIC a further MAC")
+		return s.adminOnly("giving a NIC an extra MAC")
 	case was != nil && n.BandwidthBytes != was.BandwidthBytes, was == nil && limit != 0 && n.BandwidthBytes > limit:
 		return s.adminOnly("changing a NIC's bandwidth limit")
 	}

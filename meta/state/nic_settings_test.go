@@ -14,7 +14,7 @@ import (
 var nicSettings = map[string]*pb.NIC{
 	"an MTU":        {Bridge: "br0", Mtu: 9000},
 	"a trunk":       {Bridge: "br0", Trunks: []string{"20-29"}},
-	"a further MAC": {Bridge: "br0", ExtraMacs: []string{"02:00:00:00:00:09"}},
+	"an extra MAC":  {Bridge: "br0", ExtraMacs: []string{"02:00:00:00:00:09"}},
 	"a limit":       {Bridge: "br0", BandwidthBytes: 1 << 20},
 	"a source rule": {Bridge: "br0", Allow: []string{"tcp:22@10.0.0.0/8"}},
 }

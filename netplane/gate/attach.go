@@ -80,7 +80,7 @@ func (r *Rules) check() error {
 	}
 	switch {
 	case len(r.ExtraMACs) > macsMax || len(r.Trunks) > trunksMax:
-		return status.Errorf(status.Invalid, "the NIC has more than %d further MAC addresses or %d VLAN ranges", macsMax, trunksMax)
+		return status.Errorf(status.Invalid, "the NIC has more than %d extra MAC addresses or %d VLAN ranges", macsMax, trunksMax)
 	case r.VLAN > 4094:
 		return status.Errorf(status.Invalid, "%d is not a valid VLAN ID: the range is 1 to 4094", r.VLAN)
 	case len(r.Allow) > allowMax:

@@ -26,7 +26,7 @@ type Network struct {
 	User    bool // NAT is allowed too
 
 	// Upgraded, if not nil, reports whether the cluster has state version 7. Before that, an older
-	// leader would let a tenant give a NIC trunks and further MACs.
+	// leader would let a tenant give a NIC trunks and extra MACs.
 	Upgraded func() bool
 }
 
@@ -40,7 +40,7 @@ func (n *Network) allow(card *pb.NIC) error {
 	case n.Gate == nil || !slices.Contains(n.Bridges, card.Bridge):
 		return status.Errorf(status.Permission, "NIC %s: this host has no bridge %s for VMs (bridges in its configuration)", card.Name, card.Bridge)
 	case len(card.Trunks)+len(card.ExtraMacs) > 0 && n.Upgraded != nil && !n.Upgraded():
-		return status.Errorf(status.Unsupported, "NIC %s: trunks and further MACs need `cairn upgrade finish`", card.Name)
+		return status.Errorf(status.Unsupported, "NIC %s: trunks and extra MACs need `cairn upgrade finish`", card.Name)
 	}
 	return nil
 }

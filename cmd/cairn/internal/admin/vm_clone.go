@@ -192,7 +192,7 @@ func (s VMService) giveNewIdentity(vm *pb.VM, hostname string) {
 			s.Say("%s does not get the original's forwarded ports: specify others with --nic", n.Name)
 		}
 		if len(n.ExtraMacs)+len(n.OwnGateways)+len(n.OwnDns) > 0 {
-			s.Say("%s does not get the original's further MACs, own gateways or own DNS servers: specify them with `cairn vm nic set`", n.Name)
+			s.Say("%s does not get the original's extra MACs, own gateways or own DNS servers: specify them with `cairn vm nic set`", n.Name)
 		}
 		n.Forwards = nil
 	}

@@ -133,7 +133,7 @@ func (r RestoreVM) checkTenantsNetworks(vm *pb.VM, networks []*pb.Network) error
 			return net.Bridge == n.Bridge && net.Vlan == n.Vlan && slices.Contains(net.Tenants, r.writtenBy)
 		})
 		if r.writtenBy != "" && (at < 0 || state.CheckTenantNIC(r.writtenBy, n, nil, networks[at]) != nil) {
-			return status.Errorf(status.Permission, "backup %s is in a repository of tenant %s, which may not use the network of %s, or not with its trunks, further MACs or bandwidth limit: restore the VM with --nic or --no-nics",
+			return status.Errorf(status.Permission, "backup %s is in a repository of tenant %s, which may not use the network of %s, or not with its trunks, extra MACs or bandwidth limit: restore the VM with --nic or --no-nics",
 				r.Backup, r.writtenBy, n.Name)
 		}
 		if r.writtenBy != "" && n.Network == "" && len(networks[at].Subnets) > 0 { // it would get no address, and could send from any

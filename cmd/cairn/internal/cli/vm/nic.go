@@ -65,7 +65,7 @@ or --boot-file at its next start.`,
 	f.StringSliceVar(&n.OwnDns, "dns", nil, "DNS server instead of the network's; may be repeated")
 	f.Uint32Var(&n.Mtu, "mtu", 0, "MTU in bytes, at most the bridge's; 0 for the guest's default")
 	f.StringSliceVar(&n.Trunks, "trunk", nil, "VLAN ID or range, such as 20-29, that the guest tags itself; may be repeated")
-	f.StringSliceVar(&n.ExtraMacs, "extra-mac", nil, "further MAC address that the guest may use; may be repeated")
+	f.StringSliceVar(&n.ExtraMacs, "extra-mac", nil, "extra MAC address that the guest may use; may be repeated")
 	units.RateVar(f, &n.BandwidthBytes, "bandwidth", "", "limit in bytes per second for each direction, such as 100M; 0 for none")
 	f.StringVar(&n.Model, "model", "", "device that the guest sees: virtio, or e1000e for guests without virtio drivers")
 	f.StringVar(&n.BootFile, "boot-file", "", "tftp://ADDRESS/FILE for network boot, if cairn assigns the NIC's address; empty removes it")
