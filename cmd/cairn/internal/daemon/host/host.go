@@ -88,7 +88,7 @@ type Host struct {
 	cleanups            []func() error  // cleanup functions, which Close runs in reverse order
 	ctx                 context.Context // ends at Close; for background work that a VM's exit starts
 
-	introducing sync.Mutex // held during a registration, and while the network field changes
+	introducing chan struct{} // capacity 1; see lockRegistration
 
 	seedLocks [64]sync.Mutex // serialise the writers of cloud-init seeds, by a hash of the volume name
 
@@ -109,7 +109,7 @@ type Host struct {
 // before are reattached in the background.
 func Start(ctx context.Context, cfg *config.Host, log *slog.Logger) (h *Host, err error) {
 	debug.SetGCPercent(GCPercent)
-	h = &Host{cfg: cfg, vault: vault.New(cfg.Wraps), log: log.With("host", cfg.Name), adopted: make(chan struct{}), began: linux.SinceBoot(), gone: make(chan struct{}, 1), migrations: newMigrations()}
+	h = &Host{cfg: cfg, vault: vault.New(cfg.Wraps), log: log.With("host", cfg.Name), adopted: make(chan struct{}), introducing: make(chan struct{}, 1), began: linux.SinceBoot(), gone: make(chan struct{}, 1), migrations: newMigrations()}
 	h.services, h.vault.MayWrap, h.retries = h.vault.Watch(), h.checkClusterKey, retry.NewSet(h.log)
 	h.external.h = h
 	h.shutdown.halting, h.shutdown.beginHalt = context.WithCancel(context.Background())
@@ -267,8 +267,10 @@ func (h *Host) register(ctx context.Context, met func() error) error {
 // introduce registers this host's addresses, resources and keys. It is called again when they
 // change.
 func (h *Host) introduce(ctx context.Context) error {
-	h.introducing.Lock()
-	defer h.introducing.Unlock()
+	if err := h.lockRegistration(ctx); err != nil {
+		return err
+	}
+	defer h.unlockRegistration()
 	h.keyFiles.setReported(nil) // until the outcome is known
 	labels := map[string]string{"host": h.cfg.Name}
 	for k, v := range h.cfg.Labels {
@@ -299,6 +301,20 @@ func (h *Host) introduce(ctx context.Context) error {
 	}
 	return err
 }
+
+// lockRegistration excludes other registrations, and changes of the network field. It gives up when ctx
+// ends: without a quorum, the holder waits until Close cancels it, which may be after Close has waited
+// for the caller.
+func (h *Host) lockRegistration(ctx context.Context) error {
+	select {
+	case h.introducing <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func (h *Host) unlockRegistration() { <-h.introducing }
 
 func (h *Host) startGateway() error {
 	h.keeper = keeper.New(keeper.Config{Host: h.cfg.Name, Machines: keptVMs{h}, Migrator: haltingMigrator{migrator{h}}, Meta: h.meta, Epoch: h.epoch, Report: h.machineReport, Look: func() { h.gw.RenewNow() }, Log: h.log})

@@ -37,6 +37,20 @@ func (h *Host) openGate() {
 	h.cleanups = append(h.cleanups, g.Close)
 }
 
+// useGate enables bridged NICs, unless ctx ends first.
+func (h *Host) useGate(ctx context.Context, g *gate.Gate) {
+	if h.lockRegistration(ctx) != nil {
+		return
+	}
+	h.network.Gate, h.network.Bridges = g, h.cfg.Bridges
+	h.unlockRegistration()
+	h.vms.SetNetwork(h.network)
+	for h.introduce(ctx) != nil && linux.Sleep(ctx, gateRetry) == nil {
+	}
+	h.noGate.Store(nil)
+	h.log.Info("bridged NICs are now available")
+}
+
 // retryGate retries a failed openGate, and then registers the bridges with the metadata.
 func (h *Host) retryGate(ctx context.Context) {
 	if h.noGate.Load() == nil {
@@ -48,14 +62,7 @@ func (h *Host) retryGate(ctx context.Context) {
 			h.noGate.Store(&err)
 			continue
 		}
-		h.introducing.Lock()
-		h.network.Gate, h.network.Bridges = g, h.cfg.Bridges
-		h.introducing.Unlock()
-		h.vms.SetNetwork(h.network)
-		for h.introduce(ctx) != nil && linux.Sleep(ctx, gateRetry) == nil {
-		}
-		h.noGate.Store(nil)
-		h.log.Info("bridged NICs are now available")
+		h.useGate(ctx, g)
 		<-ctx.Done()
 		if err := g.Close(); err != nil {
 			h.log.Warn("cannot close the NIC filter", "err", err)
