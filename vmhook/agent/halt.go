@@ -65,7 +65,7 @@ func (a *Agent) Idle() bool {
 	return len(a.vms) == 0
 }
 
-// StopSending lets a guest go on after a Send that has failed. Unlike GoBack, it needs no metadata
+// StopSending lets a guest go on after Send, instead of Finish. Unlike GoBack, it needs no metadata
 // service.
 func (a *Agent) StopSending(ctx context.Context, name string) error {
 	return a.with(ctx, name, (*machine.Machine).GoBack)

@@ -23,7 +23,7 @@ import (
 //
 //	migrating  A  send the memory; then, with the guest paused, hand over all
 //	              volumes and the VM in one entry   → switched
-//	              on failure: stay on A or, if a cold move is allowed, evicting
+//	              on failure: resume the guest; then stay on A or, if a cold move is allowed, evicting
 //	switched   A  finish; B has all of the state    → landed
 //	              on failure                        → returning
 //	landed     B  resume the guest                  → running on B
@@ -41,6 +41,9 @@ type Migrator interface {
 	// is paused and only the final state remains. It returns status.Unsupported if the two hosts'
 	// machines are incompatible, and ErrDied if the machine has exited.
 	Send(ctx context.Context, vm *pb.VM, to string) error
+	// StopSending undoes Send on this host, and lets the guest go on. It leaves the volumes alone, and
+	// must not follow Finish. It returns status.NotFound if the machine is dead.
+	StopSending(ctx context.Context, vm *pb.VM) error
 	// Switch hands the VM's volumes over together with the bind. Any error other than
 	// status.Unknown means that they are still on this host.
 	Switch(ctx context.Context, bind *pb.BindVM) error
@@ -98,6 +101,12 @@ func (k *Keeper) migrate(ctx context.Context, vm *pb.VM) {
 	to := vm.Queue.NextHost
 	err := k.send(ctx, vm)
 	if err != nil {
+		// The heartbeat reply may be outdated, and the machine one that has sent everything.
+		ask, cancel := context.WithTimeout(ctx, bindWait)
+		defer cancel()
+		if k.here(ask, vm.Name).GetQueue().GetStep() == state.StepMigrating {
+			k.stopSending(ctx, vm)
+		}
 		k.abortMigration(ctx, vm, err)
 		return
 	}
@@ -108,6 +117,7 @@ func (k *Keeper) migrate(ctx context.Context, vm *pb.VM) {
 	cancel()
 	if err != nil {
 		if !errors.Is(err, status.Unknown) { // otherwise the next heartbeat reply shows the outcome
+			k.stopSending(ctx, vm)
 			k.abortMigration(ctx, vm, err)
 		}
 		return
@@ -115,7 +125,18 @@ func (k *Keeper) migrate(ctx context.Context, vm *pb.VM) {
 	k.settle(ctx, moved(vm, to, bind.Queue))
 }
 
-// abortMigration commits that a VM stays on this host, and why, and then resumes it.
+// stopSending resumes the guest of a failed migration. This precedes the commit of the failure, after
+// which no step would remind a keeper of it. The target lacks the final state, so it cannot run.
+func (k *Keeper) stopSending(ctx context.Context, vm *pb.VM) {
+	ctx, cancel := context.WithTimeout(ctx, finishWait)
+	defer cancel()
+	if err := k.cfg.Migrator.StopSending(ctx, vm); err != nil && !errors.Is(err, status.NotFound) {
+		k.cfg.Log.Warn("cannot resume a VM yet after its migration failed", "vm", vm.Name, "err", err)
+	}
+}
+
+// abortMigration commits that a VM stays on this host, and why, and then undoes what is left of the
+// migration.
 func (k *Keeper) abortMigration(ctx context.Context, vm *pb.VM, why error) {
 	if ctx.Err() != nil {
 		return // the next host process continues

@@ -24,6 +24,8 @@ type migrationSim struct {
 	cold     bool              // it was started from its disks
 	procs    map[string]*proc
 
+	unflushable bool // every switchover fails
+
 	calls   int // so far
 	faultAt int // the call before or after which the fault is injected
 	fault   string
@@ -148,9 +150,26 @@ func (p *proc) Send(_ context.Context, vm *pb.VM, to string) error {
 	return nil
 }
 
+func (p *proc) StopSending(context.Context, *pb.VM) error {
+	if err := p.j.call(p, "stop sending"); err != nil {
+		return err
+	}
+	switch p.j.machines[p.host] {
+	case "":
+		return status.Errorf(status.NotFound, "no machine")
+	case "given":
+		p.j.t.Errorf("it runs here again after it has sent everything")
+	}
+	p.j.machines[p.host] = "running"
+	return nil
+}
+
 func (p *proc) Switch(ctx context.Context, bind *pb.BindVM) error {
 	if err := p.j.call(p, "switch"); err != nil {
 		return err
+	}
+	if p.j.unflushable {
+		return status.Errorf(status.Timeout, "the volume cannot be flushed")
 	}
 	v := state.VolumeByName(p.j.kv, "v")
 	_, err := p.j.Do(ctx, &pb.Command{Op: &pb.Command_HandOver{HandOver: &pb.HandOver{VolumeId: v.Id, Epoch: v.Epoch, Host: bind.Host, Session: "s", Bind: bind}}})
@@ -391,5 +410,39 @@ func TestMigrationReportsDeadSource(t *testing.T) {
 	j.beat("me")
 	if q := j.vm("a").GetQueue(); q.GetStep() != "" || q.GetReason() != "its QEMU process exited before it had migrated to host other" {
 		t.Errorf("its machine has ended, and it is %v", q)
+	}
+}
+
+// The guest goes on after a failed switchover, wherever the source's process dies or a call fails.
+func TestGuestResumesAfterFailedSwitchover(t *testing.T) {
+	for _, fault := range []string{"an error", "A's process"} {
+		for at, calls := 1, 1; at <= calls; at++ {
+			j := &migrationSim{fakeHost: newFakeHost(t), machines: map[string]string{"me": "running"}, procs: map[string]*proc{}, unflushable: true, fault: fault, faultAt: at}
+			j.start("me")
+			j.start("other")
+			vm := j.put("a", 1, "me", false, nil)
+			j.do(&pb.Command{Op: &pb.Command_BindVm{BindVm: &pb.BindVM{Vm: "a", Revision: vm.Revision, Host: "me", Desired: "running", Queue: &pb.VMQueue{Step: state.StepMigrating, NextHost: "other"}}}})
+			for range 3 {
+				j.beat("me")
+				j.beat("other")
+			}
+			if vm := j.vm("a"); vm.GetQueue().GetStep() != "" || j.machines["me"] != "running" || j.machines["other"] != "" {
+				t.Errorf("%s at call %d: VM %v, machines %v\n%v", fault, at, vm, j.machines, j.happens)
+			}
+			calls = max(calls, j.calls)
+		}
+	}
+}
+
+// An outdated heartbeat reply does not resume a source machine that has sent everything.
+func TestOutdatedReplyDoesNotResumeSource(t *testing.T) {
+	j := migrating(t)
+	outdated := j.vm("a")
+	j.do(&pb.Command{Op: &pb.Command_BindVm{BindVm: &pb.BindVM{Vm: "a", Revision: outdated.Revision, Host: "other", Desired: "running"}}})
+	j.machines = map[string]string{"me": "given", "other": "running"}
+	j.fault, j.faultAt = "an error", j.calls+1 // the target refuses
+	act(j.procs["me"].k, &pb.RenewReply{Vms: []*pb.VM{outdated}})
+	if j.machines["me"] != "given" {
+		t.Errorf("machines %v", j.machines)
 	}
 }

@@ -97,6 +97,14 @@ func (m migrator) explained(ctx context.Context, vm, host string, err error) err
 	return err
 }
 
+// StopSending implements keeper.Migrator.
+func (m migrator) StopSending(ctx context.Context, vm *pb.VM) error {
+	if err := m.known(ctx); err != nil {
+		return err
+	}
+	return m.h.vms.StopSending(ctx, vm.Name)
+}
+
 // Switch implements keeper.Migrator.
 func (m migrator) Switch(ctx context.Context, bind *pb.BindVM) error {
 	mv, ok := m.h.migrations.get(bind.Vm)
