@@ -19,8 +19,8 @@ const attachEvery = time.Second
 
 // Adopt takes over the machines that an earlier host process started and reattaches their volumes.
 // It returns the names of the running machines, and reports those that exited in the meantime to
-// OnExit. Failing to adopt one machine does not affect the others. Failed attaches are retried
-// until the machine exits.
+// OnExit; see Forget. Failing to adopt one machine does not affect the others. Failed attaches are
+// retried until the machine exits.
 func (a *Agent) Adopt(ctx context.Context) ([]string, error) {
 	dir, err := filepath.Abs(a.cfg.Dir)
 	if err != nil {
@@ -157,9 +157,9 @@ func (a *Agent) keepAttaching(e *vm) {
 // Rebooted is the exit reason of a machine that was running when its host was restarted.
 const Rebooted = "its host was restarted"
 
-// reap cleans up, as watch does, after a machine that exited while no host process was running. It
-// deletes the machine's record last, so that if this process dies before reporting the exit, the
-// next one reports it.
+// reap cleans up, as watch does, after a machine that exited while no host process was running. The
+// machine's record stays until Forget, so that if this process ends before the exit has been handled,
+// the next one reports it again.
 func (a *Agent) reap(dir, name string) error {
 	why := "it exited while the host process was down"
 	again, berr := machine.Rebooted(dir, name)
@@ -172,6 +172,24 @@ func (a *Agent) reap(dir, name string) error {
 		return err
 	}
 	err = errors.Join(machine.RemoveDiskSocket(dir, name), a.detach(volumes))
+	a.reapMu.Lock()
+	a.reaped[name] = dir
+	a.reapMu.Unlock()
 	a.report(name, why, err)
-	return errors.Join(err, machine.Forget(dir, name))
+	return err
+}
+
+// Forget deletes what is left of a machine whose exit Adopt has reported, once that exit has been
+// handled for good. It does nothing for other machines, including a newer one of the same name.
+func (a *Agent) Forget(name string) {
+	a.reapMu.Lock()
+	defer a.reapMu.Unlock()
+	dir, ok := a.reaped[name]
+	if !ok {
+		return
+	}
+	delete(a.reaped, name)
+	if err := machine.Forget(dir, name); err != nil {
+		a.cfg.Log.Error("cannot clean up after a VM that has exited", "vm", name, "err", err)
+	}
 }

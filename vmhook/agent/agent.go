@@ -97,6 +97,9 @@ type Agent struct {
 	cageTried bool
 	cageless  string // why machines are not isolated
 
+	reapMu sync.Mutex        // guards reaped, and is held while one of its records is deleted
+	reaped map[string]string // directories of the machines that await Forget, by name
+
 	network atomic.Pointer[Network] // the networks currently available to NICs
 
 	mu     sync.Mutex
@@ -136,7 +139,7 @@ type vm struct {
 // New returns an agent without machines. Call Adopt to take over those that are running.
 func New(cfg Config) *Agent {
 	cfg.Log = cmp.Or(cfg.Log, slog.Default())
-	a := &Agent{cfg: cfg, vms: map[string]*vm{}}
+	a := &Agent{cfg: cfg, vms: map[string]*vm{}, reaped: map[string]string{}}
 	a.platform = platform.NewTracker(platform.System{QEMU: cfg.QEMU}, func() string { return a.accelerator(a.ctx).Name })
 	a.SetNetwork(cfg.Network)
 	a.ctx, a.end = context.WithCancel(context.Background())
@@ -158,6 +161,7 @@ func (a *Agent) Start(ctx context.Context, v *pb.VM) error {
 	if err != nil {
 		return err
 	}
+	a.Forget(e.name)
 	m, err := a.start(ctx, v, e)
 	if err != nil {
 		a.drop(e, nil)

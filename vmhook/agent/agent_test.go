@@ -172,7 +172,7 @@ func fixtureWith(t *testing.T, x *exports, i *Isolation) *fixture {
 	f.Agent = New(Config{
 		Dir: filepath.Join(x.dir, "vm"), Volumes: x, Isolation: i,
 		Accel:  machine.Accel{Name: "tcg", Why: "the test says so"},
-		OnExit: func(vm, why string) { f.exits <- vm + ": " + why },
+		OnExit: func(vm, why string) { f.Forget(vm); f.exits <- vm + ": " + why },
 		Here: func(_ context.Context, vm string) error {
 			if x.left == vm {
 				return status.Errorf(status.Fenced, "VM %s runs elsewhere", vm)
@@ -447,33 +447,6 @@ func TestConcurrentStartAndStop(t *testing.T) {
 	}
 	if got := f.x.held(); got != "" {
 		t.Errorf("attached: %s", got)
-	}
-}
-
-// The record of a machine that a host reboot ended is deleted only after its exit was reported, so
-// that if the process is killed in between, the next one reports it.
-func TestAdoptReportsExitBeforeDeletingRecord(t *testing.T) {
-	dir := t.TempDir()
-	record := filepath.Join(dir, "a", "machine.json")
-	if err := os.Mkdir(filepath.Dir(record), 0o700); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(record, []byte(`{"version": 1, "spec": {"Name": "a"}, "pid": 1, "boot_id": "an older one"}`), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	told := ""
-	a := New(Config{Dir: dir, OnExit: func(_, why string) {
-		if _, err := os.Stat(record); err != nil {
-			t.Error(err)
-		}
-		told = why
-	}})
-	defer a.Close()
-	if _, err := a.Adopt(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := os.Stat(record); told != Rebooted || !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("told %q, then %v", told, err)
 	}
 }
 

@@ -78,6 +78,7 @@ func (a *Agent) Receive(ctx context.Context, v *pb.VM, from string, sizes []uint
 	if err != nil {
 		return in, err
 	}
+	a.Forget(e.name)
 	m, err := a.receive(ctx, v, e, from, sizes, layout)
 	if err != nil {
 		a.drop(e, nil)

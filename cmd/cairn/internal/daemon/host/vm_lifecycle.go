@@ -117,12 +117,19 @@ const exitReportRetry = time.Second
 // reportExit records a VM's exit in the metadata. After a failure it retries in the background
 // until it succeeds or the VM is running again.
 func (h *Host) reportExit(name string, note func(context.Context) error) {
-	if note(context.Background()) == nil {
+	noted := func(ctx context.Context) bool {
+		if note(ctx) != nil {
+			return false
+		}
+		h.vms.Forget(name)
+		return true
+	}
+	if noted(context.Background()) {
 		return
 	}
 	go func() {
 		for linux.Sleep(h.ctx, exitReportRetry) == nil {
-			if _, err := h.vms.Show(h.ctx, name); err == nil || note(h.ctx) == nil {
+			if _, err := h.vms.Show(h.ctx, name); err == nil || noted(h.ctx) {
 				return
 			}
 		}
