@@ -52,10 +52,11 @@ func (a *Agent) Change(ctx context.Context, v *pb.VM) (later []string, err error
 	}
 	was := e.m.Spec()
 	for _, name := range volumesOf(v) {
+		plug := a.plug
 		if e.volumes.has(name) {
-			continue
+			plug = a.finishPlug
 		}
-		if err := a.plug(ctx, e, v, name); errors.Is(err, status.Unsupported) {
+		if err := plug(ctx, e, v, name); errors.Is(err, status.Unsupported) {
 			later = append(later, "disk "+name)
 		} else if err != nil {
 			return later, err
@@ -113,11 +114,43 @@ func (a *Agent) plug(ctx context.Context, e *vm, v *pb.VM, name string) error {
 		err = e.add(ctx, v, d)
 	}
 	if err != nil {
-		e.devices.put(name, nil)
-		e.volumes.remove(name)
-		return errors.Join(err, a.detach([]string{name}))
+		return errors.Join(err, a.dropVolume(e, name))
 	}
 	return nil
+}
+
+// finishPlug completes the hot-plug of a volume that an earlier host process has recorded, but not
+// given to QEMU.
+func (a *Agent) finishPlug(ctx context.Context, e *vm, v *pb.VM, name string) error {
+	e.attaching.Lock()
+	defer e.attaching.Unlock()
+	recorded := func() (machine.Disk, bool) {
+		for _, d := range e.m.Spec().Disks {
+			if d.Name == name {
+				return d, true
+			}
+		}
+		return machine.Disk{}, false
+	}
+	d, ok := recorded()
+	if !ok || e.detached {
+		return nil
+	}
+	if lacks, err := e.m.Lacks(ctx, d); !lacks {
+		return err
+	}
+	err := e.add(ctx, v, d)
+	if _, ok := recorded(); !ok { // the next attempt starts over
+		return errors.Join(err, a.dropVolume(e, name))
+	}
+	return err
+}
+
+// dropVolume detaches a volume that a machine does not use. The caller must hold e.attaching.
+func (a *Agent) dropVolume(e *vm, name string) error {
+	e.devices.put(name, nil)
+	e.volumes.remove(name)
+	return a.detach([]string{name})
 }
 
 // unplugWait is how long Unplug waits for the guest to release a disk.
@@ -152,9 +185,7 @@ func (a *Agent) unplug(ctx context.Context, e *vm, volume string) error {
 	if e.detached || !e.volumes.has(volume) {
 		return nil // the machine has exited, or a concurrent call has removed the disk
 	}
-	e.devices.put(volume, nil)
-	e.volumes.remove(volume)
-	return a.detach([]string{volume})
+	return a.dropVolume(e, volume)
 }
 
 // Freeze freezes a guest's file systems; see machine.Freeze.

@@ -71,6 +71,22 @@ func (m *Machine) Plug(ctx context.Context, d Disk) error {
 	return errors.Join(err, m.noteDisk(d, false))
 }
 
+// Lacks reports whether QEMU lacks a disk or disc of the machine's record, as it does after an
+// interrupted Plug or Insert. A disc whose tray the guest has opened is still there.
+func (m *Machine) Lacks(ctx context.Context, d Disk) (bool, error) {
+	m.ops.Lock()
+	defer m.ops.Unlock()
+	switch {
+	case d.Kind == CDROM && m.spec.driveIn(d.Slot) >= 0:
+		node, _, err := m.topNode(ctx, d.Slot)
+		return err == nil && node == "", err
+	case m.spec.Layout.Version == 0 || d.Kind != Plain || d.SATA:
+		return false, nil
+	}
+	has, err := m.plugged(ctx, d)
+	return err == nil && !has, err
+}
+
 // plugged reports whether QEMU has a disk's device.
 func (m *Machine) plugged(ctx context.Context, d Disk) (bool, error) {
 	if d.VhostUser {
