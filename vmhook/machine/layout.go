@@ -105,6 +105,9 @@ func (s *Spec) assignLayout() error {
 		}
 	}
 	hw := &pb.VMHardware{MachineType: l.MachineType, CpuModel: l.CPUModel, Uuid: l.UUID, PortsBeforeNics: uint32(l.PortsBeforeNICs), NicPorts: l.NICPorts}
+	if l.fixed() { // an earlier layout has a queue for each vCPU, however many there are
+		hw.Queues = uint32(l.Queues)
+	}
 	return state.CheckHardware(s.Name, hw)
 }
 

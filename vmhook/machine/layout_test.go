@@ -1,8 +1,13 @@
 package machine
 
 import (
+	"errors"
 	"slices"
 	"testing"
+
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // A machine that has migrated from another host can migrate on to a third.
@@ -19,5 +24,21 @@ func TestLayoutSurvivesRepeatedMigration(t *testing.T) {
 			t.Errorf("its disks are in slots %v: %v", l.Slots, err)
 		}
 		s = Spec{Name: "m", CPUs: 1, Incoming: true, Layout: l, Disks: []Disk{{Name: "a"}, {Name: "b"}}}
+	}
+}
+
+// An older leader stores whatever hardware a caller sends.
+func TestLayoutBoundsQueues(t *testing.T) {
+	s := Spec{Name: "m", CPUs: 1, Layout: LayoutFor(&pb.VMHardware{Uuid: "0f1e2d3c-4b5a-8978-8796-a5b4c3d2e1f0", Queues: state.MaxQueues})}
+	if err := s.assignLayout(); err != nil {
+		t.Error(err)
+	}
+	s.Layout.Queues++
+	if err := s.assignLayout(); !errors.Is(err, status.Invalid) {
+		t.Errorf("with %d queues: %v", s.Layout.Queues, err)
+	}
+	s = Spec{Name: "m", CPUs: 32, Incoming: true, Layout: Layout{Version: 3, Queues: 32}}
+	if err := s.assignLayout(); err != nil {
+		t.Errorf("a large machine of an earlier release cannot arrive: %v", err)
 	}
 }
