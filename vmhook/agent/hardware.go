@@ -33,15 +33,23 @@ func pendingHardware(ctx context.Context, m *machine.Machine, hw *pb.VMHardware)
 	return later, nil
 }
 
-// WithLegacyLayout returns the names of the running machines whose addresses do not come from their
-// VMs' definitions.
-func (a *Agent) WithLegacyLayout() (names []string) {
+// WithLegacyLayout returns the running machines whose addresses do not come from their VMs'
+// definitions, by name. A value changes whenever the result of Observe may. QEMU is not asked.
+func (a *Agent) WithLegacyLayout() map[string]string {
+	machines := map[string]string{}
 	for _, e := range a.running() {
 		if e.m.Spec().Layout.Observable() && !e.m.Arriving() {
-			names = append(names, e.name)
+			places := []any{e.m.Status().PID}
+			for _, d := range e.m.Spec().Disks {
+				places = append(places, d.Name, d.Slot)
+			}
+			for _, card := range e.m.Places() {
+				places = append(places, card.Name, card.Slot)
+			}
+			machines[e.name] = fmt.Sprintln(places...)
 		}
 	}
-	return names
+	return machines
 }
 
 // Observe returns the hardware that the guest of such a machine has, or nil for any other machine.

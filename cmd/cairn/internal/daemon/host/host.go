@@ -84,6 +84,7 @@ type Host struct {
 	worker              *supervisor
 	grpc                *grpc.Server
 	gone                chan struct{}   // signals that there is garbage to collect
+	hardwareChecks      hardwareChecks  // VMs with an earlier layout that need no update
 	adopted             chan struct{}   // closed when the VMs of the previous process have been adopted
 	cleanups            []func() error  // cleanup functions, which Close runs in reverse order
 	ctx                 context.Context // ends at Close; for background work that a VM's exit starts
@@ -456,16 +457,19 @@ func (h *Host) wakeGC() {
 }
 
 // watch follows changes in the metadata: the sizes, members and limits of the volumes attached
-// here, and removals.
+// here, the definitions of VMs, and removals.
 func (h *Host) watch(ctx context.Context) {
 	follow := func(rep *pb.WatchReply) error {
 		if rep.Resync {
 			h.gw.Changed(ctx, 0)
+			h.hardwareChecks.changed("")
 			h.wakeGC()
 		}
 		for _, c := range rep.Changes {
 			id, is := c.What.(*pb.Change_Volume)
 			switch {
+			case c.GetVm() != "":
+				h.hardwareChecks.changed(c.GetVm())
 			case is && c.Gone, h.hasStore(c.GetWaste()):
 				h.wakeGC()
 			case is:
