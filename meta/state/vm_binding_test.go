@@ -77,7 +77,7 @@ func overcommitted(kv KV) string {
 	for _, h := range Hosts(kv) {
 		for i, limit := range Limit(h) {
 			if used[h.Name][i] > limit {
-				return fmt.Sprintf("host %s promised %d of %d %s", h.Name, used[h.Name][i], limit, resourceNames[i])
+				return fmt.Sprintf("host %s promised %s of %s %s", h.Name, formatResource(i, used[h.Name][i]), formatResource(i, limit), resourceNames[i])
 			}
 		}
 	}

@@ -60,6 +60,24 @@ func (a *apply) checkVMQuota(old, vm *pb.VM) error {
 		}
 		cpus, memory = cpus+c, memory+m
 	}
+	return checkVMTotals(t, cpus, memory)
+}
+
+// CheckRestartQuota predicts whether the quotas of tenant t let a VM start with the size of vm, once it
+// is stopped. all may include that VM, and those of other tenants.
+func CheckRestartQuota(t *pb.Tenant, vm *pb.VM, all []*pb.VM) error {
+	cpus, memory := uint64(vm.Cpus), vm.MemoryBytes
+	for _, o := range all {
+		if counts(o) && o.Needs.Tenant == t.Name && o.Name != vm.Name {
+			c, m := Counted(o)
+			cpus, memory = cpus+uint64(c), memory+min(m, math.MaxUint64-memory)
+		}
+	}
+	return checkVMTotals(t, cpus, memory)
+}
+
+func checkVMTotals(t *pb.Tenant, cpus, memory uint64) error {
+	tenant := t.Name
 	if q := uint64(t.CpuQuota); q > 0 && cpus > q {
 		return status.Errorf(status.NoSpace, "tenant %s would have VMs with %d vCPUs, over its quota of %d: stop some, or raise the quota with `cairn tenant set`", tenant, cpus, q)
 	}

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -15,7 +16,12 @@ import (
 // throughput (in bytes per second).
 type Resources [4]uint64
 
-var resourceNames = [4]string{"thousandths of a vCPU", "bytes of memory", "bytes of disk", "bytes per second of disk throughput"}
+var resourceNames = [4]string{"thousandths of a vCPU", "of memory", "of disk", "of disk throughput"}
+
+// formatResource formats an amount of the resource with index i.
+func formatResource(i int, n uint64) string {
+	return [4]string{fmt.Sprint(n), ids.FormatSize(n), ids.FormatSize(n), ids.FormatSize(n) + "/s"}[i]
+}
 
 // Capacity returns the resources that a host offers to VMs.
 func Capacity(h *pb.Host) Resources {
@@ -138,8 +144,8 @@ func (a *apply) room(vm *pb.VM, h *pb.Host, takes, had Resources) error {
 	}
 	for i, limit := range Limit(h) {
 		if free := limit - min(limit, used[i]); takes[i] > free && takes[i] > had[i] {
-			return status.Errorf(status.NoSpace, "host %s has %d of %d %s free and VM %s needs %d: stop a VM there, or choose another host",
-				h.Name, free, limit, resourceNames[i], vm.Name, takes[i])
+			return status.Errorf(status.NoSpace, "host %s has %s of %s %s free and VM %s needs %s: stop a VM there, or choose another host",
+				h.Name, formatResource(i, free), formatResource(i, limit), resourceNames[i], vm.Name, formatResource(i, takes[i]))
 		}
 	}
 	return nil

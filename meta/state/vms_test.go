@@ -49,3 +49,11 @@ func TestDeleteVMRefusedWhileQueued(t *testing.T) {
 	c.ok(bindVM(&pb.BindVM{Vm: "big", Revision: vm.Revision, Desired: "running", Queue: &pb.VMQueue{Step: StepQueued}}))
 	wantKind(t, c.do(&pb.Command{Op: &pb.Command_DeleteVm{DeleteVm: &pb.DeleteVM{Name: "big"}}}), status.Held, "is waiting for a host")
 }
+
+func TestLackOfRoomIsReportedInUnits(t *testing.T) {
+	c := newYard(t, 1)
+	vm := c.vmOf("m", 1, nil)
+	vm = c.ok(bindVM(&pb.BindVM{Vm: "m", Revision: vm.Revision, Host: "h0", Desired: "running"})).Vm
+	vm.MemoryBytes = 1 << 40
+	wantKind(t, c.do(&pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: vm, Revision: vm.Revision}}}), status.NoSpace, "GiB of memory free and VM m needs 1 TiB")
+}
