@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
@@ -71,8 +72,40 @@ func (s HostService) announceDepartures(ctx context.Context, d *HostDetail, how 
 			stay++
 		}
 	}
-	if stay > 0 && !how.AllowRestart {
-		s.Say("warning: %s cannot leave host %s: remove the obstacles, or add --allow-restart to restart VMs on other hosts", units.Count(stay, "VM"), d.Name)
+	if stay == 0 {
+		return 0, nil
 	}
+	advice := "remove the obstacles"
+	if !how.AllowRestart {
+		restarting, _, err := s.departures(ctx, d.Name, true)
+		if err != nil {
+			return 0, err
+		}
+		advice += restartAdvice(all, restarting)
+	}
+	s.Say("warning: %s cannot leave host %s: %s", units.Count(stay, "VM"), d.Name, advice)
 	return stay, nil
+}
+
+// restartAdvice compares the predictions without and with --allow-restart, and says what that flag
+// does for the VMs that stay.
+func restartAdvice(live, restarting []Departure) string {
+	var moved []string
+	stuck := false
+	for _, w := range live {
+		switch {
+		case w.To != "":
+		case slices.ContainsFunc(restarting, func(r Departure) bool { return r.VM == w.VM && r.To != "" }):
+			moved = append(moved, w.VM)
+		default:
+			stuck = true
+		}
+	}
+	switch {
+	case len(moved) == 0:
+		return "; --allow-restart would not help"
+	case stuck:
+		return "; --allow-restart would move only " + units.Some(moved)
+	}
+	return ", or add --allow-restart to restart VMs on other hosts"
 }

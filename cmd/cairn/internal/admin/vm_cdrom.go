@@ -138,7 +138,7 @@ func (s VMService) changeDisc(ctx context.Context, name, drive, image string) er
 		}
 	}
 	if _, err = s.assemble(ctx, c.AssembleVM); err == nil {
-		return s.applyDefinition(ctx, vm)
+		return s.applyDisc(ctx, vm, state.Drives(vm)[n].Volume)
 	}
 	if len(c.Retire) > 0 { // the definition still has the old disc
 		ctx, cancel := uninterruptible(ctx)
@@ -147,6 +147,14 @@ func (s VMService) changeDisc(ctx context.Context, name, drive, image string) er
 			s.Say("warning: drive %s of VM %s may be empty until the VM's next start: %v", state.DriveName(n), name, aerr)
 		}
 	}
+	return err
+}
+
+// applyDisc gives a running VM the disc of its definition. It leaves out other changes that wait for a
+// restart, which would read as if the disc had not been changed.
+func (s VMService) applyDisc(ctx context.Context, vm *pb.VM, disc string) error {
+	later, err := s.changeMachine(ctx, vm)
+	s.reportPending(vm.Name, slices.DeleteFunc(later, func(what string) bool { return what != "disk "+disc }))
 	return err
 }
 

@@ -97,6 +97,8 @@ func markBootDevices(vm *pb.VM) error {
 		device := strings.TrimPrefix(entry, state.BootDevice)
 		switch {
 		case slices.Contains(state.VolumesOf(vm), entry):
+		case slices.Contains(vm.Boot[:i], state.BootDevice+device):
+			return status.Errorf(status.Invalid, "the boot order of VM %s has %s twice: name it once", vm.Name, device)
 		case slices.Contains(devices, device):
 			vm.Boot[i] = state.BootDevice + device
 		default:

@@ -73,7 +73,7 @@ func (s VMService) startOn(ctx context.Context, vm *pb.VM, host string) error {
 		return err
 	}
 	rep, err := metaclient.OnHost(ctx, s.Meta, host, pb.HostControlClient.StartVM, &pb.VMRef{Vm: vm.Name})
-	if rep.GetHostFault() {
+	if err = s.explainHeldDisk(ctx, vm, err); rep.GetHostFault() {
 		err = platform.Fault(err)
 	}
 	if err == nil || before == "running" {
@@ -166,8 +166,16 @@ func (s VMService) define(ctx context.Context, vm *pb.VM, transport, bus string,
 	if err := cmp.Or(addSATA(vm, bus, discs), markBootDevices(vm), s.checkGuest(ctx, vm), s.resolveNetworks(ctx, vm.Nics)); err != nil {
 		return nil, err
 	}
+	for _, n := range vm.Nics {
+		if err := s.checkHostAddrs(ctx, n, n.Addrs); err != nil {
+			return nil, err
+		}
+	}
 	res, err := s.doWithNICs(ctx, &pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: vm, Create: true}}})
-	s.warnOfNetworkBoot(res.GetVm())
+	if err == nil {
+		s.warnOfNetworkBoot(res.Vm)
+		s.warnOfSharedDisks(ctx, vm.Name, disks)
+	}
 	return res.GetVm(), err
 }
 

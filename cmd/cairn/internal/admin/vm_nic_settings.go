@@ -56,7 +56,9 @@ func (s VMService) SetNIC(ctx context.Context, name, card string, to NICChange) 
 				return cmp.Or(err, status.Errorf(status.Unsupported, "host %s cannot change the addresses of a running VM: upgrade it, or stop the VM first", vm.Host))
 			}
 		}
-		return to.apply(vm.Nics[at])
+		n := vm.Nics[at]
+		added := slices.DeleteFunc(slices.Clone(valueOr(to.Addrs, nil)), func(addr string) bool { return slices.Contains(n.Addrs, addr) })
+		return cmp.Or(s.checkHostAddrs(ctx, n, added), to.apply(n))
 	})
 	if err != nil {
 		return err

@@ -224,7 +224,7 @@ func (s VMService) resolveNetworks(ctx context.Context, nics []*pb.NIC) error {
 
 // AddNIC adds a NIC to a VM, and hot-plugs it if the VM is running.
 func (s VMService) AddNIC(ctx context.Context, name string, card *pb.NIC) (NIC, error) {
-	if err := s.resolveNetworks(ctx, []*pb.NIC{card}); err != nil {
+	if err := cmp.Or(s.resolveNetworks(ctx, []*pb.NIC{card}), s.checkHostAddrs(ctx, card, card.Addrs)); err != nil {
 		return NIC{}, err
 	}
 	vm, had, err := s.changeNICs(ctx, name, func(vm *pb.VM) error { vm.Nics = append(vm.Nics, card); return nil })

@@ -214,10 +214,13 @@ func (s VMService) Rollback(ctx context.Context, r RollbackVM) (err error) {
 		if !r.Restart {
 			return fmt.Errorf("%w, or add --restart", err)
 		}
+		if err := s.checkRestartQuota(ctx, old.GetNeeds().GetTenant(), snap.Vm); err != nil {
+			return fmt.Errorf("VM %s was not rolled back and is still %s, because it could not start again: %w", r.VM, old.Desired, err)
+		}
 		if err := s.Stop(ctx, r.VM, old.Desired == "paused", DefaultShutdownTimeout); err != nil { // a paused guest cannot shut down
 			return err
 		}
-		defer func() { err = errors.Join(err, s.Start(ctx, r.VM, "", false)) }()
+		defer func() { err = errors.Join(err, s.startAfterRollback(ctx, r, res.GetVm() != nil)) }()
 		res, err = rollBack()
 	}
 	if err != nil {
@@ -225,6 +228,32 @@ func (s VMService) Rollback(ctx context.Context, r RollbackVM) (err error) {
 	}
 	s.reportRollback(old, res)
 	return s.renewSeed(ctx, res.Vm)
+}
+
+// checkRestartQuota refuses a definition with which a VM of tenant could not start after a stop.
+func (s VMService) checkRestartQuota(ctx context.Context, tenant string, vm *pb.VM) error {
+	if tenant == "" {
+		return nil
+	}
+	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}})
+	at := slices.IndexFunc(rep.GetTenants(), func(t *pb.Tenant) bool { return t.Name == tenant })
+	if err != nil || at < 0 {
+		return err
+	}
+	all, err := s.List(ctx)
+	return cmp.Or(err, state.CheckRestartQuota(rep.Tenants[at], vm, all))
+}
+
+// startAfterRollback starts a VM that was stopped for a rollback. Its error says whether that was done.
+func (s VMService) startAfterRollback(ctx context.Context, r RollbackVM, done bool) error {
+	switch err := s.Start(ctx, r.VM, "", false); {
+	case err == nil:
+		return nil
+	case done:
+		return fmt.Errorf("VM %s was rolled back to snapshot %s, but is stopped, because it could not start again: %w", r.VM, r.Snapshot, err)
+	default:
+		return fmt.Errorf("VM %s is stopped, because it could not start again: %w", r.VM, err)
+	}
 }
 
 // checkComplete returns an error if a snapshot lacks a volume that is needed: one that is neither in

@@ -136,22 +136,34 @@ func checkChangeable(vm *pb.VM) error {
 }
 
 // applyDefinition makes a running VM follow its stored definition as far as it can.
+// It reports all that waits for a restart.
 func (s VMService) applyDefinition(ctx context.Context, vm *pb.VM) error {
+	later, err := s.changeMachine(ctx, vm)
+	s.reportPending(vm.Name, later)
+	return err
+}
+
+func (s VMService) reportPending(name string, later []string) {
+	if len(later) > 0 {
+		s.Say("VM %s must be stopped and started to get %s; a guest reboot is not enough", name, strings.Join(later, ", "))
+	}
+}
+
+// changeMachine is applyDefinition, but returns what waits for a restart.
+func (s VMService) changeMachine(ctx context.Context, vm *pb.VM) (later []string, err error) {
 	name := vm.Name
 	if vm.Host == "" {
-		return nil
+		return nil, nil
 	}
 	rep, err := metaclient.OnHost(ctx, s.Meta, vm.Host, pb.HostControlClient.ChangeVM, &pb.VMRef{Vm: name})
 	if status.Of(err) == status.NotFound { // it is starting or has just stopped; the next start uses the new definition
-		return nil
+		return nil, nil
 	}
 	if err != nil {
-		return status.Errorf(status.Of(err), "the definition of VM %s has changed and applies at its next start, but the running VM could not be changed: %w", name, err)
+		return nil, status.Errorf(status.Of(err), "the definition of VM %s has changed and applies at its next start, but the running VM could not be changed: %w",
+			name, s.explainHeldDisk(ctx, vm, err))
 	}
-	if len(rep.Later) > 0 {
-		s.Say("VM %s must be stopped and started to get %s; a guest reboot is not enough", name, strings.Join(rep.Later, ", "))
-	}
-	return nil
+	return rep.Later, nil
 }
 
 // AddDisk adds a volume to a VM, and hot-plugs it if the VM is running. With a role, the volume
@@ -176,7 +188,7 @@ func (s VMService) AddDisk(ctx context.Context, name, volume, role, transport, b
 	if err != nil {
 		return err
 	}
-	return s.changeVM(ctx, name, func(vm *pb.VM) error {
+	err = s.changeVM(ctx, name, func(vm *pb.VM) error {
 		if vm.Volume != volume && !slices.Contains(vm.Disks, volume) {
 			if bus == state.BusSATA && vm.Desired != "stopped" {
 				return status.Errorf(status.Unsupported, "VM %s is %s, and SATA disks cannot be hot-plugged: stop it with `cairn vm stop %[1]s`, or add the disk with --bus virtio", name, vm.Desired)
@@ -185,6 +197,10 @@ func (s VMService) AddDisk(ctx context.Context, name, volume, role, transport, b
 		}
 		return connectDisk(vm, volume, transport, bus)
 	})
+	if err == nil {
+		s.warnOfSharedDisks(ctx, name, []string{volume})
+	}
+	return err
 }
 
 // checkTransport refuses a transport that the cluster does not have. An older leader would store it.

@@ -49,6 +49,7 @@ func TestCommandsRefuseBadInput(t *testing.T) {
 		{"volume resize v --size 0", 2, "size"},
 		{"volume import y /nonexistent", 1, "cannot read the image"},
 		{"volume fly v", 2, "no command"},
+		{"vm migrate m --cancel --to host-2", 2, "cannot be used with --to"},
 		{"vm start nope", 1, "no VM"},
 		{"vm create m --volume nope", 1, "no volume"},
 		{"up", 1, "already up"},

@@ -35,6 +35,14 @@ model. Otherwise, use --cold to shut the guest down and start it on the target.
 
 Interrupting the command does not stop the migration; --cancel does.`,
 		Example: "  cairn vm migrate web\n  cairn vm migrate web --to host-2 --bandwidth 50M\n  cairn vm migrate web --cancel\n  cairn vm migrate web --to host-2 --cold",
+		PreRunE: func(cmd *cobra.Command, args []string) error {
+			for _, flag := range []string{"to", "host", "cold", "bandwidth"} {
+				if cancel && cmd.Flags().Changed(flag) {
+					return command.Usagef("--cancel leaves VM %s on its current host, so it cannot be used with --%s: leave out one of the two", args[0], flag)
+				}
+			}
+			return nil
+		},
 		RunE: c.Run(migrateWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			if cancel {
 				w, err := s.VMs().CancelMigration(ctx, args[0])
