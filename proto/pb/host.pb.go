@@ -3314,6 +3314,7 @@ type HostStatusReply struct {
 	Retries           []*Retry               `protobuf:"bytes,740,rep,name=retries,proto3" json:"retries,omitempty"`                                      // start-up work that has failed so far
 	MachineReports    *MachineReports        `protobuf:"bytes,1500,opt,name=machine_reports,json=machineReports,proto3" json:"machine_reports,omitempty"` // as in RenewRequest
 	ShuttingDown      bool                   `protobuf:"varint,1400,opt,name=shutting_down,json=shuttingDown,proto3" json:"shutting_down,omitempty"`      // its machine is shutting down or rebooting
+	AuditTroubles     []*AuditTrouble        `protobuf:"bytes,1640,rep,name=audit_troubles,json=auditTroubles,proto3" json:"audit_troubles,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -3521,6 +3522,13 @@ func (x *HostStatusReply) GetShuttingDown() bool {
 		return x.ShuttingDown
 	}
 	return false
+}
+
+func (x *HostStatusReply) GetAuditTroubles() []*AuditTrouble {
+	if x != nil {
+		return x.AuditTroubles
+	}
+	return nil
 }
 
 type SurveyRequest struct {
@@ -5676,7 +5684,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\vVolumeUsage\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x1d\n" +
 	"\n" +
-	"live_bytes\x18\x02 \x01(\x04R\tliveBytes\"\x86\a\n" +
+	"live_bytes\x18\x02 \x01(\x04R\tliveBytes\"\xc6\a\n" +
 	"\x0fHostStatusReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
@@ -5704,7 +5712,8 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\aretries\x18\xe4\x05 \x03(\v2\x0f.cairn.v1.RetryR\aretries\x12B\n" +
 	"\x0fmachine_reports\x18\xdc\v \x01(\v2\x18.cairn.v1.MachineReportsR\x0emachineReports\x12$\n" +
 	"\rshutting_down\x18\xf8\n" +
-	" \x01(\bR\fshuttingDown\"c\n" +
+	" \x01(\bR\fshuttingDown\x12>\n" +
+	"\x0eaudit_troubles\x18\xe8\f \x03(\v2\x16.cairn.v1.AuditTroubleR\rauditTroubles\"c\n" +
 	"\rSurveyRequest\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05store\x18\x02 \x01(\fR\x05store\x12\x1f\n" +
@@ -6021,22 +6030,23 @@ var file_proto_pb_host_proto_goTypes = []any{
 	(*VM)(nil),                     // 74: cairn.v1.VM
 	(*RunningVM)(nil),              // 75: cairn.v1.RunningVM
 	(*MachineReports)(nil),         // 76: cairn.v1.MachineReports
-	(*VolumeLayers)(nil),           // 77: cairn.v1.VolumeLayers
-	(*Header)(nil),                 // 78: cairn.v1.Header
-	(*ReplicaMark)(nil),            // 79: cairn.v1.ReplicaMark
-	(*NICRequest)(nil),             // 80: cairn.v1.NICRequest
-	(*RenewSeedRequest)(nil),       // 81: cairn.v1.RenewSeedRequest
-	(*PermitKeyRequest)(nil),       // 82: cairn.v1.PermitKeyRequest
-	(*KeyPermit)(nil),              // 83: cairn.v1.KeyPermit
-	(*AddStoreRequest)(nil),        // 84: cairn.v1.AddStoreRequest
-	(*GrowStoreRequest)(nil),       // 85: cairn.v1.GrowStoreRequest
-	(*RepositoryCall)(nil),         // 86: cairn.v1.RepositoryCall
-	(*RenewSeedReply)(nil),         // 87: cairn.v1.RenewSeedReply
-	(*PermitKeyReply)(nil),         // 88: cairn.v1.PermitKeyReply
-	(*FetchKeyReply)(nil),          // 89: cairn.v1.FetchKeyReply
-	(*AddStoreReply)(nil),          // 90: cairn.v1.AddStoreReply
-	(*GrowStoreReply)(nil),         // 91: cairn.v1.GrowStoreReply
-	(*RepositoryReply)(nil),        // 92: cairn.v1.RepositoryReply
+	(*AuditTrouble)(nil),           // 77: cairn.v1.AuditTrouble
+	(*VolumeLayers)(nil),           // 78: cairn.v1.VolumeLayers
+	(*Header)(nil),                 // 79: cairn.v1.Header
+	(*ReplicaMark)(nil),            // 80: cairn.v1.ReplicaMark
+	(*NICRequest)(nil),             // 81: cairn.v1.NICRequest
+	(*RenewSeedRequest)(nil),       // 82: cairn.v1.RenewSeedRequest
+	(*PermitKeyRequest)(nil),       // 83: cairn.v1.PermitKeyRequest
+	(*KeyPermit)(nil),              // 84: cairn.v1.KeyPermit
+	(*AddStoreRequest)(nil),        // 85: cairn.v1.AddStoreRequest
+	(*GrowStoreRequest)(nil),       // 86: cairn.v1.GrowStoreRequest
+	(*RepositoryCall)(nil),         // 87: cairn.v1.RepositoryCall
+	(*RenewSeedReply)(nil),         // 88: cairn.v1.RenewSeedReply
+	(*PermitKeyReply)(nil),         // 89: cairn.v1.PermitKeyReply
+	(*FetchKeyReply)(nil),          // 90: cairn.v1.FetchKeyReply
+	(*AddStoreReply)(nil),          // 91: cairn.v1.AddStoreReply
+	(*GrowStoreReply)(nil),         // 92: cairn.v1.GrowStoreReply
+	(*RepositoryReply)(nil),        // 93: cairn.v1.RepositoryReply
 }
 var file_proto_pb_host_proto_depIdxs = []int32{
 	71, // 0: cairn.v1.DiskProblem.disk:type_name -> cairn.v1.Disk
@@ -6065,142 +6075,143 @@ var file_proto_pb_host_proto_depIdxs = []int32{
 	50, // 23: cairn.v1.HostStatusReply.keys:type_name -> cairn.v1.KeyTrouble
 	49, // 24: cairn.v1.HostStatusReply.retries:type_name -> cairn.v1.Retry
 	76, // 25: cairn.v1.HostStatusReply.machine_reports:type_name -> cairn.v1.MachineReports
-	45, // 26: cairn.v1.SurveyReply.survey:type_name -> cairn.v1.StoreSurvey
-	77, // 27: cairn.v1.StoreSurvey.layers:type_name -> cairn.v1.VolumeLayers
-	46, // 28: cairn.v1.StoreSurvey.chunks:type_name -> cairn.v1.ChunkSurvey
-	47, // 29: cairn.v1.ChunkSurvey.layers:type_name -> cairn.v1.LayerSurvey
-	78, // 30: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
-	79, // 31: cairn.v1.CutReply.marks:type_name -> cairn.v1.ReplicaMark
-	56, // 32: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
-	57, // 33: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
-	58, // 34: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
-	60, // 35: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
-	61, // 36: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
-	14, // 37: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
-	8,  // 38: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
-	16, // 39: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
-	12, // 40: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
-	7,  // 41: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
-	7,  // 42: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
-	10, // 43: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
-	9,  // 44: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
-	9,  // 45: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
-	9,  // 46: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
-	9,  // 47: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
-	9,  // 48: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
-	9,  // 49: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
-	80, // 50: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
-	80, // 51: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
-	81, // 52: cairn.v1.HostControl.RenewSeed:input_type -> cairn.v1.RenewSeedRequest
-	9,  // 53: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
-	9,  // 54: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
-	25, // 55: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
-	26, // 56: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
-	28, // 57: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
-	67, // 58: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
-	31, // 59: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
-	9,  // 60: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
-	34, // 61: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
-	9,  // 62: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
-	9,  // 63: cairn.v1.HostControl.ExplainArrival:input_type -> cairn.v1.VMRef
-	33, // 64: cairn.v1.HostControl.CancelMigration:input_type -> cairn.v1.CancelMigrationRequest
-	9,  // 65: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
-	35, // 66: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
-	37, // 67: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
-	38, // 68: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
-	63, // 69: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
-	63, // 70: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
-	65, // 71: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
-	65, // 72: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
-	52, // 73: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
-	52, // 74: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
-	52, // 75: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
-	18, // 76: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
-	7,  // 77: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
-	66, // 78: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
-	66, // 79: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
-	82, // 80: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
-	83, // 81: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
-	7,  // 82: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
-	43, // 83: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
-	7,  // 84: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
-	54, // 85: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
-	7,  // 86: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
-	7,  // 87: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
-	2,  // 88: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
-	3,  // 89: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
-	0,  // 90: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
-	84, // 91: cairn.v1.HostControl.AddStore:input_type -> cairn.v1.AddStoreRequest
-	85, // 92: cairn.v1.HostControl.GrowStore:input_type -> cairn.v1.GrowStoreRequest
-	2,  // 93: cairn.v1.HostControl.ReleaseStore:input_type -> cairn.v1.StoreRef
-	86, // 94: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
-	86, // 95: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
-	86, // 96: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
-	15, // 97: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
-	11, // 98: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
-	17, // 99: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
-	13, // 100: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
-	11, // 101: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
-	11, // 102: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
-	11, // 103: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
-	11, // 104: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
-	11, // 105: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
-	11, // 106: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
-	11, // 107: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
-	11, // 108: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
-	22, // 109: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
-	11, // 110: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
-	11, // 111: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
-	87, // 112: cairn.v1.HostControl.RenewSeed:output_type -> cairn.v1.RenewSeedReply
-	23, // 113: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
-	24, // 114: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
-	11, // 115: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
-	27, // 116: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
-	29, // 117: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
-	68, // 118: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
-	32, // 119: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
-	11, // 120: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
-	11, // 121: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
-	11, // 122: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
-	11, // 123: cairn.v1.HostControl.ExplainArrival:output_type -> cairn.v1.HostReply
-	11, // 124: cairn.v1.HostControl.CancelMigration:output_type -> cairn.v1.HostReply
-	11, // 125: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
-	36, // 126: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
-	11, // 127: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
-	42, // 128: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
-	64, // 129: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
-	64, // 130: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
-	11, // 131: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
-	11, // 132: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
-	53, // 133: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
-	53, // 134: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
-	53, // 135: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
-	19, // 136: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
-	11, // 137: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
-	11, // 138: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
-	11, // 139: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
-	88, // 140: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
-	89, // 141: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
-	48, // 142: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
-	44, // 143: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
-	11, // 144: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
-	55, // 145: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
-	59, // 146: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
-	62, // 147: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
-	4,  // 148: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
-	11, // 149: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
-	4,  // 150: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
-	90, // 151: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
-	91, // 152: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
-	11, // 153: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
-	92, // 154: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
-	92, // 155: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
-	92, // 156: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
-	97, // [97:157] is the sub-list for method output_type
-	37, // [37:97] is the sub-list for method input_type
-	37, // [37:37] is the sub-list for extension type_name
-	37, // [37:37] is the sub-list for extension extendee
-	0,  // [0:37] is the sub-list for field type_name
+	77, // 26: cairn.v1.HostStatusReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
+	45, // 27: cairn.v1.SurveyReply.survey:type_name -> cairn.v1.StoreSurvey
+	78, // 28: cairn.v1.StoreSurvey.layers:type_name -> cairn.v1.VolumeLayers
+	46, // 29: cairn.v1.StoreSurvey.chunks:type_name -> cairn.v1.ChunkSurvey
+	47, // 30: cairn.v1.ChunkSurvey.layers:type_name -> cairn.v1.LayerSurvey
+	79, // 31: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
+	80, // 32: cairn.v1.CutReply.marks:type_name -> cairn.v1.ReplicaMark
+	56, // 33: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
+	57, // 34: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
+	58, // 35: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
+	60, // 36: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
+	61, // 37: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
+	14, // 38: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
+	8,  // 39: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
+	16, // 40: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
+	12, // 41: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
+	7,  // 42: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
+	7,  // 43: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
+	10, // 44: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
+	9,  // 45: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
+	9,  // 46: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
+	9,  // 47: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
+	9,  // 48: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
+	9,  // 49: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
+	9,  // 50: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
+	81, // 51: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
+	81, // 52: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
+	82, // 53: cairn.v1.HostControl.RenewSeed:input_type -> cairn.v1.RenewSeedRequest
+	9,  // 54: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
+	9,  // 55: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
+	25, // 56: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
+	26, // 57: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
+	28, // 58: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
+	67, // 59: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
+	31, // 60: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
+	9,  // 61: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
+	34, // 62: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
+	9,  // 63: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
+	9,  // 64: cairn.v1.HostControl.ExplainArrival:input_type -> cairn.v1.VMRef
+	33, // 65: cairn.v1.HostControl.CancelMigration:input_type -> cairn.v1.CancelMigrationRequest
+	9,  // 66: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
+	35, // 67: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
+	37, // 68: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
+	38, // 69: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
+	63, // 70: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
+	63, // 71: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
+	65, // 72: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
+	65, // 73: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
+	52, // 74: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
+	52, // 75: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
+	52, // 76: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
+	18, // 77: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
+	7,  // 78: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
+	66, // 79: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
+	66, // 80: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
+	83, // 81: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
+	84, // 82: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
+	7,  // 83: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
+	43, // 84: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
+	7,  // 85: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
+	54, // 86: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
+	7,  // 87: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
+	7,  // 88: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
+	2,  // 89: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
+	3,  // 90: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
+	0,  // 91: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
+	85, // 92: cairn.v1.HostControl.AddStore:input_type -> cairn.v1.AddStoreRequest
+	86, // 93: cairn.v1.HostControl.GrowStore:input_type -> cairn.v1.GrowStoreRequest
+	2,  // 94: cairn.v1.HostControl.ReleaseStore:input_type -> cairn.v1.StoreRef
+	87, // 95: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
+	87, // 96: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
+	87, // 97: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
+	15, // 98: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
+	11, // 99: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
+	17, // 100: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
+	13, // 101: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
+	11, // 102: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
+	11, // 103: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
+	11, // 104: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
+	11, // 105: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
+	11, // 106: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
+	11, // 107: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
+	11, // 108: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
+	11, // 109: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
+	22, // 110: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
+	11, // 111: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
+	11, // 112: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
+	88, // 113: cairn.v1.HostControl.RenewSeed:output_type -> cairn.v1.RenewSeedReply
+	23, // 114: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
+	24, // 115: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
+	11, // 116: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
+	27, // 117: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
+	29, // 118: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
+	68, // 119: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
+	32, // 120: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
+	11, // 121: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
+	11, // 122: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
+	11, // 123: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
+	11, // 124: cairn.v1.HostControl.ExplainArrival:output_type -> cairn.v1.HostReply
+	11, // 125: cairn.v1.HostControl.CancelMigration:output_type -> cairn.v1.HostReply
+	11, // 126: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
+	36, // 127: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
+	11, // 128: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
+	42, // 129: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
+	64, // 130: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
+	64, // 131: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
+	11, // 132: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
+	11, // 133: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
+	53, // 134: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
+	53, // 135: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
+	53, // 136: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
+	19, // 137: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
+	11, // 138: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
+	11, // 139: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
+	11, // 140: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
+	89, // 141: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
+	90, // 142: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
+	48, // 143: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
+	44, // 144: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
+	11, // 145: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
+	55, // 146: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
+	59, // 147: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
+	62, // 148: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
+	4,  // 149: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
+	11, // 150: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
+	4,  // 151: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
+	91, // 152: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
+	92, // 153: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
+	11, // 154: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
+	93, // 155: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
+	93, // 156: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
+	93, // 157: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
+	98, // [98:158] is the sub-list for method output_type
+	38, // [38:98] is the sub-list for method input_type
+	38, // [38:38] is the sub-list for extension type_name
+	38, // [38:38] is the sub-list for extension extendee
+	0,  // [0:38] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_host_proto_init() }

@@ -193,7 +193,7 @@ func (x ChunkMove_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChunkMove_Step.Descriptor instead.
 func (ChunkMove_Step) EnumDescriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70, 0}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71, 0}
 }
 
 type Store struct {
@@ -2617,6 +2617,59 @@ func (*Noticed_PoolPercent) isNoticed_What() {}
 
 func (*Noticed_AuditEnds) isNoticed_What() {}
 
+// AuditTrouble says why an audit log is incomplete, or is kept for less time than configured.
+type AuditTrouble struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Problem       string                 `protobuf:"bytes,1,opt,name=problem,proto3" json:"problem,omitempty"`
+	Advice        string                 `protobuf:"bytes,2,opt,name=advice,proto3" json:"advice,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuditTrouble) Reset() {
+	*x = AuditTrouble{}
+	mi := &file_proto_pb_meta_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuditTrouble) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuditTrouble) ProtoMessage() {}
+
+func (x *AuditTrouble) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuditTrouble.ProtoReflect.Descriptor instead.
+func (*AuditTrouble) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *AuditTrouble) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *AuditTrouble) GetAdvice() string {
+	if x != nil {
+		return x.Advice
+	}
+	return ""
+}
+
 // AuditEnds records the ends of the audit logs of the metadata nodes, and of the hosts whose log
 // has grown.
 type AuditEnds struct {
@@ -2629,7 +2682,7 @@ type AuditEnds struct {
 
 func (x *AuditEnds) Reset() {
 	*x = AuditEnds{}
-	mi := &file_proto_pb_meta_proto_msgTypes[20]
+	mi := &file_proto_pb_meta_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2641,7 +2694,7 @@ func (x *AuditEnds) String() string {
 func (*AuditEnds) ProtoMessage() {}
 
 func (x *AuditEnds) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[20]
+	mi := &file_proto_pb_meta_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2654,7 +2707,7 @@ func (x *AuditEnds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEnds.ProtoReflect.Descriptor instead.
 func (*AuditEnds) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{20}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AuditEnds) GetNodes() []*AuditEnd {
@@ -2681,7 +2734,7 @@ type AuditEnd struct {
 
 func (x *AuditEnd) Reset() {
 	*x = AuditEnd{}
-	mi := &file_proto_pb_meta_proto_msgTypes[21]
+	mi := &file_proto_pb_meta_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2693,7 +2746,7 @@ func (x *AuditEnd) String() string {
 func (*AuditEnd) ProtoMessage() {}
 
 func (x *AuditEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[21]
+	mi := &file_proto_pb_meta_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2706,7 +2759,7 @@ func (x *AuditEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEnd.ProtoReflect.Descriptor instead.
 func (*AuditEnd) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{21}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AuditEnd) GetNode() string {
@@ -2823,7 +2876,7 @@ type Command struct {
 
 func (x *Command) Reset() {
 	*x = Command{}
-	mi := &file_proto_pb_meta_proto_msgTypes[22]
+	mi := &file_proto_pb_meta_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2835,7 +2888,7 @@ func (x *Command) String() string {
 func (*Command) ProtoMessage() {}
 
 func (x *Command) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[22]
+	mi := &file_proto_pb_meta_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2848,7 +2901,7 @@ func (x *Command) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Command.ProtoReflect.Descriptor instead.
 func (*Command) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{22}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Command) GetSession() string {
@@ -4144,7 +4197,7 @@ type LoseWitnesses struct {
 
 func (x *LoseWitnesses) Reset() {
 	*x = LoseWitnesses{}
-	mi := &file_proto_pb_meta_proto_msgTypes[23]
+	mi := &file_proto_pb_meta_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4156,7 +4209,7 @@ func (x *LoseWitnesses) String() string {
 func (*LoseWitnesses) ProtoMessage() {}
 
 func (x *LoseWitnesses) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[23]
+	mi := &file_proto_pb_meta_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4169,7 +4222,7 @@ func (x *LoseWitnesses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoseWitnesses.ProtoReflect.Descriptor instead.
 func (*LoseWitnesses) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{23}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *LoseWitnesses) GetHosts() []string {
@@ -4192,7 +4245,7 @@ type NameWitnesses struct {
 
 func (x *NameWitnesses) Reset() {
 	*x = NameWitnesses{}
-	mi := &file_proto_pb_meta_proto_msgTypes[24]
+	mi := &file_proto_pb_meta_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4204,7 +4257,7 @@ func (x *NameWitnesses) String() string {
 func (*NameWitnesses) ProtoMessage() {}
 
 func (x *NameWitnesses) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[24]
+	mi := &file_proto_pb_meta_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4217,7 +4270,7 @@ func (x *NameWitnesses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameWitnesses.ProtoReflect.Descriptor instead.
 func (*NameWitnesses) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{24}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *NameWitnesses) GetNumber() uint64 {
@@ -4255,7 +4308,7 @@ type BeginEpoch struct {
 
 func (x *BeginEpoch) Reset() {
 	*x = BeginEpoch{}
-	mi := &file_proto_pb_meta_proto_msgTypes[25]
+	mi := &file_proto_pb_meta_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4267,7 +4320,7 @@ func (x *BeginEpoch) String() string {
 func (*BeginEpoch) ProtoMessage() {}
 
 func (x *BeginEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[25]
+	mi := &file_proto_pb_meta_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4280,7 +4333,7 @@ func (x *BeginEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginEpoch.ProtoReflect.Descriptor instead.
 func (*BeginEpoch) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{25}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *BeginEpoch) GetHost() string {
@@ -4310,7 +4363,7 @@ type LoseHost struct {
 
 func (x *LoseHost) Reset() {
 	*x = LoseHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[26]
+	mi := &file_proto_pb_meta_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4322,7 +4375,7 @@ func (x *LoseHost) String() string {
 func (*LoseHost) ProtoMessage() {}
 
 func (x *LoseHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[26]
+	mi := &file_proto_pb_meta_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4335,7 +4388,7 @@ func (x *LoseHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoseHost.ProtoReflect.Descriptor instead.
 func (*LoseHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{26}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *LoseHost) GetHost() string {
@@ -4373,7 +4426,7 @@ type LendVolume struct {
 
 func (x *LendVolume) Reset() {
 	*x = LendVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[27]
+	mi := &file_proto_pb_meta_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4385,7 +4438,7 @@ func (x *LendVolume) String() string {
 func (*LendVolume) ProtoMessage() {}
 
 func (x *LendVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[27]
+	mi := &file_proto_pb_meta_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4398,7 +4451,7 @@ func (x *LendVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LendVolume.ProtoReflect.Descriptor instead.
 func (*LendVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{27}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *LendVolume) GetVolumeId() uint64 {
@@ -4442,7 +4495,7 @@ type MaintainHost struct {
 
 func (x *MaintainHost) Reset() {
 	*x = MaintainHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[28]
+	mi := &file_proto_pb_meta_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4454,7 +4507,7 @@ func (x *MaintainHost) String() string {
 func (*MaintainHost) ProtoMessage() {}
 
 func (x *MaintainHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[28]
+	mi := &file_proto_pb_meta_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4467,7 +4520,7 @@ func (x *MaintainHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintainHost.ProtoReflect.Descriptor instead.
 func (*MaintainHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{28}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *MaintainHost) GetHost() string {
@@ -4511,7 +4564,7 @@ type RetireStore struct {
 
 func (x *RetireStore) Reset() {
 	*x = RetireStore{}
-	mi := &file_proto_pb_meta_proto_msgTypes[29]
+	mi := &file_proto_pb_meta_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4523,7 +4576,7 @@ func (x *RetireStore) String() string {
 func (*RetireStore) ProtoMessage() {}
 
 func (x *RetireStore) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[29]
+	mi := &file_proto_pb_meta_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4536,7 +4589,7 @@ func (x *RetireStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireStore.ProtoReflect.Descriptor instead.
 func (*RetireStore) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{29}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RetireStore) GetStore() []byte {
@@ -4570,7 +4623,7 @@ type RemoveStore struct {
 
 func (x *RemoveStore) Reset() {
 	*x = RemoveStore{}
-	mi := &file_proto_pb_meta_proto_msgTypes[30]
+	mi := &file_proto_pb_meta_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4582,7 +4635,7 @@ func (x *RemoveStore) String() string {
 func (*RemoveStore) ProtoMessage() {}
 
 func (x *RemoveStore) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[30]
+	mi := &file_proto_pb_meta_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4595,7 +4648,7 @@ func (x *RemoveStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveStore.ProtoReflect.Descriptor instead.
 func (*RemoveStore) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{30}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RemoveStore) GetStore() []byte {
@@ -4618,7 +4671,7 @@ type SetHost struct {
 
 func (x *SetHost) Reset() {
 	*x = SetHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[31]
+	mi := &file_proto_pb_meta_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4630,7 +4683,7 @@ func (x *SetHost) String() string {
 func (*SetHost) ProtoMessage() {}
 
 func (x *SetHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[31]
+	mi := &file_proto_pb_meta_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4643,7 +4696,7 @@ func (x *SetHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetHost.ProtoReflect.Descriptor instead.
 func (*SetHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{31}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SetHost) GetHost() string {
@@ -4678,7 +4731,7 @@ type RemoveHost struct {
 
 func (x *RemoveHost) Reset() {
 	*x = RemoveHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[32]
+	mi := &file_proto_pb_meta_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4690,7 +4743,7 @@ func (x *RemoveHost) String() string {
 func (*RemoveHost) ProtoMessage() {}
 
 func (x *RemoveHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[32]
+	mi := &file_proto_pb_meta_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4703,7 +4756,7 @@ func (x *RemoveHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveHost.ProtoReflect.Descriptor instead.
 func (*RemoveHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{32}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RemoveHost) GetHost() string {
@@ -4729,7 +4782,7 @@ type MakeToken struct {
 
 func (x *MakeToken) Reset() {
 	*x = MakeToken{}
-	mi := &file_proto_pb_meta_proto_msgTypes[33]
+	mi := &file_proto_pb_meta_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4741,7 +4794,7 @@ func (x *MakeToken) String() string {
 func (*MakeToken) ProtoMessage() {}
 
 func (x *MakeToken) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[33]
+	mi := &file_proto_pb_meta_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4754,7 +4807,7 @@ func (x *MakeToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeToken.ProtoReflect.Descriptor instead.
 func (*MakeToken) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{33}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *MakeToken) GetSecretSha256() []byte {
@@ -4808,7 +4861,7 @@ type RevokeToken struct {
 
 func (x *RevokeToken) Reset() {
 	*x = RevokeToken{}
-	mi := &file_proto_pb_meta_proto_msgTypes[34]
+	mi := &file_proto_pb_meta_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4820,7 +4873,7 @@ func (x *RevokeToken) String() string {
 func (*RevokeToken) ProtoMessage() {}
 
 func (x *RevokeToken) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[34]
+	mi := &file_proto_pb_meta_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4833,7 +4886,7 @@ func (x *RevokeToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeToken.ProtoReflect.Descriptor instead.
 func (*RevokeToken) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{34}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RevokeToken) GetSecretSha256() []byte {
@@ -4855,7 +4908,7 @@ type Note struct {
 
 func (x *Note) Reset() {
 	*x = Note{}
-	mi := &file_proto_pb_meta_proto_msgTypes[35]
+	mi := &file_proto_pb_meta_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4867,7 +4920,7 @@ func (x *Note) String() string {
 func (*Note) ProtoMessage() {}
 
 func (x *Note) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[35]
+	mi := &file_proto_pb_meta_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4880,7 +4933,7 @@ func (x *Note) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Note.ProtoReflect.Descriptor instead.
 func (*Note) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{35}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Note) GetWhat() string {
@@ -4929,7 +4982,7 @@ type Housekeeping struct {
 
 func (x *Housekeeping) Reset() {
 	*x = Housekeeping{}
-	mi := &file_proto_pb_meta_proto_msgTypes[36]
+	mi := &file_proto_pb_meta_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4941,7 +4994,7 @@ func (x *Housekeeping) String() string {
 func (*Housekeeping) ProtoMessage() {}
 
 func (x *Housekeeping) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[36]
+	mi := &file_proto_pb_meta_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4954,7 +5007,7 @@ func (x *Housekeeping) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Housekeeping.ProtoReflect.Descriptor instead.
 func (*Housekeeping) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{36}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Housekeeping) GetAudit() bool {
@@ -5067,7 +5120,7 @@ type MoreCopies struct {
 
 func (x *MoreCopies) Reset() {
 	*x = MoreCopies{}
-	mi := &file_proto_pb_meta_proto_msgTypes[37]
+	mi := &file_proto_pb_meta_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5079,7 +5132,7 @@ func (x *MoreCopies) String() string {
 func (*MoreCopies) ProtoMessage() {}
 
 func (x *MoreCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[37]
+	mi := &file_proto_pb_meta_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5092,7 +5145,7 @@ func (x *MoreCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoreCopies.ProtoReflect.Descriptor instead.
 func (*MoreCopies) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{37}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *MoreCopies) GetVolumeId() uint64 {
@@ -5120,7 +5173,7 @@ type UndeleteVolume struct {
 
 func (x *UndeleteVolume) Reset() {
 	*x = UndeleteVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[38]
+	mi := &file_proto_pb_meta_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5132,7 +5185,7 @@ func (x *UndeleteVolume) String() string {
 func (*UndeleteVolume) ProtoMessage() {}
 
 func (x *UndeleteVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[38]
+	mi := &file_proto_pb_meta_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5145,7 +5198,7 @@ func (x *UndeleteVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndeleteVolume.ProtoReflect.Descriptor instead.
 func (*UndeleteVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{38}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *UndeleteVolume) GetVolume() string {
@@ -5172,7 +5225,7 @@ type PurgeVolume struct {
 
 func (x *PurgeVolume) Reset() {
 	*x = PurgeVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[39]
+	mi := &file_proto_pb_meta_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5184,7 +5237,7 @@ func (x *PurgeVolume) String() string {
 func (*PurgeVolume) ProtoMessage() {}
 
 func (x *PurgeVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[39]
+	mi := &file_proto_pb_meta_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5197,7 +5250,7 @@ func (x *PurgeVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeVolume.ProtoReflect.Descriptor instead.
 func (*PurgeVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{39}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *PurgeVolume) GetVolume() string {
@@ -5223,7 +5276,7 @@ type ShrinkVolume struct {
 
 func (x *ShrinkVolume) Reset() {
 	*x = ShrinkVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[40]
+	mi := &file_proto_pb_meta_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5235,7 +5288,7 @@ func (x *ShrinkVolume) String() string {
 func (*ShrinkVolume) ProtoMessage() {}
 
 func (x *ShrinkVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[40]
+	mi := &file_proto_pb_meta_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5248,7 +5301,7 @@ func (x *ShrinkVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShrinkVolume.ProtoReflect.Descriptor instead.
 func (*ShrinkVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{40}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ShrinkVolume) GetVolumeId() uint64 {
@@ -5296,7 +5349,7 @@ type UndoShrink struct {
 
 func (x *UndoShrink) Reset() {
 	*x = UndoShrink{}
-	mi := &file_proto_pb_meta_proto_msgTypes[41]
+	mi := &file_proto_pb_meta_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5308,7 +5361,7 @@ func (x *UndoShrink) String() string {
 func (*UndoShrink) ProtoMessage() {}
 
 func (x *UndoShrink) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[41]
+	mi := &file_proto_pb_meta_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5321,7 +5374,7 @@ func (x *UndoShrink) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoShrink.ProtoReflect.Descriptor instead.
 func (*UndoShrink) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{41}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *UndoShrink) GetVolume() string {
@@ -5349,7 +5402,7 @@ type ChunkCopy struct {
 
 func (x *ChunkCopy) Reset() {
 	*x = ChunkCopy{}
-	mi := &file_proto_pb_meta_proto_msgTypes[42]
+	mi := &file_proto_pb_meta_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5361,7 +5414,7 @@ func (x *ChunkCopy) String() string {
 func (*ChunkCopy) ProtoMessage() {}
 
 func (x *ChunkCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[42]
+	mi := &file_proto_pb_meta_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5374,7 +5427,7 @@ func (x *ChunkCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkCopy.ProtoReflect.Descriptor instead.
 func (*ChunkCopy) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{42}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ChunkCopy) GetVolumeId() uint64 {
@@ -5402,7 +5455,7 @@ type DroppedCopies struct {
 
 func (x *DroppedCopies) Reset() {
 	*x = DroppedCopies{}
-	mi := &file_proto_pb_meta_proto_msgTypes[43]
+	mi := &file_proto_pb_meta_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5414,7 +5467,7 @@ func (x *DroppedCopies) String() string {
 func (*DroppedCopies) ProtoMessage() {}
 
 func (x *DroppedCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[43]
+	mi := &file_proto_pb_meta_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5427,7 +5480,7 @@ func (x *DroppedCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DroppedCopies.ProtoReflect.Descriptor instead.
 func (*DroppedCopies) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{43}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DroppedCopies) GetStore() []byte {
@@ -5459,7 +5512,7 @@ type UpdateVolume struct {
 
 func (x *UpdateVolume) Reset() {
 	*x = UpdateVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[44]
+	mi := &file_proto_pb_meta_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5471,7 +5524,7 @@ func (x *UpdateVolume) String() string {
 func (*UpdateVolume) ProtoMessage() {}
 
 func (x *UpdateVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[44]
+	mi := &file_proto_pb_meta_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5484,7 +5537,7 @@ func (x *UpdateVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateVolume.ProtoReflect.Descriptor instead.
 func (*UpdateVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{44}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *UpdateVolume) GetVolume() string {
@@ -5542,7 +5595,7 @@ type BeginRekey struct {
 
 func (x *BeginRekey) Reset() {
 	*x = BeginRekey{}
-	mi := &file_proto_pb_meta_proto_msgTypes[45]
+	mi := &file_proto_pb_meta_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5554,7 +5607,7 @@ func (x *BeginRekey) String() string {
 func (*BeginRekey) ProtoMessage() {}
 
 func (x *BeginRekey) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[45]
+	mi := &file_proto_pb_meta_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5567,7 +5620,7 @@ func (x *BeginRekey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRekey.ProtoReflect.Descriptor instead.
 func (*BeginRekey) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{45}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *BeginRekey) GetVolumeId() uint64 {
@@ -5606,7 +5659,7 @@ type RecordKeys struct {
 
 func (x *RecordKeys) Reset() {
 	*x = RecordKeys{}
-	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	mi := &file_proto_pb_meta_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5618,7 +5671,7 @@ func (x *RecordKeys) String() string {
 func (*RecordKeys) ProtoMessage() {}
 
 func (x *RecordKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	mi := &file_proto_pb_meta_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5631,7 +5684,7 @@ func (x *RecordKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordKeys.ProtoReflect.Descriptor instead.
 func (*RecordKeys) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{46}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RecordKeys) GetVolumeId() uint64 {
@@ -5688,7 +5741,7 @@ type LayerKeys struct {
 
 func (x *LayerKeys) Reset() {
 	*x = LayerKeys{}
-	mi := &file_proto_pb_meta_proto_msgTypes[47]
+	mi := &file_proto_pb_meta_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5700,7 +5753,7 @@ func (x *LayerKeys) String() string {
 func (*LayerKeys) ProtoMessage() {}
 
 func (x *LayerKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[47]
+	mi := &file_proto_pb_meta_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5713,7 +5766,7 @@ func (x *LayerKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LayerKeys.ProtoReflect.Descriptor instead.
 func (*LayerKeys) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{47}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *LayerKeys) GetLayer() uint32 {
@@ -5740,7 +5793,7 @@ type RemoveTenant struct {
 
 func (x *RemoveTenant) Reset() {
 	*x = RemoveTenant{}
-	mi := &file_proto_pb_meta_proto_msgTypes[48]
+	mi := &file_proto_pb_meta_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5752,7 +5805,7 @@ func (x *RemoveTenant) String() string {
 func (*RemoveTenant) ProtoMessage() {}
 
 func (x *RemoveTenant) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[48]
+	mi := &file_proto_pb_meta_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5765,7 +5818,7 @@ func (x *RemoveTenant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveTenant.ProtoReflect.Descriptor instead.
 func (*RemoveTenant) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{48}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RemoveTenant) GetTenant() string {
@@ -5790,7 +5843,7 @@ type SetTenant struct {
 
 func (x *SetTenant) Reset() {
 	*x = SetTenant{}
-	mi := &file_proto_pb_meta_proto_msgTypes[49]
+	mi := &file_proto_pb_meta_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5802,7 +5855,7 @@ func (x *SetTenant) String() string {
 func (*SetTenant) ProtoMessage() {}
 
 func (x *SetTenant) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[49]
+	mi := &file_proto_pb_meta_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5815,7 +5868,7 @@ func (x *SetTenant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenant.ProtoReflect.Descriptor instead.
 func (*SetTenant) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{49}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *SetTenant) GetTenant() string {
@@ -5872,7 +5925,7 @@ type TrustVolume struct {
 
 func (x *TrustVolume) Reset() {
 	*x = TrustVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[50]
+	mi := &file_proto_pb_meta_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5884,7 +5937,7 @@ func (x *TrustVolume) String() string {
 func (*TrustVolume) ProtoMessage() {}
 
 func (x *TrustVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[50]
+	mi := &file_proto_pb_meta_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5897,7 +5950,7 @@ func (x *TrustVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrustVolume.ProtoReflect.Descriptor instead.
 func (*TrustVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{50}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *TrustVolume) GetVolume() string {
@@ -5938,7 +5991,7 @@ type FoundVolume struct {
 
 func (x *FoundVolume) Reset() {
 	*x = FoundVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[51]
+	mi := &file_proto_pb_meta_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5950,7 +6003,7 @@ func (x *FoundVolume) String() string {
 func (*FoundVolume) ProtoMessage() {}
 
 func (x *FoundVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[51]
+	mi := &file_proto_pb_meta_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5963,7 +6016,7 @@ func (x *FoundVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FoundVolume.ProtoReflect.Descriptor instead.
 func (*FoundVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{51}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *FoundVolume) GetRevision() uint64 {
@@ -6036,7 +6089,7 @@ type Header struct {
 
 func (x *Header) Reset() {
 	*x = Header{}
-	mi := &file_proto_pb_meta_proto_msgTypes[52]
+	mi := &file_proto_pb_meta_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6048,7 +6101,7 @@ func (x *Header) String() string {
 func (*Header) ProtoMessage() {}
 
 func (x *Header) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[52]
+	mi := &file_proto_pb_meta_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6061,7 +6114,7 @@ func (x *Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Header.ProtoReflect.Descriptor instead.
 func (*Header) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{52}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Header) GetChunkId() uint64 {
@@ -6102,7 +6155,7 @@ type InitCluster struct {
 
 func (x *InitCluster) Reset() {
 	*x = InitCluster{}
-	mi := &file_proto_pb_meta_proto_msgTypes[53]
+	mi := &file_proto_pb_meta_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6114,7 +6167,7 @@ func (x *InitCluster) String() string {
 func (*InitCluster) ProtoMessage() {}
 
 func (x *InitCluster) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[53]
+	mi := &file_proto_pb_meta_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6127,7 +6180,7 @@ func (x *InitCluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitCluster.ProtoReflect.Descriptor instead.
 func (*InitCluster) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{53}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *InitCluster) GetClusterId() string {
@@ -6146,7 +6199,7 @@ type OpenSession struct {
 
 func (x *OpenSession) Reset() {
 	*x = OpenSession{}
-	mi := &file_proto_pb_meta_proto_msgTypes[54]
+	mi := &file_proto_pb_meta_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6158,7 +6211,7 @@ func (x *OpenSession) String() string {
 func (*OpenSession) ProtoMessage() {}
 
 func (x *OpenSession) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[54]
+	mi := &file_proto_pb_meta_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6171,7 +6224,7 @@ func (x *OpenSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSession.ProtoReflect.Descriptor instead.
 func (*OpenSession) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{54}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{55}
 }
 
 // RegisterHost adds or updates a host. It does not change whether the host is drained.
@@ -6185,7 +6238,7 @@ type RegisterHost struct {
 
 func (x *RegisterHost) Reset() {
 	*x = RegisterHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[55]
+	mi := &file_proto_pb_meta_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6197,7 +6250,7 @@ func (x *RegisterHost) String() string {
 func (*RegisterHost) ProtoMessage() {}
 
 func (x *RegisterHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[55]
+	mi := &file_proto_pb_meta_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6210,7 +6263,7 @@ func (x *RegisterHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterHost.ProtoReflect.Descriptor instead.
 func (*RegisterHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{55}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RegisterHost) GetHost() *Host {
@@ -6238,7 +6291,7 @@ type AdoptKey struct {
 
 func (x *AdoptKey) Reset() {
 	*x = AdoptKey{}
-	mi := &file_proto_pb_meta_proto_msgTypes[56]
+	mi := &file_proto_pb_meta_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6250,7 +6303,7 @@ func (x *AdoptKey) String() string {
 func (*AdoptKey) ProtoMessage() {}
 
 func (x *AdoptKey) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[56]
+	mi := &file_proto_pb_meta_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6263,7 +6316,7 @@ func (x *AdoptKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptKey.ProtoReflect.Descriptor instead.
 func (*AdoptKey) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{56}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *AdoptKey) GetName() string {
@@ -6295,7 +6348,7 @@ type RegisterStore struct {
 
 func (x *RegisterStore) Reset() {
 	*x = RegisterStore{}
-	mi := &file_proto_pb_meta_proto_msgTypes[57]
+	mi := &file_proto_pb_meta_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6307,7 +6360,7 @@ func (x *RegisterStore) String() string {
 func (*RegisterStore) ProtoMessage() {}
 
 func (x *RegisterStore) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[57]
+	mi := &file_proto_pb_meta_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6320,7 +6373,7 @@ func (x *RegisterStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterStore.ProtoReflect.Descriptor instead.
 func (*RegisterStore) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{57}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RegisterStore) GetStore() *Store {
@@ -6356,7 +6409,7 @@ type StoreRuns struct {
 
 func (x *StoreRuns) Reset() {
 	*x = StoreRuns{}
-	mi := &file_proto_pb_meta_proto_msgTypes[58]
+	mi := &file_proto_pb_meta_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6368,7 +6421,7 @@ func (x *StoreRuns) String() string {
 func (*StoreRuns) ProtoMessage() {}
 
 func (x *StoreRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[58]
+	mi := &file_proto_pb_meta_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6381,7 +6434,7 @@ func (x *StoreRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreRuns.ProtoReflect.Descriptor instead.
 func (*StoreRuns) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{58}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *StoreRuns) GetLast() uint64 {
@@ -6417,7 +6470,7 @@ type StoreMark struct {
 
 func (x *StoreMark) Reset() {
 	*x = StoreMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[59]
+	mi := &file_proto_pb_meta_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6429,7 +6482,7 @@ func (x *StoreMark) String() string {
 func (*StoreMark) ProtoMessage() {}
 
 func (x *StoreMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[59]
+	mi := &file_proto_pb_meta_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6442,7 +6495,7 @@ func (x *StoreMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreMark.ProtoReflect.Descriptor instead.
 func (*StoreMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{59}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *StoreMark) GetStore() []byte {
@@ -6476,7 +6529,7 @@ type MarkStores struct {
 
 func (x *MarkStores) Reset() {
 	*x = MarkStores{}
-	mi := &file_proto_pb_meta_proto_msgTypes[60]
+	mi := &file_proto_pb_meta_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6488,7 +6541,7 @@ func (x *MarkStores) String() string {
 func (*MarkStores) ProtoMessage() {}
 
 func (x *MarkStores) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[60]
+	mi := &file_proto_pb_meta_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6501,7 +6554,7 @@ func (x *MarkStores) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MarkStores.ProtoReflect.Descriptor instead.
 func (*MarkStores) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{60}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *MarkStores) GetMarks() []*StoreMark {
@@ -6530,7 +6583,7 @@ type CreateVolume struct {
 
 func (x *CreateVolume) Reset() {
 	*x = CreateVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[61]
+	mi := &file_proto_pb_meta_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6542,7 +6595,7 @@ func (x *CreateVolume) String() string {
 func (*CreateVolume) ProtoMessage() {}
 
 func (x *CreateVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[61]
+	mi := &file_proto_pb_meta_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6555,7 +6608,7 @@ func (x *CreateVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolume.ProtoReflect.Descriptor instead.
 func (*CreateVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{61}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *CreateVolume) GetName() string {
@@ -6646,7 +6699,7 @@ type CreateVolumes struct {
 
 func (x *CreateVolumes) Reset() {
 	*x = CreateVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[62]
+	mi := &file_proto_pb_meta_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6658,7 +6711,7 @@ func (x *CreateVolumes) String() string {
 func (*CreateVolumes) ProtoMessage() {}
 
 func (x *CreateVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[62]
+	mi := &file_proto_pb_meta_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6671,7 +6724,7 @@ func (x *CreateVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumes.ProtoReflect.Descriptor instead.
 func (*CreateVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{62}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *CreateVolumes) GetLike() *CreateVolume {
@@ -6698,7 +6751,7 @@ type RenameVolume struct {
 
 func (x *RenameVolume) Reset() {
 	*x = RenameVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[63]
+	mi := &file_proto_pb_meta_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6710,7 +6763,7 @@ func (x *RenameVolume) String() string {
 func (*RenameVolume) ProtoMessage() {}
 
 func (x *RenameVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[63]
+	mi := &file_proto_pb_meta_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6723,7 +6776,7 @@ func (x *RenameVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameVolume.ProtoReflect.Descriptor instead.
 func (*RenameVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{63}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RenameVolume) GetVolume() string {
@@ -6750,7 +6803,7 @@ type ResizeVolume struct {
 
 func (x *ResizeVolume) Reset() {
 	*x = ResizeVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[64]
+	mi := &file_proto_pb_meta_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6762,7 +6815,7 @@ func (x *ResizeVolume) String() string {
 func (*ResizeVolume) ProtoMessage() {}
 
 func (x *ResizeVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[64]
+	mi := &file_proto_pb_meta_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6775,7 +6828,7 @@ func (x *ResizeVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeVolume.ProtoReflect.Descriptor instead.
 func (*ResizeVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{64}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ResizeVolume) GetVolume() string {
@@ -6803,7 +6856,7 @@ type DeleteVolume struct {
 
 func (x *DeleteVolume) Reset() {
 	*x = DeleteVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[65]
+	mi := &file_proto_pb_meta_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6815,7 +6868,7 @@ func (x *DeleteVolume) String() string {
 func (*DeleteVolume) ProtoMessage() {}
 
 func (x *DeleteVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[65]
+	mi := &file_proto_pb_meta_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6828,7 +6881,7 @@ func (x *DeleteVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolume.ProtoReflect.Descriptor instead.
 func (*DeleteVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{65}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DeleteVolume) GetVolume() string {
@@ -6867,7 +6920,7 @@ type Attach struct {
 
 func (x *Attach) Reset() {
 	*x = Attach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[66]
+	mi := &file_proto_pb_meta_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6879,7 +6932,7 @@ func (x *Attach) String() string {
 func (*Attach) ProtoMessage() {}
 
 func (x *Attach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[66]
+	mi := &file_proto_pb_meta_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6892,7 +6945,7 @@ func (x *Attach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attach.ProtoReflect.Descriptor instead.
 func (*Attach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{66}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Attach) GetVolume() string {
@@ -6997,7 +7050,7 @@ type StoreCopy struct {
 
 func (x *StoreCopy) Reset() {
 	*x = StoreCopy{}
-	mi := &file_proto_pb_meta_proto_msgTypes[67]
+	mi := &file_proto_pb_meta_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7009,7 +7062,7 @@ func (x *StoreCopy) String() string {
 func (*StoreCopy) ProtoMessage() {}
 
 func (x *StoreCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[67]
+	mi := &file_proto_pb_meta_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7022,7 +7075,7 @@ func (x *StoreCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreCopy.ProtoReflect.Descriptor instead.
 func (*StoreCopy) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{67}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *StoreCopy) GetStore() []byte {
@@ -7059,7 +7112,7 @@ type RecoverVolume struct {
 
 func (x *RecoverVolume) Reset() {
 	*x = RecoverVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	mi := &file_proto_pb_meta_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7071,7 +7124,7 @@ func (x *RecoverVolume) String() string {
 func (*RecoverVolume) ProtoMessage() {}
 
 func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	mi := &file_proto_pb_meta_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7084,7 +7137,7 @@ func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolume.ProtoReflect.Descriptor instead.
 func (*RecoverVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{68}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *RecoverVolume) GetVolumeId() uint64 {
@@ -7168,7 +7221,7 @@ type HandOver struct {
 
 func (x *HandOver) Reset() {
 	*x = HandOver{}
-	mi := &file_proto_pb_meta_proto_msgTypes[69]
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7180,7 +7233,7 @@ func (x *HandOver) String() string {
 func (*HandOver) ProtoMessage() {}
 
 func (x *HandOver) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[69]
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7193,7 +7246,7 @@ func (x *HandOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOver.ProtoReflect.Descriptor instead.
 func (*HandOver) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *HandOver) GetVolumeId() uint64 {
@@ -7260,7 +7313,7 @@ type ChunkMove struct {
 
 func (x *ChunkMove) Reset() {
 	*x = ChunkMove{}
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7272,7 +7325,7 @@ func (x *ChunkMove) String() string {
 func (*ChunkMove) ProtoMessage() {}
 
 func (x *ChunkMove) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7285,7 +7338,7 @@ func (x *ChunkMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkMove.ProtoReflect.Descriptor instead.
 func (*ChunkMove) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ChunkMove) GetIndex() uint32 {
@@ -7345,7 +7398,7 @@ type MoveChunks struct {
 
 func (x *MoveChunks) Reset() {
 	*x = MoveChunks{}
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7357,7 +7410,7 @@ func (x *MoveChunks) String() string {
 func (*MoveChunks) ProtoMessage() {}
 
 func (x *MoveChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7370,7 +7423,7 @@ func (x *MoveChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunks.ProtoReflect.Descriptor instead.
 func (*MoveChunks) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *MoveChunks) GetVolumeId() uint64 {
@@ -7419,7 +7472,7 @@ type SetReplicas struct {
 
 func (x *SetReplicas) Reset() {
 	*x = SetReplicas{}
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7431,7 +7484,7 @@ func (x *SetReplicas) String() string {
 func (*SetReplicas) ProtoMessage() {}
 
 func (x *SetReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7444,7 +7497,7 @@ func (x *SetReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetReplicas.ProtoReflect.Descriptor instead.
 func (*SetReplicas) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *SetReplicas) GetVolume() string {
@@ -7473,7 +7526,7 @@ type Detach struct {
 
 func (x *Detach) Reset() {
 	*x = Detach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7485,7 +7538,7 @@ func (x *Detach) String() string {
 func (*Detach) ProtoMessage() {}
 
 func (x *Detach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7498,7 +7551,7 @@ func (x *Detach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Detach.ProtoReflect.Descriptor instead.
 func (*Detach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Detach) GetVolumeId() uint64 {
@@ -7534,7 +7587,7 @@ type ForceDetach struct {
 
 func (x *ForceDetach) Reset() {
 	*x = ForceDetach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7546,7 +7599,7 @@ func (x *ForceDetach) String() string {
 func (*ForceDetach) ProtoMessage() {}
 
 func (x *ForceDetach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7559,7 +7612,7 @@ func (x *ForceDetach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceDetach.ProtoReflect.Descriptor instead.
 func (*ForceDetach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ForceDetach) GetVolumeId() uint64 {
@@ -7592,7 +7645,7 @@ type Allocate struct {
 
 func (x *Allocate) Reset() {
 	*x = Allocate{}
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7604,7 +7657,7 @@ func (x *Allocate) String() string {
 func (*Allocate) ProtoMessage() {}
 
 func (x *Allocate) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7617,7 +7670,7 @@ func (x *Allocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocate.ProtoReflect.Descriptor instead.
 func (*Allocate) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Allocate) GetVolumeId() uint64 {
@@ -7678,7 +7731,7 @@ type ChargeChunks struct {
 
 func (x *ChargeChunks) Reset() {
 	*x = ChargeChunks{}
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7690,7 +7743,7 @@ func (x *ChargeChunks) String() string {
 func (*ChargeChunks) ProtoMessage() {}
 
 func (x *ChargeChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7703,7 +7756,7 @@ func (x *ChargeChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChargeChunks.ProtoReflect.Descriptor instead.
 func (*ChargeChunks) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ChargeChunks) GetVolumeId() uint64 {
@@ -7764,7 +7817,7 @@ type MemberChange struct {
 
 func (x *MemberChange) Reset() {
 	*x = MemberChange{}
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7776,7 +7829,7 @@ func (x *MemberChange) String() string {
 func (*MemberChange) ProtoMessage() {}
 
 func (x *MemberChange) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7789,7 +7842,7 @@ func (x *MemberChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberChange.ProtoReflect.Descriptor instead.
 func (*MemberChange) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *MemberChange) GetVolumeId() uint64 {
@@ -7859,7 +7912,7 @@ type ChangeMembers struct {
 
 func (x *ChangeMembers) Reset() {
 	*x = ChangeMembers{}
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7871,7 +7924,7 @@ func (x *ChangeMembers) String() string {
 func (*ChangeMembers) ProtoMessage() {}
 
 func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7884,7 +7937,7 @@ func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMembers.ProtoReflect.Descriptor instead.
 func (*ChangeMembers) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ChangeMembers) GetChanges() []*MemberChange {
@@ -7905,7 +7958,7 @@ type PutVM struct {
 
 func (x *PutVM) Reset() {
 	*x = PutVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7917,7 +7970,7 @@ func (x *PutVM) String() string {
 func (*PutVM) ProtoMessage() {}
 
 func (x *PutVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7930,7 +7983,7 @@ func (x *PutVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutVM.ProtoReflect.Descriptor instead.
 func (*PutVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *PutVM) GetVm() *VM {
@@ -7966,7 +8019,7 @@ type DeleteVM struct {
 
 func (x *DeleteVM) Reset() {
 	*x = DeleteVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7978,7 +8031,7 @@ func (x *DeleteVM) String() string {
 func (*DeleteVM) ProtoMessage() {}
 
 func (x *DeleteVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7991,7 +8044,7 @@ func (x *DeleteVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVM.ProtoReflect.Descriptor instead.
 func (*DeleteVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *DeleteVM) GetName() string {
@@ -8021,7 +8074,7 @@ type UndeleteVM struct {
 
 func (x *UndeleteVM) Reset() {
 	*x = UndeleteVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8033,7 +8086,7 @@ func (x *UndeleteVM) String() string {
 func (*UndeleteVM) ProtoMessage() {}
 
 func (x *UndeleteVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8046,7 +8099,7 @@ func (x *UndeleteVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndeleteVM.ProtoReflect.Descriptor instead.
 func (*UndeleteVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *UndeleteVM) GetVm() string {
@@ -8091,7 +8144,7 @@ type SnapshotVM struct {
 
 func (x *SnapshotVM) Reset() {
 	*x = SnapshotVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8103,7 +8156,7 @@ func (x *SnapshotVM) String() string {
 func (*SnapshotVM) ProtoMessage() {}
 
 func (x *SnapshotVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8116,7 +8169,7 @@ func (x *SnapshotVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotVM.ProtoReflect.Descriptor instead.
 func (*SnapshotVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *SnapshotVM) GetVm() string {
@@ -8158,7 +8211,7 @@ type DeleteVMSnapshot struct {
 
 func (x *DeleteVMSnapshot) Reset() {
 	*x = DeleteVMSnapshot{}
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8170,7 +8223,7 @@ func (x *DeleteVMSnapshot) String() string {
 func (*DeleteVMSnapshot) ProtoMessage() {}
 
 func (x *DeleteVMSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8183,7 +8236,7 @@ func (x *DeleteVMSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVMSnapshot.ProtoReflect.Descriptor instead.
 func (*DeleteVMSnapshot) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *DeleteVMSnapshot) GetVm() string {
@@ -8213,7 +8266,7 @@ type RollbackVM struct {
 
 func (x *RollbackVM) Reset() {
 	*x = RollbackVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8225,7 +8278,7 @@ func (x *RollbackVM) String() string {
 func (*RollbackVM) ProtoMessage() {}
 
 func (x *RollbackVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8238,7 +8291,7 @@ func (x *RollbackVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackVM.ProtoReflect.Descriptor instead.
 func (*RollbackVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *RollbackVM) GetVm() string {
@@ -8285,7 +8338,7 @@ type AssembleVM struct {
 
 func (x *AssembleVM) Reset() {
 	*x = AssembleVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8297,7 +8350,7 @@ func (x *AssembleVM) String() string {
 func (*AssembleVM) ProtoMessage() {}
 
 func (x *AssembleVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8310,7 +8363,7 @@ func (x *AssembleVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssembleVM.ProtoReflect.Descriptor instead.
 func (*AssembleVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *AssembleVM) GetRetire() []string {
@@ -8366,7 +8419,7 @@ type VMSnapshotQuery struct {
 
 func (x *VMSnapshotQuery) Reset() {
 	*x = VMSnapshotQuery{}
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8378,7 +8431,7 @@ func (x *VMSnapshotQuery) String() string {
 func (*VMSnapshotQuery) ProtoMessage() {}
 
 func (x *VMSnapshotQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8391,7 +8444,7 @@ func (x *VMSnapshotQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMSnapshotQuery.ProtoReflect.Descriptor instead.
 func (*VMSnapshotQuery) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *VMSnapshotQuery) GetVm() string {
@@ -8434,7 +8487,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8446,7 +8499,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8459,7 +8512,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *Result) GetStatus() uint32 {
@@ -8599,7 +8652,7 @@ type MemberResult struct {
 
 func (x *MemberResult) Reset() {
 	*x = MemberResult{}
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8611,7 +8664,7 @@ func (x *MemberResult) String() string {
 func (*MemberResult) ProtoMessage() {}
 
 func (x *MemberResult) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8624,7 +8677,7 @@ func (x *MemberResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberResult.ProtoReflect.Descriptor instead.
 func (*MemberResult) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *MemberResult) GetStatus() uint32 {
@@ -8694,7 +8747,7 @@ type QueryRequest struct {
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8706,7 +8759,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8719,7 +8772,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *QueryRequest) GetQ() isQueryRequest_Q {
@@ -9175,7 +9228,7 @@ type GiveVolume struct {
 
 func (x *GiveVolume) Reset() {
 	*x = GiveVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9187,7 +9240,7 @@ func (x *GiveVolume) String() string {
 func (*GiveVolume) ProtoMessage() {}
 
 func (x *GiveVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9200,7 +9253,7 @@ func (x *GiveVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GiveVolume.ProtoReflect.Descriptor instead.
 func (*GiveVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *GiveVolume) GetVolume() string {
@@ -9227,7 +9280,7 @@ type GoneVolumes struct {
 
 func (x *GoneVolumes) Reset() {
 	*x = GoneVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9239,7 +9292,7 @@ func (x *GoneVolumes) String() string {
 func (*GoneVolumes) ProtoMessage() {}
 
 func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9252,7 +9305,7 @@ func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GoneVolumes.ProtoReflect.Descriptor instead.
 func (*GoneVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *GoneVolumes) GetVolumeIds() []uint64 {
@@ -9272,7 +9325,7 @@ type Events struct {
 
 func (x *Events) Reset() {
 	*x = Events{}
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9284,7 +9337,7 @@ func (x *Events) String() string {
 func (*Events) ProtoMessage() {}
 
 func (x *Events) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9297,7 +9350,7 @@ func (x *Events) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Events.ProtoReflect.Descriptor instead.
 func (*Events) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *Events) GetAfter() uint64 {
@@ -9326,7 +9379,7 @@ type PlaceVM struct {
 
 func (x *PlaceVM) Reset() {
 	*x = PlaceVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9338,7 +9391,7 @@ func (x *PlaceVM) String() string {
 func (*PlaceVM) ProtoMessage() {}
 
 func (x *PlaceVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9351,7 +9404,7 @@ func (x *PlaceVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceVM.ProtoReflect.Descriptor instead.
 func (*PlaceVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *PlaceVM) GetVm() string {
@@ -9421,7 +9474,7 @@ type QueryReply struct {
 
 func (x *QueryReply) Reset() {
 	*x = QueryReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9433,7 +9486,7 @@ func (x *QueryReply) String() string {
 func (*QueryReply) ProtoMessage() {}
 
 func (x *QueryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9446,7 +9499,7 @@ func (x *QueryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryReply.ProtoReflect.Descriptor instead.
 func (*QueryReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *QueryReply) GetStatus() uint32 {
@@ -9726,7 +9779,7 @@ type ChunkRun struct {
 
 func (x *ChunkRun) Reset() {
 	*x = ChunkRun{}
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9738,7 +9791,7 @@ func (x *ChunkRun) String() string {
 func (*ChunkRun) ProtoMessage() {}
 
 func (x *ChunkRun) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9751,7 +9804,7 @@ func (x *ChunkRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkRun.ProtoReflect.Descriptor instead.
 func (*ChunkRun) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ChunkRun) GetFirst() *Chunk {
@@ -9783,7 +9836,7 @@ type ReplyPart struct {
 
 func (x *ReplyPart) Reset() {
 	*x = ReplyPart{}
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9795,7 +9848,7 @@ func (x *ReplyPart) String() string {
 func (*ReplyPart) ProtoMessage() {}
 
 func (x *ReplyPart) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9808,7 +9861,7 @@ func (x *ReplyPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyPart.ProtoReflect.Descriptor instead.
 func (*ReplyPart) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ReplyPart) GetStatus() uint32 {
@@ -9850,7 +9903,7 @@ type PoolMark struct {
 
 func (x *PoolMark) Reset() {
 	*x = PoolMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9862,7 +9915,7 @@ func (x *PoolMark) String() string {
 func (*PoolMark) ProtoMessage() {}
 
 func (x *PoolMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9875,7 +9928,7 @@ func (x *PoolMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolMark.ProtoReflect.Descriptor instead.
 func (*PoolMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *PoolMark) GetPercent() uint32 {
@@ -9905,7 +9958,7 @@ type OriginState struct {
 
 func (x *OriginState) Reset() {
 	*x = OriginState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9917,7 +9970,7 @@ func (x *OriginState) String() string {
 func (*OriginState) ProtoMessage() {}
 
 func (x *OriginState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9930,7 +9983,7 @@ func (x *OriginState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OriginState.ProtoReflect.Descriptor instead.
 func (*OriginState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *OriginState) GetVolume() *Volume {
@@ -9985,7 +10038,7 @@ type StoreUsage struct {
 
 func (x *StoreUsage) Reset() {
 	*x = StoreUsage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9997,7 +10050,7 @@ func (x *StoreUsage) String() string {
 func (*StoreUsage) ProtoMessage() {}
 
 func (x *StoreUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10010,7 +10063,7 @@ func (x *StoreUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreUsage.ProtoReflect.Descriptor instead.
 func (*StoreUsage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *StoreUsage) GetStore() []byte {
@@ -10140,7 +10193,7 @@ type StoreState struct {
 
 func (x *StoreState) Reset() {
 	*x = StoreState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10152,7 +10205,7 @@ func (x *StoreState) String() string {
 func (*StoreState) ProtoMessage() {}
 
 func (x *StoreState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10165,7 +10218,7 @@ func (x *StoreState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreState.ProtoReflect.Descriptor instead.
 func (*StoreState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *StoreState) GetStore() *Store {
@@ -10232,7 +10285,7 @@ type HostState struct {
 
 func (x *HostState) Reset() {
 	*x = HostState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10244,7 +10297,7 @@ func (x *HostState) String() string {
 func (*HostState) ProtoMessage() {}
 
 func (x *HostState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10257,7 +10310,7 @@ func (x *HostState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostState.ProtoReflect.Descriptor instead.
 func (*HostState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *HostState) GetHost() *Host {
@@ -10320,7 +10373,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10332,7 +10385,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10345,7 +10398,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *Lease) GetVolumeId() uint64 {
@@ -10382,7 +10435,7 @@ type VolumeTrouble struct {
 
 func (x *VolumeTrouble) Reset() {
 	*x = VolumeTrouble{}
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10394,7 +10447,7 @@ func (x *VolumeTrouble) String() string {
 func (*VolumeTrouble) ProtoMessage() {}
 
 func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10407,7 +10460,7 @@ func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeTrouble.ProtoReflect.Descriptor instead.
 func (*VolumeTrouble) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *VolumeTrouble) GetVolumeId() uint64 {
@@ -10463,7 +10516,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10475,7 +10528,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10488,7 +10541,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *RenewRequest) GetHost() string {
@@ -10620,7 +10673,7 @@ type MachineReports struct {
 
 func (x *MachineReports) Reset() {
 	*x = MachineReports{}
-	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	mi := &file_proto_pb_meta_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10632,7 +10685,7 @@ func (x *MachineReports) String() string {
 func (*MachineReports) ProtoMessage() {}
 
 func (x *MachineReports) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	mi := &file_proto_pb_meta_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10645,7 +10698,7 @@ func (x *MachineReports) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineReports.ProtoReflect.Descriptor instead.
 func (*MachineReports) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{105}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *MachineReports) GetMachines() []*MachineReport {
@@ -10667,7 +10720,7 @@ type MachineReport struct {
 
 func (x *MachineReport) Reset() {
 	*x = MachineReport{}
-	mi := &file_proto_pb_meta_proto_msgTypes[106]
+	mi := &file_proto_pb_meta_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10679,7 +10732,7 @@ func (x *MachineReport) String() string {
 func (*MachineReport) ProtoMessage() {}
 
 func (x *MachineReport) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[106]
+	mi := &file_proto_pb_meta_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10692,7 +10745,7 @@ func (x *MachineReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineReport.ProtoReflect.Descriptor instead.
 func (*MachineReport) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{106}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *MachineReport) GetVm() string {
@@ -10752,7 +10805,7 @@ type RenewReply struct {
 
 func (x *RenewReply) Reset() {
 	*x = RenewReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[107]
+	mi := &file_proto_pb_meta_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10764,7 +10817,7 @@ func (x *RenewReply) String() string {
 func (*RenewReply) ProtoMessage() {}
 
 func (x *RenewReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[107]
+	mi := &file_proto_pb_meta_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10777,7 +10830,7 @@ func (x *RenewReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
 func (*RenewReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{107}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *RenewReply) GetStatus() uint32 {
@@ -10939,7 +10992,7 @@ type NodeRequest struct {
 
 func (x *NodeRequest) Reset() {
 	*x = NodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[108]
+	mi := &file_proto_pb_meta_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10951,7 +11004,7 @@ func (x *NodeRequest) String() string {
 func (*NodeRequest) ProtoMessage() {}
 
 func (x *NodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[108]
+	mi := &file_proto_pb_meta_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10964,7 +11017,7 @@ func (x *NodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeRequest.ProtoReflect.Descriptor instead.
 func (*NodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{108}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *NodeRequest) GetTermOnly() bool {
@@ -11011,23 +11064,24 @@ type NodeReply struct {
 	Cluster       string                 `protobuf:"bytes,42,opt,name=cluster,proto3" json:"cluster,omitempty"`
 	Role          string                 `protobuf:"bytes,43,opt,name=role,proto3" json:"role,omitempty"` // voter, learner, none
 	FreeBytes     uint64                 `protobuf:"varint,44,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
-	Format        uint32                 `protobuf:"varint,45,opt,name=format,proto3" json:"format,omitempty"`                                      // highest state version it can apply
-	FormatInUse   uint32                 `protobuf:"varint,50,opt,name=format_in_use,json=formatInUse,proto3" json:"format_in_use,omitempty"`       // the cluster's, as far as it has applied
-	Detail        string                 `protobuf:"bytes,46,opt,name=detail,proto3" json:"detail,omitempty"`                                       // its current problem, or what it is waiting for
-	AuditIndex    uint64                 `protobuf:"varint,47,opt,name=audit_index,json=auditIndex,proto3" json:"audit_index,omitempty"`            // of the last audit it has applied
-	AuditHash     uint64                 `protobuf:"varint,48,opt,name=audit_hash,json=auditHash,proto3" json:"audit_hash,omitempty"`               // hash of its state at that audit; from state version 3 on, it excludes message texts
-	UnixNs        int64                  `protobuf:"varint,110,opt,name=unix_ns,json=unixNs,proto3" json:"unix_ns,omitempty"`                       // its clock
-	HeardUnixNs   int64                  `protobuf:"varint,111,opt,name=heard_unix_ns,json=heardUnixNs,proto3" json:"heard_unix_ns,omitempty"`      // of an unreachable node: its last contact with this leader; 0 if there was none
-	Program       string                 `protobuf:"bytes,112,opt,name=program,proto3" json:"program,omitempty"`                                    // the commit it was built from
-	Version       string                 `protobuf:"bytes,1130,opt,name=version,proto3" json:"version,omitempty"`                                   // as `cairn version` prints it; empty up to the second release
-	VotingTerm    uint64                 `protobuf:"varint,49,opt,name=voting_term,json=votingTerm,proto3" json:"voting_term,omitempty"`            // with term_only: the term in which it votes; 0 if it does not vote yet
-	Members       []*NodeReply           `protobuf:"bytes,130,rep,name=members,proto3" json:"members,omitempty"`                                    // the cluster's members as known to it: id, name, addresses and role only
-	Key           []byte                 `protobuf:"bytes,200,opt,name=key,proto3" json:"key,omitempty"`                                            // as Identity.key
-	Trust         uint64                 `protobuf:"varint,201,opt,name=trust,proto3" json:"trust,omitempty"`                                       // the number of its trust list
-	Plain         []string               `protobuf:"bytes,202,rep,name=plain,proto3" json:"plain,omitempty"`                                        // addresses of peers that are connected without a key
-	Refused       []string               `protobuf:"bytes,203,rep,name=refused,proto3" json:"refused,omitempty"`                                    // recently refused peers: the key's name, or else the IP address
-	AuditEnd      string                 `protobuf:"bytes,280,opt,name=audit_end,json=auditEnd,proto3" json:"audit_end,omitempty"`                  // as AuditEnd.sha256; "" if it keeps no audit log
-	AuditLost     string                 `protobuf:"bytes,281,opt,name=audit_lost,json=auditLost,proto3" json:"audit_lost,omitempty"`               // the end that AuditEnds recorded for it, if that line is now missing
+	Format        uint32                 `protobuf:"varint,45,opt,name=format,proto3" json:"format,omitempty"`                                 // highest state version it can apply
+	FormatInUse   uint32                 `protobuf:"varint,50,opt,name=format_in_use,json=formatInUse,proto3" json:"format_in_use,omitempty"`  // the cluster's, as far as it has applied
+	Detail        string                 `protobuf:"bytes,46,opt,name=detail,proto3" json:"detail,omitempty"`                                  // its current problem, or what it is waiting for
+	AuditIndex    uint64                 `protobuf:"varint,47,opt,name=audit_index,json=auditIndex,proto3" json:"audit_index,omitempty"`       // of the last audit it has applied
+	AuditHash     uint64                 `protobuf:"varint,48,opt,name=audit_hash,json=auditHash,proto3" json:"audit_hash,omitempty"`          // hash of its state at that audit; from state version 3 on, it excludes message texts
+	UnixNs        int64                  `protobuf:"varint,110,opt,name=unix_ns,json=unixNs,proto3" json:"unix_ns,omitempty"`                  // its clock
+	HeardUnixNs   int64                  `protobuf:"varint,111,opt,name=heard_unix_ns,json=heardUnixNs,proto3" json:"heard_unix_ns,omitempty"` // of an unreachable node: its last contact with this leader; 0 if there was none
+	Program       string                 `protobuf:"bytes,112,opt,name=program,proto3" json:"program,omitempty"`                               // the commit it was built from
+	Version       string                 `protobuf:"bytes,1130,opt,name=version,proto3" json:"version,omitempty"`                              // as `cairn version` prints it; empty up to the second release
+	VotingTerm    uint64                 `protobuf:"varint,49,opt,name=voting_term,json=votingTerm,proto3" json:"voting_term,omitempty"`       // with term_only: the term in which it votes; 0 if it does not vote yet
+	Members       []*NodeReply           `protobuf:"bytes,130,rep,name=members,proto3" json:"members,omitempty"`                               // the cluster's members as known to it: id, name, addresses and role only
+	Key           []byte                 `protobuf:"bytes,200,opt,name=key,proto3" json:"key,omitempty"`                                       // as Identity.key
+	Trust         uint64                 `protobuf:"varint,201,opt,name=trust,proto3" json:"trust,omitempty"`                                  // the number of its trust list
+	Plain         []string               `protobuf:"bytes,202,rep,name=plain,proto3" json:"plain,omitempty"`                                   // addresses of peers that are connected without a key
+	Refused       []string               `protobuf:"bytes,203,rep,name=refused,proto3" json:"refused,omitempty"`                               // recently refused peers: the key's name, or else the IP address
+	AuditEnd      string                 `protobuf:"bytes,280,opt,name=audit_end,json=auditEnd,proto3" json:"audit_end,omitempty"`             // as AuditEnd.sha256; "" if it keeps no audit log
+	AuditLost     string                 `protobuf:"bytes,281,opt,name=audit_lost,json=auditLost,proto3" json:"audit_lost,omitempty"`          // the end that AuditEnds recorded for it, if that line is now missing
+	AuditTroubles []*AuditTrouble        `protobuf:"bytes,1640,rep,name=audit_troubles,json=auditTroubles,proto3" json:"audit_troubles,omitempty"`
 	Work          []*Work                `protobuf:"bytes,310,rep,name=work,proto3" json:"work,omitempty"`                                          // of a node that serves the console
 	Lineage       *Lineage               `protobuf:"bytes,750,opt,name=lineage,proto3" json:"lineage,omitempty"`                                    // not set if its cluster was never restored from a backup
 	WriteMs       uint32                 `protobuf:"varint,751,opt,name=write_ms,json=writeMs,proto3" json:"write_ms,omitempty"`                    // latency of its recent log writes
@@ -11040,7 +11094,7 @@ type NodeReply struct {
 
 func (x *NodeReply) Reset() {
 	*x = NodeReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[109]
+	mi := &file_proto_pb_meta_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11052,7 +11106,7 @@ func (x *NodeReply) String() string {
 func (*NodeReply) ProtoMessage() {}
 
 func (x *NodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[109]
+	mi := &file_proto_pb_meta_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11065,7 +11119,7 @@ func (x *NodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReply.ProtoReflect.Descriptor instead.
 func (*NodeReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{109}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *NodeReply) GetId() string {
@@ -11285,6 +11339,13 @@ func (x *NodeReply) GetAuditLost() string {
 	return ""
 }
 
+func (x *NodeReply) GetAuditTroubles() []*AuditTrouble {
+	if x != nil {
+		return x.AuditTroubles
+	}
+	return nil
+}
+
 func (x *NodeReply) GetWork() []*Work {
 	if x != nil {
 		return x.Work
@@ -11344,7 +11405,7 @@ type Work struct {
 
 func (x *Work) Reset() {
 	*x = Work{}
-	mi := &file_proto_pb_meta_proto_msgTypes[110]
+	mi := &file_proto_pb_meta_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11356,7 +11417,7 @@ func (x *Work) String() string {
 func (*Work) ProtoMessage() {}
 
 func (x *Work) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[110]
+	mi := &file_proto_pb_meta_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11369,7 +11430,7 @@ func (x *Work) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Work.ProtoReflect.Descriptor instead.
 func (*Work) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{110}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *Work) GetWhat() string {
@@ -11438,7 +11499,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[111]
+	mi := &file_proto_pb_meta_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11450,7 +11511,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[111]
+	mi := &file_proto_pb_meta_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11463,7 +11524,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{111}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -11494,7 +11555,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_proto_pb_meta_proto_msgTypes[112]
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11506,7 +11567,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[112]
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11519,7 +11580,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{112}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *Change) GetWhat() isChange_What {
@@ -11673,7 +11734,7 @@ type WatchReply struct {
 
 func (x *WatchReply) Reset() {
 	*x = WatchReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11685,7 +11746,7 @@ func (x *WatchReply) String() string {
 func (*WatchReply) ProtoMessage() {}
 
 func (x *WatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11698,7 +11759,7 @@ func (x *WatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchReply.ProtoReflect.Descriptor instead.
 func (*WatchReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *WatchReply) GetRevision() uint64 {
@@ -11742,7 +11803,7 @@ type Lineage struct {
 
 func (x *Lineage) Reset() {
 	*x = Lineage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11754,7 +11815,7 @@ func (x *Lineage) String() string {
 func (*Lineage) ProtoMessage() {}
 
 func (x *Lineage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11767,7 +11828,7 @@ func (x *Lineage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lineage.ProtoReflect.Descriptor instead.
 func (*Lineage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *Lineage) GetRestore() string {
@@ -11809,7 +11870,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[115]
+	mi := &file_proto_pb_meta_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11821,7 +11882,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[115]
+	mi := &file_proto_pb_meta_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11834,7 +11895,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{115}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *AddNodeRequest) GetApiAddr() string {
@@ -11869,7 +11930,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[116]
+	mi := &file_proto_pb_meta_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11881,7 +11942,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[116]
+	mi := &file_proto_pb_meta_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11894,7 +11955,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{116}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -11926,7 +11987,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[117]
+	mi := &file_proto_pb_meta_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11938,7 +11999,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[117]
+	mi := &file_proto_pb_meta_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11951,7 +12012,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{117}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{118}
 }
 
 type ElectRequest struct {
@@ -11963,7 +12024,7 @@ type ElectRequest struct {
 
 func (x *ElectRequest) Reset() {
 	*x = ElectRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[118]
+	mi := &file_proto_pb_meta_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11975,7 +12036,7 @@ func (x *ElectRequest) String() string {
 func (*ElectRequest) ProtoMessage() {}
 
 func (x *ElectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[118]
+	mi := &file_proto_pb_meta_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11988,7 +12049,7 @@ func (x *ElectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ElectRequest.ProtoReflect.Descriptor instead.
 func (*ElectRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{118}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *ElectRequest) GetName() string {
@@ -12010,7 +12071,7 @@ type NodesReply struct {
 
 func (x *NodesReply) Reset() {
 	*x = NodesReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[119]
+	mi := &file_proto_pb_meta_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12022,7 +12083,7 @@ func (x *NodesReply) String() string {
 func (*NodesReply) ProtoMessage() {}
 
 func (x *NodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[119]
+	mi := &file_proto_pb_meta_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12035,7 +12096,7 @@ func (x *NodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesReply.ProtoReflect.Descriptor instead.
 func (*NodesReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{119}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *NodesReply) GetStatus() uint32 {
@@ -12075,7 +12136,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[120]
+	mi := &file_proto_pb_meta_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12087,7 +12148,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[120]
+	mi := &file_proto_pb_meta_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12100,7 +12161,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{120}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *BackupRequest) GetTask() *TaskAttempt {
@@ -12122,7 +12183,7 @@ type BackupPiece struct {
 
 func (x *BackupPiece) Reset() {
 	*x = BackupPiece{}
-	mi := &file_proto_pb_meta_proto_msgTypes[121]
+	mi := &file_proto_pb_meta_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12134,7 +12195,7 @@ func (x *BackupPiece) String() string {
 func (*BackupPiece) ProtoMessage() {}
 
 func (x *BackupPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[121]
+	mi := &file_proto_pb_meta_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12147,7 +12208,7 @@ func (x *BackupPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPiece.ProtoReflect.Descriptor instead.
 func (*BackupPiece) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{121}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *BackupPiece) GetStatus() uint32 {
@@ -12472,7 +12533,10 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fpool_percent\x18\x03 \x01(\rH\x00R\vpoolPercent\x125\n" +
 	"\n" +
 	"audit_ends\x18\x98\x02 \x01(\v2\x13.cairn.v1.AuditEndsH\x00R\tauditEndsB\x06\n" +
-	"\x04what\"_\n" +
+	"\x04what\"@\n" +
+	"\fAuditTrouble\x12\x18\n" +
+	"\aproblem\x18\x01 \x01(\tR\aproblem\x12\x16\n" +
+	"\x06advice\x18\x02 \x01(\tR\x06advice\"_\n" +
 	"\tAuditEnds\x12(\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x12.cairn.v1.AuditEndR\x05nodes\x12(\n" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
@@ -13213,7 +13277,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\tterm_only\x18\x01 \x01(\bR\btermOnly\x12\x15\n" +
 	"\x05audit\x18\x98\x02 \x01(\bR\x05audit\x12(\n" +
 	"\x04from\x18\xee\x05 \x01(\v2\x13.cairn.v1.NodeReplyR\x04from\x12\x15\n" +
-	"\x05reach\x18\x88\t \x01(\bR\x05reach\"\xa4\b\n" +
+	"\x05reach\x18\x88\t \x01(\bR\x05reach\"\xe4\b\n" +
 	"\tNodeReply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x16\n" +
@@ -13253,7 +13317,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\arefused\x18\xcb\x01 \x03(\tR\arefused\x12\x1c\n" +
 	"\taudit_end\x18\x98\x02 \x01(\tR\bauditEnd\x12\x1e\n" +
 	"\n" +
-	"audit_lost\x18\x99\x02 \x01(\tR\tauditLost\x12#\n" +
+	"audit_lost\x18\x99\x02 \x01(\tR\tauditLost\x12>\n" +
+	"\x0eaudit_troubles\x18\xe8\f \x03(\v2\x16.cairn.v1.AuditTroubleR\rauditTroubles\x12#\n" +
 	"\x04work\x18\xb6\x02 \x03(\v2\x0e.cairn.v1.WorkR\x04work\x12,\n" +
 	"\alineage\x18\xee\x05 \x01(\v2\x11.cairn.v1.LineageR\alineage\x12\x1a\n" +
 	"\bwrite_ms\x18\xef\x05 \x01(\rR\awriteMs\x12\x11\n" +
@@ -13354,7 +13419,7 @@ func file_proto_pb_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 130)
+var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 131)
 var file_proto_pb_meta_proto_goTypes = []any{
 	(ChunkState)(0),              // 0: cairn.v1.ChunkState
 	(VolumeHealth_Cause)(0),      // 1: cairn.v1.VolumeHealth.Cause
@@ -13379,461 +13444,463 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*DeletedVM)(nil),            // 20: cairn.v1.DeletedVM
 	(*Event)(nil),                // 21: cairn.v1.Event
 	(*Noticed)(nil),              // 22: cairn.v1.Noticed
-	(*AuditEnds)(nil),            // 23: cairn.v1.AuditEnds
-	(*AuditEnd)(nil),             // 24: cairn.v1.AuditEnd
-	(*Command)(nil),              // 25: cairn.v1.Command
-	(*LoseWitnesses)(nil),        // 26: cairn.v1.LoseWitnesses
-	(*NameWitnesses)(nil),        // 27: cairn.v1.NameWitnesses
-	(*BeginEpoch)(nil),           // 28: cairn.v1.BeginEpoch
-	(*LoseHost)(nil),             // 29: cairn.v1.LoseHost
-	(*LendVolume)(nil),           // 30: cairn.v1.LendVolume
-	(*MaintainHost)(nil),         // 31: cairn.v1.MaintainHost
-	(*RetireStore)(nil),          // 32: cairn.v1.RetireStore
-	(*RemoveStore)(nil),          // 33: cairn.v1.RemoveStore
-	(*SetHost)(nil),              // 34: cairn.v1.SetHost
-	(*RemoveHost)(nil),           // 35: cairn.v1.RemoveHost
-	(*MakeToken)(nil),            // 36: cairn.v1.MakeToken
-	(*RevokeToken)(nil),          // 37: cairn.v1.RevokeToken
-	(*Note)(nil),                 // 38: cairn.v1.Note
-	(*Housekeeping)(nil),         // 39: cairn.v1.Housekeeping
-	(*MoreCopies)(nil),           // 40: cairn.v1.MoreCopies
-	(*UndeleteVolume)(nil),       // 41: cairn.v1.UndeleteVolume
-	(*PurgeVolume)(nil),          // 42: cairn.v1.PurgeVolume
-	(*ShrinkVolume)(nil),         // 43: cairn.v1.ShrinkVolume
-	(*UndoShrink)(nil),           // 44: cairn.v1.UndoShrink
-	(*ChunkCopy)(nil),            // 45: cairn.v1.ChunkCopy
-	(*DroppedCopies)(nil),        // 46: cairn.v1.DroppedCopies
-	(*UpdateVolume)(nil),         // 47: cairn.v1.UpdateVolume
-	(*BeginRekey)(nil),           // 48: cairn.v1.BeginRekey
-	(*RecordKeys)(nil),           // 49: cairn.v1.RecordKeys
-	(*LayerKeys)(nil),            // 50: cairn.v1.LayerKeys
-	(*RemoveTenant)(nil),         // 51: cairn.v1.RemoveTenant
-	(*SetTenant)(nil),            // 52: cairn.v1.SetTenant
-	(*TrustVolume)(nil),          // 53: cairn.v1.TrustVolume
-	(*FoundVolume)(nil),          // 54: cairn.v1.FoundVolume
-	(*Header)(nil),               // 55: cairn.v1.Header
-	(*InitCluster)(nil),          // 56: cairn.v1.InitCluster
-	(*OpenSession)(nil),          // 57: cairn.v1.OpenSession
-	(*RegisterHost)(nil),         // 58: cairn.v1.RegisterHost
-	(*AdoptKey)(nil),             // 59: cairn.v1.AdoptKey
-	(*RegisterStore)(nil),        // 60: cairn.v1.RegisterStore
-	(*StoreRuns)(nil),            // 61: cairn.v1.StoreRuns
-	(*StoreMark)(nil),            // 62: cairn.v1.StoreMark
-	(*MarkStores)(nil),           // 63: cairn.v1.MarkStores
-	(*CreateVolume)(nil),         // 64: cairn.v1.CreateVolume
-	(*CreateVolumes)(nil),        // 65: cairn.v1.CreateVolumes
-	(*RenameVolume)(nil),         // 66: cairn.v1.RenameVolume
-	(*ResizeVolume)(nil),         // 67: cairn.v1.ResizeVolume
-	(*DeleteVolume)(nil),         // 68: cairn.v1.DeleteVolume
-	(*Attach)(nil),               // 69: cairn.v1.Attach
-	(*StoreCopy)(nil),            // 70: cairn.v1.StoreCopy
-	(*RecoverVolume)(nil),        // 71: cairn.v1.RecoverVolume
-	(*HandOver)(nil),             // 72: cairn.v1.HandOver
-	(*ChunkMove)(nil),            // 73: cairn.v1.ChunkMove
-	(*MoveChunks)(nil),           // 74: cairn.v1.MoveChunks
-	(*SetReplicas)(nil),          // 75: cairn.v1.SetReplicas
-	(*Detach)(nil),               // 76: cairn.v1.Detach
-	(*ForceDetach)(nil),          // 77: cairn.v1.ForceDetach
-	(*Allocate)(nil),             // 78: cairn.v1.Allocate
-	(*ChargeChunks)(nil),         // 79: cairn.v1.ChargeChunks
-	(*MemberChange)(nil),         // 80: cairn.v1.MemberChange
-	(*ChangeMembers)(nil),        // 81: cairn.v1.ChangeMembers
-	(*PutVM)(nil),                // 82: cairn.v1.PutVM
-	(*DeleteVM)(nil),             // 83: cairn.v1.DeleteVM
-	(*UndeleteVM)(nil),           // 84: cairn.v1.UndeleteVM
-	(*SnapshotVM)(nil),           // 85: cairn.v1.SnapshotVM
-	(*DeleteVMSnapshot)(nil),     // 86: cairn.v1.DeleteVMSnapshot
-	(*RollbackVM)(nil),           // 87: cairn.v1.RollbackVM
-	(*AssembleVM)(nil),           // 88: cairn.v1.AssembleVM
-	(*VMSnapshotQuery)(nil),      // 89: cairn.v1.VMSnapshotQuery
-	(*Result)(nil),               // 90: cairn.v1.Result
-	(*MemberResult)(nil),         // 91: cairn.v1.MemberResult
-	(*QueryRequest)(nil),         // 92: cairn.v1.QueryRequest
-	(*GiveVolume)(nil),           // 93: cairn.v1.GiveVolume
-	(*GoneVolumes)(nil),          // 94: cairn.v1.GoneVolumes
-	(*Events)(nil),               // 95: cairn.v1.Events
-	(*PlaceVM)(nil),              // 96: cairn.v1.PlaceVM
-	(*QueryReply)(nil),           // 97: cairn.v1.QueryReply
-	(*ChunkRun)(nil),             // 98: cairn.v1.ChunkRun
-	(*ReplyPart)(nil),            // 99: cairn.v1.ReplyPart
-	(*PoolMark)(nil),             // 100: cairn.v1.PoolMark
-	(*OriginState)(nil),          // 101: cairn.v1.OriginState
-	(*StoreUsage)(nil),           // 102: cairn.v1.StoreUsage
-	(*StoreState)(nil),           // 103: cairn.v1.StoreState
-	(*HostState)(nil),            // 104: cairn.v1.HostState
-	(*Lease)(nil),                // 105: cairn.v1.Lease
-	(*VolumeTrouble)(nil),        // 106: cairn.v1.VolumeTrouble
-	(*RenewRequest)(nil),         // 107: cairn.v1.RenewRequest
-	(*MachineReports)(nil),       // 108: cairn.v1.MachineReports
-	(*MachineReport)(nil),        // 109: cairn.v1.MachineReport
-	(*RenewReply)(nil),           // 110: cairn.v1.RenewReply
-	(*NodeRequest)(nil),          // 111: cairn.v1.NodeRequest
-	(*NodeReply)(nil),            // 112: cairn.v1.NodeReply
-	(*Work)(nil),                 // 113: cairn.v1.Work
-	(*WatchRequest)(nil),         // 114: cairn.v1.WatchRequest
-	(*Change)(nil),               // 115: cairn.v1.Change
-	(*WatchReply)(nil),           // 116: cairn.v1.WatchReply
-	(*Lineage)(nil),              // 117: cairn.v1.Lineage
-	(*AddNodeRequest)(nil),       // 118: cairn.v1.AddNodeRequest
-	(*RemoveNodeRequest)(nil),    // 119: cairn.v1.RemoveNodeRequest
-	(*FinishUpgradeRequest)(nil), // 120: cairn.v1.FinishUpgradeRequest
-	(*ElectRequest)(nil),         // 121: cairn.v1.ElectRequest
-	(*NodesReply)(nil),           // 122: cairn.v1.NodesReply
-	(*BackupRequest)(nil),        // 123: cairn.v1.BackupRequest
-	(*BackupPiece)(nil),          // 124: cairn.v1.BackupPiece
-	nil,                          // 125: cairn.v1.Host.LabelsEntry
-	nil,                          // 126: cairn.v1.Host.WrapsEntry
-	nil,                          // 127: cairn.v1.Volume.TagsEntry
-	nil,                          // 128: cairn.v1.VM.RolesEntry
-	nil,                          // 129: cairn.v1.VM.TransportsEntry
-	nil,                          // 130: cairn.v1.UpdateVolume.SetTagsEntry
-	nil,                          // 131: cairn.v1.CreateVolume.TagsEntry
-	nil,                          // 132: cairn.v1.QueryReply.KeyFingerprintsEntry
-	(*Disk)(nil),                 // 133: cairn.v1.Disk
-	(*HostPromise)(nil),          // 134: cairn.v1.HostPromise
-	(*HostPlatform)(nil),         // 135: cairn.v1.HostPlatform
-	(*ReplicaMark)(nil),          // 136: cairn.v1.ReplicaMark
-	(*Layer)(nil),                // 137: cairn.v1.Layer
-	(*Origin)(nil),               // 138: cairn.v1.Origin
-	(*VMNeeds)(nil),              // 139: cairn.v1.VMNeeds
-	(*VMQueue)(nil),              // 140: cairn.v1.VMQueue
-	(*NIC)(nil),                  // 141: cairn.v1.NIC
-	(*VMHardware)(nil),           // 142: cairn.v1.VMHardware
-	(*TaskAttempt)(nil),          // 143: cairn.v1.TaskAttempt
-	(*TaskProgress)(nil),         // 144: cairn.v1.TaskProgress
-	(*PrepareSnapshot)(nil),      // 145: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),        // 146: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),       // 147: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),          // 148: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),       // 149: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),        // 150: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),           // 151: cairn.v1.PruneLayer
-	(*KeepLayer)(nil),            // 152: cairn.v1.KeepLayer
-	(*BindVM)(nil),               // 153: cairn.v1.BindVM
-	(*SetPlacement)(nil),         // 154: cairn.v1.SetPlacement
-	(*DescribeStore)(nil),        // 155: cairn.v1.DescribeStore
-	(*ChangeTrust)(nil),          // 156: cairn.v1.ChangeTrust
-	(*PutNetwork)(nil),           // 157: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),        // 158: cairn.v1.DeleteNetwork
-	(*UpdateSnapshot)(nil),       // 159: cairn.v1.UpdateSnapshot
-	(*CreateTask)(nil),           // 160: cairn.v1.CreateTask
-	(*UpdateTask)(nil),           // 161: cairn.v1.UpdateTask
-	(*CancelTask)(nil),           // 162: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),          // 163: cairn.v1.ResumeTasks
-	(*AssignTasks)(nil),          // 164: cairn.v1.AssignTasks
-	(*PutRepository)(nil),        // 165: cairn.v1.PutRepository
-	(*DeleteRepository)(nil),     // 166: cairn.v1.DeleteRepository
-	(*SweepRepository)(nil),      // 167: cairn.v1.SweepRepository
-	(*PutPolicy)(nil),            // 168: cairn.v1.PutPolicy
-	(*DeletePolicy)(nil),         // 169: cairn.v1.DeletePolicy
-	(*RequestRun)(nil),           // 170: cairn.v1.RequestRun
-	(*ReportRun)(nil),            // 171: cairn.v1.ReportRun
-	(*SchedulePolicy)(nil),       // 172: cairn.v1.SchedulePolicy
-	(*Join)(nil),                 // 173: cairn.v1.Join
-	(*KeyChange)(nil),            // 174: cairn.v1.KeyChange
-	(*Trust)(nil),                // 175: cairn.v1.Trust
-	(*Cut)(nil),                  // 176: cairn.v1.Cut
-	(*Grant)(nil),                // 177: cairn.v1.Grant
-	(*Task)(nil),                 // 178: cairn.v1.Task
-	(*Protection)(nil),           // 179: cairn.v1.Protection
-	(*ProtectionPolicy)(nil),     // 180: cairn.v1.ProtectionPolicy
-	(*LayersOf)(nil),             // 181: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),        // 182: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),            // 183: cairn.v1.TaskQuery
-	(*TaskCall)(nil),             // 184: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),      // 185: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),          // 186: cairn.v1.PolicyQuery
-	(*VolumeLayers)(nil),         // 187: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),          // 188: cairn.v1.PlaceAnswer
-	(*Network)(nil),              // 189: cairn.v1.Network
-	(*Repository)(nil),           // 190: cairn.v1.Repository
-	(*PolicyReport)(nil),         // 191: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),     // 192: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),            // 193: cairn.v1.Witnesses
-	(*DiskHealth)(nil),           // 194: cairn.v1.DiskHealth
-	(*VolumeHeat)(nil),           // 195: cairn.v1.VolumeHeat
-	(*RunningVM)(nil),            // 196: cairn.v1.RunningVM
-	(*VolumeWishes)(nil),         // 197: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),          // 198: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),     // 199: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),            // 200: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),       // 201: cairn.v1.ChangeKeyReply
+	(*AuditTrouble)(nil),         // 23: cairn.v1.AuditTrouble
+	(*AuditEnds)(nil),            // 24: cairn.v1.AuditEnds
+	(*AuditEnd)(nil),             // 25: cairn.v1.AuditEnd
+	(*Command)(nil),              // 26: cairn.v1.Command
+	(*LoseWitnesses)(nil),        // 27: cairn.v1.LoseWitnesses
+	(*NameWitnesses)(nil),        // 28: cairn.v1.NameWitnesses
+	(*BeginEpoch)(nil),           // 29: cairn.v1.BeginEpoch
+	(*LoseHost)(nil),             // 30: cairn.v1.LoseHost
+	(*LendVolume)(nil),           // 31: cairn.v1.LendVolume
+	(*MaintainHost)(nil),         // 32: cairn.v1.MaintainHost
+	(*RetireStore)(nil),          // 33: cairn.v1.RetireStore
+	(*RemoveStore)(nil),          // 34: cairn.v1.RemoveStore
+	(*SetHost)(nil),              // 35: cairn.v1.SetHost
+	(*RemoveHost)(nil),           // 36: cairn.v1.RemoveHost
+	(*MakeToken)(nil),            // 37: cairn.v1.MakeToken
+	(*RevokeToken)(nil),          // 38: cairn.v1.RevokeToken
+	(*Note)(nil),                 // 39: cairn.v1.Note
+	(*Housekeeping)(nil),         // 40: cairn.v1.Housekeeping
+	(*MoreCopies)(nil),           // 41: cairn.v1.MoreCopies
+	(*UndeleteVolume)(nil),       // 42: cairn.v1.UndeleteVolume
+	(*PurgeVolume)(nil),          // 43: cairn.v1.PurgeVolume
+	(*ShrinkVolume)(nil),         // 44: cairn.v1.ShrinkVolume
+	(*UndoShrink)(nil),           // 45: cairn.v1.UndoShrink
+	(*ChunkCopy)(nil),            // 46: cairn.v1.ChunkCopy
+	(*DroppedCopies)(nil),        // 47: cairn.v1.DroppedCopies
+	(*UpdateVolume)(nil),         // 48: cairn.v1.UpdateVolume
+	(*BeginRekey)(nil),           // 49: cairn.v1.BeginRekey
+	(*RecordKeys)(nil),           // 50: cairn.v1.RecordKeys
+	(*LayerKeys)(nil),            // 51: cairn.v1.LayerKeys
+	(*RemoveTenant)(nil),         // 52: cairn.v1.RemoveTenant
+	(*SetTenant)(nil),            // 53: cairn.v1.SetTenant
+	(*TrustVolume)(nil),          // 54: cairn.v1.TrustVolume
+	(*FoundVolume)(nil),          // 55: cairn.v1.FoundVolume
+	(*Header)(nil),               // 56: cairn.v1.Header
+	(*InitCluster)(nil),          // 57: cairn.v1.InitCluster
+	(*OpenSession)(nil),          // 58: cairn.v1.OpenSession
+	(*RegisterHost)(nil),         // 59: cairn.v1.RegisterHost
+	(*AdoptKey)(nil),             // 60: cairn.v1.AdoptKey
+	(*RegisterStore)(nil),        // 61: cairn.v1.RegisterStore
+	(*StoreRuns)(nil),            // 62: cairn.v1.StoreRuns
+	(*StoreMark)(nil),            // 63: cairn.v1.StoreMark
+	(*MarkStores)(nil),           // 64: cairn.v1.MarkStores
+	(*CreateVolume)(nil),         // 65: cairn.v1.CreateVolume
+	(*CreateVolumes)(nil),        // 66: cairn.v1.CreateVolumes
+	(*RenameVolume)(nil),         // 67: cairn.v1.RenameVolume
+	(*ResizeVolume)(nil),         // 68: cairn.v1.ResizeVolume
+	(*DeleteVolume)(nil),         // 69: cairn.v1.DeleteVolume
+	(*Attach)(nil),               // 70: cairn.v1.Attach
+	(*StoreCopy)(nil),            // 71: cairn.v1.StoreCopy
+	(*RecoverVolume)(nil),        // 72: cairn.v1.RecoverVolume
+	(*HandOver)(nil),             // 73: cairn.v1.HandOver
+	(*ChunkMove)(nil),            // 74: cairn.v1.ChunkMove
+	(*MoveChunks)(nil),           // 75: cairn.v1.MoveChunks
+	(*SetReplicas)(nil),          // 76: cairn.v1.SetReplicas
+	(*Detach)(nil),               // 77: cairn.v1.Detach
+	(*ForceDetach)(nil),          // 78: cairn.v1.ForceDetach
+	(*Allocate)(nil),             // 79: cairn.v1.Allocate
+	(*ChargeChunks)(nil),         // 80: cairn.v1.ChargeChunks
+	(*MemberChange)(nil),         // 81: cairn.v1.MemberChange
+	(*ChangeMembers)(nil),        // 82: cairn.v1.ChangeMembers
+	(*PutVM)(nil),                // 83: cairn.v1.PutVM
+	(*DeleteVM)(nil),             // 84: cairn.v1.DeleteVM
+	(*UndeleteVM)(nil),           // 85: cairn.v1.UndeleteVM
+	(*SnapshotVM)(nil),           // 86: cairn.v1.SnapshotVM
+	(*DeleteVMSnapshot)(nil),     // 87: cairn.v1.DeleteVMSnapshot
+	(*RollbackVM)(nil),           // 88: cairn.v1.RollbackVM
+	(*AssembleVM)(nil),           // 89: cairn.v1.AssembleVM
+	(*VMSnapshotQuery)(nil),      // 90: cairn.v1.VMSnapshotQuery
+	(*Result)(nil),               // 91: cairn.v1.Result
+	(*MemberResult)(nil),         // 92: cairn.v1.MemberResult
+	(*QueryRequest)(nil),         // 93: cairn.v1.QueryRequest
+	(*GiveVolume)(nil),           // 94: cairn.v1.GiveVolume
+	(*GoneVolumes)(nil),          // 95: cairn.v1.GoneVolumes
+	(*Events)(nil),               // 96: cairn.v1.Events
+	(*PlaceVM)(nil),              // 97: cairn.v1.PlaceVM
+	(*QueryReply)(nil),           // 98: cairn.v1.QueryReply
+	(*ChunkRun)(nil),             // 99: cairn.v1.ChunkRun
+	(*ReplyPart)(nil),            // 100: cairn.v1.ReplyPart
+	(*PoolMark)(nil),             // 101: cairn.v1.PoolMark
+	(*OriginState)(nil),          // 102: cairn.v1.OriginState
+	(*StoreUsage)(nil),           // 103: cairn.v1.StoreUsage
+	(*StoreState)(nil),           // 104: cairn.v1.StoreState
+	(*HostState)(nil),            // 105: cairn.v1.HostState
+	(*Lease)(nil),                // 106: cairn.v1.Lease
+	(*VolumeTrouble)(nil),        // 107: cairn.v1.VolumeTrouble
+	(*RenewRequest)(nil),         // 108: cairn.v1.RenewRequest
+	(*MachineReports)(nil),       // 109: cairn.v1.MachineReports
+	(*MachineReport)(nil),        // 110: cairn.v1.MachineReport
+	(*RenewReply)(nil),           // 111: cairn.v1.RenewReply
+	(*NodeRequest)(nil),          // 112: cairn.v1.NodeRequest
+	(*NodeReply)(nil),            // 113: cairn.v1.NodeReply
+	(*Work)(nil),                 // 114: cairn.v1.Work
+	(*WatchRequest)(nil),         // 115: cairn.v1.WatchRequest
+	(*Change)(nil),               // 116: cairn.v1.Change
+	(*WatchReply)(nil),           // 117: cairn.v1.WatchReply
+	(*Lineage)(nil),              // 118: cairn.v1.Lineage
+	(*AddNodeRequest)(nil),       // 119: cairn.v1.AddNodeRequest
+	(*RemoveNodeRequest)(nil),    // 120: cairn.v1.RemoveNodeRequest
+	(*FinishUpgradeRequest)(nil), // 121: cairn.v1.FinishUpgradeRequest
+	(*ElectRequest)(nil),         // 122: cairn.v1.ElectRequest
+	(*NodesReply)(nil),           // 123: cairn.v1.NodesReply
+	(*BackupRequest)(nil),        // 124: cairn.v1.BackupRequest
+	(*BackupPiece)(nil),          // 125: cairn.v1.BackupPiece
+	nil,                          // 126: cairn.v1.Host.LabelsEntry
+	nil,                          // 127: cairn.v1.Host.WrapsEntry
+	nil,                          // 128: cairn.v1.Volume.TagsEntry
+	nil,                          // 129: cairn.v1.VM.RolesEntry
+	nil,                          // 130: cairn.v1.VM.TransportsEntry
+	nil,                          // 131: cairn.v1.UpdateVolume.SetTagsEntry
+	nil,                          // 132: cairn.v1.CreateVolume.TagsEntry
+	nil,                          // 133: cairn.v1.QueryReply.KeyFingerprintsEntry
+	(*Disk)(nil),                 // 134: cairn.v1.Disk
+	(*HostPromise)(nil),          // 135: cairn.v1.HostPromise
+	(*HostPlatform)(nil),         // 136: cairn.v1.HostPlatform
+	(*ReplicaMark)(nil),          // 137: cairn.v1.ReplicaMark
+	(*Layer)(nil),                // 138: cairn.v1.Layer
+	(*Origin)(nil),               // 139: cairn.v1.Origin
+	(*VMNeeds)(nil),              // 140: cairn.v1.VMNeeds
+	(*VMQueue)(nil),              // 141: cairn.v1.VMQueue
+	(*NIC)(nil),                  // 142: cairn.v1.NIC
+	(*VMHardware)(nil),           // 143: cairn.v1.VMHardware
+	(*TaskAttempt)(nil),          // 144: cairn.v1.TaskAttempt
+	(*TaskProgress)(nil),         // 145: cairn.v1.TaskProgress
+	(*PrepareSnapshot)(nil),      // 146: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),        // 147: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),       // 148: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),          // 149: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),       // 150: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),        // 151: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),           // 152: cairn.v1.PruneLayer
+	(*KeepLayer)(nil),            // 153: cairn.v1.KeepLayer
+	(*BindVM)(nil),               // 154: cairn.v1.BindVM
+	(*SetPlacement)(nil),         // 155: cairn.v1.SetPlacement
+	(*DescribeStore)(nil),        // 156: cairn.v1.DescribeStore
+	(*ChangeTrust)(nil),          // 157: cairn.v1.ChangeTrust
+	(*PutNetwork)(nil),           // 158: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),        // 159: cairn.v1.DeleteNetwork
+	(*UpdateSnapshot)(nil),       // 160: cairn.v1.UpdateSnapshot
+	(*CreateTask)(nil),           // 161: cairn.v1.CreateTask
+	(*UpdateTask)(nil),           // 162: cairn.v1.UpdateTask
+	(*CancelTask)(nil),           // 163: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),          // 164: cairn.v1.ResumeTasks
+	(*AssignTasks)(nil),          // 165: cairn.v1.AssignTasks
+	(*PutRepository)(nil),        // 166: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),     // 167: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),      // 168: cairn.v1.SweepRepository
+	(*PutPolicy)(nil),            // 169: cairn.v1.PutPolicy
+	(*DeletePolicy)(nil),         // 170: cairn.v1.DeletePolicy
+	(*RequestRun)(nil),           // 171: cairn.v1.RequestRun
+	(*ReportRun)(nil),            // 172: cairn.v1.ReportRun
+	(*SchedulePolicy)(nil),       // 173: cairn.v1.SchedulePolicy
+	(*Join)(nil),                 // 174: cairn.v1.Join
+	(*KeyChange)(nil),            // 175: cairn.v1.KeyChange
+	(*Trust)(nil),                // 176: cairn.v1.Trust
+	(*Cut)(nil),                  // 177: cairn.v1.Cut
+	(*Grant)(nil),                // 178: cairn.v1.Grant
+	(*Task)(nil),                 // 179: cairn.v1.Task
+	(*Protection)(nil),           // 180: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),     // 181: cairn.v1.ProtectionPolicy
+	(*LayersOf)(nil),             // 182: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),        // 183: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),            // 184: cairn.v1.TaskQuery
+	(*TaskCall)(nil),             // 185: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),      // 186: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),          // 187: cairn.v1.PolicyQuery
+	(*VolumeLayers)(nil),         // 188: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),          // 189: cairn.v1.PlaceAnswer
+	(*Network)(nil),              // 190: cairn.v1.Network
+	(*Repository)(nil),           // 191: cairn.v1.Repository
+	(*PolicyReport)(nil),         // 192: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),     // 193: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),            // 194: cairn.v1.Witnesses
+	(*DiskHealth)(nil),           // 195: cairn.v1.DiskHealth
+	(*VolumeHeat)(nil),           // 196: cairn.v1.VolumeHeat
+	(*RunningVM)(nil),            // 197: cairn.v1.RunningVM
+	(*VolumeWishes)(nil),         // 198: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),          // 199: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 200: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 201: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 202: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
-	133, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
-	125, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
-	134, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
-	126, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
-	135, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
-	136, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
+	134, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
+	126, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
+	135, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
+	127, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
+	136, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
+	137, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
 	0,   // 6: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
 	7,   // 7: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
 	5,   // 8: cairn.v1.Volume.members:type_name -> cairn.v1.Member
-	127, // 9: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
+	128, // 9: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
 	11,  // 10: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	137, // 11: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	138, // 12: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	138, // 11: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	139, // 12: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
 	10,  // 13: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
 	9,   // 14: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
 	1,   // 15: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
-	139, // 16: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	140, // 17: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	141, // 18: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	128, // 19: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	140, // 16: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	141, // 17: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	142, // 18: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	129, // 19: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
 	17,  // 20: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
-	129, // 21: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
-	142, // 22: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
+	130, // 21: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
+	143, // 22: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
 	16,  // 23: cairn.v1.VM.sata:type_name -> cairn.v1.SATADevice
 	15,  // 24: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
 	19,  // 25: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
 	15,  // 26: cairn.v1.DeletedVM.vm:type_name -> cairn.v1.VM
 	19,  // 27: cairn.v1.DeletedVM.volumes:type_name -> cairn.v1.VMVolume
 	22,  // 28: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
-	23,  // 29: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
-	24,  // 30: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
-	24,  // 31: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	143, // 32: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
-	144, // 33: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
-	57,  // 34: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
-	58,  // 35: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
-	60,  // 36: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
-	64,  // 37: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
-	66,  // 38: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
-	67,  // 39: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
-	68,  // 40: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
-	69,  // 41: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
-	76,  // 42: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
-	78,  // 43: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
-	81,  // 44: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
-	82,  // 45: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
-	83,  // 46: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
-	56,  // 47: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
-	34,  // 48: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
-	35,  // 49: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
-	36,  // 50: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
-	37,  // 51: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
-	38,  // 52: cairn.v1.Command.note:type_name -> cairn.v1.Note
-	39,  // 53: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
-	41,  // 54: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
-	42,  // 55: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
-	43,  // 56: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
-	44,  // 57: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
-	47,  // 58: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
-	52,  // 59: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
-	53,  // 60: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
-	46,  // 61: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
-	74,  // 62: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
-	75,  // 63: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
-	72,  // 64: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	145, // 65: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	146, // 66: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	147, // 67: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	148, // 68: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	149, // 69: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	150, // 70: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	151, // 71: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	152, // 72: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
-	79,  // 73: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
-	153, // 74: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	154, // 75: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
-	32,  // 76: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
-	33,  // 77: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
-	63,  // 78: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	155, // 79: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
-	65,  // 80: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
-	71,  // 81: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
-	30,  // 82: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
-	77,  // 83: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
-	31,  // 84: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
-	51,  // 85: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	156, // 86: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	157, // 87: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	158, // 88: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
-	28,  // 89: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
-	29,  // 90: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
-	27,  // 91: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
-	26,  // 92: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
-	48,  // 93: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
-	49,  // 94: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
-	59,  // 95: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	159, // 96: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
-	160, // 97: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	161, // 98: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	162, // 99: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	163, // 100: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	164, // 101: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
-	85,  // 102: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
-	86,  // 103: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
-	87,  // 104: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
-	88,  // 105: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
-	84,  // 106: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
-	165, // 107: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	166, // 108: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	167, // 109: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	168, // 110: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
-	169, // 111: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
-	170, // 112: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
-	171, // 113: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
-	172, // 114: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
+	24,  // 29: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
+	25,  // 30: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
+	25,  // 31: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
+	144, // 32: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
+	145, // 33: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
+	58,  // 34: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
+	59,  // 35: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
+	61,  // 36: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
+	65,  // 37: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
+	67,  // 38: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
+	68,  // 39: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
+	69,  // 40: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
+	70,  // 41: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
+	77,  // 42: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
+	79,  // 43: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
+	82,  // 44: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
+	83,  // 45: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
+	84,  // 46: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
+	57,  // 47: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
+	35,  // 48: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
+	36,  // 49: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
+	37,  // 50: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
+	38,  // 51: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
+	39,  // 52: cairn.v1.Command.note:type_name -> cairn.v1.Note
+	40,  // 53: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
+	42,  // 54: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
+	43,  // 55: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
+	44,  // 56: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
+	45,  // 57: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
+	48,  // 58: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
+	53,  // 59: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
+	54,  // 60: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
+	47,  // 61: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
+	75,  // 62: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
+	76,  // 63: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
+	73,  // 64: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
+	146, // 65: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	147, // 66: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	148, // 67: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	149, // 68: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	150, // 69: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	151, // 70: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	152, // 71: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	153, // 72: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
+	80,  // 73: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
+	154, // 74: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	155, // 75: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	33,  // 76: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
+	34,  // 77: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
+	64,  // 78: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
+	156, // 79: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
+	66,  // 80: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
+	72,  // 81: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
+	31,  // 82: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
+	78,  // 83: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
+	32,  // 84: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
+	52,  // 85: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
+	157, // 86: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	158, // 87: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	159, // 88: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	29,  // 89: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
+	30,  // 90: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
+	28,  // 91: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
+	27,  // 92: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
+	49,  // 93: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
+	50,  // 94: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
+	60,  // 95: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
+	160, // 96: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
+	161, // 97: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	162, // 98: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	163, // 99: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	164, // 100: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	165, // 101: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
+	86,  // 102: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
+	87,  // 103: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
+	88,  // 104: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
+	89,  // 105: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
+	85,  // 106: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
+	166, // 107: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	167, // 108: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	168, // 109: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	169, // 110: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
+	170, // 111: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
+	171, // 112: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
+	172, // 113: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
+	173, // 114: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
 	22,  // 115: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	62,  // 116: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	40,  // 117: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	173, // 118: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	174, // 119: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	175, // 120: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	45,  // 121: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	130, // 122: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	63,  // 116: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	41,  // 117: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	174, // 118: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	175, // 119: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	176, // 120: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	46,  // 121: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	131, // 122: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
 	11,  // 123: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	50,  // 124: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	55,  // 125: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	54,  // 126: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	137, // 127: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	51,  // 124: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	56,  // 125: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	55,  // 126: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	138, // 127: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
 	6,   // 128: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
 	4,   // 129: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
 	3,   // 130: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	61,  // 131: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	62,  // 132: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	131, // 133: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	62,  // 131: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	63,  // 132: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	132, // 133: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
 	11,  // 134: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	64,  // 135: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	143, // 136: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
-	70,  // 137: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	65,  // 135: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	144, // 136: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	71,  // 137: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
 	6,   // 138: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	136, // 139: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	72,  // 140: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	153, // 141: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	137, // 139: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	73,  // 140: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	154, // 141: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
 	2,   // 142: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	73,  // 143: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	136, // 144: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	136, // 145: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	74,  // 143: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	137, // 144: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	137, // 145: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
 	6,   // 146: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
 	6,   // 147: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
 	6,   // 148: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
 	6,   // 149: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
-	136, // 150: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	80,  // 151: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	137, // 150: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	81,  // 151: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
 	15,  // 152: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	146, // 153: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	176, // 154: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	148, // 155: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	64,  // 156: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	47,  // 157: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	82,  // 158: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	147, // 153: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	177, // 154: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	149, // 155: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	65,  // 156: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	48,  // 157: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	83,  // 158: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
 	8,   // 159: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
 	6,   // 160: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	91,  // 161: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	92,  // 161: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
 	15,  // 162: cairn.v1.Result.vm:type_name -> cairn.v1.VM
 	8,   // 163: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	177, // 164: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	178, // 165: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	178, // 164: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	179, // 165: cairn.v1.Result.task:type_name -> cairn.v1.Task
 	18,  // 166: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
 	20,  // 167: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	179, // 168: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	180, // 169: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
-	94,  // 170: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	95,  // 171: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	96,  // 172: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	181, // 173: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	182, // 174: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	93,  // 175: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	89,  // 176: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	183, // 177: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	184, // 178: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	185, // 179: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	186, // 180: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	143, // 181: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	177, // 182: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	180, // 168: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	181, // 169: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	95,  // 170: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	96,  // 171: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	97,  // 172: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	182, // 173: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	183, // 174: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	94,  // 175: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	90,  // 176: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	184, // 177: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	185, // 178: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	186, // 179: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	187, // 180: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	144, // 181: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	178, // 182: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
 	8,   // 183: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
 	6,   // 184: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	104, // 185: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	105, // 185: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
 	15,  // 186: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
 	21,  // 187: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	112, // 188: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	113, // 188: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
 	12,  // 189: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
 	13,  // 190: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
 	14,  // 191: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	45,  // 192: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	187, // 193: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	101, // 194: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	188, // 195: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	100, // 196: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	98,  // 197: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	175, // 198: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	177, // 199: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	189, // 200: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	46,  // 192: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	188, // 193: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	102, // 194: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	189, // 195: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	101, // 196: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	99,  // 197: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	176, // 198: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	178, // 199: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	190, // 200: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
 	18,  // 201: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
 	20,  // 202: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	178, // 203: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	190, // 204: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	191, // 205: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	192, // 206: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	193, // 207: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	132, // 208: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	179, // 203: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	191, // 204: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	192, // 205: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	193, // 206: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	194, // 207: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	133, // 208: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
 	6,   // 209: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
 	8,   // 210: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
 	6,   // 211: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	133, // 212: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
-	194, // 213: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
+	134, // 212: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
+	195, // 213: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
 	3,   // 214: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	102, // 215: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	103, // 215: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
 	4,   // 216: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	103, // 217: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	105, // 218: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	105, // 219: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	102, // 220: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	195, // 221: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	106, // 222: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	143, // 223: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	108, // 224: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
-	196, // 225: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
-	109, // 226: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
-	105, // 227: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	104, // 217: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	106, // 218: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	106, // 219: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	103, // 220: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	196, // 221: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	107, // 222: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	144, // 223: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	109, // 224: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
+	197, // 225: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
+	110, // 226: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
+	106, // 227: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
 	8,   // 228: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
 	15,  // 229: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	197, // 230: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	175, // 231: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	177, // 232: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	105, // 233: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	143, // 234: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	198, // 230: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	176, // 231: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	178, // 232: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	106, // 233: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	144, // 234: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
 	5,   // 235: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	112, // 236: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	112, // 237: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	113, // 238: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	117, // 239: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	115, // 240: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	112, // 241: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	143, // 242: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	25,  // 243: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	92,  // 244: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	92,  // 245: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	107, // 246: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	111, // 247: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	114, // 248: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	118, // 249: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	119, // 250: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	120, // 251: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	121, // 252: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	198, // 253: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	199, // 254: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	123, // 255: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	90,  // 256: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	97,  // 257: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	99,  // 258: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	110, // 259: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	112, // 260: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	116, // 261: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	122, // 262: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	122, // 263: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	122, // 264: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	122, // 265: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	200, // 266: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	201, // 267: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	124, // 268: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	256, // [256:269] is the sub-list for method output_type
-	243, // [243:256] is the sub-list for method input_type
-	243, // [243:243] is the sub-list for extension type_name
-	243, // [243:243] is the sub-list for extension extendee
-	0,   // [0:243] is the sub-list for field type_name
+	113, // 236: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	113, // 237: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	23,  // 238: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
+	114, // 239: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	118, // 240: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	116, // 241: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	113, // 242: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	144, // 243: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	26,  // 244: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	93,  // 245: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	93,  // 246: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	108, // 247: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	112, // 248: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	115, // 249: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	119, // 250: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	120, // 251: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	121, // 252: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	122, // 253: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	199, // 254: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	200, // 255: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	124, // 256: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	91,  // 257: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	98,  // 258: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	100, // 259: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	111, // 260: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	113, // 261: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	117, // 262: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	123, // 263: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	123, // 264: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	123, // 265: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	123, // 266: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	201, // 267: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	202, // 268: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	125, // 269: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	257, // [257:270] is the sub-list for method output_type
+	244, // [244:257] is the sub-list for method input_type
+	244, // [244:244] is the sub-list for extension type_name
+	244, // [244:244] is the sub-list for extension extendee
+	0,   // [0:244] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -13858,7 +13925,7 @@ func file_proto_pb_meta_proto_init() {
 		(*Noticed_PoolPercent)(nil),
 		(*Noticed_AuditEnds)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[22].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[23].OneofWrappers = []any{
 		(*Command_OpenSession)(nil),
 		(*Command_RegisterHost)(nil),
 		(*Command_RegisterStore)(nil),
@@ -13941,10 +14008,10 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_ReportRun)(nil),
 		(*Command_SchedulePolicy)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[36].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[44].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[49].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[89].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[37].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[45].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[50].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[90].OneofWrappers = []any{
 		(*QueryRequest_Volume)(nil),
 		(*QueryRequest_Volumes)(nil),
 		(*QueryRequest_Hosts)(nil),
@@ -13969,8 +14036,8 @@ func file_proto_pb_meta_proto_init() {
 		(*QueryRequest_Repositories)(nil),
 		(*QueryRequest_Policies)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[99].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[112].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[100].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[113].OneofWrappers = []any{
 		(*Change_Volume)(nil),
 		(*Change_Host)(nil),
 		(*Change_Store)(nil),
@@ -13986,7 +14053,7 @@ func file_proto_pb_meta_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_meta_proto_rawDesc), len(file_proto_pb_meta_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   130,
+			NumMessages:   131,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
