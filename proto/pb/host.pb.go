@@ -3305,6 +3305,8 @@ type HostStatusReply struct {
 	Plain             []string               `protobuf:"bytes,200,rep,name=plain,proto3" json:"plain,omitempty"`                                          // addresses of peers that are connected without a key
 	Bad               []*BadCount            `protobuf:"bytes,112,rep,name=bad,proto3" json:"bad,omitempty"`                                              // unreadable blocks of each volume and store
 	VmsOpen           string                 `protobuf:"bytes,113,opt,name=vms_open,json=vmsOpen,proto3" json:"vms_open,omitempty"`                       // why its VMs are not isolated from it; empty if they are
+	VmsRefused        bool                   `protobuf:"varint,1720,opt,name=vms_refused,json=vmsRefused,proto3" json:"vms_refused,omitempty"`            // it starts no VM, for the reason in vms_open
+	VmsUnlimited      string                 `protobuf:"bytes,1721,opt,name=vms_unlimited,json=vmsUnlimited,proto3" json:"vms_unlimited,omitempty"`       // why its VMs have no memory and process limits; empty if they have
 	Machines          []string               `protobuf:"bytes,114,rep,name=machines,proto3" json:"machines,omitempty"`                                    // VMs that run here
 	KnowsMachines     bool                   `protobuf:"varint,115,opt,name=knows_machines,json=knowsMachines,proto3" json:"knows_machines,omitempty"`    // false for an older host, or while it is still adopting its VMs
 	Nbd               string                 `protobuf:"bytes,210,opt,name=nbd,proto3" json:"nbd,omitempty"`                                              // the unix socket of its NBD server
@@ -3457,6 +3459,20 @@ func (x *HostStatusReply) GetBad() []*BadCount {
 func (x *HostStatusReply) GetVmsOpen() string {
 	if x != nil {
 		return x.VmsOpen
+	}
+	return ""
+}
+
+func (x *HostStatusReply) GetVmsRefused() bool {
+	if x != nil {
+		return x.VmsRefused
+	}
+	return false
+}
+
+func (x *HostStatusReply) GetVmsUnlimited() string {
+	if x != nil {
+		return x.VmsUnlimited
 	}
 	return ""
 }
@@ -5684,7 +5700,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\vVolumeUsage\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x1d\n" +
 	"\n" +
-	"live_bytes\x18\x02 \x01(\x04R\tliveBytes\"\xc6\a\n" +
+	"live_bytes\x18\x02 \x01(\x04R\tliveBytes\"\x8e\b\n" +
 	"\x0fHostStatusReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
@@ -5701,7 +5717,10 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x05trust\x18\xc9\x01 \x01(\x04R\x05trust\x12\x15\n" +
 	"\x05plain\x18\xc8\x01 \x03(\tR\x05plain\x12$\n" +
 	"\x03bad\x18p \x03(\v2\x12.cairn.v1.BadCountR\x03bad\x12\x19\n" +
-	"\bvms_open\x18q \x01(\tR\avmsOpen\x12\x1a\n" +
+	"\bvms_open\x18q \x01(\tR\avmsOpen\x12 \n" +
+	"\vvms_refused\x18\xb8\r \x01(\bR\n" +
+	"vmsRefused\x12$\n" +
+	"\rvms_unlimited\x18\xb9\r \x01(\tR\fvmsUnlimited\x12\x1a\n" +
 	"\bmachines\x18r \x03(\tR\bmachines\x12%\n" +
 	"\x0eknows_machines\x18s \x01(\bR\rknowsMachines\x12\x11\n" +
 	"\x03nbd\x18\xd2\x01 \x01(\tR\x03nbd\x12\x15\n" +
