@@ -908,7 +908,8 @@ func (x *HostReply) GetHostFault() bool {
 type BorrowRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	By            string                 `protobuf:"bytes,2,opt,name=by,proto3" json:"by,omitempty"`
+	By            string                 `protobuf:"bytes,2,opt,name=by,proto3" json:"by,omitempty"`           // the caller, as shown in messages
+	Write         bool                   `protobuf:"varint,1600,opt,name=write,proto3" json:"write,omitempty"` // connections that present the ticket may change the volume
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -957,11 +958,20 @@ func (x *BorrowRequest) GetBy() string {
 	return ""
 }
 
+func (x *BorrowRequest) GetWrite() bool {
+	if x != nil {
+		return x.Write
+	}
+	return false
+}
+
 type BorrowReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
 	Detail        string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
 	Uri           string                 `protobuf:"bytes,3,opt,name=uri,proto3" json:"uri,omitempty"`
+	Ticket        string                 `protobuf:"bytes,1600,opt,name=ticket,proto3" json:"ticket,omitempty"`                     // lets the same caller open the volume through the control port, until the stream ends
+	SocketId      []byte                 `protobuf:"bytes,1601,opt,name=socket_id,json=socketId,proto3" json:"socket_id,omitempty"` // tells a caller whether the Unix socket in uri is the one that it sees at that path
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1017,8 +1027,23 @@ func (x *BorrowReply) GetUri() string {
 	return ""
 }
 
+func (x *BorrowReply) GetTicket() string {
+	if x != nil {
+		return x.Ticket
+	}
+	return ""
+}
+
+func (x *BorrowReply) GetSocketId() []byte {
+	if x != nil {
+		return x.SocketId
+	}
+	return nil
+}
+
 // force: also take it from active clients. armed: if another host holds it, export it here now and
-// hand it over at the first write. client, after_epoch: as in Attach.
+// hand it over at the first write. client, after_epoch: as in Attach. ticket: from BorrowReply,
+// only in the greeting of the export protocol.
 type AttachVolumeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
@@ -1027,6 +1052,7 @@ type AttachVolumeRequest struct {
 	Armed         bool                   `protobuf:"varint,210,opt,name=armed,proto3" json:"armed,omitempty"`
 	Client        string                 `protobuf:"bytes,300,opt,name=client,proto3" json:"client,omitempty"`
 	AfterEpoch    uint32                 `protobuf:"varint,301,opt,name=after_epoch,json=afterEpoch,proto3" json:"after_epoch,omitempty"`
+	Ticket        string                 `protobuf:"bytes,1600,opt,name=ticket,proto3" json:"ticket,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1101,6 +1127,13 @@ func (x *AttachVolumeRequest) GetAfterEpoch() uint32 {
 		return x.AfterEpoch
 	}
 	return 0
+}
+
+func (x *AttachVolumeRequest) GetTicket() string {
+	if x != nil {
+		return x.Ticket
+	}
+	return ""
 }
 
 type AttachVolumeReply struct {
@@ -5480,14 +5513,17 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1e\n" +
 	"\n" +
-	"host_fault\x18\xb0\t \x01(\bR\thostFault\"7\n" +
+	"host_fault\x18\xb0\t \x01(\bR\thostFault\"N\n" +
 	"\rBorrowRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x0e\n" +
-	"\x02by\x18\x02 \x01(\tR\x02by\"O\n" +
+	"\x02by\x18\x02 \x01(\tR\x02by\x12\x15\n" +
+	"\x05write\x18\xc0\f \x01(\bR\x05write\"\x86\x01\n" +
 	"\vBorrowReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x10\n" +
-	"\x03uri\x18\x03 \x01(\tR\x03uri\"\xb2\x01\n" +
+	"\x03uri\x18\x03 \x01(\tR\x03uri\x12\x17\n" +
+	"\x06ticket\x18\xc0\f \x01(\tR\x06ticket\x12\x1c\n" +
+	"\tsocket_id\x18\xc1\f \x01(\fR\bsocketId\"\xcb\x01\n" +
 	"\x13AttachVolumeRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1a\n" +
 	"\btakeover\x18\x02 \x01(\bR\btakeover\x12\x15\n" +
@@ -5495,7 +5531,8 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x05armed\x18\xd2\x01 \x01(\bR\x05armed\x12\x17\n" +
 	"\x06client\x18\xac\x02 \x01(\tR\x06client\x12 \n" +
 	"\vafter_epoch\x18\xad\x02 \x01(\rR\n" +
-	"afterEpoch\"\x98\x01\n" +
+	"afterEpoch\x12\x17\n" +
+	"\x06ticket\x18\xc0\f \x01(\tR\x06ticket\"\x98\x01\n" +
 	"\x11AttachVolumeReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x10\n" +

@@ -193,7 +193,7 @@ func (x ChunkMove_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChunkMove_Step.Descriptor instead.
 func (ChunkMove_Step) EnumDescriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71, 0}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72, 0}
 }
 
 type Store struct {
@@ -834,6 +834,7 @@ type Volume struct {
 	Client          string                 `protobuf:"bytes,300,opt,name=client,proto3" json:"client,omitempty"`                                          // the external client that has it open, through one gateway at a time; "" if none
 	Unleased        bool                   `protobuf:"varint,301,opt,name=unleased,proto3" json:"unleased,omitempty"`                                     // for an external client: the gateway confirms each read with the replicas, so a failover waits for no lease
 	Owner           string                 `protobuf:"bytes,800,opt,name=owner,proto3" json:"owner,omitempty"`                                            // "task:ID" while a task is creating it; it is removed unless that task completes
+	SharedWith      []string               `protobuf:"bytes,1600,rep,name=shared_with,json=sharedWith,proto3" json:"shared_with,omitempty"`               // of an image: the tenants that may clone it, or "*" for all
 	Health          *VolumeHealth          `protobuf:"bytes,760,opt,name=health,proto3" json:"health,omitempty"`                                          // only in replies to with_health; never stored
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -1231,6 +1232,13 @@ func (x *Volume) GetOwner() string {
 		return x.Owner
 	}
 	return ""
+}
+
+func (x *Volume) GetSharedWith() []string {
+	if x != nil {
+		return x.SharedWith
+	}
+	return nil
 }
 
 func (x *Volume) GetHealth() *VolumeHealth {
@@ -2813,6 +2821,7 @@ type Command struct {
 	//	*Command_ShrinkVolume
 	//	*Command_UndoShrink
 	//	*Command_UpdateVolume
+	//	*Command_ShareImage
 	//	*Command_SetTenant
 	//	*Command_TrustVolume
 	//	*Command_DroppedCopies
@@ -3187,6 +3196,15 @@ func (x *Command) GetUpdateVolume() *UpdateVolume {
 	if x != nil {
 		if x, ok := x.Op.(*Command_UpdateVolume); ok {
 			return x.UpdateVolume
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetShareImage() *ShareImage {
+	if x != nil {
+		if x, ok := x.Op.(*Command_ShareImage); ok {
+			return x.ShareImage
 		}
 	}
 	return nil
@@ -3800,6 +3818,10 @@ type Command_UpdateVolume struct {
 	UpdateVolume *UpdateVolume `protobuf:"bytes,50,opt,name=update_volume,json=updateVolume,proto3,oneof"`
 }
 
+type Command_ShareImage struct {
+	ShareImage *ShareImage `protobuf:"bytes,1600,opt,name=share_image,json=shareImage,proto3,oneof"`
+}
+
 type Command_SetTenant struct {
 	SetTenant *SetTenant `protobuf:"bytes,51,opt,name=set_tenant,json=setTenant,proto3,oneof"`
 }
@@ -4073,6 +4095,8 @@ func (*Command_ShrinkVolume) isCommand_Op() {}
 func (*Command_UndoShrink) isCommand_Op() {}
 
 func (*Command_UpdateVolume) isCommand_Op() {}
+
+func (*Command_ShareImage) isCommand_Op() {}
 
 func (*Command_SetTenant) isCommand_Op() {}
 
@@ -5582,6 +5606,59 @@ func (x *UpdateVolume) GetWrappedBy() string {
 	return ""
 }
 
+// ShareImage replaces the list of tenants that may clone an image; from state version 7 on.
+type ShareImage struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Tenants       []string               `protobuf:"bytes,2,rep,name=tenants,proto3" json:"tenants,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShareImage) Reset() {
+	*x = ShareImage{}
+	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShareImage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShareImage) ProtoMessage() {}
+
+func (x *ShareImage) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShareImage.ProtoReflect.Descriptor instead.
+func (*ShareImage) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *ShareImage) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+func (x *ShareImage) GetTenants() []string {
+	if x != nil {
+		return x.Tenants
+	}
+	return nil
+}
+
 // BeginRekey announces that the epoch's writer is about to give a volume a new key, wrapped by
 // the key of this name. It precedes the change of the header.
 type BeginRekey struct {
@@ -5595,7 +5672,7 @@ type BeginRekey struct {
 
 func (x *BeginRekey) Reset() {
 	*x = BeginRekey{}
-	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	mi := &file_proto_pb_meta_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5607,7 +5684,7 @@ func (x *BeginRekey) String() string {
 func (*BeginRekey) ProtoMessage() {}
 
 func (x *BeginRekey) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	mi := &file_proto_pb_meta_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5620,7 +5697,7 @@ func (x *BeginRekey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRekey.ProtoReflect.Descriptor instead.
 func (*BeginRekey) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{46}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *BeginRekey) GetVolumeId() uint64 {
@@ -5659,7 +5736,7 @@ type RecordKeys struct {
 
 func (x *RecordKeys) Reset() {
 	*x = RecordKeys{}
-	mi := &file_proto_pb_meta_proto_msgTypes[47]
+	mi := &file_proto_pb_meta_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5671,7 +5748,7 @@ func (x *RecordKeys) String() string {
 func (*RecordKeys) ProtoMessage() {}
 
 func (x *RecordKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[47]
+	mi := &file_proto_pb_meta_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5684,7 +5761,7 @@ func (x *RecordKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordKeys.ProtoReflect.Descriptor instead.
 func (*RecordKeys) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{47}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RecordKeys) GetVolumeId() uint64 {
@@ -5741,7 +5818,7 @@ type LayerKeys struct {
 
 func (x *LayerKeys) Reset() {
 	*x = LayerKeys{}
-	mi := &file_proto_pb_meta_proto_msgTypes[48]
+	mi := &file_proto_pb_meta_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5753,7 +5830,7 @@ func (x *LayerKeys) String() string {
 func (*LayerKeys) ProtoMessage() {}
 
 func (x *LayerKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[48]
+	mi := &file_proto_pb_meta_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5766,7 +5843,7 @@ func (x *LayerKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LayerKeys.ProtoReflect.Descriptor instead.
 func (*LayerKeys) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{48}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *LayerKeys) GetLayer() uint32 {
@@ -5793,7 +5870,7 @@ type RemoveTenant struct {
 
 func (x *RemoveTenant) Reset() {
 	*x = RemoveTenant{}
-	mi := &file_proto_pb_meta_proto_msgTypes[49]
+	mi := &file_proto_pb_meta_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5805,7 +5882,7 @@ func (x *RemoveTenant) String() string {
 func (*RemoveTenant) ProtoMessage() {}
 
 func (x *RemoveTenant) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[49]
+	mi := &file_proto_pb_meta_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5818,7 +5895,7 @@ func (x *RemoveTenant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveTenant.ProtoReflect.Descriptor instead.
 func (*RemoveTenant) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{49}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RemoveTenant) GetTenant() string {
@@ -5843,7 +5920,7 @@ type SetTenant struct {
 
 func (x *SetTenant) Reset() {
 	*x = SetTenant{}
-	mi := &file_proto_pb_meta_proto_msgTypes[50]
+	mi := &file_proto_pb_meta_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5855,7 +5932,7 @@ func (x *SetTenant) String() string {
 func (*SetTenant) ProtoMessage() {}
 
 func (x *SetTenant) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[50]
+	mi := &file_proto_pb_meta_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5868,7 +5945,7 @@ func (x *SetTenant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenant.ProtoReflect.Descriptor instead.
 func (*SetTenant) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{50}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SetTenant) GetTenant() string {
@@ -5925,7 +6002,7 @@ type TrustVolume struct {
 
 func (x *TrustVolume) Reset() {
 	*x = TrustVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[51]
+	mi := &file_proto_pb_meta_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5937,7 +6014,7 @@ func (x *TrustVolume) String() string {
 func (*TrustVolume) ProtoMessage() {}
 
 func (x *TrustVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[51]
+	mi := &file_proto_pb_meta_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5950,7 +6027,7 @@ func (x *TrustVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrustVolume.ProtoReflect.Descriptor instead.
 func (*TrustVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{51}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *TrustVolume) GetVolume() string {
@@ -5991,7 +6068,7 @@ type FoundVolume struct {
 
 func (x *FoundVolume) Reset() {
 	*x = FoundVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[52]
+	mi := &file_proto_pb_meta_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6003,7 +6080,7 @@ func (x *FoundVolume) String() string {
 func (*FoundVolume) ProtoMessage() {}
 
 func (x *FoundVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[52]
+	mi := &file_proto_pb_meta_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6016,7 +6093,7 @@ func (x *FoundVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FoundVolume.ProtoReflect.Descriptor instead.
 func (*FoundVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{52}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *FoundVolume) GetRevision() uint64 {
@@ -6089,7 +6166,7 @@ type Header struct {
 
 func (x *Header) Reset() {
 	*x = Header{}
-	mi := &file_proto_pb_meta_proto_msgTypes[53]
+	mi := &file_proto_pb_meta_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6101,7 +6178,7 @@ func (x *Header) String() string {
 func (*Header) ProtoMessage() {}
 
 func (x *Header) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[53]
+	mi := &file_proto_pb_meta_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6114,7 +6191,7 @@ func (x *Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Header.ProtoReflect.Descriptor instead.
 func (*Header) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{53}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Header) GetChunkId() uint64 {
@@ -6155,7 +6232,7 @@ type InitCluster struct {
 
 func (x *InitCluster) Reset() {
 	*x = InitCluster{}
-	mi := &file_proto_pb_meta_proto_msgTypes[54]
+	mi := &file_proto_pb_meta_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6167,7 +6244,7 @@ func (x *InitCluster) String() string {
 func (*InitCluster) ProtoMessage() {}
 
 func (x *InitCluster) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[54]
+	mi := &file_proto_pb_meta_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6180,7 +6257,7 @@ func (x *InitCluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitCluster.ProtoReflect.Descriptor instead.
 func (*InitCluster) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{54}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *InitCluster) GetClusterId() string {
@@ -6199,7 +6276,7 @@ type OpenSession struct {
 
 func (x *OpenSession) Reset() {
 	*x = OpenSession{}
-	mi := &file_proto_pb_meta_proto_msgTypes[55]
+	mi := &file_proto_pb_meta_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6211,7 +6288,7 @@ func (x *OpenSession) String() string {
 func (*OpenSession) ProtoMessage() {}
 
 func (x *OpenSession) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[55]
+	mi := &file_proto_pb_meta_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6224,7 +6301,7 @@ func (x *OpenSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSession.ProtoReflect.Descriptor instead.
 func (*OpenSession) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{55}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{56}
 }
 
 // RegisterHost adds or updates a host. It does not change whether the host is drained.
@@ -6238,7 +6315,7 @@ type RegisterHost struct {
 
 func (x *RegisterHost) Reset() {
 	*x = RegisterHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[56]
+	mi := &file_proto_pb_meta_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6250,7 +6327,7 @@ func (x *RegisterHost) String() string {
 func (*RegisterHost) ProtoMessage() {}
 
 func (x *RegisterHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[56]
+	mi := &file_proto_pb_meta_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6263,7 +6340,7 @@ func (x *RegisterHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterHost.ProtoReflect.Descriptor instead.
 func (*RegisterHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{56}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RegisterHost) GetHost() *Host {
@@ -6291,7 +6368,7 @@ type AdoptKey struct {
 
 func (x *AdoptKey) Reset() {
 	*x = AdoptKey{}
-	mi := &file_proto_pb_meta_proto_msgTypes[57]
+	mi := &file_proto_pb_meta_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6303,7 +6380,7 @@ func (x *AdoptKey) String() string {
 func (*AdoptKey) ProtoMessage() {}
 
 func (x *AdoptKey) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[57]
+	mi := &file_proto_pb_meta_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6316,7 +6393,7 @@ func (x *AdoptKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptKey.ProtoReflect.Descriptor instead.
 func (*AdoptKey) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{57}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *AdoptKey) GetName() string {
@@ -6348,7 +6425,7 @@ type RegisterStore struct {
 
 func (x *RegisterStore) Reset() {
 	*x = RegisterStore{}
-	mi := &file_proto_pb_meta_proto_msgTypes[58]
+	mi := &file_proto_pb_meta_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6360,7 +6437,7 @@ func (x *RegisterStore) String() string {
 func (*RegisterStore) ProtoMessage() {}
 
 func (x *RegisterStore) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[58]
+	mi := &file_proto_pb_meta_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6373,7 +6450,7 @@ func (x *RegisterStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterStore.ProtoReflect.Descriptor instead.
 func (*RegisterStore) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{58}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RegisterStore) GetStore() *Store {
@@ -6409,7 +6486,7 @@ type StoreRuns struct {
 
 func (x *StoreRuns) Reset() {
 	*x = StoreRuns{}
-	mi := &file_proto_pb_meta_proto_msgTypes[59]
+	mi := &file_proto_pb_meta_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6421,7 +6498,7 @@ func (x *StoreRuns) String() string {
 func (*StoreRuns) ProtoMessage() {}
 
 func (x *StoreRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[59]
+	mi := &file_proto_pb_meta_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6434,7 +6511,7 @@ func (x *StoreRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreRuns.ProtoReflect.Descriptor instead.
 func (*StoreRuns) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{59}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *StoreRuns) GetLast() uint64 {
@@ -6470,7 +6547,7 @@ type StoreMark struct {
 
 func (x *StoreMark) Reset() {
 	*x = StoreMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[60]
+	mi := &file_proto_pb_meta_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6482,7 +6559,7 @@ func (x *StoreMark) String() string {
 func (*StoreMark) ProtoMessage() {}
 
 func (x *StoreMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[60]
+	mi := &file_proto_pb_meta_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6495,7 +6572,7 @@ func (x *StoreMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreMark.ProtoReflect.Descriptor instead.
 func (*StoreMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{60}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *StoreMark) GetStore() []byte {
@@ -6529,7 +6606,7 @@ type MarkStores struct {
 
 func (x *MarkStores) Reset() {
 	*x = MarkStores{}
-	mi := &file_proto_pb_meta_proto_msgTypes[61]
+	mi := &file_proto_pb_meta_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6541,7 +6618,7 @@ func (x *MarkStores) String() string {
 func (*MarkStores) ProtoMessage() {}
 
 func (x *MarkStores) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[61]
+	mi := &file_proto_pb_meta_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6554,7 +6631,7 @@ func (x *MarkStores) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MarkStores.ProtoReflect.Descriptor instead.
 func (*MarkStores) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{61}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *MarkStores) GetMarks() []*StoreMark {
@@ -6583,7 +6660,7 @@ type CreateVolume struct {
 
 func (x *CreateVolume) Reset() {
 	*x = CreateVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[62]
+	mi := &file_proto_pb_meta_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6595,7 +6672,7 @@ func (x *CreateVolume) String() string {
 func (*CreateVolume) ProtoMessage() {}
 
 func (x *CreateVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[62]
+	mi := &file_proto_pb_meta_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6608,7 +6685,7 @@ func (x *CreateVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolume.ProtoReflect.Descriptor instead.
 func (*CreateVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{62}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *CreateVolume) GetName() string {
@@ -6699,7 +6776,7 @@ type CreateVolumes struct {
 
 func (x *CreateVolumes) Reset() {
 	*x = CreateVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[63]
+	mi := &file_proto_pb_meta_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6711,7 +6788,7 @@ func (x *CreateVolumes) String() string {
 func (*CreateVolumes) ProtoMessage() {}
 
 func (x *CreateVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[63]
+	mi := &file_proto_pb_meta_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6724,7 +6801,7 @@ func (x *CreateVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumes.ProtoReflect.Descriptor instead.
 func (*CreateVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{63}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *CreateVolumes) GetLike() *CreateVolume {
@@ -6751,7 +6828,7 @@ type RenameVolume struct {
 
 func (x *RenameVolume) Reset() {
 	*x = RenameVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[64]
+	mi := &file_proto_pb_meta_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6763,7 +6840,7 @@ func (x *RenameVolume) String() string {
 func (*RenameVolume) ProtoMessage() {}
 
 func (x *RenameVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[64]
+	mi := &file_proto_pb_meta_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6776,7 +6853,7 @@ func (x *RenameVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameVolume.ProtoReflect.Descriptor instead.
 func (*RenameVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{64}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RenameVolume) GetVolume() string {
@@ -6803,7 +6880,7 @@ type ResizeVolume struct {
 
 func (x *ResizeVolume) Reset() {
 	*x = ResizeVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[65]
+	mi := &file_proto_pb_meta_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6815,7 +6892,7 @@ func (x *ResizeVolume) String() string {
 func (*ResizeVolume) ProtoMessage() {}
 
 func (x *ResizeVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[65]
+	mi := &file_proto_pb_meta_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6828,7 +6905,7 @@ func (x *ResizeVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeVolume.ProtoReflect.Descriptor instead.
 func (*ResizeVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{65}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ResizeVolume) GetVolume() string {
@@ -6856,7 +6933,7 @@ type DeleteVolume struct {
 
 func (x *DeleteVolume) Reset() {
 	*x = DeleteVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[66]
+	mi := &file_proto_pb_meta_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6868,7 +6945,7 @@ func (x *DeleteVolume) String() string {
 func (*DeleteVolume) ProtoMessage() {}
 
 func (x *DeleteVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[66]
+	mi := &file_proto_pb_meta_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6881,7 +6958,7 @@ func (x *DeleteVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolume.ProtoReflect.Descriptor instead.
 func (*DeleteVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{66}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DeleteVolume) GetVolume() string {
@@ -6920,7 +6997,7 @@ type Attach struct {
 
 func (x *Attach) Reset() {
 	*x = Attach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[67]
+	mi := &file_proto_pb_meta_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6932,7 +7009,7 @@ func (x *Attach) String() string {
 func (*Attach) ProtoMessage() {}
 
 func (x *Attach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[67]
+	mi := &file_proto_pb_meta_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6945,7 +7022,7 @@ func (x *Attach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attach.ProtoReflect.Descriptor instead.
 func (*Attach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{67}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Attach) GetVolume() string {
@@ -7050,7 +7127,7 @@ type StoreCopy struct {
 
 func (x *StoreCopy) Reset() {
 	*x = StoreCopy{}
-	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	mi := &file_proto_pb_meta_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7062,7 +7139,7 @@ func (x *StoreCopy) String() string {
 func (*StoreCopy) ProtoMessage() {}
 
 func (x *StoreCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	mi := &file_proto_pb_meta_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7075,7 +7152,7 @@ func (x *StoreCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreCopy.ProtoReflect.Descriptor instead.
 func (*StoreCopy) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{68}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *StoreCopy) GetStore() []byte {
@@ -7112,7 +7189,7 @@ type RecoverVolume struct {
 
 func (x *RecoverVolume) Reset() {
 	*x = RecoverVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[69]
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7124,7 +7201,7 @@ func (x *RecoverVolume) String() string {
 func (*RecoverVolume) ProtoMessage() {}
 
 func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[69]
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7137,7 +7214,7 @@ func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolume.ProtoReflect.Descriptor instead.
 func (*RecoverVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RecoverVolume) GetVolumeId() uint64 {
@@ -7221,7 +7298,7 @@ type HandOver struct {
 
 func (x *HandOver) Reset() {
 	*x = HandOver{}
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7233,7 +7310,7 @@ func (x *HandOver) String() string {
 func (*HandOver) ProtoMessage() {}
 
 func (x *HandOver) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7246,7 +7323,7 @@ func (x *HandOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOver.ProtoReflect.Descriptor instead.
 func (*HandOver) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *HandOver) GetVolumeId() uint64 {
@@ -7313,7 +7390,7 @@ type ChunkMove struct {
 
 func (x *ChunkMove) Reset() {
 	*x = ChunkMove{}
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7325,7 +7402,7 @@ func (x *ChunkMove) String() string {
 func (*ChunkMove) ProtoMessage() {}
 
 func (x *ChunkMove) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7338,7 +7415,7 @@ func (x *ChunkMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkMove.ProtoReflect.Descriptor instead.
 func (*ChunkMove) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ChunkMove) GetIndex() uint32 {
@@ -7398,7 +7475,7 @@ type MoveChunks struct {
 
 func (x *MoveChunks) Reset() {
 	*x = MoveChunks{}
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7410,7 +7487,7 @@ func (x *MoveChunks) String() string {
 func (*MoveChunks) ProtoMessage() {}
 
 func (x *MoveChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7423,7 +7500,7 @@ func (x *MoveChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunks.ProtoReflect.Descriptor instead.
 func (*MoveChunks) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *MoveChunks) GetVolumeId() uint64 {
@@ -7472,7 +7549,7 @@ type SetReplicas struct {
 
 func (x *SetReplicas) Reset() {
 	*x = SetReplicas{}
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7484,7 +7561,7 @@ func (x *SetReplicas) String() string {
 func (*SetReplicas) ProtoMessage() {}
 
 func (x *SetReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7497,7 +7574,7 @@ func (x *SetReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetReplicas.ProtoReflect.Descriptor instead.
 func (*SetReplicas) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *SetReplicas) GetVolume() string {
@@ -7526,7 +7603,7 @@ type Detach struct {
 
 func (x *Detach) Reset() {
 	*x = Detach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7538,7 +7615,7 @@ func (x *Detach) String() string {
 func (*Detach) ProtoMessage() {}
 
 func (x *Detach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7551,7 +7628,7 @@ func (x *Detach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Detach.ProtoReflect.Descriptor instead.
 func (*Detach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Detach) GetVolumeId() uint64 {
@@ -7587,7 +7664,7 @@ type ForceDetach struct {
 
 func (x *ForceDetach) Reset() {
 	*x = ForceDetach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7599,7 +7676,7 @@ func (x *ForceDetach) String() string {
 func (*ForceDetach) ProtoMessage() {}
 
 func (x *ForceDetach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7612,7 +7689,7 @@ func (x *ForceDetach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceDetach.ProtoReflect.Descriptor instead.
 func (*ForceDetach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ForceDetach) GetVolumeId() uint64 {
@@ -7645,7 +7722,7 @@ type Allocate struct {
 
 func (x *Allocate) Reset() {
 	*x = Allocate{}
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7657,7 +7734,7 @@ func (x *Allocate) String() string {
 func (*Allocate) ProtoMessage() {}
 
 func (x *Allocate) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7670,7 +7747,7 @@ func (x *Allocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocate.ProtoReflect.Descriptor instead.
 func (*Allocate) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Allocate) GetVolumeId() uint64 {
@@ -7731,7 +7808,7 @@ type ChargeChunks struct {
 
 func (x *ChargeChunks) Reset() {
 	*x = ChargeChunks{}
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7743,7 +7820,7 @@ func (x *ChargeChunks) String() string {
 func (*ChargeChunks) ProtoMessage() {}
 
 func (x *ChargeChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7756,7 +7833,7 @@ func (x *ChargeChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChargeChunks.ProtoReflect.Descriptor instead.
 func (*ChargeChunks) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ChargeChunks) GetVolumeId() uint64 {
@@ -7817,7 +7894,7 @@ type MemberChange struct {
 
 func (x *MemberChange) Reset() {
 	*x = MemberChange{}
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7829,7 +7906,7 @@ func (x *MemberChange) String() string {
 func (*MemberChange) ProtoMessage() {}
 
 func (x *MemberChange) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7842,7 +7919,7 @@ func (x *MemberChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberChange.ProtoReflect.Descriptor instead.
 func (*MemberChange) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *MemberChange) GetVolumeId() uint64 {
@@ -7912,7 +7989,7 @@ type ChangeMembers struct {
 
 func (x *ChangeMembers) Reset() {
 	*x = ChangeMembers{}
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7924,7 +8001,7 @@ func (x *ChangeMembers) String() string {
 func (*ChangeMembers) ProtoMessage() {}
 
 func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7937,7 +8014,7 @@ func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMembers.ProtoReflect.Descriptor instead.
 func (*ChangeMembers) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ChangeMembers) GetChanges() []*MemberChange {
@@ -7958,7 +8035,7 @@ type PutVM struct {
 
 func (x *PutVM) Reset() {
 	*x = PutVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7970,7 +8047,7 @@ func (x *PutVM) String() string {
 func (*PutVM) ProtoMessage() {}
 
 func (x *PutVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7983,7 +8060,7 @@ func (x *PutVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutVM.ProtoReflect.Descriptor instead.
 func (*PutVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *PutVM) GetVm() *VM {
@@ -8019,7 +8096,7 @@ type DeleteVM struct {
 
 func (x *DeleteVM) Reset() {
 	*x = DeleteVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8031,7 +8108,7 @@ func (x *DeleteVM) String() string {
 func (*DeleteVM) ProtoMessage() {}
 
 func (x *DeleteVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8044,7 +8121,7 @@ func (x *DeleteVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVM.ProtoReflect.Descriptor instead.
 func (*DeleteVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *DeleteVM) GetName() string {
@@ -8074,7 +8151,7 @@ type UndeleteVM struct {
 
 func (x *UndeleteVM) Reset() {
 	*x = UndeleteVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8086,7 +8163,7 @@ func (x *UndeleteVM) String() string {
 func (*UndeleteVM) ProtoMessage() {}
 
 func (x *UndeleteVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8099,7 +8176,7 @@ func (x *UndeleteVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndeleteVM.ProtoReflect.Descriptor instead.
 func (*UndeleteVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *UndeleteVM) GetVm() string {
@@ -8144,7 +8221,7 @@ type SnapshotVM struct {
 
 func (x *SnapshotVM) Reset() {
 	*x = SnapshotVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8156,7 +8233,7 @@ func (x *SnapshotVM) String() string {
 func (*SnapshotVM) ProtoMessage() {}
 
 func (x *SnapshotVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8169,7 +8246,7 @@ func (x *SnapshotVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotVM.ProtoReflect.Descriptor instead.
 func (*SnapshotVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *SnapshotVM) GetVm() string {
@@ -8211,7 +8288,7 @@ type DeleteVMSnapshot struct {
 
 func (x *DeleteVMSnapshot) Reset() {
 	*x = DeleteVMSnapshot{}
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8223,7 +8300,7 @@ func (x *DeleteVMSnapshot) String() string {
 func (*DeleteVMSnapshot) ProtoMessage() {}
 
 func (x *DeleteVMSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8236,7 +8313,7 @@ func (x *DeleteVMSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVMSnapshot.ProtoReflect.Descriptor instead.
 func (*DeleteVMSnapshot) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *DeleteVMSnapshot) GetVm() string {
@@ -8266,7 +8343,7 @@ type RollbackVM struct {
 
 func (x *RollbackVM) Reset() {
 	*x = RollbackVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8278,7 +8355,7 @@ func (x *RollbackVM) String() string {
 func (*RollbackVM) ProtoMessage() {}
 
 func (x *RollbackVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8291,7 +8368,7 @@ func (x *RollbackVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackVM.ProtoReflect.Descriptor instead.
 func (*RollbackVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *RollbackVM) GetVm() string {
@@ -8338,7 +8415,7 @@ type AssembleVM struct {
 
 func (x *AssembleVM) Reset() {
 	*x = AssembleVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8350,7 +8427,7 @@ func (x *AssembleVM) String() string {
 func (*AssembleVM) ProtoMessage() {}
 
 func (x *AssembleVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8363,7 +8440,7 @@ func (x *AssembleVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssembleVM.ProtoReflect.Descriptor instead.
 func (*AssembleVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *AssembleVM) GetRetire() []string {
@@ -8419,7 +8496,7 @@ type VMSnapshotQuery struct {
 
 func (x *VMSnapshotQuery) Reset() {
 	*x = VMSnapshotQuery{}
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8431,7 +8508,7 @@ func (x *VMSnapshotQuery) String() string {
 func (*VMSnapshotQuery) ProtoMessage() {}
 
 func (x *VMSnapshotQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8444,7 +8521,7 @@ func (x *VMSnapshotQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMSnapshotQuery.ProtoReflect.Descriptor instead.
 func (*VMSnapshotQuery) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *VMSnapshotQuery) GetVm() string {
@@ -8487,7 +8564,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8499,7 +8576,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8512,7 +8589,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *Result) GetStatus() uint32 {
@@ -8652,7 +8729,7 @@ type MemberResult struct {
 
 func (x *MemberResult) Reset() {
 	*x = MemberResult{}
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8664,7 +8741,7 @@ func (x *MemberResult) String() string {
 func (*MemberResult) ProtoMessage() {}
 
 func (x *MemberResult) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8677,7 +8754,7 @@ func (x *MemberResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberResult.ProtoReflect.Descriptor instead.
 func (*MemberResult) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *MemberResult) GetStatus() uint32 {
@@ -8728,6 +8805,7 @@ type QueryRequest struct {
 	//	*QueryRequest_TaskCall
 	//	*QueryRequest_Repositories
 	//	*QueryRequest_Policies
+	//	*QueryRequest_SharedImages
 	Q             isQueryRequest_Q `protobuf_oneof:"q"`
 	Task          *TaskAttempt     `protobuf:"bytes,800,opt,name=task,proto3" json:"task,omitempty"`                                  // as in Command
 	WithChunks    bool             `protobuf:"varint,20,opt,name=with_chunks,json=withChunks,proto3" json:"with_chunks,omitempty"`    // volume: its chunk map too
@@ -8747,7 +8825,7 @@ type QueryRequest struct {
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8759,7 +8837,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8772,7 +8850,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *QueryRequest) GetQ() isQueryRequest_Q {
@@ -8989,6 +9067,15 @@ func (x *QueryRequest) GetPolicies() *PolicyQuery {
 	return nil
 }
 
+func (x *QueryRequest) GetSharedImages() string {
+	if x != nil {
+		if x, ok := x.Q.(*QueryRequest_SharedImages); ok {
+			return x.SharedImages
+		}
+	}
+	return ""
+}
+
 func (x *QueryRequest) GetTask() *TaskAttempt {
 	if x != nil {
 		return x.Task
@@ -9169,6 +9256,10 @@ type QueryRequest_Policies struct {
 	Policies *PolicyQuery `protobuf:"bytes,890,opt,name=policies,proto3,oneof"`
 }
 
+type QueryRequest_SharedImages struct {
+	SharedImages string `protobuf:"bytes,1600,opt,name=shared_images,json=sharedImages,proto3,oneof"` // the image of this name, or all for "", that is shared with the caller's tenant
+}
+
 func (*QueryRequest_Volume) isQueryRequest_Q() {}
 
 func (*QueryRequest_Volumes) isQueryRequest_Q() {}
@@ -9215,6 +9306,8 @@ func (*QueryRequest_Repositories) isQueryRequest_Q() {}
 
 func (*QueryRequest_Policies) isQueryRequest_Q() {}
 
+func (*QueryRequest_SharedImages) isQueryRequest_Q() {}
+
 // GiveVolume authorizes a host to attach a volume, or serve VOLUME@SNAPSHOT, on behalf of the
 // caller, which then sends its request to that host. The leader remembers the authorization for a
 // limited time.
@@ -9228,7 +9321,7 @@ type GiveVolume struct {
 
 func (x *GiveVolume) Reset() {
 	*x = GiveVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9240,7 +9333,7 @@ func (x *GiveVolume) String() string {
 func (*GiveVolume) ProtoMessage() {}
 
 func (x *GiveVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9253,7 +9346,7 @@ func (x *GiveVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GiveVolume.ProtoReflect.Descriptor instead.
 func (*GiveVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *GiveVolume) GetVolume() string {
@@ -9280,7 +9373,7 @@ type GoneVolumes struct {
 
 func (x *GoneVolumes) Reset() {
 	*x = GoneVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9292,7 +9385,7 @@ func (x *GoneVolumes) String() string {
 func (*GoneVolumes) ProtoMessage() {}
 
 func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9305,7 +9398,7 @@ func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GoneVolumes.ProtoReflect.Descriptor instead.
 func (*GoneVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *GoneVolumes) GetVolumeIds() []uint64 {
@@ -9325,7 +9418,7 @@ type Events struct {
 
 func (x *Events) Reset() {
 	*x = Events{}
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9337,7 +9430,7 @@ func (x *Events) String() string {
 func (*Events) ProtoMessage() {}
 
 func (x *Events) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9350,7 +9443,7 @@ func (x *Events) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Events.ProtoReflect.Descriptor instead.
 func (*Events) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *Events) GetAfter() uint64 {
@@ -9379,7 +9472,7 @@ type PlaceVM struct {
 
 func (x *PlaceVM) Reset() {
 	*x = PlaceVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9391,7 +9484,7 @@ func (x *PlaceVM) String() string {
 func (*PlaceVM) ProtoMessage() {}
 
 func (x *PlaceVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9404,7 +9497,7 @@ func (x *PlaceVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceVM.ProtoReflect.Descriptor instead.
 func (*PlaceVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *PlaceVM) GetVm() string {
@@ -9474,7 +9567,7 @@ type QueryReply struct {
 
 func (x *QueryReply) Reset() {
 	*x = QueryReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9486,7 +9579,7 @@ func (x *QueryReply) String() string {
 func (*QueryReply) ProtoMessage() {}
 
 func (x *QueryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9499,7 +9592,7 @@ func (x *QueryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryReply.ProtoReflect.Descriptor instead.
 func (*QueryReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *QueryReply) GetStatus() uint32 {
@@ -9779,7 +9872,7 @@ type ChunkRun struct {
 
 func (x *ChunkRun) Reset() {
 	*x = ChunkRun{}
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9791,7 +9884,7 @@ func (x *ChunkRun) String() string {
 func (*ChunkRun) ProtoMessage() {}
 
 func (x *ChunkRun) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9804,7 +9897,7 @@ func (x *ChunkRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkRun.ProtoReflect.Descriptor instead.
 func (*ChunkRun) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ChunkRun) GetFirst() *Chunk {
@@ -9836,7 +9929,7 @@ type ReplyPart struct {
 
 func (x *ReplyPart) Reset() {
 	*x = ReplyPart{}
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9848,7 +9941,7 @@ func (x *ReplyPart) String() string {
 func (*ReplyPart) ProtoMessage() {}
 
 func (x *ReplyPart) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9861,7 +9954,7 @@ func (x *ReplyPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyPart.ProtoReflect.Descriptor instead.
 func (*ReplyPart) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ReplyPart) GetStatus() uint32 {
@@ -9903,7 +9996,7 @@ type PoolMark struct {
 
 func (x *PoolMark) Reset() {
 	*x = PoolMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9915,7 +10008,7 @@ func (x *PoolMark) String() string {
 func (*PoolMark) ProtoMessage() {}
 
 func (x *PoolMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9928,7 +10021,7 @@ func (x *PoolMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolMark.ProtoReflect.Descriptor instead.
 func (*PoolMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *PoolMark) GetPercent() uint32 {
@@ -9958,7 +10051,7 @@ type OriginState struct {
 
 func (x *OriginState) Reset() {
 	*x = OriginState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9970,7 +10063,7 @@ func (x *OriginState) String() string {
 func (*OriginState) ProtoMessage() {}
 
 func (x *OriginState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9983,7 +10076,7 @@ func (x *OriginState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OriginState.ProtoReflect.Descriptor instead.
 func (*OriginState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *OriginState) GetVolume() *Volume {
@@ -10038,7 +10131,7 @@ type StoreUsage struct {
 
 func (x *StoreUsage) Reset() {
 	*x = StoreUsage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10050,7 +10143,7 @@ func (x *StoreUsage) String() string {
 func (*StoreUsage) ProtoMessage() {}
 
 func (x *StoreUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10063,7 +10156,7 @@ func (x *StoreUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreUsage.ProtoReflect.Descriptor instead.
 func (*StoreUsage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *StoreUsage) GetStore() []byte {
@@ -10193,7 +10286,7 @@ type StoreState struct {
 
 func (x *StoreState) Reset() {
 	*x = StoreState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10205,7 +10298,7 @@ func (x *StoreState) String() string {
 func (*StoreState) ProtoMessage() {}
 
 func (x *StoreState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10218,7 +10311,7 @@ func (x *StoreState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreState.ProtoReflect.Descriptor instead.
 func (*StoreState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *StoreState) GetStore() *Store {
@@ -10285,7 +10378,7 @@ type HostState struct {
 
 func (x *HostState) Reset() {
 	*x = HostState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10297,7 +10390,7 @@ func (x *HostState) String() string {
 func (*HostState) ProtoMessage() {}
 
 func (x *HostState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10310,7 +10403,7 @@ func (x *HostState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostState.ProtoReflect.Descriptor instead.
 func (*HostState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *HostState) GetHost() *Host {
@@ -10373,7 +10466,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10385,7 +10478,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10398,7 +10491,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *Lease) GetVolumeId() uint64 {
@@ -10435,7 +10528,7 @@ type VolumeTrouble struct {
 
 func (x *VolumeTrouble) Reset() {
 	*x = VolumeTrouble{}
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10447,7 +10540,7 @@ func (x *VolumeTrouble) String() string {
 func (*VolumeTrouble) ProtoMessage() {}
 
 func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10460,7 +10553,7 @@ func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeTrouble.ProtoReflect.Descriptor instead.
 func (*VolumeTrouble) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *VolumeTrouble) GetVolumeId() uint64 {
@@ -10516,7 +10609,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	mi := &file_proto_pb_meta_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10528,7 +10621,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	mi := &file_proto_pb_meta_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10541,7 +10634,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{105}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *RenewRequest) GetHost() string {
@@ -10673,7 +10766,7 @@ type MachineReports struct {
 
 func (x *MachineReports) Reset() {
 	*x = MachineReports{}
-	mi := &file_proto_pb_meta_proto_msgTypes[106]
+	mi := &file_proto_pb_meta_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10685,7 +10778,7 @@ func (x *MachineReports) String() string {
 func (*MachineReports) ProtoMessage() {}
 
 func (x *MachineReports) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[106]
+	mi := &file_proto_pb_meta_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10698,7 +10791,7 @@ func (x *MachineReports) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineReports.ProtoReflect.Descriptor instead.
 func (*MachineReports) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{106}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *MachineReports) GetMachines() []*MachineReport {
@@ -10720,7 +10813,7 @@ type MachineReport struct {
 
 func (x *MachineReport) Reset() {
 	*x = MachineReport{}
-	mi := &file_proto_pb_meta_proto_msgTypes[107]
+	mi := &file_proto_pb_meta_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10732,7 +10825,7 @@ func (x *MachineReport) String() string {
 func (*MachineReport) ProtoMessage() {}
 
 func (x *MachineReport) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[107]
+	mi := &file_proto_pb_meta_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10745,7 +10838,7 @@ func (x *MachineReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineReport.ProtoReflect.Descriptor instead.
 func (*MachineReport) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{107}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *MachineReport) GetVm() string {
@@ -10805,7 +10898,7 @@ type RenewReply struct {
 
 func (x *RenewReply) Reset() {
 	*x = RenewReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[108]
+	mi := &file_proto_pb_meta_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10817,7 +10910,7 @@ func (x *RenewReply) String() string {
 func (*RenewReply) ProtoMessage() {}
 
 func (x *RenewReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[108]
+	mi := &file_proto_pb_meta_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10830,7 +10923,7 @@ func (x *RenewReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
 func (*RenewReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{108}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *RenewReply) GetStatus() uint32 {
@@ -10992,7 +11085,7 @@ type NodeRequest struct {
 
 func (x *NodeRequest) Reset() {
 	*x = NodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[109]
+	mi := &file_proto_pb_meta_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11004,7 +11097,7 @@ func (x *NodeRequest) String() string {
 func (*NodeRequest) ProtoMessage() {}
 
 func (x *NodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[109]
+	mi := &file_proto_pb_meta_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11017,7 +11110,7 @@ func (x *NodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeRequest.ProtoReflect.Descriptor instead.
 func (*NodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{109}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *NodeRequest) GetTermOnly() bool {
@@ -11094,7 +11187,7 @@ type NodeReply struct {
 
 func (x *NodeReply) Reset() {
 	*x = NodeReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[110]
+	mi := &file_proto_pb_meta_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11106,7 +11199,7 @@ func (x *NodeReply) String() string {
 func (*NodeReply) ProtoMessage() {}
 
 func (x *NodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[110]
+	mi := &file_proto_pb_meta_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11119,7 +11212,7 @@ func (x *NodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReply.ProtoReflect.Descriptor instead.
 func (*NodeReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{110}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *NodeReply) GetId() string {
@@ -11405,7 +11498,7 @@ type Work struct {
 
 func (x *Work) Reset() {
 	*x = Work{}
-	mi := &file_proto_pb_meta_proto_msgTypes[111]
+	mi := &file_proto_pb_meta_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11417,7 +11510,7 @@ func (x *Work) String() string {
 func (*Work) ProtoMessage() {}
 
 func (x *Work) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[111]
+	mi := &file_proto_pb_meta_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11430,7 +11523,7 @@ func (x *Work) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Work.ProtoReflect.Descriptor instead.
 func (*Work) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{111}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *Work) GetWhat() string {
@@ -11499,7 +11592,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[112]
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11511,7 +11604,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[112]
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11524,7 +11617,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{112}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -11555,7 +11648,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11567,7 +11660,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11580,7 +11673,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *Change) GetWhat() isChange_What {
@@ -11734,7 +11827,7 @@ type WatchReply struct {
 
 func (x *WatchReply) Reset() {
 	*x = WatchReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11746,7 +11839,7 @@ func (x *WatchReply) String() string {
 func (*WatchReply) ProtoMessage() {}
 
 func (x *WatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11759,7 +11852,7 @@ func (x *WatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchReply.ProtoReflect.Descriptor instead.
 func (*WatchReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *WatchReply) GetRevision() uint64 {
@@ -11803,7 +11896,7 @@ type Lineage struct {
 
 func (x *Lineage) Reset() {
 	*x = Lineage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[115]
+	mi := &file_proto_pb_meta_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11815,7 +11908,7 @@ func (x *Lineage) String() string {
 func (*Lineage) ProtoMessage() {}
 
 func (x *Lineage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[115]
+	mi := &file_proto_pb_meta_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11828,7 +11921,7 @@ func (x *Lineage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lineage.ProtoReflect.Descriptor instead.
 func (*Lineage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{115}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *Lineage) GetRestore() string {
@@ -11870,7 +11963,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[116]
+	mi := &file_proto_pb_meta_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11882,7 +11975,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[116]
+	mi := &file_proto_pb_meta_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11895,7 +11988,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{116}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *AddNodeRequest) GetApiAddr() string {
@@ -11930,7 +12023,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[117]
+	mi := &file_proto_pb_meta_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11942,7 +12035,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[117]
+	mi := &file_proto_pb_meta_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11955,7 +12048,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{117}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -11987,7 +12080,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[118]
+	mi := &file_proto_pb_meta_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11999,7 +12092,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[118]
+	mi := &file_proto_pb_meta_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12012,7 +12105,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{118}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{119}
 }
 
 type ElectRequest struct {
@@ -12024,7 +12117,7 @@ type ElectRequest struct {
 
 func (x *ElectRequest) Reset() {
 	*x = ElectRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[119]
+	mi := &file_proto_pb_meta_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12036,7 +12129,7 @@ func (x *ElectRequest) String() string {
 func (*ElectRequest) ProtoMessage() {}
 
 func (x *ElectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[119]
+	mi := &file_proto_pb_meta_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12049,7 +12142,7 @@ func (x *ElectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ElectRequest.ProtoReflect.Descriptor instead.
 func (*ElectRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{119}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *ElectRequest) GetName() string {
@@ -12071,7 +12164,7 @@ type NodesReply struct {
 
 func (x *NodesReply) Reset() {
 	*x = NodesReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[120]
+	mi := &file_proto_pb_meta_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12083,7 +12176,7 @@ func (x *NodesReply) String() string {
 func (*NodesReply) ProtoMessage() {}
 
 func (x *NodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[120]
+	mi := &file_proto_pb_meta_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12096,7 +12189,7 @@ func (x *NodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesReply.ProtoReflect.Descriptor instead.
 func (*NodesReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{120}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *NodesReply) GetStatus() uint32 {
@@ -12136,7 +12229,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[121]
+	mi := &file_proto_pb_meta_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12148,7 +12241,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[121]
+	mi := &file_proto_pb_meta_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12161,7 +12254,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{121}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *BackupRequest) GetTask() *TaskAttempt {
@@ -12183,7 +12276,7 @@ type BackupPiece struct {
 
 func (x *BackupPiece) Reset() {
 	*x = BackupPiece{}
-	mi := &file_proto_pb_meta_proto_msgTypes[122]
+	mi := &file_proto_pb_meta_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12195,7 +12288,7 @@ func (x *BackupPiece) String() string {
 func (*BackupPiece) ProtoMessage() {}
 
 func (x *BackupPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[122]
+	mi := &file_proto_pb_meta_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12208,7 +12301,7 @@ func (x *BackupPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPiece.ProtoReflect.Descriptor instead.
 func (*BackupPiece) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{122}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *BackupPiece) GetStatus() uint32 {
@@ -12309,7 +12402,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aFilling\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\x1a\n" +
 	"\breplaces\x18\x02 \x01(\fR\breplaces\x12\x12\n" +
-	"\x04wish\x18P \x01(\bR\x04wish\"\x97\x0e\n" +
+	"\x04wish\x18P \x01(\bR\x04wish\"\xb9\x0e\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +
@@ -12375,7 +12468,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aparting\x18\xa2\x02 \x01(\bR\aparting\x12\x17\n" +
 	"\x06client\x18\xac\x02 \x01(\tR\x06client\x12\x1b\n" +
 	"\bunleased\x18\xad\x02 \x01(\bR\bunleased\x12\x15\n" +
-	"\x05owner\x18\xa0\x06 \x01(\tR\x05owner\x12/\n" +
+	"\x05owner\x18\xa0\x06 \x01(\tR\x05owner\x12 \n" +
+	"\vshared_with\x18\xc0\f \x03(\tR\n" +
+	"sharedWith\x12/\n" +
 	"\x06health\x18\xf8\x05 \x01(\v2\x16.cairn.v1.VolumeHealthR\x06health\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -12542,7 +12637,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\x9a(\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xd4(\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -12581,7 +12676,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\rshrink_volume\x180 \x01(\v2\x16.cairn.v1.ShrinkVolumeH\x00R\fshrinkVolume\x127\n" +
 	"\vundo_shrink\x181 \x01(\v2\x14.cairn.v1.UndoShrinkH\x00R\n" +
 	"undoShrink\x12=\n" +
-	"\rupdate_volume\x182 \x01(\v2\x16.cairn.v1.UpdateVolumeH\x00R\fupdateVolume\x124\n" +
+	"\rupdate_volume\x182 \x01(\v2\x16.cairn.v1.UpdateVolumeH\x00R\fupdateVolume\x128\n" +
+	"\vshare_image\x18\xc0\f \x01(\v2\x14.cairn.v1.ShareImageH\x00R\n" +
+	"shareImage\x124\n" +
 	"\n" +
 	"set_tenant\x183 \x01(\v2\x13.cairn.v1.SetTenantH\x00R\tsetTenant\x12:\n" +
 	"\ftrust_volume\x184 \x01(\v2\x15.cairn.v1.TrustVolumeH\x00R\vtrustVolume\x12@\n" +
@@ -12773,7 +12870,11 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fSetTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\t\n" +
-	"\a_tenant\"^\n" +
+	"\a_tenant\">\n" +
+	"\n" +
+	"ShareImage\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x18\n" +
+	"\atenants\x18\x02 \x03(\tR\atenants\"^\n" +
 	"\n" +
 	"BeginRekey\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
@@ -13043,7 +13144,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fMemberResult\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\xa3\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\xcb\n" +
 	"\n" +
 	"\fQueryRequest\x12\x18\n" +
 	"\x06volume\x18\x01 \x01(\tH\x00R\x06volume\x12\x1a\n" +
@@ -13069,7 +13170,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05tasks\x18\xa1\x06 \x01(\v2\x13.cairn.v1.TaskQueryH\x00R\x05tasks\x122\n" +
 	"\ttask_call\x18\xa2\x06 \x01(\v2\x12.cairn.v1.TaskCallH\x00R\btaskCall\x12@\n" +
 	"\frepositories\x18\xe6\x06 \x01(\v2\x19.cairn.v1.RepositoryQueryH\x00R\frepositories\x124\n" +
-	"\bpolicies\x18\xfa\x06 \x01(\v2\x15.cairn.v1.PolicyQueryH\x00R\bpolicies\x12*\n" +
+	"\bpolicies\x18\xfa\x06 \x01(\v2\x15.cairn.v1.PolicyQueryH\x00R\bpolicies\x12&\n" +
+	"\rshared_images\x18\xc0\f \x01(\tH\x00R\fsharedImages\x12*\n" +
 	"\x04task\x18\xa0\x06 \x01(\v2\x15.cairn.v1.TaskAttemptR\x04task\x12\x1f\n" +
 	"\vwith_chunks\x18\x14 \x01(\bR\n" +
 	"withChunks\x12!\n" +
@@ -13419,7 +13521,7 @@ func file_proto_pb_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 131)
+var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 132)
 var file_proto_pb_meta_proto_goTypes = []any{
 	(ChunkState)(0),              // 0: cairn.v1.ChunkState
 	(VolumeHealth_Cause)(0),      // 1: cairn.v1.VolumeHealth.Cause
@@ -13470,185 +13572,186 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*ChunkCopy)(nil),            // 46: cairn.v1.ChunkCopy
 	(*DroppedCopies)(nil),        // 47: cairn.v1.DroppedCopies
 	(*UpdateVolume)(nil),         // 48: cairn.v1.UpdateVolume
-	(*BeginRekey)(nil),           // 49: cairn.v1.BeginRekey
-	(*RecordKeys)(nil),           // 50: cairn.v1.RecordKeys
-	(*LayerKeys)(nil),            // 51: cairn.v1.LayerKeys
-	(*RemoveTenant)(nil),         // 52: cairn.v1.RemoveTenant
-	(*SetTenant)(nil),            // 53: cairn.v1.SetTenant
-	(*TrustVolume)(nil),          // 54: cairn.v1.TrustVolume
-	(*FoundVolume)(nil),          // 55: cairn.v1.FoundVolume
-	(*Header)(nil),               // 56: cairn.v1.Header
-	(*InitCluster)(nil),          // 57: cairn.v1.InitCluster
-	(*OpenSession)(nil),          // 58: cairn.v1.OpenSession
-	(*RegisterHost)(nil),         // 59: cairn.v1.RegisterHost
-	(*AdoptKey)(nil),             // 60: cairn.v1.AdoptKey
-	(*RegisterStore)(nil),        // 61: cairn.v1.RegisterStore
-	(*StoreRuns)(nil),            // 62: cairn.v1.StoreRuns
-	(*StoreMark)(nil),            // 63: cairn.v1.StoreMark
-	(*MarkStores)(nil),           // 64: cairn.v1.MarkStores
-	(*CreateVolume)(nil),         // 65: cairn.v1.CreateVolume
-	(*CreateVolumes)(nil),        // 66: cairn.v1.CreateVolumes
-	(*RenameVolume)(nil),         // 67: cairn.v1.RenameVolume
-	(*ResizeVolume)(nil),         // 68: cairn.v1.ResizeVolume
-	(*DeleteVolume)(nil),         // 69: cairn.v1.DeleteVolume
-	(*Attach)(nil),               // 70: cairn.v1.Attach
-	(*StoreCopy)(nil),            // 71: cairn.v1.StoreCopy
-	(*RecoverVolume)(nil),        // 72: cairn.v1.RecoverVolume
-	(*HandOver)(nil),             // 73: cairn.v1.HandOver
-	(*ChunkMove)(nil),            // 74: cairn.v1.ChunkMove
-	(*MoveChunks)(nil),           // 75: cairn.v1.MoveChunks
-	(*SetReplicas)(nil),          // 76: cairn.v1.SetReplicas
-	(*Detach)(nil),               // 77: cairn.v1.Detach
-	(*ForceDetach)(nil),          // 78: cairn.v1.ForceDetach
-	(*Allocate)(nil),             // 79: cairn.v1.Allocate
-	(*ChargeChunks)(nil),         // 80: cairn.v1.ChargeChunks
-	(*MemberChange)(nil),         // 81: cairn.v1.MemberChange
-	(*ChangeMembers)(nil),        // 82: cairn.v1.ChangeMembers
-	(*PutVM)(nil),                // 83: cairn.v1.PutVM
-	(*DeleteVM)(nil),             // 84: cairn.v1.DeleteVM
-	(*UndeleteVM)(nil),           // 85: cairn.v1.UndeleteVM
-	(*SnapshotVM)(nil),           // 86: cairn.v1.SnapshotVM
-	(*DeleteVMSnapshot)(nil),     // 87: cairn.v1.DeleteVMSnapshot
-	(*RollbackVM)(nil),           // 88: cairn.v1.RollbackVM
-	(*AssembleVM)(nil),           // 89: cairn.v1.AssembleVM
-	(*VMSnapshotQuery)(nil),      // 90: cairn.v1.VMSnapshotQuery
-	(*Result)(nil),               // 91: cairn.v1.Result
-	(*MemberResult)(nil),         // 92: cairn.v1.MemberResult
-	(*QueryRequest)(nil),         // 93: cairn.v1.QueryRequest
-	(*GiveVolume)(nil),           // 94: cairn.v1.GiveVolume
-	(*GoneVolumes)(nil),          // 95: cairn.v1.GoneVolumes
-	(*Events)(nil),               // 96: cairn.v1.Events
-	(*PlaceVM)(nil),              // 97: cairn.v1.PlaceVM
-	(*QueryReply)(nil),           // 98: cairn.v1.QueryReply
-	(*ChunkRun)(nil),             // 99: cairn.v1.ChunkRun
-	(*ReplyPart)(nil),            // 100: cairn.v1.ReplyPart
-	(*PoolMark)(nil),             // 101: cairn.v1.PoolMark
-	(*OriginState)(nil),          // 102: cairn.v1.OriginState
-	(*StoreUsage)(nil),           // 103: cairn.v1.StoreUsage
-	(*StoreState)(nil),           // 104: cairn.v1.StoreState
-	(*HostState)(nil),            // 105: cairn.v1.HostState
-	(*Lease)(nil),                // 106: cairn.v1.Lease
-	(*VolumeTrouble)(nil),        // 107: cairn.v1.VolumeTrouble
-	(*RenewRequest)(nil),         // 108: cairn.v1.RenewRequest
-	(*MachineReports)(nil),       // 109: cairn.v1.MachineReports
-	(*MachineReport)(nil),        // 110: cairn.v1.MachineReport
-	(*RenewReply)(nil),           // 111: cairn.v1.RenewReply
-	(*NodeRequest)(nil),          // 112: cairn.v1.NodeRequest
-	(*NodeReply)(nil),            // 113: cairn.v1.NodeReply
-	(*Work)(nil),                 // 114: cairn.v1.Work
-	(*WatchRequest)(nil),         // 115: cairn.v1.WatchRequest
-	(*Change)(nil),               // 116: cairn.v1.Change
-	(*WatchReply)(nil),           // 117: cairn.v1.WatchReply
-	(*Lineage)(nil),              // 118: cairn.v1.Lineage
-	(*AddNodeRequest)(nil),       // 119: cairn.v1.AddNodeRequest
-	(*RemoveNodeRequest)(nil),    // 120: cairn.v1.RemoveNodeRequest
-	(*FinishUpgradeRequest)(nil), // 121: cairn.v1.FinishUpgradeRequest
-	(*ElectRequest)(nil),         // 122: cairn.v1.ElectRequest
-	(*NodesReply)(nil),           // 123: cairn.v1.NodesReply
-	(*BackupRequest)(nil),        // 124: cairn.v1.BackupRequest
-	(*BackupPiece)(nil),          // 125: cairn.v1.BackupPiece
-	nil,                          // 126: cairn.v1.Host.LabelsEntry
-	nil,                          // 127: cairn.v1.Host.WrapsEntry
-	nil,                          // 128: cairn.v1.Volume.TagsEntry
-	nil,                          // 129: cairn.v1.VM.RolesEntry
-	nil,                          // 130: cairn.v1.VM.TransportsEntry
-	nil,                          // 131: cairn.v1.UpdateVolume.SetTagsEntry
-	nil,                          // 132: cairn.v1.CreateVolume.TagsEntry
-	nil,                          // 133: cairn.v1.QueryReply.KeyFingerprintsEntry
-	(*Disk)(nil),                 // 134: cairn.v1.Disk
-	(*HostPromise)(nil),          // 135: cairn.v1.HostPromise
-	(*HostPlatform)(nil),         // 136: cairn.v1.HostPlatform
-	(*ReplicaMark)(nil),          // 137: cairn.v1.ReplicaMark
-	(*Layer)(nil),                // 138: cairn.v1.Layer
-	(*Origin)(nil),               // 139: cairn.v1.Origin
-	(*VMNeeds)(nil),              // 140: cairn.v1.VMNeeds
-	(*VMQueue)(nil),              // 141: cairn.v1.VMQueue
-	(*NIC)(nil),                  // 142: cairn.v1.NIC
-	(*VMHardware)(nil),           // 143: cairn.v1.VMHardware
-	(*TaskAttempt)(nil),          // 144: cairn.v1.TaskAttempt
-	(*TaskProgress)(nil),         // 145: cairn.v1.TaskProgress
-	(*PrepareSnapshot)(nil),      // 146: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),        // 147: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),       // 148: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),          // 149: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),       // 150: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),        // 151: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),           // 152: cairn.v1.PruneLayer
-	(*KeepLayer)(nil),            // 153: cairn.v1.KeepLayer
-	(*BindVM)(nil),               // 154: cairn.v1.BindVM
-	(*SetPlacement)(nil),         // 155: cairn.v1.SetPlacement
-	(*DescribeStore)(nil),        // 156: cairn.v1.DescribeStore
-	(*ChangeTrust)(nil),          // 157: cairn.v1.ChangeTrust
-	(*PutNetwork)(nil),           // 158: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),        // 159: cairn.v1.DeleteNetwork
-	(*UpdateSnapshot)(nil),       // 160: cairn.v1.UpdateSnapshot
-	(*CreateTask)(nil),           // 161: cairn.v1.CreateTask
-	(*UpdateTask)(nil),           // 162: cairn.v1.UpdateTask
-	(*CancelTask)(nil),           // 163: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),          // 164: cairn.v1.ResumeTasks
-	(*AssignTasks)(nil),          // 165: cairn.v1.AssignTasks
-	(*PutRepository)(nil),        // 166: cairn.v1.PutRepository
-	(*DeleteRepository)(nil),     // 167: cairn.v1.DeleteRepository
-	(*SweepRepository)(nil),      // 168: cairn.v1.SweepRepository
-	(*PutPolicy)(nil),            // 169: cairn.v1.PutPolicy
-	(*DeletePolicy)(nil),         // 170: cairn.v1.DeletePolicy
-	(*RequestRun)(nil),           // 171: cairn.v1.RequestRun
-	(*ReportRun)(nil),            // 172: cairn.v1.ReportRun
-	(*SchedulePolicy)(nil),       // 173: cairn.v1.SchedulePolicy
-	(*Join)(nil),                 // 174: cairn.v1.Join
-	(*KeyChange)(nil),            // 175: cairn.v1.KeyChange
-	(*Trust)(nil),                // 176: cairn.v1.Trust
-	(*Cut)(nil),                  // 177: cairn.v1.Cut
-	(*Grant)(nil),                // 178: cairn.v1.Grant
-	(*Task)(nil),                 // 179: cairn.v1.Task
-	(*Protection)(nil),           // 180: cairn.v1.Protection
-	(*ProtectionPolicy)(nil),     // 181: cairn.v1.ProtectionPolicy
-	(*LayersOf)(nil),             // 182: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),        // 183: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),            // 184: cairn.v1.TaskQuery
-	(*TaskCall)(nil),             // 185: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),      // 186: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),          // 187: cairn.v1.PolicyQuery
-	(*VolumeLayers)(nil),         // 188: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),          // 189: cairn.v1.PlaceAnswer
-	(*Network)(nil),              // 190: cairn.v1.Network
-	(*Repository)(nil),           // 191: cairn.v1.Repository
-	(*PolicyReport)(nil),         // 192: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),     // 193: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),            // 194: cairn.v1.Witnesses
-	(*DiskHealth)(nil),           // 195: cairn.v1.DiskHealth
-	(*VolumeHeat)(nil),           // 196: cairn.v1.VolumeHeat
-	(*RunningVM)(nil),            // 197: cairn.v1.RunningVM
-	(*VolumeWishes)(nil),         // 198: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),          // 199: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),     // 200: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),            // 201: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),       // 202: cairn.v1.ChangeKeyReply
+	(*ShareImage)(nil),           // 49: cairn.v1.ShareImage
+	(*BeginRekey)(nil),           // 50: cairn.v1.BeginRekey
+	(*RecordKeys)(nil),           // 51: cairn.v1.RecordKeys
+	(*LayerKeys)(nil),            // 52: cairn.v1.LayerKeys
+	(*RemoveTenant)(nil),         // 53: cairn.v1.RemoveTenant
+	(*SetTenant)(nil),            // 54: cairn.v1.SetTenant
+	(*TrustVolume)(nil),          // 55: cairn.v1.TrustVolume
+	(*FoundVolume)(nil),          // 56: cairn.v1.FoundVolume
+	(*Header)(nil),               // 57: cairn.v1.Header
+	(*InitCluster)(nil),          // 58: cairn.v1.InitCluster
+	(*OpenSession)(nil),          // 59: cairn.v1.OpenSession
+	(*RegisterHost)(nil),         // 60: cairn.v1.RegisterHost
+	(*AdoptKey)(nil),             // 61: cairn.v1.AdoptKey
+	(*RegisterStore)(nil),        // 62: cairn.v1.RegisterStore
+	(*StoreRuns)(nil),            // 63: cairn.v1.StoreRuns
+	(*StoreMark)(nil),            // 64: cairn.v1.StoreMark
+	(*MarkStores)(nil),           // 65: cairn.v1.MarkStores
+	(*CreateVolume)(nil),         // 66: cairn.v1.CreateVolume
+	(*CreateVolumes)(nil),        // 67: cairn.v1.CreateVolumes
+	(*RenameVolume)(nil),         // 68: cairn.v1.RenameVolume
+	(*ResizeVolume)(nil),         // 69: cairn.v1.ResizeVolume
+	(*DeleteVolume)(nil),         // 70: cairn.v1.DeleteVolume
+	(*Attach)(nil),               // 71: cairn.v1.Attach
+	(*StoreCopy)(nil),            // 72: cairn.v1.StoreCopy
+	(*RecoverVolume)(nil),        // 73: cairn.v1.RecoverVolume
+	(*HandOver)(nil),             // 74: cairn.v1.HandOver
+	(*ChunkMove)(nil),            // 75: cairn.v1.ChunkMove
+	(*MoveChunks)(nil),           // 76: cairn.v1.MoveChunks
+	(*SetReplicas)(nil),          // 77: cairn.v1.SetReplicas
+	(*Detach)(nil),               // 78: cairn.v1.Detach
+	(*ForceDetach)(nil),          // 79: cairn.v1.ForceDetach
+	(*Allocate)(nil),             // 80: cairn.v1.Allocate
+	(*ChargeChunks)(nil),         // 81: cairn.v1.ChargeChunks
+	(*MemberChange)(nil),         // 82: cairn.v1.MemberChange
+	(*ChangeMembers)(nil),        // 83: cairn.v1.ChangeMembers
+	(*PutVM)(nil),                // 84: cairn.v1.PutVM
+	(*DeleteVM)(nil),             // 85: cairn.v1.DeleteVM
+	(*UndeleteVM)(nil),           // 86: cairn.v1.UndeleteVM
+	(*SnapshotVM)(nil),           // 87: cairn.v1.SnapshotVM
+	(*DeleteVMSnapshot)(nil),     // 88: cairn.v1.DeleteVMSnapshot
+	(*RollbackVM)(nil),           // 89: cairn.v1.RollbackVM
+	(*AssembleVM)(nil),           // 90: cairn.v1.AssembleVM
+	(*VMSnapshotQuery)(nil),      // 91: cairn.v1.VMSnapshotQuery
+	(*Result)(nil),               // 92: cairn.v1.Result
+	(*MemberResult)(nil),         // 93: cairn.v1.MemberResult
+	(*QueryRequest)(nil),         // 94: cairn.v1.QueryRequest
+	(*GiveVolume)(nil),           // 95: cairn.v1.GiveVolume
+	(*GoneVolumes)(nil),          // 96: cairn.v1.GoneVolumes
+	(*Events)(nil),               // 97: cairn.v1.Events
+	(*PlaceVM)(nil),              // 98: cairn.v1.PlaceVM
+	(*QueryReply)(nil),           // 99: cairn.v1.QueryReply
+	(*ChunkRun)(nil),             // 100: cairn.v1.ChunkRun
+	(*ReplyPart)(nil),            // 101: cairn.v1.ReplyPart
+	(*PoolMark)(nil),             // 102: cairn.v1.PoolMark
+	(*OriginState)(nil),          // 103: cairn.v1.OriginState
+	(*StoreUsage)(nil),           // 104: cairn.v1.StoreUsage
+	(*StoreState)(nil),           // 105: cairn.v1.StoreState
+	(*HostState)(nil),            // 106: cairn.v1.HostState
+	(*Lease)(nil),                // 107: cairn.v1.Lease
+	(*VolumeTrouble)(nil),        // 108: cairn.v1.VolumeTrouble
+	(*RenewRequest)(nil),         // 109: cairn.v1.RenewRequest
+	(*MachineReports)(nil),       // 110: cairn.v1.MachineReports
+	(*MachineReport)(nil),        // 111: cairn.v1.MachineReport
+	(*RenewReply)(nil),           // 112: cairn.v1.RenewReply
+	(*NodeRequest)(nil),          // 113: cairn.v1.NodeRequest
+	(*NodeReply)(nil),            // 114: cairn.v1.NodeReply
+	(*Work)(nil),                 // 115: cairn.v1.Work
+	(*WatchRequest)(nil),         // 116: cairn.v1.WatchRequest
+	(*Change)(nil),               // 117: cairn.v1.Change
+	(*WatchReply)(nil),           // 118: cairn.v1.WatchReply
+	(*Lineage)(nil),              // 119: cairn.v1.Lineage
+	(*AddNodeRequest)(nil),       // 120: cairn.v1.AddNodeRequest
+	(*RemoveNodeRequest)(nil),    // 121: cairn.v1.RemoveNodeRequest
+	(*FinishUpgradeRequest)(nil), // 122: cairn.v1.FinishUpgradeRequest
+	(*ElectRequest)(nil),         // 123: cairn.v1.ElectRequest
+	(*NodesReply)(nil),           // 124: cairn.v1.NodesReply
+	(*BackupRequest)(nil),        // 125: cairn.v1.BackupRequest
+	(*BackupPiece)(nil),          // 126: cairn.v1.BackupPiece
+	nil,                          // 127: cairn.v1.Host.LabelsEntry
+	nil,                          // 128: cairn.v1.Host.WrapsEntry
+	nil,                          // 129: cairn.v1.Volume.TagsEntry
+	nil,                          // 130: cairn.v1.VM.RolesEntry
+	nil,                          // 131: cairn.v1.VM.TransportsEntry
+	nil,                          // 132: cairn.v1.UpdateVolume.SetTagsEntry
+	nil,                          // 133: cairn.v1.CreateVolume.TagsEntry
+	nil,                          // 134: cairn.v1.QueryReply.KeyFingerprintsEntry
+	(*Disk)(nil),                 // 135: cairn.v1.Disk
+	(*HostPromise)(nil),          // 136: cairn.v1.HostPromise
+	(*HostPlatform)(nil),         // 137: cairn.v1.HostPlatform
+	(*ReplicaMark)(nil),          // 138: cairn.v1.ReplicaMark
+	(*Layer)(nil),                // 139: cairn.v1.Layer
+	(*Origin)(nil),               // 140: cairn.v1.Origin
+	(*VMNeeds)(nil),              // 141: cairn.v1.VMNeeds
+	(*VMQueue)(nil),              // 142: cairn.v1.VMQueue
+	(*NIC)(nil),                  // 143: cairn.v1.NIC
+	(*VMHardware)(nil),           // 144: cairn.v1.VMHardware
+	(*TaskAttempt)(nil),          // 145: cairn.v1.TaskAttempt
+	(*TaskProgress)(nil),         // 146: cairn.v1.TaskProgress
+	(*PrepareSnapshot)(nil),      // 147: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),        // 148: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),       // 149: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),          // 150: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),       // 151: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),        // 152: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),           // 153: cairn.v1.PruneLayer
+	(*KeepLayer)(nil),            // 154: cairn.v1.KeepLayer
+	(*BindVM)(nil),               // 155: cairn.v1.BindVM
+	(*SetPlacement)(nil),         // 156: cairn.v1.SetPlacement
+	(*DescribeStore)(nil),        // 157: cairn.v1.DescribeStore
+	(*ChangeTrust)(nil),          // 158: cairn.v1.ChangeTrust
+	(*PutNetwork)(nil),           // 159: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),        // 160: cairn.v1.DeleteNetwork
+	(*UpdateSnapshot)(nil),       // 161: cairn.v1.UpdateSnapshot
+	(*CreateTask)(nil),           // 162: cairn.v1.CreateTask
+	(*UpdateTask)(nil),           // 163: cairn.v1.UpdateTask
+	(*CancelTask)(nil),           // 164: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),          // 165: cairn.v1.ResumeTasks
+	(*AssignTasks)(nil),          // 166: cairn.v1.AssignTasks
+	(*PutRepository)(nil),        // 167: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),     // 168: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),      // 169: cairn.v1.SweepRepository
+	(*PutPolicy)(nil),            // 170: cairn.v1.PutPolicy
+	(*DeletePolicy)(nil),         // 171: cairn.v1.DeletePolicy
+	(*RequestRun)(nil),           // 172: cairn.v1.RequestRun
+	(*ReportRun)(nil),            // 173: cairn.v1.ReportRun
+	(*SchedulePolicy)(nil),       // 174: cairn.v1.SchedulePolicy
+	(*Join)(nil),                 // 175: cairn.v1.Join
+	(*KeyChange)(nil),            // 176: cairn.v1.KeyChange
+	(*Trust)(nil),                // 177: cairn.v1.Trust
+	(*Cut)(nil),                  // 178: cairn.v1.Cut
+	(*Grant)(nil),                // 179: cairn.v1.Grant
+	(*Task)(nil),                 // 180: cairn.v1.Task
+	(*Protection)(nil),           // 181: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),     // 182: cairn.v1.ProtectionPolicy
+	(*LayersOf)(nil),             // 183: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),        // 184: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),            // 185: cairn.v1.TaskQuery
+	(*TaskCall)(nil),             // 186: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),      // 187: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),          // 188: cairn.v1.PolicyQuery
+	(*VolumeLayers)(nil),         // 189: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),          // 190: cairn.v1.PlaceAnswer
+	(*Network)(nil),              // 191: cairn.v1.Network
+	(*Repository)(nil),           // 192: cairn.v1.Repository
+	(*PolicyReport)(nil),         // 193: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),     // 194: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),            // 195: cairn.v1.Witnesses
+	(*DiskHealth)(nil),           // 196: cairn.v1.DiskHealth
+	(*VolumeHeat)(nil),           // 197: cairn.v1.VolumeHeat
+	(*RunningVM)(nil),            // 198: cairn.v1.RunningVM
+	(*VolumeWishes)(nil),         // 199: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),          // 200: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 201: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 202: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 203: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
-	134, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
-	126, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
-	135, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
-	127, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
-	136, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
-	137, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
+	135, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
+	127, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
+	136, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
+	128, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
+	137, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
+	138, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
 	0,   // 6: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
 	7,   // 7: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
 	5,   // 8: cairn.v1.Volume.members:type_name -> cairn.v1.Member
-	128, // 9: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
+	129, // 9: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
 	11,  // 10: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	138, // 11: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	139, // 12: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	139, // 11: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	140, // 12: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
 	10,  // 13: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
 	9,   // 14: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
 	1,   // 15: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
-	140, // 16: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	141, // 17: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	142, // 18: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	129, // 19: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	141, // 16: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	142, // 17: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	143, // 18: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	130, // 19: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
 	17,  // 20: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
-	130, // 21: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
-	143, // 22: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
+	131, // 21: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
+	144, // 22: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
 	16,  // 23: cairn.v1.VM.sata:type_name -> cairn.v1.SATADevice
 	15,  // 24: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
 	19,  // 25: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
@@ -13658,22 +13761,22 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	24,  // 29: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
 	25,  // 30: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
 	25,  // 31: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	144, // 32: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
-	145, // 33: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
-	58,  // 34: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
-	59,  // 35: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
-	61,  // 36: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
-	65,  // 37: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
-	67,  // 38: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
-	68,  // 39: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
-	69,  // 40: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
-	70,  // 41: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
-	77,  // 42: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
-	79,  // 43: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
-	82,  // 44: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
-	83,  // 45: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
-	84,  // 46: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
-	57,  // 47: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
+	145, // 32: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
+	146, // 33: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
+	59,  // 34: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
+	60,  // 35: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
+	62,  // 36: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
+	66,  // 37: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
+	68,  // 38: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
+	69,  // 39: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
+	70,  // 40: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
+	71,  // 41: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
+	78,  // 42: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
+	80,  // 43: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
+	83,  // 44: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
+	84,  // 45: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
+	85,  // 46: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
+	58,  // 47: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
 	35,  // 48: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
 	36,  // 49: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
 	37,  // 50: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
@@ -13685,222 +13788,223 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	44,  // 56: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
 	45,  // 57: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
 	48,  // 58: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
-	53,  // 59: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
-	54,  // 60: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
-	47,  // 61: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
-	75,  // 62: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
-	76,  // 63: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
-	73,  // 64: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	146, // 65: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	147, // 66: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	148, // 67: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	149, // 68: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	150, // 69: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	151, // 70: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	152, // 71: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	153, // 72: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
-	80,  // 73: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
-	154, // 74: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	155, // 75: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
-	33,  // 76: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
-	34,  // 77: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
-	64,  // 78: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	156, // 79: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
-	66,  // 80: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
-	72,  // 81: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
-	31,  // 82: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
-	78,  // 83: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
-	32,  // 84: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
-	52,  // 85: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	157, // 86: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	158, // 87: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	159, // 88: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
-	29,  // 89: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
-	30,  // 90: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
-	28,  // 91: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
-	27,  // 92: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
-	49,  // 93: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
-	50,  // 94: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
-	60,  // 95: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	160, // 96: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
-	161, // 97: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	162, // 98: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	163, // 99: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	164, // 100: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	165, // 101: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
-	86,  // 102: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
-	87,  // 103: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
-	88,  // 104: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
-	89,  // 105: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
-	85,  // 106: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
-	166, // 107: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	167, // 108: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	168, // 109: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	169, // 110: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
-	170, // 111: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
-	171, // 112: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
-	172, // 113: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
-	173, // 114: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
-	22,  // 115: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	63,  // 116: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	41,  // 117: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	174, // 118: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	175, // 119: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	176, // 120: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	46,  // 121: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	131, // 122: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	11,  // 123: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	51,  // 124: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	56,  // 125: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	55,  // 126: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	138, // 127: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	6,   // 128: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	4,   // 129: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	3,   // 130: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	62,  // 131: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	63,  // 132: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	132, // 133: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	11,  // 134: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	65,  // 135: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	144, // 136: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
-	71,  // 137: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	6,   // 138: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	137, // 139: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	73,  // 140: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	154, // 141: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	2,   // 142: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	74,  // 143: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	137, // 144: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	137, // 145: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	6,   // 146: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	6,   // 147: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
-	6,   // 148: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
-	6,   // 149: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
-	137, // 150: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	81,  // 151: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	15,  // 152: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	147, // 153: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	177, // 154: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	149, // 155: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	65,  // 156: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	48,  // 157: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	83,  // 158: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
-	8,   // 159: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	6,   // 160: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	92,  // 161: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	15,  // 162: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	8,   // 163: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	178, // 164: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	179, // 165: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	18,  // 166: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
-	20,  // 167: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	180, // 168: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	181, // 169: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
-	95,  // 170: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	96,  // 171: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	97,  // 172: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	182, // 173: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	183, // 174: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	94,  // 175: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	90,  // 176: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	184, // 177: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	185, // 178: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	186, // 179: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	187, // 180: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	144, // 181: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	178, // 182: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	8,   // 183: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	6,   // 184: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	105, // 185: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	15,  // 186: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	21,  // 187: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	113, // 188: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	12,  // 189: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	13,  // 190: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	14,  // 191: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	46,  // 192: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	188, // 193: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	102, // 194: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	189, // 195: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	101, // 196: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	99,  // 197: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	176, // 198: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	178, // 199: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	190, // 200: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	18,  // 201: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
-	20,  // 202: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	179, // 203: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	191, // 204: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	192, // 205: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	193, // 206: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	194, // 207: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	133, // 208: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	6,   // 209: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	8,   // 210: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	6,   // 211: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	134, // 212: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
-	195, // 213: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
-	3,   // 214: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	103, // 215: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	4,   // 216: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	104, // 217: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	106, // 218: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	106, // 219: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	103, // 220: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	196, // 221: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	107, // 222: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	144, // 223: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	109, // 224: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
-	197, // 225: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
-	110, // 226: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
-	106, // 227: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	8,   // 228: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	15,  // 229: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	198, // 230: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	176, // 231: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	178, // 232: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	106, // 233: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	144, // 234: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	5,   // 235: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	113, // 236: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	113, // 237: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	23,  // 238: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
-	114, // 239: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	118, // 240: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	116, // 241: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	113, // 242: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	144, // 243: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	26,  // 244: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	93,  // 245: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	93,  // 246: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	108, // 247: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	112, // 248: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	115, // 249: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	119, // 250: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	120, // 251: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	121, // 252: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	122, // 253: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	199, // 254: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	200, // 255: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	124, // 256: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	91,  // 257: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	98,  // 258: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	100, // 259: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	111, // 260: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	113, // 261: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	117, // 262: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	123, // 263: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	123, // 264: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	123, // 265: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	123, // 266: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	201, // 267: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	202, // 268: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	125, // 269: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	257, // [257:270] is the sub-list for method output_type
-	244, // [244:257] is the sub-list for method input_type
-	244, // [244:244] is the sub-list for extension type_name
-	244, // [244:244] is the sub-list for extension extendee
-	0,   // [0:244] is the sub-list for field type_name
+	49,  // 59: cairn.v1.Command.share_image:type_name -> cairn.v1.ShareImage
+	54,  // 60: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
+	55,  // 61: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
+	47,  // 62: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
+	76,  // 63: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
+	77,  // 64: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
+	74,  // 65: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
+	147, // 66: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	148, // 67: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	149, // 68: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	150, // 69: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	151, // 70: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	152, // 71: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	153, // 72: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	154, // 73: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
+	81,  // 74: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
+	155, // 75: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	156, // 76: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	33,  // 77: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
+	34,  // 78: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
+	65,  // 79: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
+	157, // 80: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
+	67,  // 81: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
+	73,  // 82: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
+	31,  // 83: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
+	79,  // 84: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
+	32,  // 85: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
+	53,  // 86: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
+	158, // 87: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	159, // 88: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	160, // 89: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	29,  // 90: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
+	30,  // 91: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
+	28,  // 92: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
+	27,  // 93: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
+	50,  // 94: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
+	51,  // 95: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
+	61,  // 96: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
+	161, // 97: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
+	162, // 98: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	163, // 99: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	164, // 100: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	165, // 101: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	166, // 102: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
+	87,  // 103: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
+	88,  // 104: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
+	89,  // 105: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
+	90,  // 106: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
+	86,  // 107: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
+	167, // 108: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	168, // 109: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	169, // 110: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	170, // 111: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
+	171, // 112: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
+	172, // 113: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
+	173, // 114: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
+	174, // 115: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
+	22,  // 116: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	64,  // 117: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	41,  // 118: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	175, // 119: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	176, // 120: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	177, // 121: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	46,  // 122: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	132, // 123: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	11,  // 124: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	52,  // 125: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	57,  // 126: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	56,  // 127: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	139, // 128: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	6,   // 129: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	4,   // 130: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	3,   // 131: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	63,  // 132: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	64,  // 133: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	133, // 134: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	11,  // 135: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	66,  // 136: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	145, // 137: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	72,  // 138: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	6,   // 139: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	138, // 140: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	74,  // 141: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	155, // 142: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	2,   // 143: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	75,  // 144: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	138, // 145: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	138, // 146: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	6,   // 147: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	6,   // 148: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
+	6,   // 149: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
+	6,   // 150: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
+	138, // 151: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	82,  // 152: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	15,  // 153: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	148, // 154: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	178, // 155: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	150, // 156: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	66,  // 157: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	48,  // 158: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	84,  // 159: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	8,   // 160: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	6,   // 161: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	93,  // 162: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	15,  // 163: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	8,   // 164: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	179, // 165: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	180, // 166: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	18,  // 167: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
+	20,  // 168: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
+	181, // 169: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	182, // 170: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	96,  // 171: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	97,  // 172: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	98,  // 173: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	183, // 174: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	184, // 175: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	95,  // 176: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	91,  // 177: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	185, // 178: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	186, // 179: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	187, // 180: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	188, // 181: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	145, // 182: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	179, // 183: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	8,   // 184: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	6,   // 185: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	106, // 186: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	15,  // 187: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	21,  // 188: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	114, // 189: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	12,  // 190: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	13,  // 191: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	14,  // 192: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	46,  // 193: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	189, // 194: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	103, // 195: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	190, // 196: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	102, // 197: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	100, // 198: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	177, // 199: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	179, // 200: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	191, // 201: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	18,  // 202: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	20,  // 203: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	180, // 204: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	192, // 205: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	193, // 206: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	194, // 207: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	195, // 208: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	134, // 209: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	6,   // 210: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	8,   // 211: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	6,   // 212: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	135, // 213: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
+	196, // 214: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
+	3,   // 215: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	104, // 216: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	4,   // 217: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	105, // 218: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	107, // 219: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	107, // 220: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	104, // 221: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	197, // 222: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	108, // 223: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	145, // 224: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	110, // 225: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
+	198, // 226: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
+	111, // 227: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
+	107, // 228: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	8,   // 229: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	15,  // 230: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	199, // 231: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	177, // 232: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	179, // 233: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	107, // 234: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	145, // 235: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	5,   // 236: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	114, // 237: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	114, // 238: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	23,  // 239: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
+	115, // 240: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	119, // 241: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	117, // 242: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	114, // 243: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	145, // 244: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	26,  // 245: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	94,  // 246: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	94,  // 247: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	109, // 248: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	113, // 249: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	116, // 250: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	120, // 251: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	121, // 252: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	122, // 253: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	123, // 254: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	200, // 255: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	201, // 256: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	125, // 257: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	92,  // 258: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	99,  // 259: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	101, // 260: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	112, // 261: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	114, // 262: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	118, // 263: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	124, // 264: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	124, // 265: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	124, // 266: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	124, // 267: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	202, // 268: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	203, // 269: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	126, // 270: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	258, // [258:271] is the sub-list for method output_type
+	245, // [245:258] is the sub-list for method input_type
+	245, // [245:245] is the sub-list for extension type_name
+	245, // [245:245] is the sub-list for extension extendee
+	0,   // [0:245] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -13951,6 +14055,7 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_ShrinkVolume)(nil),
 		(*Command_UndoShrink)(nil),
 		(*Command_UpdateVolume)(nil),
+		(*Command_ShareImage)(nil),
 		(*Command_SetTenant)(nil),
 		(*Command_TrustVolume)(nil),
 		(*Command_DroppedCopies)(nil),
@@ -14010,8 +14115,8 @@ func file_proto_pb_meta_proto_init() {
 	}
 	file_proto_pb_meta_proto_msgTypes[37].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[45].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[50].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[90].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[51].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[91].OneofWrappers = []any{
 		(*QueryRequest_Volume)(nil),
 		(*QueryRequest_Volumes)(nil),
 		(*QueryRequest_Hosts)(nil),
@@ -14035,9 +14140,10 @@ func file_proto_pb_meta_proto_init() {
 		(*QueryRequest_TaskCall)(nil),
 		(*QueryRequest_Repositories)(nil),
 		(*QueryRequest_Policies)(nil),
+		(*QueryRequest_SharedImages)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[100].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[113].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[101].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[114].OneofWrappers = []any{
 		(*Change_Volume)(nil),
 		(*Change_Host)(nil),
 		(*Change_Store)(nil),
@@ -14053,7 +14159,7 @@ func file_proto_pb_meta_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_meta_proto_rawDesc), len(file_proto_pb_meta_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   131,
+			NumMessages:   132,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
