@@ -39,16 +39,19 @@ const (
 	Metrics       // scrapes metrics only
 	Tenant        // an operator restricted to one tenant's volumes and VMs
 	Node          // a metadata node
+	Attach        // attaches volumes as an external client
 )
 
 // ByName maps the names of user roles to roles.
-var ByName = map[string]Role{"viewer": Viewer, "operator": Operator, "admin": Admin, "metrics": Metrics}
+var ByName = map[string]Role{"viewer": Viewer, "operator": Operator, "admin": Admin, "metrics": Metrics, "attach": Attach}
 
 const (
 	see  = Viewer | Operator | Admin
 	work = Operator | Admin
 	own  = work | Tenant // the holder of the state restricts a Tenant to its own objects
 	all  = Host | see
+
+	users = see | Metrics | Tenant | Attach
 )
 
 // RoleOf returns a caller's roles. Three kinds of caller have full access: one without a key, which
@@ -146,6 +149,11 @@ var rights = map[string]Role{
 	"Meta/Do/assign_tasks": 0, // only the leader issues it
 	"Meta/Query/tasks":     Host | see | Tenant,
 	"Meta/Query/task_call": Host,
+
+	"Meta/Do/set_role":       Admin,
+	"Meta/Do/revoke_key":     users, // the metadata service restricts all but an Admin to their own keys
+	"Meta/Do/record_key_use": Host | Node,
+	"Meta/Query/credentials": users,
 
 	"Meta/Do/adopt_key":      Admin,
 	"Meta/Do/purge_volume":   Admin,
@@ -414,7 +422,7 @@ func Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, next grp
 
 // rates are the calls per second that one identity may make to one daemon. Administrators and
 // metadata nodes have no limit, because they could stop the cluster anyway.
-var rates = map[Role]int{Tenant: 200, Viewer: 200, Metrics: 200, Operator: 5000, Host: 5000}
+var rates = map[Role]int{Tenant: 200, Viewer: 200, Metrics: 200, Attach: 5000, Operator: 5000, Host: 5000}
 
 // pace applies the caller's rate limit.
 func pace(ctx context.Context) error {

@@ -2850,6 +2850,9 @@ type Command struct {
 	//	*Command_MaintainHost
 	//	*Command_RemoveTenant
 	//	*Command_ChangeTrust
+	//	*Command_SetRole
+	//	*Command_RevokeKey
+	//	*Command_RecordKeyUse
 	//	*Command_PutNetwork
 	//	*Command_DeleteNetwork
 	//	*Command_BeginEpoch
@@ -3462,6 +3465,33 @@ func (x *Command) GetChangeTrust() *ChangeTrust {
 	return nil
 }
 
+func (x *Command) GetSetRole() *SetRole {
+	if x != nil {
+		if x, ok := x.Op.(*Command_SetRole); ok {
+			return x.SetRole
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetRevokeKey() *RevokeKey {
+	if x != nil {
+		if x, ok := x.Op.(*Command_RevokeKey); ok {
+			return x.RevokeKey
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetRecordKeyUse() *RecordKeyUse {
+	if x != nil {
+		if x, ok := x.Op.(*Command_RecordKeyUse); ok {
+			return x.RecordKeyUse
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetPutNetwork() *PutNetwork {
 	if x != nil {
 		if x, ok := x.Op.(*Command_PutNetwork); ok {
@@ -3934,6 +3964,18 @@ type Command_ChangeTrust struct {
 	ChangeTrust *ChangeTrust `protobuf:"bytes,200,opt,name=change_trust,json=changeTrust,proto3,oneof"`
 }
 
+type Command_SetRole struct {
+	SetRole *SetRole `protobuf:"bytes,1680,opt,name=set_role,json=setRole,proto3,oneof"`
+}
+
+type Command_RevokeKey struct {
+	RevokeKey *RevokeKey `protobuf:"bytes,1681,opt,name=revoke_key,json=revokeKey,proto3,oneof"`
+}
+
+type Command_RecordKeyUse struct {
+	RecordKeyUse *RecordKeyUse `protobuf:"bytes,1682,opt,name=record_key_use,json=recordKeyUse,proto3,oneof"`
+}
+
 type Command_PutNetwork struct {
 	PutNetwork *PutNetwork `protobuf:"bytes,260,opt,name=put_network,json=putNetwork,proto3,oneof"`
 }
@@ -4153,6 +4195,12 @@ func (*Command_MaintainHost) isCommand_Op() {}
 func (*Command_RemoveTenant) isCommand_Op() {}
 
 func (*Command_ChangeTrust) isCommand_Op() {}
+
+func (*Command_SetRole) isCommand_Op() {}
+
+func (*Command_RevokeKey) isCommand_Op() {}
+
+func (*Command_RecordKeyUse) isCommand_Op() {}
 
 func (*Command_PutNetwork) isCommand_Op() {}
 
@@ -8794,6 +8842,7 @@ type QueryRequest struct {
 	//	*QueryRequest_DeletedVolumes
 	//	*QueryRequest_Tenants
 	//	*QueryRequest_Tokens
+	//	*QueryRequest_Credentials
 	//	*QueryRequest_Waste
 	//	*QueryRequest_LayersOf
 	//	*QueryRequest_Place
@@ -8963,6 +9012,15 @@ func (x *QueryRequest) GetTokens() bool {
 	if x != nil {
 		if x, ok := x.Q.(*QueryRequest_Tokens); ok {
 			return x.Tokens
+		}
+	}
+	return false
+}
+
+func (x *QueryRequest) GetCredentials() bool {
+	if x != nil {
+		if x, ok := x.Q.(*QueryRequest_Credentials); ok {
+			return x.Credentials
 		}
 	}
 	return false
@@ -9212,6 +9270,10 @@ type QueryRequest_Tokens struct {
 	Tokens bool `protobuf:"varint,42,opt,name=tokens,proto3,oneof"`
 }
 
+type QueryRequest_Credentials struct {
+	Credentials bool `protobuf:"varint,1680,opt,name=credentials,proto3,oneof"` // of all users for a caller who sees the cluster, and otherwise the caller's own
+}
+
 type QueryRequest_Waste struct {
 	Waste []byte `protobuf:"bytes,43,opt,name=waste,proto3,oneof"` // a store's id: the replicas that it must delete
 }
@@ -9283,6 +9345,8 @@ func (*QueryRequest_DeletedVolumes) isQueryRequest_Q() {}
 func (*QueryRequest_Tenants) isQueryRequest_Q() {}
 
 func (*QueryRequest_Tokens) isQueryRequest_Q() {}
+
+func (*QueryRequest_Credentials) isQueryRequest_Q() {}
 
 func (*QueryRequest_Waste) isQueryRequest_Q() {}
 
@@ -9540,6 +9604,7 @@ type QueryReply struct {
 	Tenants         []*Tenant              `protobuf:"bytes,40,rep,name=tenants,proto3" json:"tenants,omitempty"`
 	Pool            *Pool                  `protobuf:"bytes,41,opt,name=pool,proto3" json:"pool,omitempty"`
 	Tokens          []*JoinToken           `protobuf:"bytes,42,rep,name=tokens,proto3" json:"tokens,omitempty"`
+	Credentials     []*Credential          `protobuf:"bytes,1680,rep,name=credentials,proto3" json:"credentials,omitempty"`
 	Revision        uint64                 `protobuf:"varint,43,opt,name=revision,proto3" json:"revision,omitempty"` // the state's, for Watch
 	Waste           []*ChunkCopy           `protobuf:"bytes,44,rep,name=waste,proto3" json:"waste,omitempty"`
 	Layers          []*VolumeLayers        `protobuf:"bytes,60,rep,name=layers,proto3" json:"layers,omitempty"`
@@ -9710,6 +9775,13 @@ func (x *QueryReply) GetPool() *Pool {
 func (x *QueryReply) GetTokens() []*JoinToken {
 	if x != nil {
 		return x.Tokens
+	}
+	return nil
+}
+
+func (x *QueryReply) GetCredentials() []*Credential {
+	if x != nil {
+		return x.Credentials
 	}
 	return nil
 }
@@ -12637,7 +12709,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xd4(\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xfd)\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -12712,7 +12784,11 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fforce_detach\x18\xbc\x05 \x01(\v2\x15.cairn.v1.ForceDetachH\x00R\vforceDetach\x12>\n" +
 	"\rmaintain_host\x18\xbf\x01 \x01(\v2\x16.cairn.v1.MaintainHostH\x00R\fmaintainHost\x12>\n" +
 	"\rremove_tenant\x18\xb4\x01 \x01(\v2\x16.cairn.v1.RemoveTenantH\x00R\fremoveTenant\x12;\n" +
-	"\fchange_trust\x18\xc8\x01 \x01(\v2\x15.cairn.v1.ChangeTrustH\x00R\vchangeTrust\x128\n" +
+	"\fchange_trust\x18\xc8\x01 \x01(\v2\x15.cairn.v1.ChangeTrustH\x00R\vchangeTrust\x12/\n" +
+	"\bset_role\x18\x90\r \x01(\v2\x11.cairn.v1.SetRoleH\x00R\asetRole\x125\n" +
+	"\n" +
+	"revoke_key\x18\x91\r \x01(\v2\x13.cairn.v1.RevokeKeyH\x00R\trevokeKey\x12?\n" +
+	"\x0erecord_key_use\x18\x92\r \x01(\v2\x16.cairn.v1.RecordKeyUseH\x00R\frecordKeyUse\x128\n" +
 	"\vput_network\x18\x84\x02 \x01(\v2\x14.cairn.v1.PutNetworkH\x00R\n" +
 	"putNetwork\x12A\n" +
 	"\x0edelete_network\x18\x85\x02 \x01(\v2\x17.cairn.v1.DeleteNetworkH\x00R\rdeleteNetwork\x128\n" +
@@ -13144,7 +13220,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fMemberResult\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\xcb\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\xf0\n" +
 	"\n" +
 	"\fQueryRequest\x12\x18\n" +
 	"\x06volume\x18\x01 \x01(\tH\x00R\x06volume\x12\x1a\n" +
@@ -13158,7 +13234,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\bplace_vm\x18\t \x01(\v2\x11.cairn.v1.PlaceVMH\x00R\aplaceVm\x12)\n" +
 	"\x0fdeleted_volumes\x18( \x01(\bH\x00R\x0edeletedVolumes\x12\x1a\n" +
 	"\atenants\x18) \x01(\bH\x00R\atenants\x12\x18\n" +
-	"\x06tokens\x18* \x01(\bH\x00R\x06tokens\x12\x16\n" +
+	"\x06tokens\x18* \x01(\bH\x00R\x06tokens\x12#\n" +
+	"\vcredentials\x18\x90\r \x01(\bH\x00R\vcredentials\x12\x16\n" +
 	"\x05waste\x18+ \x01(\fH\x00R\x05waste\x121\n" +
 	"\tlayers_of\x18< \x01(\v2\x12.cairn.v1.LayersOfH\x00R\blayersOf\x12/\n" +
 	"\x05place\x18P \x01(\v2\x17.cairn.v1.PlaceQuestionH\x00R\x05place\x12+\n" +
@@ -13203,7 +13280,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aPlaceVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12!\n" +
 	"\fexcept_hosts\x18\x02 \x03(\tR\vexceptHosts\x12\x13\n" +
-	"\x04live\x18\xcc\b \x01(\bR\x04live\"\xfa\f\n" +
+	"\x04live\x18\xcc\b \x01(\bR\x04live\"\xb3\r\n" +
 	"\n" +
 	"QueryReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
@@ -13225,7 +13302,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fplace_reason\x18\r \x01(\tR\vplaceReason\x12*\n" +
 	"\atenants\x18( \x03(\v2\x10.cairn.v1.TenantR\atenants\x12\"\n" +
 	"\x04pool\x18) \x01(\v2\x0e.cairn.v1.PoolR\x04pool\x12+\n" +
-	"\x06tokens\x18* \x03(\v2\x13.cairn.v1.JoinTokenR\x06tokens\x12\x1a\n" +
+	"\x06tokens\x18* \x03(\v2\x13.cairn.v1.JoinTokenR\x06tokens\x127\n" +
+	"\vcredentials\x18\x90\r \x03(\v2\x14.cairn.v1.CredentialR\vcredentials\x12\x1a\n" +
 	"\brevision\x18+ \x01(\x04R\brevision\x12)\n" +
 	"\x05waste\x18, \x03(\v2\x13.cairn.v1.ChunkCopyR\x05waste\x12.\n" +
 	"\x06layers\x18< \x03(\v2\x16.cairn.v1.VolumeLayersR\x06layers\x12/\n" +
@@ -13682,51 +13760,55 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*SetPlacement)(nil),         // 156: cairn.v1.SetPlacement
 	(*DescribeStore)(nil),        // 157: cairn.v1.DescribeStore
 	(*ChangeTrust)(nil),          // 158: cairn.v1.ChangeTrust
-	(*PutNetwork)(nil),           // 159: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),        // 160: cairn.v1.DeleteNetwork
-	(*UpdateSnapshot)(nil),       // 161: cairn.v1.UpdateSnapshot
-	(*CreateTask)(nil),           // 162: cairn.v1.CreateTask
-	(*UpdateTask)(nil),           // 163: cairn.v1.UpdateTask
-	(*CancelTask)(nil),           // 164: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),          // 165: cairn.v1.ResumeTasks
-	(*AssignTasks)(nil),          // 166: cairn.v1.AssignTasks
-	(*PutRepository)(nil),        // 167: cairn.v1.PutRepository
-	(*DeleteRepository)(nil),     // 168: cairn.v1.DeleteRepository
-	(*SweepRepository)(nil),      // 169: cairn.v1.SweepRepository
-	(*PutPolicy)(nil),            // 170: cairn.v1.PutPolicy
-	(*DeletePolicy)(nil),         // 171: cairn.v1.DeletePolicy
-	(*RequestRun)(nil),           // 172: cairn.v1.RequestRun
-	(*ReportRun)(nil),            // 173: cairn.v1.ReportRun
-	(*SchedulePolicy)(nil),       // 174: cairn.v1.SchedulePolicy
-	(*Join)(nil),                 // 175: cairn.v1.Join
-	(*KeyChange)(nil),            // 176: cairn.v1.KeyChange
-	(*Trust)(nil),                // 177: cairn.v1.Trust
-	(*Cut)(nil),                  // 178: cairn.v1.Cut
-	(*Grant)(nil),                // 179: cairn.v1.Grant
-	(*Task)(nil),                 // 180: cairn.v1.Task
-	(*Protection)(nil),           // 181: cairn.v1.Protection
-	(*ProtectionPolicy)(nil),     // 182: cairn.v1.ProtectionPolicy
-	(*LayersOf)(nil),             // 183: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),        // 184: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),            // 185: cairn.v1.TaskQuery
-	(*TaskCall)(nil),             // 186: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),      // 187: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),          // 188: cairn.v1.PolicyQuery
-	(*VolumeLayers)(nil),         // 189: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),          // 190: cairn.v1.PlaceAnswer
-	(*Network)(nil),              // 191: cairn.v1.Network
-	(*Repository)(nil),           // 192: cairn.v1.Repository
-	(*PolicyReport)(nil),         // 193: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),     // 194: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),            // 195: cairn.v1.Witnesses
-	(*DiskHealth)(nil),           // 196: cairn.v1.DiskHealth
-	(*VolumeHeat)(nil),           // 197: cairn.v1.VolumeHeat
-	(*RunningVM)(nil),            // 198: cairn.v1.RunningVM
-	(*VolumeWishes)(nil),         // 199: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),          // 200: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),     // 201: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),            // 202: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),       // 203: cairn.v1.ChangeKeyReply
+	(*SetRole)(nil),              // 159: cairn.v1.SetRole
+	(*RevokeKey)(nil),            // 160: cairn.v1.RevokeKey
+	(*RecordKeyUse)(nil),         // 161: cairn.v1.RecordKeyUse
+	(*PutNetwork)(nil),           // 162: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),        // 163: cairn.v1.DeleteNetwork
+	(*UpdateSnapshot)(nil),       // 164: cairn.v1.UpdateSnapshot
+	(*CreateTask)(nil),           // 165: cairn.v1.CreateTask
+	(*UpdateTask)(nil),           // 166: cairn.v1.UpdateTask
+	(*CancelTask)(nil),           // 167: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),          // 168: cairn.v1.ResumeTasks
+	(*AssignTasks)(nil),          // 169: cairn.v1.AssignTasks
+	(*PutRepository)(nil),        // 170: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),     // 171: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),      // 172: cairn.v1.SweepRepository
+	(*PutPolicy)(nil),            // 173: cairn.v1.PutPolicy
+	(*DeletePolicy)(nil),         // 174: cairn.v1.DeletePolicy
+	(*RequestRun)(nil),           // 175: cairn.v1.RequestRun
+	(*ReportRun)(nil),            // 176: cairn.v1.ReportRun
+	(*SchedulePolicy)(nil),       // 177: cairn.v1.SchedulePolicy
+	(*Join)(nil),                 // 178: cairn.v1.Join
+	(*KeyChange)(nil),            // 179: cairn.v1.KeyChange
+	(*Trust)(nil),                // 180: cairn.v1.Trust
+	(*Cut)(nil),                  // 181: cairn.v1.Cut
+	(*Grant)(nil),                // 182: cairn.v1.Grant
+	(*Task)(nil),                 // 183: cairn.v1.Task
+	(*Protection)(nil),           // 184: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),     // 185: cairn.v1.ProtectionPolicy
+	(*LayersOf)(nil),             // 186: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),        // 187: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),            // 188: cairn.v1.TaskQuery
+	(*TaskCall)(nil),             // 189: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),      // 190: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),          // 191: cairn.v1.PolicyQuery
+	(*Credential)(nil),           // 192: cairn.v1.Credential
+	(*VolumeLayers)(nil),         // 193: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),          // 194: cairn.v1.PlaceAnswer
+	(*Network)(nil),              // 195: cairn.v1.Network
+	(*Repository)(nil),           // 196: cairn.v1.Repository
+	(*PolicyReport)(nil),         // 197: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),     // 198: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),            // 199: cairn.v1.Witnesses
+	(*DiskHealth)(nil),           // 200: cairn.v1.DiskHealth
+	(*VolumeHeat)(nil),           // 201: cairn.v1.VolumeHeat
+	(*RunningVM)(nil),            // 202: cairn.v1.RunningVM
+	(*VolumeWishes)(nil),         // 203: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),          // 204: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 205: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 206: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 207: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
 	135, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
@@ -13817,194 +13899,198 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	32,  // 85: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
 	53,  // 86: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
 	158, // 87: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	159, // 88: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	160, // 89: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
-	29,  // 90: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
-	30,  // 91: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
-	28,  // 92: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
-	27,  // 93: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
-	50,  // 94: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
-	51,  // 95: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
-	61,  // 96: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	161, // 97: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
-	162, // 98: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	163, // 99: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	164, // 100: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	165, // 101: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	166, // 102: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
-	87,  // 103: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
-	88,  // 104: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
-	89,  // 105: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
-	90,  // 106: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
-	86,  // 107: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
-	167, // 108: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	168, // 109: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	169, // 110: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	170, // 111: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
-	171, // 112: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
-	172, // 113: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
-	173, // 114: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
-	174, // 115: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
-	22,  // 116: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	64,  // 117: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	41,  // 118: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	175, // 119: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	176, // 120: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	177, // 121: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	46,  // 122: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	132, // 123: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	11,  // 124: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	52,  // 125: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	57,  // 126: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	56,  // 127: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	139, // 128: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	6,   // 129: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	4,   // 130: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	3,   // 131: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	63,  // 132: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	64,  // 133: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	133, // 134: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	11,  // 135: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	66,  // 136: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	145, // 137: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
-	72,  // 138: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	6,   // 139: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	138, // 140: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	74,  // 141: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	155, // 142: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	2,   // 143: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	75,  // 144: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	138, // 145: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	138, // 146: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	6,   // 147: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	6,   // 148: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
-	6,   // 149: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
-	6,   // 150: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
-	138, // 151: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	82,  // 152: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	15,  // 153: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	148, // 154: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	178, // 155: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	150, // 156: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	66,  // 157: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	48,  // 158: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	84,  // 159: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
-	8,   // 160: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	6,   // 161: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	93,  // 162: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	15,  // 163: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	8,   // 164: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	179, // 165: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	180, // 166: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	18,  // 167: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
-	20,  // 168: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	181, // 169: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	182, // 170: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
-	96,  // 171: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	97,  // 172: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	98,  // 173: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	183, // 174: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	184, // 175: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	95,  // 176: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	91,  // 177: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	185, // 178: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	186, // 179: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	187, // 180: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	188, // 181: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	145, // 182: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	179, // 183: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	8,   // 184: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	6,   // 185: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	106, // 186: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	15,  // 187: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	21,  // 188: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	114, // 189: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	12,  // 190: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	13,  // 191: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	14,  // 192: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	46,  // 193: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	189, // 194: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	103, // 195: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	190, // 196: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	102, // 197: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	100, // 198: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	177, // 199: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	179, // 200: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	191, // 201: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	18,  // 202: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
-	20,  // 203: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	180, // 204: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	192, // 205: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	193, // 206: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	194, // 207: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	195, // 208: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	134, // 209: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	6,   // 210: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	8,   // 211: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	6,   // 212: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	135, // 213: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
-	196, // 214: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
-	3,   // 215: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	104, // 216: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	4,   // 217: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	105, // 218: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	107, // 219: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	107, // 220: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	104, // 221: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	197, // 222: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	108, // 223: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	145, // 224: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	110, // 225: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
-	198, // 226: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
-	111, // 227: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
-	107, // 228: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	8,   // 229: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	15,  // 230: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	199, // 231: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	177, // 232: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	179, // 233: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	107, // 234: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	145, // 235: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	5,   // 236: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	114, // 237: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	114, // 238: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	23,  // 239: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
-	115, // 240: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	119, // 241: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	117, // 242: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	114, // 243: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	145, // 244: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	26,  // 245: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	94,  // 246: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	94,  // 247: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	109, // 248: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	113, // 249: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	116, // 250: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	120, // 251: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	121, // 252: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	122, // 253: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	123, // 254: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	200, // 255: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	201, // 256: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	125, // 257: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	92,  // 258: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	99,  // 259: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	101, // 260: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	112, // 261: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	114, // 262: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	118, // 263: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	124, // 264: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	124, // 265: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	124, // 266: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	124, // 267: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	202, // 268: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	203, // 269: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	126, // 270: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	258, // [258:271] is the sub-list for method output_type
-	245, // [245:258] is the sub-list for method input_type
-	245, // [245:245] is the sub-list for extension type_name
-	245, // [245:245] is the sub-list for extension extendee
-	0,   // [0:245] is the sub-list for field type_name
+	159, // 88: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
+	160, // 89: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
+	161, // 90: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
+	162, // 91: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	163, // 92: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	29,  // 93: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
+	30,  // 94: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
+	28,  // 95: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
+	27,  // 96: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
+	50,  // 97: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
+	51,  // 98: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
+	61,  // 99: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
+	164, // 100: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
+	165, // 101: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	166, // 102: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	167, // 103: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	168, // 104: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	169, // 105: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
+	87,  // 106: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
+	88,  // 107: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
+	89,  // 108: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
+	90,  // 109: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
+	86,  // 110: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
+	170, // 111: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	171, // 112: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	172, // 113: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	173, // 114: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
+	174, // 115: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
+	175, // 116: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
+	176, // 117: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
+	177, // 118: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
+	22,  // 119: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	64,  // 120: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	41,  // 121: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	178, // 122: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	179, // 123: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	180, // 124: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	46,  // 125: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	132, // 126: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	11,  // 127: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	52,  // 128: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	57,  // 129: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	56,  // 130: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	139, // 131: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	6,   // 132: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	4,   // 133: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	3,   // 134: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	63,  // 135: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	64,  // 136: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	133, // 137: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	11,  // 138: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	66,  // 139: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	145, // 140: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	72,  // 141: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	6,   // 142: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	138, // 143: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	74,  // 144: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	155, // 145: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	2,   // 146: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	75,  // 147: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	138, // 148: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	138, // 149: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	6,   // 150: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	6,   // 151: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
+	6,   // 152: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
+	6,   // 153: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
+	138, // 154: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	82,  // 155: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	15,  // 156: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	148, // 157: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	181, // 158: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	150, // 159: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	66,  // 160: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	48,  // 161: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	84,  // 162: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	8,   // 163: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	6,   // 164: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	93,  // 165: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	15,  // 166: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	8,   // 167: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	182, // 168: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	183, // 169: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	18,  // 170: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
+	20,  // 171: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
+	184, // 172: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	185, // 173: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	96,  // 174: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	97,  // 175: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	98,  // 176: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	186, // 177: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	187, // 178: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	95,  // 179: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	91,  // 180: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	188, // 181: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	189, // 182: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	190, // 183: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	191, // 184: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	145, // 185: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	182, // 186: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	8,   // 187: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	6,   // 188: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	106, // 189: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	15,  // 190: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	21,  // 191: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	114, // 192: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	12,  // 193: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	13,  // 194: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	14,  // 195: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	192, // 196: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
+	46,  // 197: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	193, // 198: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	103, // 199: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	194, // 200: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	102, // 201: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	100, // 202: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	180, // 203: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	182, // 204: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	195, // 205: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	18,  // 206: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	20,  // 207: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	183, // 208: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	196, // 209: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	197, // 210: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	198, // 211: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	199, // 212: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	134, // 213: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	6,   // 214: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	8,   // 215: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	6,   // 216: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	135, // 217: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
+	200, // 218: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
+	3,   // 219: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	104, // 220: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	4,   // 221: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	105, // 222: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	107, // 223: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	107, // 224: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	104, // 225: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	201, // 226: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	108, // 227: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	145, // 228: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	110, // 229: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
+	202, // 230: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
+	111, // 231: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
+	107, // 232: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	8,   // 233: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	15,  // 234: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	203, // 235: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	180, // 236: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	182, // 237: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	107, // 238: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	145, // 239: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	5,   // 240: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	114, // 241: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	114, // 242: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	23,  // 243: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
+	115, // 244: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	119, // 245: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	117, // 246: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	114, // 247: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	145, // 248: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	26,  // 249: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	94,  // 250: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	94,  // 251: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	109, // 252: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	113, // 253: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	116, // 254: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	120, // 255: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	121, // 256: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	122, // 257: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	123, // 258: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	204, // 259: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	205, // 260: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	125, // 261: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	92,  // 262: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	99,  // 263: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	101, // 264: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	112, // 265: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	114, // 266: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	118, // 267: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	124, // 268: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	124, // 269: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	124, // 270: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	124, // 271: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	206, // 272: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	207, // 273: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	126, // 274: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	262, // [262:275] is the sub-list for method output_type
+	249, // [249:262] is the sub-list for method input_type
+	249, // [249:249] is the sub-list for extension type_name
+	249, // [249:249] is the sub-list for extension extendee
+	0,   // [0:249] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -14084,6 +14170,9 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_MaintainHost)(nil),
 		(*Command_RemoveTenant)(nil),
 		(*Command_ChangeTrust)(nil),
+		(*Command_SetRole)(nil),
+		(*Command_RevokeKey)(nil),
+		(*Command_RecordKeyUse)(nil),
 		(*Command_PutNetwork)(nil),
 		(*Command_DeleteNetwork)(nil),
 		(*Command_BeginEpoch)(nil),
@@ -14129,6 +14218,7 @@ func file_proto_pb_meta_proto_init() {
 		(*QueryRequest_DeletedVolumes)(nil),
 		(*QueryRequest_Tenants)(nil),
 		(*QueryRequest_Tokens)(nil),
+		(*QueryRequest_Credentials)(nil),
 		(*QueryRequest_Waste)(nil),
 		(*QueryRequest_LayersOf)(nil),
 		(*QueryRequest_Place)(nil),

@@ -26,11 +26,14 @@ const (
 // Trust is the cluster's list of trusted keys. Every machine keeps a copy, and replaces it only
 // with one that has a higher number.
 type Trust struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Number        uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	Mode          string                 `protobuf:"bytes,2,opt,name=mode,proto3" json:"mode,omitempty"` // accept: peers without a key are also admitted; require: only keys in this list
-	Keys          []*Identity            `protobuf:"bytes,3,rep,name=keys,proto3" json:"keys,omitempty"`
-	Reconnect     uint64                 `protobuf:"varint,4,opt,name=reconnect,proto3" json:"reconnect,omitempty"` // connections without a key that predate this list number are closed
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Number    uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	Mode      string                 `protobuf:"bytes,2,opt,name=mode,proto3" json:"mode,omitempty"` // accept: peers without a key are also admitted; require: only keys in this list
+	Keys      []*Identity            `protobuf:"bytes,3,rep,name=keys,proto3" json:"keys,omitempty"`
+	Reconnect uint64                 `protobuf:"varint,4,opt,name=reconnect,proto3" json:"reconnect,omitempty"` // connections without a key that predate this list number are closed
+	// The roles that an administrator has given to members of the group cairn, by name; "" for a
+	// removed member. Other members are operators. From state version 7 on.
+	LocalRoles    map[string]string `protobuf:"bytes,1680,rep,name=local_roles,json=localRoles,proto3" json:"local_roles,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -93,15 +96,26 @@ func (x *Trust) GetReconnect() uint64 {
 	return 0
 }
 
+func (x *Trust) GetLocalRoles() map[string]string {
+	if x != nil {
+		return x.LocalRoles
+	}
+	return nil
+}
+
 // Identity is a public key and its owner.
 type Identity struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`                                             // SHA-256 of the public key in X.509 encoding
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`                                           // meta/NAME, host/NAME, user/NAME, tenant/TENANT/NAME
-	Role          string                 `protobuf:"bytes,3,opt,name=role,proto3" json:"role,omitempty"`                                           // of a user: viewer, operator, admin, metrics, tenant
+	Role          string                 `protobuf:"bytes,3,opt,name=role,proto3" json:"role,omitempty"`                                           // of a user: viewer, operator, admin, metrics, attach, tenant
 	UntilUnixNs   int64                  `protobuf:"varint,4,opt,name=until_unix_ns,json=untilUnixNs,proto3" json:"until_unix_ns,omitempty"`       // expiry of a user's key; 0 for none
 	RemovedUnixNs int64                  `protobuf:"varint,5,opt,name=removed_unix_ns,json=removedUnixNs,proto3" json:"removed_unix_ns,omitempty"` // when it was revoked, which is permanent; 0 if it was not
 	Replaced      bool                   `protobuf:"varint,6,opt,name=replaced,proto3" json:"replaced,omitempty"`                                  // replaced by another key of the same machine; its open connections stay
+	// Of a user's key, from state version 7 on:
+	Kind          string `protobuf:"bytes,1680,opt,name=kind,proto3" json:"kind,omitempty"` // login, token, local; "" if it is older
+	CreatedUnixNs int64  `protobuf:"varint,1681,opt,name=created_unix_ns,json=createdUnixNs,proto3" json:"created_unix_ns,omitempty"`
+	Parent        []byte `protobuf:"bytes,1682,opt,name=parent,proto3" json:"parent,omitempty"` // the key with which its user added it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -178,6 +192,283 @@ func (x *Identity) GetReplaced() bool {
 	return false
 }
 
+func (x *Identity) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *Identity) GetCreatedUnixNs() int64 {
+	if x != nil {
+		return x.CreatedUnixNs
+	}
+	return 0
+}
+
+func (x *Identity) GetParent() []byte {
+	if x != nil {
+		return x.Parent
+	}
+	return nil
+}
+
+// SetRole changes the role of all keys and login tokens of a user; from state version 7 on.
+type SetRole struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Role          string                 `protobuf:"bytes,2,opt,name=role,proto3" json:"role,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetRole) Reset() {
+	*x = SetRole{}
+	mi := &file_proto_pb_trust_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetRole) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetRole) ProtoMessage() {}
+
+func (x *SetRole) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_trust_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetRole.ProtoReflect.Descriptor instead.
+func (*SetRole) Descriptor() ([]byte, []int) {
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *SetRole) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SetRole) GetRole() string {
+	if x != nil {
+		return x.Role
+	}
+	return ""
+}
+
+// RevokeKey revokes one key of a user; from state version 7 on.
+type RevokeKey struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	KeepTokens    bool                   `protobuf:"varint,2,opt,name=keep_tokens,json=keepTokens,proto3" json:"keep_tokens,omitempty"` // the keys that were added with it stay valid
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RevokeKey) Reset() {
+	*x = RevokeKey{}
+	mi := &file_proto_pb_trust_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RevokeKey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RevokeKey) ProtoMessage() {}
+
+func (x *RevokeKey) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_trust_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RevokeKey.ProtoReflect.Descriptor instead.
+func (*RevokeKey) Descriptor() ([]byte, []int) {
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *RevokeKey) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *RevokeKey) GetKeepTokens() bool {
+	if x != nil {
+		return x.KeepTokens
+	}
+	return false
+}
+
+// RecordKeyUse is a daemon's report of the users' keys that it has seen; from state version 7 on.
+type RecordKeyUse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Uses          []*KeyUse              `protobuf:"bytes,1,rep,name=uses,proto3" json:"uses,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecordKeyUse) Reset() {
+	*x = RecordKeyUse{}
+	mi := &file_proto_pb_trust_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecordKeyUse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecordKeyUse) ProtoMessage() {}
+
+func (x *RecordKeyUse) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_trust_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecordKeyUse.ProtoReflect.Descriptor instead.
+func (*RecordKeyUse) Descriptor() ([]byte, []int) {
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *RecordKeyUse) GetUses() []*KeyUse {
+	if x != nil {
+		return x.Uses
+	}
+	return nil
+}
+
+type KeyUse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	AgoSeconds    int64                  `protobuf:"varint,2,opt,name=ago_seconds,json=agoSeconds,proto3" json:"ago_seconds,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyUse) Reset() {
+	*x = KeyUse{}
+	mi := &file_proto_pb_trust_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyUse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyUse) ProtoMessage() {}
+
+func (x *KeyUse) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_trust_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyUse.ProtoReflect.Descriptor instead.
+func (*KeyUse) Descriptor() ([]byte, []int) {
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *KeyUse) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *KeyUse) GetAgoSeconds() int64 {
+	if x != nil {
+		return x.AgoSeconds
+	}
+	return 0
+}
+
+// Credential is a valid key of a user.
+type Credential struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Identity      *Identity              `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"`
+	UsedUnixNs    int64                  `protobuf:"varint,2,opt,name=used_unix_ns,json=usedUnixNs,proto3" json:"used_unix_ns,omitempty"` // when it was last used; 0 if no use is recorded
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Credential) Reset() {
+	*x = Credential{}
+	mi := &file_proto_pb_trust_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Credential) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Credential) ProtoMessage() {}
+
+func (x *Credential) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_trust_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Credential.ProtoReflect.Descriptor instead.
+func (*Credential) Descriptor() ([]byte, []int) {
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Credential) GetIdentity() *Identity {
+	if x != nil {
+		return x.Identity
+	}
+	return nil
+}
+
+func (x *Credential) GetUsedUnixNs() int64 {
+	if x != nil {
+		return x.UsedUnixNs
+	}
+	return 0
+}
+
 // ChangeTrust changes the trust list. A cluster without one has no authentication.
 type ChangeTrust struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -191,7 +482,7 @@ type ChangeTrust struct {
 
 func (x *ChangeTrust) Reset() {
 	*x = ChangeTrust{}
-	mi := &file_proto_pb_trust_proto_msgTypes[2]
+	mi := &file_proto_pb_trust_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -203,7 +494,7 @@ func (x *ChangeTrust) String() string {
 func (*ChangeTrust) ProtoMessage() {}
 
 func (x *ChangeTrust) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[2]
+	mi := &file_proto_pb_trust_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -216,7 +507,7 @@ func (x *ChangeTrust) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeTrust.ProtoReflect.Descriptor instead.
 func (*ChangeTrust) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{2}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ChangeTrust) GetMode() string {
@@ -261,7 +552,7 @@ type Ticket struct {
 
 func (x *Ticket) Reset() {
 	*x = Ticket{}
-	mi := &file_proto_pb_trust_proto_msgTypes[3]
+	mi := &file_proto_pb_trust_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -273,7 +564,7 @@ func (x *Ticket) String() string {
 func (*Ticket) ProtoMessage() {}
 
 func (x *Ticket) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[3]
+	mi := &file_proto_pb_trust_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -286,7 +577,7 @@ func (x *Ticket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ticket.ProtoReflect.Descriptor instead.
 func (*Ticket) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{3}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Ticket) GetDoors() []*Door {
@@ -331,7 +622,7 @@ type KeyPermit struct {
 
 func (x *KeyPermit) Reset() {
 	*x = KeyPermit{}
-	mi := &file_proto_pb_trust_proto_msgTypes[4]
+	mi := &file_proto_pb_trust_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -343,7 +634,7 @@ func (x *KeyPermit) String() string {
 func (*KeyPermit) ProtoMessage() {}
 
 func (x *KeyPermit) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[4]
+	mi := &file_proto_pb_trust_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -356,7 +647,7 @@ func (x *KeyPermit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyPermit.ProtoReflect.Descriptor instead.
 func (*KeyPermit) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{4}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *KeyPermit) GetKey() string {
@@ -398,7 +689,7 @@ type PermitKeyRequest struct {
 
 func (x *PermitKeyRequest) Reset() {
 	*x = PermitKeyRequest{}
-	mi := &file_proto_pb_trust_proto_msgTypes[5]
+	mi := &file_proto_pb_trust_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -410,7 +701,7 @@ func (x *PermitKeyRequest) String() string {
 func (*PermitKeyRequest) ProtoMessage() {}
 
 func (x *PermitKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[5]
+	mi := &file_proto_pb_trust_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -423,7 +714,7 @@ func (x *PermitKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PermitKeyRequest.ProtoReflect.Descriptor instead.
 func (*PermitKeyRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{5}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PermitKeyRequest) GetKey() string {
@@ -458,7 +749,7 @@ type PermitKeyReply struct {
 
 func (x *PermitKeyReply) Reset() {
 	*x = PermitKeyReply{}
-	mi := &file_proto_pb_trust_proto_msgTypes[6]
+	mi := &file_proto_pb_trust_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -470,7 +761,7 @@ func (x *PermitKeyReply) String() string {
 func (*PermitKeyReply) ProtoMessage() {}
 
 func (x *PermitKeyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[6]
+	mi := &file_proto_pb_trust_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -483,7 +774,7 @@ func (x *PermitKeyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PermitKeyReply.ProtoReflect.Descriptor instead.
 func (*PermitKeyReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{6}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *PermitKeyReply) GetStatus() uint32 {
@@ -519,7 +810,7 @@ type FetchKeyReply struct {
 
 func (x *FetchKeyReply) Reset() {
 	*x = FetchKeyReply{}
-	mi := &file_proto_pb_trust_proto_msgTypes[7]
+	mi := &file_proto_pb_trust_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -531,7 +822,7 @@ func (x *FetchKeyReply) String() string {
 func (*FetchKeyReply) ProtoMessage() {}
 
 func (x *FetchKeyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[7]
+	mi := &file_proto_pb_trust_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -544,7 +835,7 @@ func (x *FetchKeyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchKeyReply.ProtoReflect.Descriptor instead.
 func (*FetchKeyReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{7}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *FetchKeyReply) GetStatus() uint32 {
@@ -579,7 +870,7 @@ type Door struct {
 
 func (x *Door) Reset() {
 	*x = Door{}
-	mi := &file_proto_pb_trust_proto_msgTypes[8]
+	mi := &file_proto_pb_trust_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -591,7 +882,7 @@ func (x *Door) String() string {
 func (*Door) ProtoMessage() {}
 
 func (x *Door) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[8]
+	mi := &file_proto_pb_trust_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -604,7 +895,7 @@ func (x *Door) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Door.ProtoReflect.Descriptor instead.
 func (*Door) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{8}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Door) GetAddr() string {
@@ -626,15 +917,16 @@ type JoinRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Secret        []byte                 `protobuf:"bytes,2,opt,name=secret,proto3" json:"secret,omitempty"`
-	Key           []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`   // of a user who connected through a local socket, and needs no secret
-	Role          string                 `protobuf:"bytes,4,opt,name=role,proto3" json:"role,omitempty"` // that user's role; only a metadata node may set it
+	Key           []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`                               // of a user who connected through a local socket, and needs no secret
+	Role          string                 `protobuf:"bytes,4,opt,name=role,proto3" json:"role,omitempty"`                             // that user's role; only a metadata node may set it
+	ApiToken      bool                   `protobuf:"varint,1680,opt,name=api_token,json=apiToken,proto3" json:"api_token,omitempty"` // the key is an API token
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_proto_pb_trust_proto_msgTypes[9]
+	mi := &file_proto_pb_trust_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -646,7 +938,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[9]
+	mi := &file_proto_pb_trust_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -659,7 +951,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{9}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *JoinRequest) GetName() string {
@@ -690,6 +982,13 @@ func (x *JoinRequest) GetRole() string {
 	return ""
 }
 
+func (x *JoinRequest) GetApiToken() bool {
+	if x != nil {
+		return x.ApiToken
+	}
+	return false
+}
+
 type JoinReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
@@ -703,7 +1002,7 @@ type JoinReply struct {
 
 func (x *JoinReply) Reset() {
 	*x = JoinReply{}
-	mi := &file_proto_pb_trust_proto_msgTypes[10]
+	mi := &file_proto_pb_trust_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -715,7 +1014,7 @@ func (x *JoinReply) String() string {
 func (*JoinReply) ProtoMessage() {}
 
 func (x *JoinReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[10]
+	mi := &file_proto_pb_trust_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -728,7 +1027,7 @@ func (x *JoinReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinReply.ProtoReflect.Descriptor instead.
 func (*JoinReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{10}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *JoinReply) GetStatus() uint32 {
@@ -778,7 +1077,7 @@ type Join struct {
 
 func (x *Join) Reset() {
 	*x = Join{}
-	mi := &file_proto_pb_trust_proto_msgTypes[11]
+	mi := &file_proto_pb_trust_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -790,7 +1089,7 @@ func (x *Join) String() string {
 func (*Join) ProtoMessage() {}
 
 func (x *Join) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[11]
+	mi := &file_proto_pb_trust_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -803,7 +1102,7 @@ func (x *Join) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Join.ProtoReflect.Descriptor instead.
 func (*Join) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{11}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Join) GetSecretSha256() []byte {
@@ -832,13 +1131,14 @@ func (x *Join) GetVouched() bool {
 type ChangeKeyRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	ValidSeconds  int64                  `protobuf:"varint,1680,opt,name=valid_seconds,json=validSeconds,proto3" json:"valid_seconds,omitempty"` // a user's new key expires after this time at the latest; from state version 7 on
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ChangeKeyRequest) Reset() {
 	*x = ChangeKeyRequest{}
-	mi := &file_proto_pb_trust_proto_msgTypes[12]
+	mi := &file_proto_pb_trust_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -850,7 +1150,7 @@ func (x *ChangeKeyRequest) String() string {
 func (*ChangeKeyRequest) ProtoMessage() {}
 
 func (x *ChangeKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[12]
+	mi := &file_proto_pb_trust_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -863,7 +1163,7 @@ func (x *ChangeKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeKeyRequest.ProtoReflect.Descriptor instead.
 func (*ChangeKeyRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{12}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ChangeKeyRequest) GetKey() []byte {
@@ -871,6 +1171,13 @@ func (x *ChangeKeyRequest) GetKey() []byte {
 		return x.Key
 	}
 	return nil
+}
+
+func (x *ChangeKeyRequest) GetValidSeconds() int64 {
+	if x != nil {
+		return x.ValidSeconds
+	}
+	return 0
 }
 
 type ChangeKeyReply struct {
@@ -884,7 +1191,7 @@ type ChangeKeyReply struct {
 
 func (x *ChangeKeyReply) Reset() {
 	*x = ChangeKeyReply{}
-	mi := &file_proto_pb_trust_proto_msgTypes[13]
+	mi := &file_proto_pb_trust_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -896,7 +1203,7 @@ func (x *ChangeKeyReply) String() string {
 func (*ChangeKeyReply) ProtoMessage() {}
 
 func (x *ChangeKeyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[13]
+	mi := &file_proto_pb_trust_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -909,7 +1216,7 @@ func (x *ChangeKeyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeKeyReply.ProtoReflect.Descriptor instead.
 func (*ChangeKeyReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{13}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ChangeKeyReply) GetStatus() uint32 {
@@ -940,13 +1247,14 @@ type KeyChange struct {
 	Add           []byte                 `protobuf:"bytes,2,opt,name=add,proto3" json:"add,omitempty"`
 	Keep          []byte                 `protobuf:"bytes,3,opt,name=keep,proto3" json:"keep,omitempty"` // the only valid key from now on
 	By            []byte                 `protobuf:"bytes,4,opt,name=by,proto3" json:"by,omitempty"`     // the caller's key; an added key inherits its role and expiry
+	ValidSeconds  int64                  `protobuf:"varint,1680,opt,name=valid_seconds,json=validSeconds,proto3" json:"valid_seconds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KeyChange) Reset() {
 	*x = KeyChange{}
-	mi := &file_proto_pb_trust_proto_msgTypes[14]
+	mi := &file_proto_pb_trust_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -958,7 +1266,7 @@ func (x *KeyChange) String() string {
 func (*KeyChange) ProtoMessage() {}
 
 func (x *KeyChange) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[14]
+	mi := &file_proto_pb_trust_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -971,7 +1279,7 @@ func (x *KeyChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyChange.ProtoReflect.Descriptor instead.
 func (*KeyChange) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{14}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *KeyChange) GetName() string {
@@ -1002,6 +1310,13 @@ func (x *KeyChange) GetBy() []byte {
 	return nil
 }
 
+func (x *KeyChange) GetValidSeconds() int64 {
+	if x != nil {
+		return x.ValidSeconds
+	}
+	return 0
+}
+
 // FirstKeys is what a machine of a new cluster starts with: its private key and the trust list.
 type FirstKeys struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1013,7 +1328,7 @@ type FirstKeys struct {
 
 func (x *FirstKeys) Reset() {
 	*x = FirstKeys{}
-	mi := &file_proto_pb_trust_proto_msgTypes[15]
+	mi := &file_proto_pb_trust_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1025,7 +1340,7 @@ func (x *FirstKeys) String() string {
 func (*FirstKeys) ProtoMessage() {}
 
 func (x *FirstKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[15]
+	mi := &file_proto_pb_trust_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1038,7 +1353,7 @@ func (x *FirstKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FirstKeys.ProtoReflect.Descriptor instead.
 func (*FirstKeys) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{15}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *FirstKeys) GetPrivateKey() []byte {
@@ -1072,7 +1387,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_proto_pb_trust_proto_msgTypes[16]
+	mi := &file_proto_pb_trust_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1084,7 +1399,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[16]
+	mi := &file_proto_pb_trust_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1097,7 +1412,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{16}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Grant) GetHost() string {
@@ -1152,7 +1467,7 @@ type Grants struct {
 
 func (x *Grants) Reset() {
 	*x = Grants{}
-	mi := &file_proto_pb_trust_proto_msgTypes[17]
+	mi := &file_proto_pb_trust_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1164,7 +1479,7 @@ func (x *Grants) String() string {
 func (*Grants) ProtoMessage() {}
 
 func (x *Grants) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[17]
+	mi := &file_proto_pb_trust_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1177,7 +1492,7 @@ func (x *Grants) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grants.ProtoReflect.Descriptor instead.
 func (*Grants) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{17}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Grants) GetGrants() []*Grant {
@@ -1191,19 +1506,45 @@ var File_proto_pb_trust_proto protoreflect.FileDescriptor
 
 const file_proto_pb_trust_proto_rawDesc = "" +
 	"\n" +
-	"\x14proto/pb/trust.proto\x12\bcairn.v1\"y\n" +
+	"\x14proto/pb/trust.proto\x12\bcairn.v1\"\xfb\x01\n" +
 	"\x05Trust\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\tR\x04mode\x12&\n" +
 	"\x04keys\x18\x03 \x03(\v2\x12.cairn.v1.IdentityR\x04keys\x12\x1c\n" +
-	"\treconnect\x18\x04 \x01(\x04R\treconnect\"\xac\x01\n" +
+	"\treconnect\x18\x04 \x01(\x04R\treconnect\x12A\n" +
+	"\vlocal_roles\x18\x90\r \x03(\v2\x1f.cairn.v1.Trust.LocalRolesEntryR\n" +
+	"localRoles\x1a=\n" +
+	"\x0fLocalRolesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x83\x02\n" +
 	"\bIdentity\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
 	"\x04role\x18\x03 \x01(\tR\x04role\x12\"\n" +
 	"\runtil_unix_ns\x18\x04 \x01(\x03R\vuntilUnixNs\x12&\n" +
 	"\x0fremoved_unix_ns\x18\x05 \x01(\x03R\rremovedUnixNs\x12\x1a\n" +
-	"\breplaced\x18\x06 \x01(\bR\breplaced\"}\n" +
+	"\breplaced\x18\x06 \x01(\bR\breplaced\x12\x13\n" +
+	"\x04kind\x18\x90\r \x01(\tR\x04kind\x12'\n" +
+	"\x0fcreated_unix_ns\x18\x91\r \x01(\x03R\rcreatedUnixNs\x12\x17\n" +
+	"\x06parent\x18\x92\r \x01(\fR\x06parent\"1\n" +
+	"\aSetRole\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04role\x18\x02 \x01(\tR\x04role\">\n" +
+	"\tRevokeKey\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1f\n" +
+	"\vkeep_tokens\x18\x02 \x01(\bR\n" +
+	"keepTokens\"4\n" +
+	"\fRecordKeyUse\x12$\n" +
+	"\x04uses\x18\x01 \x03(\v2\x10.cairn.v1.KeyUseR\x04uses\";\n" +
+	"\x06KeyUse\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1f\n" +
+	"\vago_seconds\x18\x02 \x01(\x03R\n" +
+	"agoSeconds\"^\n" +
+	"\n" +
+	"Credential\x12.\n" +
+	"\bidentity\x18\x01 \x01(\v2\x12.cairn.v1.IdentityR\bidentity\x12 \n" +
+	"\fused_unix_ns\x18\x02 \x01(\x03R\n" +
+	"usedUnixNs\"}\n" +
 	"\vChangeTrust\x12\x12\n" +
 	"\x04mode\x18\x01 \x01(\tR\x04mode\x12$\n" +
 	"\x03add\x18\x02 \x03(\v2\x12.cairn.v1.IdentityR\x03add\x12\x16\n" +
@@ -1234,12 +1575,13 @@ const file_proto_pb_trust_proto_rawDesc = "" +
 	"\x05files\x18\x03 \x03(\fR\x05files\",\n" +
 	"\x04Door\x12\x12\n" +
 	"\x04addr\x18\x01 \x01(\tR\x04addr\x12\x10\n" +
-	"\x03key\x18\x02 \x01(\fR\x03key\"_\n" +
+	"\x03key\x18\x02 \x01(\fR\x03key\"}\n" +
 	"\vJoinRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06secret\x18\x02 \x01(\fR\x06secret\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x12\n" +
-	"\x04role\x18\x04 \x01(\tR\x04role\"\x95\x01\n" +
+	"\x04role\x18\x04 \x01(\tR\x04role\x12\x1c\n" +
+	"\tapi_token\x18\x90\r \x01(\bR\bapiToken\"\x95\x01\n" +
 	"\tJoinReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12%\n" +
@@ -1250,18 +1592,20 @@ const file_proto_pb_trust_proto_rawDesc = "" +
 	"\x04Join\x12#\n" +
 	"\rsecret_sha256\x18\x01 \x01(\fR\fsecretSha256\x12$\n" +
 	"\x03who\x18\x02 \x01(\v2\x12.cairn.v1.IdentityR\x03who\x12\x18\n" +
-	"\avouched\x18\x03 \x01(\bR\avouched\"$\n" +
+	"\avouched\x18\x03 \x01(\bR\avouched\"J\n" +
 	"\x10ChangeKeyRequest\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\fR\x03key\"g\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12$\n" +
+	"\rvalid_seconds\x18\x90\r \x01(\x03R\fvalidSeconds\"g\n" +
 	"\x0eChangeKeyReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12%\n" +
-	"\x05trust\x18\x03 \x01(\v2\x0f.cairn.v1.TrustR\x05trust\"U\n" +
+	"\x05trust\x18\x03 \x01(\v2\x0f.cairn.v1.TrustR\x05trust\"{\n" +
 	"\tKeyChange\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03add\x18\x02 \x01(\fR\x03add\x12\x12\n" +
 	"\x04keep\x18\x03 \x01(\fR\x04keep\x12\x0e\n" +
-	"\x02by\x18\x04 \x01(\fR\x02by\"S\n" +
+	"\x02by\x18\x04 \x01(\fR\x02by\x12$\n" +
+	"\rvalid_seconds\x18\x90\r \x01(\x03R\fvalidSeconds\"S\n" +
 	"\tFirstKeys\x12\x1f\n" +
 	"\vprivate_key\x18\x01 \x01(\fR\n" +
 	"privateKey\x12%\n" +
@@ -1288,43 +1632,52 @@ func file_proto_pb_trust_proto_rawDescGZIP() []byte {
 	return file_proto_pb_trust_proto_rawDescData
 }
 
-var file_proto_pb_trust_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_proto_pb_trust_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_proto_pb_trust_proto_goTypes = []any{
 	(*Trust)(nil),            // 0: cairn.v1.Trust
 	(*Identity)(nil),         // 1: cairn.v1.Identity
-	(*ChangeTrust)(nil),      // 2: cairn.v1.ChangeTrust
-	(*Ticket)(nil),           // 3: cairn.v1.Ticket
-	(*KeyPermit)(nil),        // 4: cairn.v1.KeyPermit
-	(*PermitKeyRequest)(nil), // 5: cairn.v1.PermitKeyRequest
-	(*PermitKeyReply)(nil),   // 6: cairn.v1.PermitKeyReply
-	(*FetchKeyReply)(nil),    // 7: cairn.v1.FetchKeyReply
-	(*Door)(nil),             // 8: cairn.v1.Door
-	(*JoinRequest)(nil),      // 9: cairn.v1.JoinRequest
-	(*JoinReply)(nil),        // 10: cairn.v1.JoinReply
-	(*Join)(nil),             // 11: cairn.v1.Join
-	(*ChangeKeyRequest)(nil), // 12: cairn.v1.ChangeKeyRequest
-	(*ChangeKeyReply)(nil),   // 13: cairn.v1.ChangeKeyReply
-	(*KeyChange)(nil),        // 14: cairn.v1.KeyChange
-	(*FirstKeys)(nil),        // 15: cairn.v1.FirstKeys
-	(*Grant)(nil),            // 16: cairn.v1.Grant
-	(*Grants)(nil),           // 17: cairn.v1.Grants
+	(*SetRole)(nil),          // 2: cairn.v1.SetRole
+	(*RevokeKey)(nil),        // 3: cairn.v1.RevokeKey
+	(*RecordKeyUse)(nil),     // 4: cairn.v1.RecordKeyUse
+	(*KeyUse)(nil),           // 5: cairn.v1.KeyUse
+	(*Credential)(nil),       // 6: cairn.v1.Credential
+	(*ChangeTrust)(nil),      // 7: cairn.v1.ChangeTrust
+	(*Ticket)(nil),           // 8: cairn.v1.Ticket
+	(*KeyPermit)(nil),        // 9: cairn.v1.KeyPermit
+	(*PermitKeyRequest)(nil), // 10: cairn.v1.PermitKeyRequest
+	(*PermitKeyReply)(nil),   // 11: cairn.v1.PermitKeyReply
+	(*FetchKeyReply)(nil),    // 12: cairn.v1.FetchKeyReply
+	(*Door)(nil),             // 13: cairn.v1.Door
+	(*JoinRequest)(nil),      // 14: cairn.v1.JoinRequest
+	(*JoinReply)(nil),        // 15: cairn.v1.JoinReply
+	(*Join)(nil),             // 16: cairn.v1.Join
+	(*ChangeKeyRequest)(nil), // 17: cairn.v1.ChangeKeyRequest
+	(*ChangeKeyReply)(nil),   // 18: cairn.v1.ChangeKeyReply
+	(*KeyChange)(nil),        // 19: cairn.v1.KeyChange
+	(*FirstKeys)(nil),        // 20: cairn.v1.FirstKeys
+	(*Grant)(nil),            // 21: cairn.v1.Grant
+	(*Grants)(nil),           // 22: cairn.v1.Grants
+	nil,                      // 23: cairn.v1.Trust.LocalRolesEntry
 }
 var file_proto_pb_trust_proto_depIdxs = []int32{
 	1,  // 0: cairn.v1.Trust.keys:type_name -> cairn.v1.Identity
-	1,  // 1: cairn.v1.ChangeTrust.add:type_name -> cairn.v1.Identity
-	8,  // 2: cairn.v1.Ticket.doors:type_name -> cairn.v1.Door
-	4,  // 3: cairn.v1.Ticket.permits:type_name -> cairn.v1.KeyPermit
-	4,  // 4: cairn.v1.PermitKeyReply.permit:type_name -> cairn.v1.KeyPermit
-	0,  // 5: cairn.v1.JoinReply.trust:type_name -> cairn.v1.Trust
-	1,  // 6: cairn.v1.Join.who:type_name -> cairn.v1.Identity
-	0,  // 7: cairn.v1.ChangeKeyReply.trust:type_name -> cairn.v1.Trust
-	0,  // 8: cairn.v1.FirstKeys.trust:type_name -> cairn.v1.Trust
-	16, // 9: cairn.v1.Grants.grants:type_name -> cairn.v1.Grant
-	10, // [10:10] is the sub-list for method output_type
-	10, // [10:10] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	23, // 1: cairn.v1.Trust.local_roles:type_name -> cairn.v1.Trust.LocalRolesEntry
+	5,  // 2: cairn.v1.RecordKeyUse.uses:type_name -> cairn.v1.KeyUse
+	1,  // 3: cairn.v1.Credential.identity:type_name -> cairn.v1.Identity
+	1,  // 4: cairn.v1.ChangeTrust.add:type_name -> cairn.v1.Identity
+	13, // 5: cairn.v1.Ticket.doors:type_name -> cairn.v1.Door
+	9,  // 6: cairn.v1.Ticket.permits:type_name -> cairn.v1.KeyPermit
+	9,  // 7: cairn.v1.PermitKeyReply.permit:type_name -> cairn.v1.KeyPermit
+	0,  // 8: cairn.v1.JoinReply.trust:type_name -> cairn.v1.Trust
+	1,  // 9: cairn.v1.Join.who:type_name -> cairn.v1.Identity
+	0,  // 10: cairn.v1.ChangeKeyReply.trust:type_name -> cairn.v1.Trust
+	0,  // 11: cairn.v1.FirstKeys.trust:type_name -> cairn.v1.Trust
+	21, // 12: cairn.v1.Grants.grants:type_name -> cairn.v1.Grant
+	13, // [13:13] is the sub-list for method output_type
+	13, // [13:13] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_trust_proto_init() }
@@ -1338,7 +1691,7 @@ func file_proto_pb_trust_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_trust_proto_rawDesc), len(file_proto_pb_trust_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   18,
+			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
