@@ -830,6 +830,7 @@ type Volume struct {
 	KeysUnverified  bool                   `protobuf:"varint,713,opt,name=keys_unverified,json=keysUnverified,proto3" json:"keys_unverified,omitempty"`   // the key names here and in its layers must be compared with the headers
 	TailNotRekeyed  bool                   `protobuf:"varint,715,opt,name=tail_not_rekeyed,json=tailNotRekeyed,proto3" json:"tail_not_rekeyed,omitempty"` // a rekey skips the part that a shrink hides; undoing the shrink resumes the rekey
 	OriginKeys      []string               `protobuf:"bytes,714,rep,name=origin_keys,json=originKeys,proto3" json:"origin_keys,omitempty"`                // keys that a clone needs to read its origins; in query replies only
+	KeyCheck        []byte                 `protobuf:"bytes,1700,opt,name=key_check,json=keyCheck,proto3" json:"key_check,omitempty"`                     // its header is authenticated and has the data key that this identifies; empty: not known
 	Parting         bool                   `protobuf:"varint,290,opt,name=parting,proto3" json:"parting,omitempty"`                                       // a clone that reads with another tenant's key, and is being flattened
 	Client          string                 `protobuf:"bytes,300,opt,name=client,proto3" json:"client,omitempty"`                                          // the external client that has it open, through one gateway at a time; "" if none
 	Unleased        bool                   `protobuf:"varint,301,opt,name=unleased,proto3" json:"unleased,omitempty"`                                     // for an external client: the gateway confirms each read with the replicas, so a failover waits for no lease
@@ -1202,6 +1203,13 @@ func (x *Volume) GetTailNotRekeyed() bool {
 func (x *Volume) GetOriginKeys() []string {
 	if x != nil {
 		return x.OriginKeys
+	}
+	return nil
+}
+
+func (x *Volume) GetKeyCheck() []byte {
+	if x != nil {
+		return x.KeyCheck
 	}
 	return nil
 }
@@ -5778,6 +5786,7 @@ type RecordKeys struct {
 	Snapshots     []*LayerKeys           `protobuf:"bytes,4,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
 	PartlyPlain   bool                   `protobuf:"varint,5,opt,name=partly_plain,json=partlyPlain,proto3" json:"partly_plain,omitempty"` // as in Volume
 	Rewritten     bool                   `protobuf:"varint,6,opt,name=rewritten,proto3" json:"rewritten,omitempty"`                        // no block has an older key than the newest: a rekey is complete
+	KeyCheck      []byte                 `protobuf:"bytes,1700,opt,name=key_check,json=keyCheck,proto3" json:"key_check,omitempty"`        // as in Volume; empty: no change
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5852,6 +5861,13 @@ func (x *RecordKeys) GetRewritten() bool {
 		return x.Rewritten
 	}
 	return false
+}
+
+func (x *RecordKeys) GetKeyCheck() []byte {
+	if x != nil {
+		return x.KeyCheck
+	}
+	return nil
 }
 
 // LayerKeys names the keys that wrap the header of a snapshot. It is empty if the snapshot has no
@@ -6044,6 +6060,7 @@ type TrustVolume struct {
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	Header        *Header                `protobuf:"bytes,2,opt,name=header,proto3" json:"header,omitempty"`
 	Found         *FoundVolume           `protobuf:"bytes,720,opt,name=found,proto3" json:"found,omitempty"`
+	AcceptHeader  bool                   `protobuf:"varint,1700,opt,name=accept_header,json=acceptHeader,proto3" json:"accept_header,omitempty"` // do only this: believe its encryption headers as they are on the stores; from state version 7 on
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6097,6 +6114,13 @@ func (x *TrustVolume) GetFound() *FoundVolume {
 		return x.Found
 	}
 	return nil
+}
+
+func (x *TrustVolume) GetAcceptHeader() bool {
+	if x != nil {
+		return x.AcceptHeader
+	}
+	return false
 }
 
 // FoundVolume is a restored volume as found on its stores (chunk/survey); from state version 7 on.
@@ -12474,7 +12498,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aFilling\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\x1a\n" +
 	"\breplaces\x18\x02 \x01(\fR\breplaces\x12\x12\n" +
-	"\x04wish\x18P \x01(\bR\x04wish\"\xb9\x0e\n" +
+	"\x04wish\x18P \x01(\bR\x04wish\"\xd7\x0e\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +
@@ -12536,7 +12560,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x0fkeys_unverified\x18\xc9\x05 \x01(\bR\x0ekeysUnverified\x12)\n" +
 	"\x10tail_not_rekeyed\x18\xcb\x05 \x01(\bR\x0etailNotRekeyed\x12 \n" +
 	"\vorigin_keys\x18\xca\x05 \x03(\tR\n" +
-	"originKeys\x12\x19\n" +
+	"originKeys\x12\x1c\n" +
+	"\tkey_check\x18\xa4\r \x01(\fR\bkeyCheck\x12\x19\n" +
 	"\aparting\x18\xa2\x02 \x01(\bR\aparting\x12\x17\n" +
 	"\x06client\x18\xac\x02 \x01(\tR\x06client\x12\x1b\n" +
 	"\bunleased\x18\xad\x02 \x01(\bR\bunleased\x12\x15\n" +
@@ -12956,7 +12981,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x1d\n" +
 	"\n" +
-	"wrapped_by\x18\x03 \x01(\tR\twrappedBy\"\xc7\x01\n" +
+	"wrapped_by\x18\x03 \x01(\tR\twrappedBy\"\xe5\x01\n" +
 	"\n" +
 	"RecordKeys\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
@@ -12964,7 +12989,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04keys\x18\x03 \x03(\tR\x04keys\x121\n" +
 	"\tsnapshots\x18\x04 \x03(\v2\x13.cairn.v1.LayerKeysR\tsnapshots\x12!\n" +
 	"\fpartly_plain\x18\x05 \x01(\bR\vpartlyPlain\x12\x1c\n" +
-	"\trewritten\x18\x06 \x01(\bR\trewritten\"5\n" +
+	"\trewritten\x18\x06 \x01(\bR\trewritten\x12\x1c\n" +
+	"\tkey_check\x18\xa4\r \x01(\fR\bkeyCheck\"5\n" +
 	"\tLayerKeys\x12\x14\n" +
 	"\x05layer\x18\x01 \x01(\rR\x05layer\x12\x12\n" +
 	"\x04keys\x18\x02 \x03(\tR\x04keys\"&\n" +
@@ -12981,11 +13007,12 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\v_wrapped_byB\f\n" +
 	"\n" +
 	"_cpu_quotaB\x15\n" +
-	"\x13_memory_quota_bytes\"}\n" +
+	"\x13_memory_quota_bytes\"\xa3\x01\n" +
 	"\vTrustVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12(\n" +
 	"\x06header\x18\x02 \x01(\v2\x10.cairn.v1.HeaderR\x06header\x12,\n" +
-	"\x05found\x18\xd0\x05 \x01(\v2\x15.cairn.v1.FoundVolumeR\x05found\"\x8f\x02\n" +
+	"\x05found\x18\xd0\x05 \x01(\v2\x15.cairn.v1.FoundVolumeR\x05found\x12$\n" +
+	"\raccept_header\x18\xa4\r \x01(\bR\facceptHeader\"\x8f\x02\n" +
 	"\vFoundVolume\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12'\n" +
 	"\x06layers\x18\x02 \x03(\v2\x0f.cairn.v1.LayerR\x06layers\x12\x1d\n" +

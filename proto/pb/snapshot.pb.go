@@ -141,6 +141,7 @@ type Layer struct {
 	CreatedUnixNs int64                  `protobuf:"varint,6,opt,name=created_unix_ns,json=createdUnixNs,proto3" json:"created_unix_ns,omitempty"`
 	SizeBytes     uint64                 `protobuf:"varint,7,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"` // of the volume when the snapshot was taken
 	Keys          []string               `protobuf:"bytes,710,rep,name=keys,proto3" json:"keys,omitempty"`                           // that wrap the header as this layer shows it; empty: it has none, or see Volume.keys_unverified
+	KeyCheck      []byte                 `protobuf:"bytes,1700,opt,name=key_check,json=keyCheck,proto3" json:"key_check,omitempty"`  // as in Volume, for the header as this layer shows it
 	OverCut       bool                   `protobuf:"varint,150,opt,name=over_cut,json=overCut,proto3" json:"over_cut,omitempty"`     // a snapshot taken while a shrink could be undone; it holds the cut-off data beyond size_bytes
 	MayStay       bool                   `protobuf:"varint,820,opt,name=may_stay,json=mayStay,proto3" json:"may_stay,omitempty"`     // deleted, and its child may move down into it; from state version 7 on
 	Kept          bool                   `protobuf:"varint,821,opt,name=kept,proto3" json:"kept,omitempty"`                          // deleted, with no merge to do: its child has moved down into it, or is a small top
@@ -233,6 +234,13 @@ func (x *Layer) GetSizeBytes() uint64 {
 func (x *Layer) GetKeys() []string {
 	if x != nil {
 		return x.Keys
+	}
+	return nil
+}
+
+func (x *Layer) GetKeyCheck() []byte {
+	if x != nil {
+		return x.KeyCheck
 	}
 	return nil
 }
@@ -1283,7 +1291,7 @@ var File_proto_pb_snapshot_proto protoreflect.FileDescriptor
 
 const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\n" +
-	"\x17proto/pb/snapshot.proto\x12\bcairn.v1\"\xfe\x02\n" +
+	"\x17proto/pb/snapshot.proto\x12\bcairn.v1\"\x9c\x03\n" +
 	"\x05Layer\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x1d\n" +
 	"\n" +
@@ -1294,7 +1302,8 @@ const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\x0fcreated_unix_ns\x18\x06 \x01(\x03R\rcreatedUnixNs\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\a \x01(\x04R\tsizeBytes\x12\x13\n" +
-	"\x04keys\x18\xc6\x05 \x03(\tR\x04keys\x12\x1a\n" +
+	"\x04keys\x18\xc6\x05 \x03(\tR\x04keys\x12\x1c\n" +
+	"\tkey_check\x18\xa4\r \x01(\fR\bkeyCheck\x12\x1a\n" +
 	"\bover_cut\x18\x96\x01 \x01(\bR\aoverCut\x12\x1a\n" +
 	"\bmay_stay\x18\xb4\x06 \x01(\bR\amayStay\x12\x13\n" +
 	"\x04kept\x18\xb5\x06 \x01(\bR\x04kept\x12\x17\n" +
