@@ -193,7 +193,7 @@ func (x ChunkMove_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChunkMove_Step.Descriptor instead.
 func (ChunkMove_Step) EnumDescriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72, 0}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73, 0}
 }
 
 type Store struct {
@@ -807,36 +807,39 @@ type Volume struct {
 	Tags            map[string]string      `protobuf:"bytes,41,rep,name=tags,proto3" json:"tags,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Thick           bool                   `protobuf:"varint,42,opt,name=thick,proto3" json:"thick,omitempty"`
 	Qos             *Qos                   `protobuf:"bytes,43,opt,name=qos,proto3" json:"qos,omitempty"`
-	DeletedUnixNs   int64                  `protobuf:"varint,44,opt,name=deleted_unix_ns,json=deletedUnixNs,proto3" json:"deleted_unix_ns,omitempty"`     // 0 if it is not deleted
-	PurgeUnixNs     int64                  `protobuf:"varint,45,opt,name=purge_unix_ns,json=purgeUnixNs,proto3" json:"purge_unix_ns,omitempty"`           // when a deleted volume is removed permanently
-	ShrunkFrom      uint64                 `protobuf:"varint,46,opt,name=shrunk_from,json=shrunkFrom,proto3" json:"shrunk_from,omitempty"`                // bytes; > 0: a shrink can be undone
-	UndoUnixNs      int64                  `protobuf:"varint,47,opt,name=undo_unix_ns,json=undoUnixNs,proto3" json:"undo_unix_ns,omitempty"`              // deadline for undoing the shrink
-	Cuts            uint32                 `protobuf:"varint,49,opt,name=cuts,proto3" json:"cuts,omitempty"`                                              // number of shrinks that have become final
-	CutUpto         uint64                 `protobuf:"varint,50,opt,name=cut_upto,json=cutUpto,proto3" json:"cut_upto,omitempty"`                         // the highest chunk id that the last final shrink may have removed
-	RestoredUnixNs  int64                  `protobuf:"varint,48,opt,name=restored_unix_ns,json=restoredUnixNs,proto3" json:"restored_unix_ns,omitempty"`  // time of the metadata backup that it was restored from, until it is trusted
-	Layers          []*Layer               `protobuf:"bytes,60,rep,name=layers,proto3" json:"layers,omitempty"`                                           // empty: only layer 0, the top
-	Top             uint32                 `protobuf:"varint,61,opt,name=top,proto3" json:"top,omitempty"`                                                // the layer a new writer writes to
-	LastLayer       uint32                 `protobuf:"varint,62,opt,name=last_layer,json=lastLayer,proto3" json:"last_layer,omitempty"`                   // the highest layer id ever assigned
-	Origin          *Origin                `protobuf:"bytes,63,opt,name=origin,proto3" json:"origin,omitempty"`                                           // of a clone
-	Recovered       *Recovered             `protobuf:"bytes,150,opt,name=recovered,proto3" json:"recovered,omitempty"`                                    // out-of-sync replicas were forced back into service; until the volume is trusted
-	WriterHost      string                 `protobuf:"bytes,220,opt,name=writer_host,json=writerHost,proto3" json:"writer_host,omitempty"`                // the last host that attached it, other than for a repair or a command
-	WriterEpoch     uint32                 `protobuf:"varint,221,opt,name=writer_epoch,json=writerEpoch,proto3" json:"writer_epoch,omitempty"`            // the epoch since which no other host has done so
-	ReplicasWanted  uint32                 `protobuf:"varint,160,opt,name=replicas_wanted,json=replicasWanted,proto3" json:"replicas_wanted,omitempty"`   // the replica count that it grows to when possible; 0 if it has reached it
-	WrappedBy       string                 `protobuf:"bytes,230,opt,name=wrapped_by,json=wrappedBy,proto3" json:"wrapped_by,omitempty"`                   // name of the key that wraps the data keys in its header; "" if unencrypted
-	WasPlain        bool                   `protobuf:"varint,231,opt,name=was_plain,json=wasPlain,proto3" json:"was_plain,omitempty"`                     // some blocks may date from before it was encrypted
-	OtherKeys       []string               `protobuf:"bytes,710,rep,name=other_keys,json=otherKeys,proto3" json:"other_keys,omitempty"`                   // keys that may wrap the header instead of wrapped_by, while a rekey changes it
-	Rekeying        bool                   `protobuf:"varint,711,opt,name=rekeying,proto3" json:"rekeying,omitempty"`                                     // a rekey has begun and has not rewritten every block yet
-	PartlyPlain     bool                   `protobuf:"varint,712,opt,name=partly_plain,json=partlyPlain,proto3" json:"partly_plain,omitempty"`            // it is encrypted, but still has visible unencrypted blocks
-	KeysUnverified  bool                   `protobuf:"varint,713,opt,name=keys_unverified,json=keysUnverified,proto3" json:"keys_unverified,omitempty"`   // the key names here and in its layers must be compared with the headers
-	TailNotRekeyed  bool                   `protobuf:"varint,715,opt,name=tail_not_rekeyed,json=tailNotRekeyed,proto3" json:"tail_not_rekeyed,omitempty"` // a rekey skips the part that a shrink hides; undoing the shrink resumes the rekey
-	OriginKeys      []string               `protobuf:"bytes,714,rep,name=origin_keys,json=originKeys,proto3" json:"origin_keys,omitempty"`                // keys that a clone needs to read its origins; in query replies only
-	KeyCheck        []byte                 `protobuf:"bytes,1700,opt,name=key_check,json=keyCheck,proto3" json:"key_check,omitempty"`                     // its header is authenticated and has the data key that this identifies; empty: not known
-	Parting         bool                   `protobuf:"varint,290,opt,name=parting,proto3" json:"parting,omitempty"`                                       // a clone that reads with another tenant's key, and is being flattened
-	Client          string                 `protobuf:"bytes,300,opt,name=client,proto3" json:"client,omitempty"`                                          // the external client that has it open, through one gateway at a time; "" if none
-	Unleased        bool                   `protobuf:"varint,301,opt,name=unleased,proto3" json:"unleased,omitempty"`                                     // for an external client: the gateway confirms each read with the replicas, so a failover waits for no lease
-	Owner           string                 `protobuf:"bytes,800,opt,name=owner,proto3" json:"owner,omitempty"`                                            // "task:ID" while a task is creating it; it is removed unless that task completes
-	SharedWith      []string               `protobuf:"bytes,1600,rep,name=shared_with,json=sharedWith,proto3" json:"shared_with,omitempty"`               // of an image: the tenants that may clone it, or "*" for all
-	Health          *VolumeHealth          `protobuf:"bytes,760,opt,name=health,proto3" json:"health,omitempty"`                                          // only in replies to with_health; never stored
+	DeletedUnixNs   int64                  `protobuf:"varint,44,opt,name=deleted_unix_ns,json=deletedUnixNs,proto3" json:"deleted_unix_ns,omitempty"`        // 0 if it is not deleted
+	PurgeUnixNs     int64                  `protobuf:"varint,45,opt,name=purge_unix_ns,json=purgeUnixNs,proto3" json:"purge_unix_ns,omitempty"`              // when a deleted volume is removed permanently
+	ShrunkFrom      uint64                 `protobuf:"varint,46,opt,name=shrunk_from,json=shrunkFrom,proto3" json:"shrunk_from,omitempty"`                   // bytes; > 0: a shrink can be undone
+	UndoUnixNs      int64                  `protobuf:"varint,47,opt,name=undo_unix_ns,json=undoUnixNs,proto3" json:"undo_unix_ns,omitempty"`                 // deadline for undoing the shrink
+	Cuts            uint32                 `protobuf:"varint,49,opt,name=cuts,proto3" json:"cuts,omitempty"`                                                 // number of shrinks that have become final
+	CutUpto         uint64                 `protobuf:"varint,50,opt,name=cut_upto,json=cutUpto,proto3" json:"cut_upto,omitempty"`                            // the highest chunk id that the last final shrink may have removed
+	RestoredUnixNs  int64                  `protobuf:"varint,48,opt,name=restored_unix_ns,json=restoredUnixNs,proto3" json:"restored_unix_ns,omitempty"`     // time of the metadata backup that it was restored from, until it is trusted
+	Layers          []*Layer               `protobuf:"bytes,60,rep,name=layers,proto3" json:"layers,omitempty"`                                              // empty: only layer 0, the top
+	Top             uint32                 `protobuf:"varint,61,opt,name=top,proto3" json:"top,omitempty"`                                                   // the layer a new writer writes to
+	LastLayer       uint32                 `protobuf:"varint,62,opt,name=last_layer,json=lastLayer,proto3" json:"last_layer,omitempty"`                      // the highest layer id ever assigned
+	Origin          *Origin                `protobuf:"bytes,63,opt,name=origin,proto3" json:"origin,omitempty"`                                              // of a clone
+	Recovered       *Recovered             `protobuf:"bytes,150,opt,name=recovered,proto3" json:"recovered,omitempty"`                                       // out-of-sync replicas were forced back into service; until the volume is trusted
+	WriterHost      string                 `protobuf:"bytes,220,opt,name=writer_host,json=writerHost,proto3" json:"writer_host,omitempty"`                   // the last host that attached it, other than for a repair or a command
+	WriterEpoch     uint32                 `protobuf:"varint,221,opt,name=writer_epoch,json=writerEpoch,proto3" json:"writer_epoch,omitempty"`               // the epoch since which no other host has done so
+	ReplicasWanted  uint32                 `protobuf:"varint,160,opt,name=replicas_wanted,json=replicasWanted,proto3" json:"replicas_wanted,omitempty"`      // the replica count that it grows to when possible; 0 if it has reached it
+	WrappedBy       string                 `protobuf:"bytes,230,opt,name=wrapped_by,json=wrappedBy,proto3" json:"wrapped_by,omitempty"`                      // name of the key that wraps the data keys in its header; "" if unencrypted
+	WasPlain        bool                   `protobuf:"varint,231,opt,name=was_plain,json=wasPlain,proto3" json:"was_plain,omitempty"`                        // some blocks may date from before it was encrypted
+	OtherKeys       []string               `protobuf:"bytes,710,rep,name=other_keys,json=otherKeys,proto3" json:"other_keys,omitempty"`                      // keys that may wrap the header instead of wrapped_by, while a rekey changes it
+	Rekeying        bool                   `protobuf:"varint,711,opt,name=rekeying,proto3" json:"rekeying,omitempty"`                                        // a rekey has begun and has not rewritten every block yet
+	PartlyPlain     bool                   `protobuf:"varint,712,opt,name=partly_plain,json=partlyPlain,proto3" json:"partly_plain,omitempty"`               // it is encrypted, but still has visible unencrypted blocks
+	KeysUnverified  bool                   `protobuf:"varint,713,opt,name=keys_unverified,json=keysUnverified,proto3" json:"keys_unverified,omitempty"`      // the key names here and in its layers must be compared with the headers
+	TailNotRekeyed  bool                   `protobuf:"varint,715,opt,name=tail_not_rekeyed,json=tailNotRekeyed,proto3" json:"tail_not_rekeyed,omitempty"`    // a rekey skips the part that a shrink hides; undoing the shrink resumes the rekey
+	OriginKeys      []string               `protobuf:"bytes,714,rep,name=origin_keys,json=originKeys,proto3" json:"origin_keys,omitempty"`                   // keys that a clone needs to read its origins; in query replies only
+	KeyCheck        []byte                 `protobuf:"bytes,1700,opt,name=key_check,json=keyCheck,proto3" json:"key_check,omitempty"`                        // its header is authenticated and has the data key that this identifies; empty: not known
+	Parting         bool                   `protobuf:"varint,290,opt,name=parting,proto3" json:"parting,omitempty"`                                          // a clone that reads with another tenant's key, and is being flattened
+	Client          string                 `protobuf:"bytes,300,opt,name=client,proto3" json:"client,omitempty"`                                             // the external client that has it open, through one gateway at a time; "" if none
+	Unleased        bool                   `protobuf:"varint,301,opt,name=unleased,proto3" json:"unleased,omitempty"`                                        // for an external client: the gateway confirms each read with the replicas, so a failover waits for no lease
+	Owner           string                 `protobuf:"bytes,800,opt,name=owner,proto3" json:"owner,omitempty"`                                               // "task:ID" while a task is creating it; it is removed unless that task completes
+	SharedWith      []string               `protobuf:"bytes,1600,rep,name=shared_with,json=sharedWith,proto3" json:"shared_with,omitempty"`                  // of an image: the tenants that may clone it, or "*" for all
+	Health          *VolumeHealth          `protobuf:"bytes,760,opt,name=health,proto3" json:"health,omitempty"`                                             // only in replies to with_health; never stored
+	Prolonged       bool                   `protobuf:"varint,1620,opt,name=prolonged,proto3" json:"prolonged,omitempty"`                                     // it is deleted, and the minimum undelete period keeps it for longer than was asked
+	Unfinished      bool                   `protobuf:"varint,1621,opt,name=unfinished,proto3" json:"unfinished,omitempty"`                                   // it was created for an import or a restore that has not completed
+	TailKeptUnixNs  int64                  `protobuf:"varint,1622,opt,name=tail_kept_unix_ns,json=tailKeptUnixNs,proto3" json:"tail_kept_unix_ns,omitempty"` // until then, only an administrator can make its shrink final
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1256,6 +1259,27 @@ func (x *Volume) GetHealth() *VolumeHealth {
 	return nil
 }
 
+func (x *Volume) GetProlonged() bool {
+	if x != nil {
+		return x.Prolonged
+	}
+	return false
+}
+
+func (x *Volume) GetUnfinished() bool {
+	if x != nil {
+		return x.Unfinished
+	}
+	return false
+}
+
+func (x *Volume) GetTailKeptUnixNs() int64 {
+	if x != nil {
+		return x.TailKeptUnixNs
+	}
+	return 0
+}
+
 // VolumeHealth is a volume's state as the metadata leader assesses it (package meta/leader).
 type VolumeHealth struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1493,8 +1517,17 @@ type Tenant struct {
 	WrappedBy          string                 `protobuf:"bytes,230,opt,name=wrapped_by,json=wrappedBy,proto3" json:"wrapped_by,omitempty"`                         // its new volumes are encrypted under this key; "" to encrypt only on request
 	CpuQuota           uint32                 `protobuf:"varint,240,opt,name=cpu_quota,json=cpuQuota,proto3" json:"cpu_quota,omitempty"`                           // for the vCPUs of its VMs that should be running; 0 for none
 	MemoryQuotaBytes   uint64                 `protobuf:"varint,241,opt,name=memory_quota_bytes,json=memoryQuotaBytes,proto3" json:"memory_quota_bytes,omitempty"` // for their memory; 0 for none
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// From state version 7 on. For the limits, 0 means none.
+	VolumeQuota       uint64  `protobuf:"varint,1620,opt,name=volume_quota,json=volumeQuota,proto3" json:"volume_quota,omitempty"`                       // for volumes, which includes deleted ones
+	SnapshotQuota     uint64  `protobuf:"varint,1621,opt,name=snapshot_quota,json=snapshotQuota,proto3" json:"snapshot_quota,omitempty"`                 // for snapshots
+	VmQuota           uint64  `protobuf:"varint,1622,opt,name=vm_quota,json=vmQuota,proto3" json:"vm_quota,omitempty"`                                   // for vms
+	IopsMax           uint64  `protobuf:"varint,1623,opt,name=iops_max,json=iopsMax,proto3" json:"iops_max,omitempty"`                                   // for each of its volumes
+	BytesPerSecondMax uint64  `protobuf:"varint,1624,opt,name=bytes_per_second_max,json=bytesPerSecondMax,proto3" json:"bytes_per_second_max,omitempty"` // for each of its volumes
+	Snapshots         uint64  `protobuf:"varint,1625,opt,name=snapshots,proto3" json:"snapshots,omitempty"`                                              // of its volumes, whoever owns them
+	Vms               uint64  `protobuf:"varint,1626,opt,name=vms,proto3" json:"vms,omitempty"`                                                          // including stopped ones and those that can be undeleted; only in replies
+	StoredBytes       *uint64 `protobuf:"varint,1627,opt,name=stored_bytes,json=storedBytes,proto3,oneof" json:"stored_bytes,omitempty"`                 // on the stores, with replicas and snapshots, if the leader has measured it; only in replies
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *Tenant) Reset() {
@@ -1593,6 +1626,62 @@ func (x *Tenant) GetCpuQuota() uint32 {
 func (x *Tenant) GetMemoryQuotaBytes() uint64 {
 	if x != nil {
 		return x.MemoryQuotaBytes
+	}
+	return 0
+}
+
+func (x *Tenant) GetVolumeQuota() uint64 {
+	if x != nil {
+		return x.VolumeQuota
+	}
+	return 0
+}
+
+func (x *Tenant) GetSnapshotQuota() uint64 {
+	if x != nil {
+		return x.SnapshotQuota
+	}
+	return 0
+}
+
+func (x *Tenant) GetVmQuota() uint64 {
+	if x != nil {
+		return x.VmQuota
+	}
+	return 0
+}
+
+func (x *Tenant) GetIopsMax() uint64 {
+	if x != nil {
+		return x.IopsMax
+	}
+	return 0
+}
+
+func (x *Tenant) GetBytesPerSecondMax() uint64 {
+	if x != nil {
+		return x.BytesPerSecondMax
+	}
+	return 0
+}
+
+func (x *Tenant) GetSnapshots() uint64 {
+	if x != nil {
+		return x.Snapshots
+	}
+	return 0
+}
+
+func (x *Tenant) GetVms() uint64 {
+	if x != nil {
+		return x.Vms
+	}
+	return 0
+}
+
+func (x *Tenant) GetStoredBytes() uint64 {
+	if x != nil && x.StoredBytes != nil {
+		return *x.StoredBytes
 	}
 	return 0
 }
@@ -2802,6 +2891,8 @@ type Command struct {
 	Owner        string                 `protobuf:"bytes,280,opt,name=owner,proto3" json:"owner,omitempty"`                                   // set by the leader: the session's owner; "" for a metadata node, or without authentication
 	Task         *TaskAttempt           `protobuf:"bytes,800,opt,name=task,proto3" json:"task,omitempty"`                                     // set by a worker: the command acts with this task's rights
 	TaskProgress *TaskProgress          `protobuf:"bytes,805,opt,name=task_progress,json=taskProgress,proto3" json:"task_progress,omitempty"` // with task: recorded in the same entry if the command succeeds
+	NotAdmin     bool                   `protobuf:"varint,1621,opt,name=not_admin,json=notAdmin,proto3" json:"not_admin,omitempty"`           // set by the leader: the minimum undelete period applies to the caller
+	ByTenant     bool                   `protobuf:"varint,1622,opt,name=by_tenant,json=byTenant,proto3" json:"by_tenant,omitempty"`           // set by the leader: the caller is a tenant's user or task
 	// Types that are valid to be assigned to Op:
 	//
 	//	*Command_OpenSession
@@ -2831,6 +2922,7 @@ type Command struct {
 	//	*Command_UpdateVolume
 	//	*Command_ShareImage
 	//	*Command_SetTenant
+	//	*Command_SetRetention
 	//	*Command_TrustVolume
 	//	*Command_DroppedCopies
 	//	*Command_MoveChunks
@@ -2978,6 +3070,20 @@ func (x *Command) GetTaskProgress() *TaskProgress {
 		return x.TaskProgress
 	}
 	return nil
+}
+
+func (x *Command) GetNotAdmin() bool {
+	if x != nil {
+		return x.NotAdmin
+	}
+	return false
+}
+
+func (x *Command) GetByTenant() bool {
+	if x != nil {
+		return x.ByTenant
+	}
+	return false
 }
 
 func (x *Command) GetOp() isCommand_Op {
@@ -3225,6 +3331,15 @@ func (x *Command) GetSetTenant() *SetTenant {
 	if x != nil {
 		if x, ok := x.Op.(*Command_SetTenant); ok {
 			return x.SetTenant
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetSetRetention() *SetRetention {
+	if x != nil {
+		if x, ok := x.Op.(*Command_SetRetention); ok {
+			return x.SetRetention
 		}
 	}
 	return nil
@@ -3864,6 +3979,10 @@ type Command_SetTenant struct {
 	SetTenant *SetTenant `protobuf:"bytes,51,opt,name=set_tenant,json=setTenant,proto3,oneof"`
 }
 
+type Command_SetRetention struct {
+	SetRetention *SetRetention `protobuf:"bytes,1620,opt,name=set_retention,json=setRetention,proto3,oneof"`
+}
+
 type Command_TrustVolume struct {
 	TrustVolume *TrustVolume `protobuf:"bytes,52,opt,name=trust_volume,json=trustVolume,proto3,oneof"`
 }
@@ -4149,6 +4268,8 @@ func (*Command_UpdateVolume) isCommand_Op() {}
 func (*Command_ShareImage) isCommand_Op() {}
 
 func (*Command_SetTenant) isCommand_Op() {}
+
+func (*Command_SetRetention) isCommand_Op() {}
 
 func (*Command_TrustVolume) isCommand_Op() {}
 
@@ -5350,6 +5471,7 @@ type ShrinkVolume struct {
 	SizeBytes     uint64                 `protobuf:"varint,3,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	DiscardTail   bool                   `protobuf:"varint,4,opt,name=discard_tail,json=discardTail,proto3" json:"discard_tail,omitempty"` // data may be cut off; only at a chunk boundary
 	KeepSeconds   int64                  `protobuf:"varint,5,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"` // how long undo is possible
+	ByAdmin       bool                   `protobuf:"varint,1620,opt,name=by_admin,json=byAdmin,proto3" json:"by_admin,omitempty"`          // an administrator has asked the host for it, so no minimum period applies
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5417,6 +5539,13 @@ func (x *ShrinkVolume) GetKeepSeconds() int64 {
 		return x.KeepSeconds
 	}
 	return 0
+}
+
+func (x *ShrinkVolume) GetByAdmin() bool {
+	if x != nil {
+		return x.ByAdmin
+	}
+	return false
 }
 
 type UndoShrink struct {
@@ -5978,8 +6107,14 @@ type SetTenant struct {
 	WrappedBy          *string                `protobuf:"bytes,230,opt,name=wrapped_by,json=wrappedBy,proto3,oneof" json:"wrapped_by,omitempty"`                         // as in Tenant; unchanged if not set
 	CpuQuota           *uint32                `protobuf:"varint,240,opt,name=cpu_quota,json=cpuQuota,proto3,oneof" json:"cpu_quota,omitempty"`                           // unchanged if not set
 	MemoryQuotaBytes   *uint64                `protobuf:"varint,241,opt,name=memory_quota_bytes,json=memoryQuotaBytes,proto3,oneof" json:"memory_quota_bytes,omitempty"` // unchanged if not set
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// As in Tenant, and unchanged if not set. From state version 7 on.
+	VolumeQuota       *uint64 `protobuf:"varint,1620,opt,name=volume_quota,json=volumeQuota,proto3,oneof" json:"volume_quota,omitempty"`
+	SnapshotQuota     *uint64 `protobuf:"varint,1621,opt,name=snapshot_quota,json=snapshotQuota,proto3,oneof" json:"snapshot_quota,omitempty"`
+	VmQuota           *uint64 `protobuf:"varint,1622,opt,name=vm_quota,json=vmQuota,proto3,oneof" json:"vm_quota,omitempty"`
+	IopsMax           *uint64 `protobuf:"varint,1623,opt,name=iops_max,json=iopsMax,proto3,oneof" json:"iops_max,omitempty"`
+	BytesPerSecondMax *uint64 `protobuf:"varint,1624,opt,name=bytes_per_second_max,json=bytesPerSecondMax,proto3,oneof" json:"bytes_per_second_max,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *SetTenant) Reset() {
@@ -6050,6 +6185,41 @@ func (x *SetTenant) GetCpuQuota() uint32 {
 func (x *SetTenant) GetMemoryQuotaBytes() uint64 {
 	if x != nil && x.MemoryQuotaBytes != nil {
 		return *x.MemoryQuotaBytes
+	}
+	return 0
+}
+
+func (x *SetTenant) GetVolumeQuota() uint64 {
+	if x != nil && x.VolumeQuota != nil {
+		return *x.VolumeQuota
+	}
+	return 0
+}
+
+func (x *SetTenant) GetSnapshotQuota() uint64 {
+	if x != nil && x.SnapshotQuota != nil {
+		return *x.SnapshotQuota
+	}
+	return 0
+}
+
+func (x *SetTenant) GetVmQuota() uint64 {
+	if x != nil && x.VmQuota != nil {
+		return *x.VmQuota
+	}
+	return 0
+}
+
+func (x *SetTenant) GetIopsMax() uint64 {
+	if x != nil && x.IopsMax != nil {
+		return *x.IopsMax
+	}
+	return 0
+}
+
+func (x *SetTenant) GetBytesPerSecondMax() uint64 {
+	if x != nil && x.BytesPerSecondMax != nil {
+		return *x.BytesPerSecondMax
 	}
 	return 0
 }
@@ -6999,6 +7169,7 @@ type DeleteVolume struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	KeepSeconds   int64                  `protobuf:"varint,40,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"`
+	Discard       bool                   `protobuf:"varint,1620,opt,name=discard,proto3" json:"discard,omitempty"` // the command that has just created it has failed; if it is new and unused, no minimum period applies
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7047,6 +7218,58 @@ func (x *DeleteVolume) GetKeepSeconds() int64 {
 	return 0
 }
 
+func (x *DeleteVolume) GetDiscard() bool {
+	if x != nil {
+		return x.Discard
+	}
+	return false
+}
+
+// SetRetention sets the cluster's minimum undelete period. From state version 7 on.
+type SetRetention struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	MinimumSeconds int64                  `protobuf:"varint,1,opt,name=minimum_seconds,json=minimumSeconds,proto3" json:"minimum_seconds,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *SetRetention) Reset() {
+	*x = SetRetention{}
+	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetRetention) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetRetention) ProtoMessage() {}
+
+func (x *SetRetention) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetRetention.ProtoReflect.Descriptor instead.
+func (*SetRetention) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{68}
+}
+
+func (x *SetRetention) GetMinimumSeconds() int64 {
+	if x != nil {
+		return x.MinimumSeconds
+	}
+	return 0
+}
+
 // Attach gives the volume a new writer epoch held by (host, session).
 type Attach struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
@@ -7069,7 +7292,7 @@ type Attach struct {
 
 func (x *Attach) Reset() {
 	*x = Attach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	mi := &file_proto_pb_meta_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7081,7 +7304,7 @@ func (x *Attach) String() string {
 func (*Attach) ProtoMessage() {}
 
 func (x *Attach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	mi := &file_proto_pb_meta_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7094,7 +7317,7 @@ func (x *Attach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attach.ProtoReflect.Descriptor instead.
 func (*Attach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{68}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Attach) GetVolume() string {
@@ -7199,7 +7422,7 @@ type StoreCopy struct {
 
 func (x *StoreCopy) Reset() {
 	*x = StoreCopy{}
-	mi := &file_proto_pb_meta_proto_msgTypes[69]
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7211,7 +7434,7 @@ func (x *StoreCopy) String() string {
 func (*StoreCopy) ProtoMessage() {}
 
 func (x *StoreCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[69]
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7224,7 +7447,7 @@ func (x *StoreCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreCopy.ProtoReflect.Descriptor instead.
 func (*StoreCopy) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *StoreCopy) GetStore() []byte {
@@ -7261,7 +7484,7 @@ type RecoverVolume struct {
 
 func (x *RecoverVolume) Reset() {
 	*x = RecoverVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7273,7 +7496,7 @@ func (x *RecoverVolume) String() string {
 func (*RecoverVolume) ProtoMessage() {}
 
 func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7286,7 +7509,7 @@ func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolume.ProtoReflect.Descriptor instead.
 func (*RecoverVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RecoverVolume) GetVolumeId() uint64 {
@@ -7370,7 +7593,7 @@ type HandOver struct {
 
 func (x *HandOver) Reset() {
 	*x = HandOver{}
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7382,7 +7605,7 @@ func (x *HandOver) String() string {
 func (*HandOver) ProtoMessage() {}
 
 func (x *HandOver) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7395,7 +7618,7 @@ func (x *HandOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOver.ProtoReflect.Descriptor instead.
 func (*HandOver) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *HandOver) GetVolumeId() uint64 {
@@ -7462,7 +7685,7 @@ type ChunkMove struct {
 
 func (x *ChunkMove) Reset() {
 	*x = ChunkMove{}
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7474,7 +7697,7 @@ func (x *ChunkMove) String() string {
 func (*ChunkMove) ProtoMessage() {}
 
 func (x *ChunkMove) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7487,7 +7710,7 @@ func (x *ChunkMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkMove.ProtoReflect.Descriptor instead.
 func (*ChunkMove) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ChunkMove) GetIndex() uint32 {
@@ -7547,7 +7770,7 @@ type MoveChunks struct {
 
 func (x *MoveChunks) Reset() {
 	*x = MoveChunks{}
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7559,7 +7782,7 @@ func (x *MoveChunks) String() string {
 func (*MoveChunks) ProtoMessage() {}
 
 func (x *MoveChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7572,7 +7795,7 @@ func (x *MoveChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunks.ProtoReflect.Descriptor instead.
 func (*MoveChunks) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *MoveChunks) GetVolumeId() uint64 {
@@ -7621,7 +7844,7 @@ type SetReplicas struct {
 
 func (x *SetReplicas) Reset() {
 	*x = SetReplicas{}
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7633,7 +7856,7 @@ func (x *SetReplicas) String() string {
 func (*SetReplicas) ProtoMessage() {}
 
 func (x *SetReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7646,7 +7869,7 @@ func (x *SetReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetReplicas.ProtoReflect.Descriptor instead.
 func (*SetReplicas) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *SetReplicas) GetVolume() string {
@@ -7675,7 +7898,7 @@ type Detach struct {
 
 func (x *Detach) Reset() {
 	*x = Detach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7687,7 +7910,7 @@ func (x *Detach) String() string {
 func (*Detach) ProtoMessage() {}
 
 func (x *Detach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7700,7 +7923,7 @@ func (x *Detach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Detach.ProtoReflect.Descriptor instead.
 func (*Detach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Detach) GetVolumeId() uint64 {
@@ -7736,7 +7959,7 @@ type ForceDetach struct {
 
 func (x *ForceDetach) Reset() {
 	*x = ForceDetach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7748,7 +7971,7 @@ func (x *ForceDetach) String() string {
 func (*ForceDetach) ProtoMessage() {}
 
 func (x *ForceDetach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7761,7 +7984,7 @@ func (x *ForceDetach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceDetach.ProtoReflect.Descriptor instead.
 func (*ForceDetach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ForceDetach) GetVolumeId() uint64 {
@@ -7794,7 +8017,7 @@ type Allocate struct {
 
 func (x *Allocate) Reset() {
 	*x = Allocate{}
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7806,7 +8029,7 @@ func (x *Allocate) String() string {
 func (*Allocate) ProtoMessage() {}
 
 func (x *Allocate) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7819,7 +8042,7 @@ func (x *Allocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocate.ProtoReflect.Descriptor instead.
 func (*Allocate) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Allocate) GetVolumeId() uint64 {
@@ -7880,7 +8103,7 @@ type ChargeChunks struct {
 
 func (x *ChargeChunks) Reset() {
 	*x = ChargeChunks{}
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7892,7 +8115,7 @@ func (x *ChargeChunks) String() string {
 func (*ChargeChunks) ProtoMessage() {}
 
 func (x *ChargeChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7905,7 +8128,7 @@ func (x *ChargeChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChargeChunks.ProtoReflect.Descriptor instead.
 func (*ChargeChunks) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ChargeChunks) GetVolumeId() uint64 {
@@ -7966,7 +8189,7 @@ type MemberChange struct {
 
 func (x *MemberChange) Reset() {
 	*x = MemberChange{}
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7978,7 +8201,7 @@ func (x *MemberChange) String() string {
 func (*MemberChange) ProtoMessage() {}
 
 func (x *MemberChange) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7991,7 +8214,7 @@ func (x *MemberChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberChange.ProtoReflect.Descriptor instead.
 func (*MemberChange) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *MemberChange) GetVolumeId() uint64 {
@@ -8061,7 +8284,7 @@ type ChangeMembers struct {
 
 func (x *ChangeMembers) Reset() {
 	*x = ChangeMembers{}
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8073,7 +8296,7 @@ func (x *ChangeMembers) String() string {
 func (*ChangeMembers) ProtoMessage() {}
 
 func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8086,7 +8309,7 @@ func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMembers.ProtoReflect.Descriptor instead.
 func (*ChangeMembers) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ChangeMembers) GetChanges() []*MemberChange {
@@ -8107,7 +8330,7 @@ type PutVM struct {
 
 func (x *PutVM) Reset() {
 	*x = PutVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8119,7 +8342,7 @@ func (x *PutVM) String() string {
 func (*PutVM) ProtoMessage() {}
 
 func (x *PutVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8132,7 +8355,7 @@ func (x *PutVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutVM.ProtoReflect.Descriptor instead.
 func (*PutVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *PutVM) GetVm() *VM {
@@ -8162,13 +8385,14 @@ type DeleteVM struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	KeepSeconds   int64                  `protobuf:"varint,830,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"`
+	Discard       bool                   `protobuf:"varint,1620,opt,name=discard,proto3" json:"discard,omitempty"` // as in DeleteVolume
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DeleteVM) Reset() {
 	*x = DeleteVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8180,7 +8404,7 @@ func (x *DeleteVM) String() string {
 func (*DeleteVM) ProtoMessage() {}
 
 func (x *DeleteVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8193,7 +8417,7 @@ func (x *DeleteVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVM.ProtoReflect.Descriptor instead.
 func (*DeleteVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *DeleteVM) GetName() string {
@@ -8210,6 +8434,13 @@ func (x *DeleteVM) GetKeepSeconds() int64 {
 	return 0
 }
 
+func (x *DeleteVM) GetDiscard() bool {
+	if x != nil {
+		return x.Discard
+	}
+	return false
+}
+
 // UndeleteVM restores a deleted VM with its snapshots, and undeletes its volumes.
 type UndeleteVM struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -8223,7 +8454,7 @@ type UndeleteVM struct {
 
 func (x *UndeleteVM) Reset() {
 	*x = UndeleteVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8235,7 +8466,7 @@ func (x *UndeleteVM) String() string {
 func (*UndeleteVM) ProtoMessage() {}
 
 func (x *UndeleteVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8248,7 +8479,7 @@ func (x *UndeleteVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndeleteVM.ProtoReflect.Descriptor instead.
 func (*UndeleteVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *UndeleteVM) GetVm() string {
@@ -8293,7 +8524,7 @@ type SnapshotVM struct {
 
 func (x *SnapshotVM) Reset() {
 	*x = SnapshotVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8305,7 +8536,7 @@ func (x *SnapshotVM) String() string {
 func (*SnapshotVM) ProtoMessage() {}
 
 func (x *SnapshotVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8318,7 +8549,7 @@ func (x *SnapshotVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotVM.ProtoReflect.Descriptor instead.
 func (*SnapshotVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *SnapshotVM) GetVm() string {
@@ -8360,7 +8591,7 @@ type DeleteVMSnapshot struct {
 
 func (x *DeleteVMSnapshot) Reset() {
 	*x = DeleteVMSnapshot{}
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8372,7 +8603,7 @@ func (x *DeleteVMSnapshot) String() string {
 func (*DeleteVMSnapshot) ProtoMessage() {}
 
 func (x *DeleteVMSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8385,7 +8616,7 @@ func (x *DeleteVMSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVMSnapshot.ProtoReflect.Descriptor instead.
 func (*DeleteVMSnapshot) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *DeleteVMSnapshot) GetVm() string {
@@ -8415,7 +8646,7 @@ type RollbackVM struct {
 
 func (x *RollbackVM) Reset() {
 	*x = RollbackVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8427,7 +8658,7 @@ func (x *RollbackVM) String() string {
 func (*RollbackVM) ProtoMessage() {}
 
 func (x *RollbackVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8440,7 +8671,7 @@ func (x *RollbackVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackVM.ProtoReflect.Descriptor instead.
 func (*RollbackVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *RollbackVM) GetVm() string {
@@ -8487,7 +8718,7 @@ type AssembleVM struct {
 
 func (x *AssembleVM) Reset() {
 	*x = AssembleVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8499,7 +8730,7 @@ func (x *AssembleVM) String() string {
 func (*AssembleVM) ProtoMessage() {}
 
 func (x *AssembleVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8512,7 +8743,7 @@ func (x *AssembleVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssembleVM.ProtoReflect.Descriptor instead.
 func (*AssembleVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *AssembleVM) GetRetire() []string {
@@ -8568,7 +8799,7 @@ type VMSnapshotQuery struct {
 
 func (x *VMSnapshotQuery) Reset() {
 	*x = VMSnapshotQuery{}
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8580,7 +8811,7 @@ func (x *VMSnapshotQuery) String() string {
 func (*VMSnapshotQuery) ProtoMessage() {}
 
 func (x *VMSnapshotQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8593,7 +8824,7 @@ func (x *VMSnapshotQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMSnapshotQuery.ProtoReflect.Descriptor instead.
 func (*VMSnapshotQuery) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *VMSnapshotQuery) GetVm() string {
@@ -8636,7 +8867,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8648,7 +8879,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8661,7 +8892,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *Result) GetStatus() uint32 {
@@ -8801,7 +9032,7 @@ type MemberResult struct {
 
 func (x *MemberResult) Reset() {
 	*x = MemberResult{}
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8813,7 +9044,7 @@ func (x *MemberResult) String() string {
 func (*MemberResult) ProtoMessage() {}
 
 func (x *MemberResult) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8826,7 +9057,7 @@ func (x *MemberResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberResult.ProtoReflect.Descriptor instead.
 func (*MemberResult) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *MemberResult) GetStatus() uint32 {
@@ -8898,7 +9129,7 @@ type QueryRequest struct {
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8910,7 +9141,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8923,7 +9154,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *QueryRequest) GetQ() isQueryRequest_Q {
@@ -9409,7 +9640,7 @@ type GiveVolume struct {
 
 func (x *GiveVolume) Reset() {
 	*x = GiveVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9421,7 +9652,7 @@ func (x *GiveVolume) String() string {
 func (*GiveVolume) ProtoMessage() {}
 
 func (x *GiveVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9434,7 +9665,7 @@ func (x *GiveVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GiveVolume.ProtoReflect.Descriptor instead.
 func (*GiveVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *GiveVolume) GetVolume() string {
@@ -9461,7 +9692,7 @@ type GoneVolumes struct {
 
 func (x *GoneVolumes) Reset() {
 	*x = GoneVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9473,7 +9704,7 @@ func (x *GoneVolumes) String() string {
 func (*GoneVolumes) ProtoMessage() {}
 
 func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9486,7 +9717,7 @@ func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GoneVolumes.ProtoReflect.Descriptor instead.
 func (*GoneVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *GoneVolumes) GetVolumeIds() []uint64 {
@@ -9506,7 +9737,7 @@ type Events struct {
 
 func (x *Events) Reset() {
 	*x = Events{}
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9518,7 +9749,7 @@ func (x *Events) String() string {
 func (*Events) ProtoMessage() {}
 
 func (x *Events) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9531,7 +9762,7 @@ func (x *Events) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Events.ProtoReflect.Descriptor instead.
 func (*Events) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *Events) GetAfter() uint64 {
@@ -9560,7 +9791,7 @@ type PlaceVM struct {
 
 func (x *PlaceVM) Reset() {
 	*x = PlaceVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9572,7 +9803,7 @@ func (x *PlaceVM) String() string {
 func (*PlaceVM) ProtoMessage() {}
 
 func (x *PlaceVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9585,7 +9816,7 @@ func (x *PlaceVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceVM.ProtoReflect.Descriptor instead.
 func (*PlaceVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *PlaceVM) GetVm() string {
@@ -9610,53 +9841,54 @@ func (x *PlaceVM) GetLive() bool {
 }
 
 type QueryReply struct {
-	state           protoimpl.MessageState `protogen:"open.v1"`
-	Status          uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
-	Detail          string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
-	Leader          string                 `protobuf:"bytes,3,opt,name=leader,proto3" json:"leader,omitempty"`
-	Volumes         []*Volume              `protobuf:"bytes,4,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	Chunks          []*Chunk               `protobuf:"bytes,5,rep,name=chunks,proto3" json:"chunks,omitempty"`
-	Hosts           []*HostState           `protobuf:"bytes,6,rep,name=hosts,proto3" json:"hosts,omitempty"`
-	Vms             []*VM                  `protobuf:"bytes,7,rep,name=vms,proto3" json:"vms,omitempty"`
-	Gone            []uint64               `protobuf:"varint,8,rep,packed,name=gone,proto3" json:"gone,omitempty"`
-	Events          []*Event               `protobuf:"bytes,9,rep,name=events,proto3" json:"events,omitempty"`
-	ClusterId       string                 `protobuf:"bytes,10,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	ClusterUuid     string                 `protobuf:"bytes,730,opt,name=cluster_uuid,json=clusterUuid,proto3" json:"cluster_uuid,omitempty"` // random, unlike cluster_id, which is the cluster's name; empty before state version 7
-	Nodes           []*NodeReply           `protobuf:"bytes,11,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	PlaceHost       string                 `protobuf:"bytes,12,opt,name=place_host,json=placeHost,proto3" json:"place_host,omitempty"`
-	PlaceReason     string                 `protobuf:"bytes,13,opt,name=place_reason,json=placeReason,proto3" json:"place_reason,omitempty"`
-	Tenants         []*Tenant              `protobuf:"bytes,40,rep,name=tenants,proto3" json:"tenants,omitempty"`
-	Pool            *Pool                  `protobuf:"bytes,41,opt,name=pool,proto3" json:"pool,omitempty"`
-	Tokens          []*JoinToken           `protobuf:"bytes,42,rep,name=tokens,proto3" json:"tokens,omitempty"`
-	Credentials     []*Credential          `protobuf:"bytes,1680,rep,name=credentials,proto3" json:"credentials,omitempty"`
-	Revision        uint64                 `protobuf:"varint,43,opt,name=revision,proto3" json:"revision,omitempty"` // the state's, for Watch
-	Waste           []*ChunkCopy           `protobuf:"bytes,44,rep,name=waste,proto3" json:"waste,omitempty"`
-	Layers          []*VolumeLayers        `protobuf:"bytes,60,rep,name=layers,proto3" json:"layers,omitempty"`
-	Origins         []*OriginState         `protobuf:"bytes,61,rep,name=origins,proto3" json:"origins,omitempty"` // nearest first
-	Place           *PlaceAnswer           `protobuf:"bytes,80,opt,name=place,proto3" json:"place,omitempty"`
-	LateMs          int64                  `protobuf:"varint,130,opt,name=late_ms,json=lateMs,proto3" json:"late_ms,omitempty"`      // hosts: how long the oldest deadline of a deleted or shrunk volume is overdue
-	PoolMark        *PoolMark              `protobuf:"bytes,112,opt,name=pool_mark,json=poolMark,proto3" json:"pool_mark,omitempty"` // hosts: the last usage threshold that the event log recorded
-	Parts           bool                   `protobuf:"varint,160,opt,name=parts,proto3" json:"parts,omitempty"`                      // the reply is too large: call Parts instead
-	Runs            []*ChunkRun            `protobuf:"bytes,161,rep,name=runs,proto3" json:"runs,omitempty"`                         // by index, instead of chunks
-	Trust           *Trust                 `protobuf:"bytes,200,opt,name=trust,proto3" json:"trust,omitempty"`                       // if the caller's trust list is older
-	Grants          []*Grant               `protobuf:"bytes,230,rep,name=grants,proto3" json:"grants,omitempty"`                     // with_origins: for a host, covering the volume's origins and snapshots
-	Networks        []*Network             `protobuf:"bytes,260,rep,name=networks,proto3" json:"networks,omitempty"`
-	VmSnapshots     []*VMSnapshot          `protobuf:"bytes,830,rep,name=vm_snapshots,json=vmSnapshots,proto3" json:"vm_snapshots,omitempty"`
-	DeletedVms      []*DeletedVM           `protobuf:"bytes,831,rep,name=deleted_vms,json=deletedVms,proto3" json:"deleted_vms,omitempty"`
-	Tasks           []*Task                `protobuf:"bytes,800,rep,name=tasks,proto3" json:"tasks,omitempty"`
-	TasksPaused     bool                   `protobuf:"varint,801,opt,name=tasks_paused,json=tasksPaused,proto3" json:"tasks_paused,omitempty"` // tasks: the metadata was restored, and ResumeTasks has not followed
-	Repositories    []*Repository          `protobuf:"bytes,870,rep,name=repositories,proto3" json:"repositories,omitempty"`
-	Policies        *PolicyReport          `protobuf:"bytes,890,opt,name=policies,proto3" json:"policies,omitempty"`
-	Protections     []*ProtectionStatus    `protobuf:"bytes,891,rep,name=protections,proto3" json:"protections,omitempty"`                                                                                                          // policies
-	Witnesses       *Witnesses             `protobuf:"bytes,270,opt,name=witnesses,proto3" json:"witnesses,omitempty"`                                                                                                              // hosts
-	KeyFingerprints map[string]string      `protobuf:"bytes,740,rep,name=key_fingerprints,json=keyFingerprints,proto3" json:"key_fingerprints,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // hosts: of the cluster's encryption keys, by name; "": hosts disagree, and none was adopted
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	state                   protoimpl.MessageState `protogen:"open.v1"`
+	Status                  uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
+	Detail                  string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
+	Leader                  string                 `protobuf:"bytes,3,opt,name=leader,proto3" json:"leader,omitempty"`
+	Volumes                 []*Volume              `protobuf:"bytes,4,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	Chunks                  []*Chunk               `protobuf:"bytes,5,rep,name=chunks,proto3" json:"chunks,omitempty"`
+	Hosts                   []*HostState           `protobuf:"bytes,6,rep,name=hosts,proto3" json:"hosts,omitempty"`
+	Vms                     []*VM                  `protobuf:"bytes,7,rep,name=vms,proto3" json:"vms,omitempty"`
+	Gone                    []uint64               `protobuf:"varint,8,rep,packed,name=gone,proto3" json:"gone,omitempty"`
+	Events                  []*Event               `protobuf:"bytes,9,rep,name=events,proto3" json:"events,omitempty"`
+	ClusterId               string                 `protobuf:"bytes,10,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	ClusterUuid             string                 `protobuf:"bytes,730,opt,name=cluster_uuid,json=clusterUuid,proto3" json:"cluster_uuid,omitempty"` // random, unlike cluster_id, which is the cluster's name; empty before state version 7
+	Nodes                   []*NodeReply           `protobuf:"bytes,11,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	PlaceHost               string                 `protobuf:"bytes,12,opt,name=place_host,json=placeHost,proto3" json:"place_host,omitempty"`
+	PlaceReason             string                 `protobuf:"bytes,13,opt,name=place_reason,json=placeReason,proto3" json:"place_reason,omitempty"`
+	Tenants                 []*Tenant              `protobuf:"bytes,40,rep,name=tenants,proto3" json:"tenants,omitempty"`
+	MinimumRetentionSeconds int64                  `protobuf:"varint,1620,opt,name=minimum_retention_seconds,json=minimumRetentionSeconds,proto3" json:"minimum_retention_seconds,omitempty"` // tenants: the minimum undelete period
+	Pool                    *Pool                  `protobuf:"bytes,41,opt,name=pool,proto3" json:"pool,omitempty"`
+	Tokens                  []*JoinToken           `protobuf:"bytes,42,rep,name=tokens,proto3" json:"tokens,omitempty"`
+	Credentials             []*Credential          `protobuf:"bytes,1680,rep,name=credentials,proto3" json:"credentials,omitempty"`
+	Revision                uint64                 `protobuf:"varint,43,opt,name=revision,proto3" json:"revision,omitempty"` // the state's, for Watch
+	Waste                   []*ChunkCopy           `protobuf:"bytes,44,rep,name=waste,proto3" json:"waste,omitempty"`
+	Layers                  []*VolumeLayers        `protobuf:"bytes,60,rep,name=layers,proto3" json:"layers,omitempty"`
+	Origins                 []*OriginState         `protobuf:"bytes,61,rep,name=origins,proto3" json:"origins,omitempty"` // nearest first
+	Place                   *PlaceAnswer           `protobuf:"bytes,80,opt,name=place,proto3" json:"place,omitempty"`
+	LateMs                  int64                  `protobuf:"varint,130,opt,name=late_ms,json=lateMs,proto3" json:"late_ms,omitempty"`      // hosts: how long the oldest deadline of a deleted or shrunk volume is overdue
+	PoolMark                *PoolMark              `protobuf:"bytes,112,opt,name=pool_mark,json=poolMark,proto3" json:"pool_mark,omitempty"` // hosts: the last usage threshold that the event log recorded
+	Parts                   bool                   `protobuf:"varint,160,opt,name=parts,proto3" json:"parts,omitempty"`                      // the reply is too large: call Parts instead
+	Runs                    []*ChunkRun            `protobuf:"bytes,161,rep,name=runs,proto3" json:"runs,omitempty"`                         // by index, instead of chunks
+	Trust                   *Trust                 `protobuf:"bytes,200,opt,name=trust,proto3" json:"trust,omitempty"`                       // if the caller's trust list is older
+	Grants                  []*Grant               `protobuf:"bytes,230,rep,name=grants,proto3" json:"grants,omitempty"`                     // with_origins: for a host, covering the volume's origins and snapshots
+	Networks                []*Network             `protobuf:"bytes,260,rep,name=networks,proto3" json:"networks,omitempty"`
+	VmSnapshots             []*VMSnapshot          `protobuf:"bytes,830,rep,name=vm_snapshots,json=vmSnapshots,proto3" json:"vm_snapshots,omitempty"`
+	DeletedVms              []*DeletedVM           `protobuf:"bytes,831,rep,name=deleted_vms,json=deletedVms,proto3" json:"deleted_vms,omitempty"`
+	Tasks                   []*Task                `protobuf:"bytes,800,rep,name=tasks,proto3" json:"tasks,omitempty"`
+	TasksPaused             bool                   `protobuf:"varint,801,opt,name=tasks_paused,json=tasksPaused,proto3" json:"tasks_paused,omitempty"` // tasks: the metadata was restored, and ResumeTasks has not followed
+	Repositories            []*Repository          `protobuf:"bytes,870,rep,name=repositories,proto3" json:"repositories,omitempty"`
+	Policies                *PolicyReport          `protobuf:"bytes,890,opt,name=policies,proto3" json:"policies,omitempty"`
+	Protections             []*ProtectionStatus    `protobuf:"bytes,891,rep,name=protections,proto3" json:"protections,omitempty"`                                                                                                          // policies
+	Witnesses               *Witnesses             `protobuf:"bytes,270,opt,name=witnesses,proto3" json:"witnesses,omitempty"`                                                                                                              // hosts
+	KeyFingerprints         map[string]string      `protobuf:"bytes,740,rep,name=key_fingerprints,json=keyFingerprints,proto3" json:"key_fingerprints,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // hosts: of the cluster's encryption keys, by name; "": hosts disagree, and none was adopted
+	unknownFields           protoimpl.UnknownFields
+	sizeCache               protoimpl.SizeCache
 }
 
 func (x *QueryReply) Reset() {
 	*x = QueryReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9668,7 +9900,7 @@ func (x *QueryReply) String() string {
 func (*QueryReply) ProtoMessage() {}
 
 func (x *QueryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9681,7 +9913,7 @@ func (x *QueryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryReply.ProtoReflect.Descriptor instead.
 func (*QueryReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *QueryReply) GetStatus() uint32 {
@@ -9787,6 +10019,13 @@ func (x *QueryReply) GetTenants() []*Tenant {
 		return x.Tenants
 	}
 	return nil
+}
+
+func (x *QueryReply) GetMinimumRetentionSeconds() int64 {
+	if x != nil {
+		return x.MinimumRetentionSeconds
+	}
+	return 0
 }
 
 func (x *QueryReply) GetPool() *Pool {
@@ -9968,7 +10207,7 @@ type ChunkRun struct {
 
 func (x *ChunkRun) Reset() {
 	*x = ChunkRun{}
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9980,7 +10219,7 @@ func (x *ChunkRun) String() string {
 func (*ChunkRun) ProtoMessage() {}
 
 func (x *ChunkRun) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9993,7 +10232,7 @@ func (x *ChunkRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkRun.ProtoReflect.Descriptor instead.
 func (*ChunkRun) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ChunkRun) GetFirst() *Chunk {
@@ -10025,7 +10264,7 @@ type ReplyPart struct {
 
 func (x *ReplyPart) Reset() {
 	*x = ReplyPart{}
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10037,7 +10276,7 @@ func (x *ReplyPart) String() string {
 func (*ReplyPart) ProtoMessage() {}
 
 func (x *ReplyPart) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10050,7 +10289,7 @@ func (x *ReplyPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyPart.ProtoReflect.Descriptor instead.
 func (*ReplyPart) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ReplyPart) GetStatus() uint32 {
@@ -10092,7 +10331,7 @@ type PoolMark struct {
 
 func (x *PoolMark) Reset() {
 	*x = PoolMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10104,7 +10343,7 @@ func (x *PoolMark) String() string {
 func (*PoolMark) ProtoMessage() {}
 
 func (x *PoolMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10117,7 +10356,7 @@ func (x *PoolMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolMark.ProtoReflect.Descriptor instead.
 func (*PoolMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *PoolMark) GetPercent() uint32 {
@@ -10147,7 +10386,7 @@ type OriginState struct {
 
 func (x *OriginState) Reset() {
 	*x = OriginState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10159,7 +10398,7 @@ func (x *OriginState) String() string {
 func (*OriginState) ProtoMessage() {}
 
 func (x *OriginState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10172,7 +10411,7 @@ func (x *OriginState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OriginState.ProtoReflect.Descriptor instead.
 func (*OriginState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *OriginState) GetVolume() *Volume {
@@ -10227,7 +10466,7 @@ type StoreUsage struct {
 
 func (x *StoreUsage) Reset() {
 	*x = StoreUsage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10239,7 +10478,7 @@ func (x *StoreUsage) String() string {
 func (*StoreUsage) ProtoMessage() {}
 
 func (x *StoreUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10252,7 +10491,7 @@ func (x *StoreUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreUsage.ProtoReflect.Descriptor instead.
 func (*StoreUsage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *StoreUsage) GetStore() []byte {
@@ -10382,7 +10621,7 @@ type StoreState struct {
 
 func (x *StoreState) Reset() {
 	*x = StoreState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10394,7 +10633,7 @@ func (x *StoreState) String() string {
 func (*StoreState) ProtoMessage() {}
 
 func (x *StoreState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10407,7 +10646,7 @@ func (x *StoreState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreState.ProtoReflect.Descriptor instead.
 func (*StoreState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *StoreState) GetStore() *Store {
@@ -10474,7 +10713,7 @@ type HostState struct {
 
 func (x *HostState) Reset() {
 	*x = HostState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10486,7 +10725,7 @@ func (x *HostState) String() string {
 func (*HostState) ProtoMessage() {}
 
 func (x *HostState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10499,7 +10738,7 @@ func (x *HostState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostState.ProtoReflect.Descriptor instead.
 func (*HostState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *HostState) GetHost() *Host {
@@ -10562,7 +10801,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10574,7 +10813,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10587,7 +10826,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *Lease) GetVolumeId() uint64 {
@@ -10624,7 +10863,7 @@ type VolumeTrouble struct {
 
 func (x *VolumeTrouble) Reset() {
 	*x = VolumeTrouble{}
-	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	mi := &file_proto_pb_meta_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10636,7 +10875,7 @@ func (x *VolumeTrouble) String() string {
 func (*VolumeTrouble) ProtoMessage() {}
 
 func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	mi := &file_proto_pb_meta_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10649,7 +10888,7 @@ func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeTrouble.ProtoReflect.Descriptor instead.
 func (*VolumeTrouble) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{105}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *VolumeTrouble) GetVolumeId() uint64 {
@@ -10705,7 +10944,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[106]
+	mi := &file_proto_pb_meta_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10717,7 +10956,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[106]
+	mi := &file_proto_pb_meta_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10730,7 +10969,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{106}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *RenewRequest) GetHost() string {
@@ -10862,7 +11101,7 @@ type MachineReports struct {
 
 func (x *MachineReports) Reset() {
 	*x = MachineReports{}
-	mi := &file_proto_pb_meta_proto_msgTypes[107]
+	mi := &file_proto_pb_meta_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10874,7 +11113,7 @@ func (x *MachineReports) String() string {
 func (*MachineReports) ProtoMessage() {}
 
 func (x *MachineReports) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[107]
+	mi := &file_proto_pb_meta_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10887,7 +11126,7 @@ func (x *MachineReports) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineReports.ProtoReflect.Descriptor instead.
 func (*MachineReports) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{107}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *MachineReports) GetMachines() []*MachineReport {
@@ -10909,7 +11148,7 @@ type MachineReport struct {
 
 func (x *MachineReport) Reset() {
 	*x = MachineReport{}
-	mi := &file_proto_pb_meta_proto_msgTypes[108]
+	mi := &file_proto_pb_meta_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10921,7 +11160,7 @@ func (x *MachineReport) String() string {
 func (*MachineReport) ProtoMessage() {}
 
 func (x *MachineReport) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[108]
+	mi := &file_proto_pb_meta_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10934,7 +11173,7 @@ func (x *MachineReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineReport.ProtoReflect.Descriptor instead.
 func (*MachineReport) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{108}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *MachineReport) GetVm() string {
@@ -10994,7 +11233,7 @@ type RenewReply struct {
 
 func (x *RenewReply) Reset() {
 	*x = RenewReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[109]
+	mi := &file_proto_pb_meta_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11006,7 +11245,7 @@ func (x *RenewReply) String() string {
 func (*RenewReply) ProtoMessage() {}
 
 func (x *RenewReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[109]
+	mi := &file_proto_pb_meta_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11019,7 +11258,7 @@ func (x *RenewReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
 func (*RenewReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{109}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *RenewReply) GetStatus() uint32 {
@@ -11181,7 +11420,7 @@ type NodeRequest struct {
 
 func (x *NodeRequest) Reset() {
 	*x = NodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[110]
+	mi := &file_proto_pb_meta_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11193,7 +11432,7 @@ func (x *NodeRequest) String() string {
 func (*NodeRequest) ProtoMessage() {}
 
 func (x *NodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[110]
+	mi := &file_proto_pb_meta_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11206,7 +11445,7 @@ func (x *NodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeRequest.ProtoReflect.Descriptor instead.
 func (*NodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{110}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *NodeRequest) GetTermOnly() bool {
@@ -11283,7 +11522,7 @@ type NodeReply struct {
 
 func (x *NodeReply) Reset() {
 	*x = NodeReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[111]
+	mi := &file_proto_pb_meta_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11295,7 +11534,7 @@ func (x *NodeReply) String() string {
 func (*NodeReply) ProtoMessage() {}
 
 func (x *NodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[111]
+	mi := &file_proto_pb_meta_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11308,7 +11547,7 @@ func (x *NodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReply.ProtoReflect.Descriptor instead.
 func (*NodeReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{111}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *NodeReply) GetId() string {
@@ -11594,7 +11833,7 @@ type Work struct {
 
 func (x *Work) Reset() {
 	*x = Work{}
-	mi := &file_proto_pb_meta_proto_msgTypes[112]
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11606,7 +11845,7 @@ func (x *Work) String() string {
 func (*Work) ProtoMessage() {}
 
 func (x *Work) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[112]
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11619,7 +11858,7 @@ func (x *Work) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Work.ProtoReflect.Descriptor instead.
 func (*Work) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{112}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *Work) GetWhat() string {
@@ -11688,7 +11927,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11700,7 +11939,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11713,7 +11952,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -11744,7 +11983,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11756,7 +11995,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11769,7 +12008,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *Change) GetWhat() isChange_What {
@@ -11923,7 +12162,7 @@ type WatchReply struct {
 
 func (x *WatchReply) Reset() {
 	*x = WatchReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[115]
+	mi := &file_proto_pb_meta_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11935,7 +12174,7 @@ func (x *WatchReply) String() string {
 func (*WatchReply) ProtoMessage() {}
 
 func (x *WatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[115]
+	mi := &file_proto_pb_meta_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11948,7 +12187,7 @@ func (x *WatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchReply.ProtoReflect.Descriptor instead.
 func (*WatchReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{115}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *WatchReply) GetRevision() uint64 {
@@ -11992,7 +12231,7 @@ type Lineage struct {
 
 func (x *Lineage) Reset() {
 	*x = Lineage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[116]
+	mi := &file_proto_pb_meta_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12004,7 +12243,7 @@ func (x *Lineage) String() string {
 func (*Lineage) ProtoMessage() {}
 
 func (x *Lineage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[116]
+	mi := &file_proto_pb_meta_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12017,7 +12256,7 @@ func (x *Lineage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lineage.ProtoReflect.Descriptor instead.
 func (*Lineage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{116}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *Lineage) GetRestore() string {
@@ -12059,7 +12298,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[117]
+	mi := &file_proto_pb_meta_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12071,7 +12310,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[117]
+	mi := &file_proto_pb_meta_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12084,7 +12323,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{117}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *AddNodeRequest) GetApiAddr() string {
@@ -12119,7 +12358,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[118]
+	mi := &file_proto_pb_meta_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12131,7 +12370,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[118]
+	mi := &file_proto_pb_meta_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12144,7 +12383,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{118}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -12176,7 +12415,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[119]
+	mi := &file_proto_pb_meta_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12188,7 +12427,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[119]
+	mi := &file_proto_pb_meta_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12201,7 +12440,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{119}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{120}
 }
 
 type ElectRequest struct {
@@ -12213,7 +12452,7 @@ type ElectRequest struct {
 
 func (x *ElectRequest) Reset() {
 	*x = ElectRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[120]
+	mi := &file_proto_pb_meta_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12225,7 +12464,7 @@ func (x *ElectRequest) String() string {
 func (*ElectRequest) ProtoMessage() {}
 
 func (x *ElectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[120]
+	mi := &file_proto_pb_meta_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12238,7 +12477,7 @@ func (x *ElectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ElectRequest.ProtoReflect.Descriptor instead.
 func (*ElectRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{120}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *ElectRequest) GetName() string {
@@ -12260,7 +12499,7 @@ type NodesReply struct {
 
 func (x *NodesReply) Reset() {
 	*x = NodesReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[121]
+	mi := &file_proto_pb_meta_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12272,7 +12511,7 @@ func (x *NodesReply) String() string {
 func (*NodesReply) ProtoMessage() {}
 
 func (x *NodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[121]
+	mi := &file_proto_pb_meta_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12285,7 +12524,7 @@ func (x *NodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesReply.ProtoReflect.Descriptor instead.
 func (*NodesReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{121}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *NodesReply) GetStatus() uint32 {
@@ -12325,7 +12564,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[122]
+	mi := &file_proto_pb_meta_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12337,7 +12576,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[122]
+	mi := &file_proto_pb_meta_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12350,7 +12589,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{122}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *BackupRequest) GetTask() *TaskAttempt {
@@ -12372,7 +12611,7 @@ type BackupPiece struct {
 
 func (x *BackupPiece) Reset() {
 	*x = BackupPiece{}
-	mi := &file_proto_pb_meta_proto_msgTypes[123]
+	mi := &file_proto_pb_meta_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12384,7 +12623,7 @@ func (x *BackupPiece) String() string {
 func (*BackupPiece) ProtoMessage() {}
 
 func (x *BackupPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[123]
+	mi := &file_proto_pb_meta_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12397,7 +12636,7 @@ func (x *BackupPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPiece.ProtoReflect.Descriptor instead.
 func (*BackupPiece) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{123}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *BackupPiece) GetStatus() uint32 {
@@ -12498,7 +12737,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aFilling\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\x1a\n" +
 	"\breplaces\x18\x02 \x01(\fR\breplaces\x12\x12\n" +
-	"\x04wish\x18P \x01(\bR\x04wish\"\xd7\x0e\n" +
+	"\x04wish\x18P \x01(\bR\x04wish\"\xc3\x0f\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +
@@ -12568,7 +12807,12 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05owner\x18\xa0\x06 \x01(\tR\x05owner\x12 \n" +
 	"\vshared_with\x18\xc0\f \x03(\tR\n" +
 	"sharedWith\x12/\n" +
-	"\x06health\x18\xf8\x05 \x01(\v2\x16.cairn.v1.VolumeHealthR\x06health\x1a7\n" +
+	"\x06health\x18\xf8\x05 \x01(\v2\x16.cairn.v1.VolumeHealthR\x06health\x12\x1d\n" +
+	"\tprolonged\x18\xd4\f \x01(\bR\tprolonged\x12\x1f\n" +
+	"\n" +
+	"unfinished\x18\xd5\f \x01(\bR\n" +
+	"unfinished\x12*\n" +
+	"\x11tail_kept_unix_ns\x18\xd6\f \x01(\x03R\x0etailKeptUnixNs\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xac\x02\n" +
@@ -12602,7 +12846,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x14bytes_per_second_max\x18\x02 \x01(\x04R\x11bytesPerSecondMax\x12\x19\n" +
 	"\bburst_ms\x18\x03 \x01(\rR\aburstMs\x12\x19\n" +
 	"\biops_min\x18\x04 \x01(\x04R\aiopsMin\x12/\n" +
-	"\x14bytes_per_second_min\x18\x05 \x01(\x04R\x11bytesPerSecondMin\"\xf6\x02\n" +
+	"\x14bytes_per_second_min\x18\x05 \x01(\x04R\x11bytesPerSecondMin\"\x98\x05\n" +
 	"\x06Tenant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
 	"\x13logical_quota_bytes\x18\x02 \x01(\x04R\x11logicalQuotaBytes\x120\n" +
@@ -12614,7 +12858,16 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
 	"wrapped_by\x18\xe6\x01 \x01(\tR\twrappedBy\x12\x1c\n" +
 	"\tcpu_quota\x18\xf0\x01 \x01(\rR\bcpuQuota\x12-\n" +
-	"\x12memory_quota_bytes\x18\xf1\x01 \x01(\x04R\x10memoryQuotaBytes\"\xe9\x01\n" +
+	"\x12memory_quota_bytes\x18\xf1\x01 \x01(\x04R\x10memoryQuotaBytes\x12\"\n" +
+	"\fvolume_quota\x18\xd4\f \x01(\x04R\vvolumeQuota\x12&\n" +
+	"\x0esnapshot_quota\x18\xd5\f \x01(\x04R\rsnapshotQuota\x12\x1a\n" +
+	"\bvm_quota\x18\xd6\f \x01(\x04R\avmQuota\x12\x1a\n" +
+	"\biops_max\x18\xd7\f \x01(\x04R\aiopsMax\x120\n" +
+	"\x14bytes_per_second_max\x18\xd8\f \x01(\x04R\x11bytesPerSecondMax\x12\x1d\n" +
+	"\tsnapshots\x18\xd9\f \x01(\x04R\tsnapshots\x12\x11\n" +
+	"\x03vms\x18\xda\f \x01(\x04R\x03vms\x12'\n" +
+	"\fstored_bytes\x18\xdb\f \x01(\x04H\x00R\vstoredBytes\x88\x01\x01B\x0f\n" +
+	"\r_stored_bytes\"\xe9\x01\n" +
 	"\x04Pool\x12#\n" +
 	"\rlogical_bytes\x18\x01 \x01(\x04R\flogicalBytes\x12!\n" +
 	"\fplaced_bytes\x18\x02 \x01(\x04R\vplacedBytes\x12\x1f\n" +
@@ -12734,7 +12987,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xfd)\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xf9*\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -12744,7 +12997,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x03who\x18\x04 \x01(\tR\x03who\x12\x15\n" +
 	"\x05owner\x18\x98\x02 \x01(\tR\x05owner\x12*\n" +
 	"\x04task\x18\xa0\x06 \x01(\v2\x15.cairn.v1.TaskAttemptR\x04task\x12<\n" +
-	"\rtask_progress\x18\xa5\x06 \x01(\v2\x16.cairn.v1.TaskProgressR\ftaskProgress\x12:\n" +
+	"\rtask_progress\x18\xa5\x06 \x01(\v2\x16.cairn.v1.TaskProgressR\ftaskProgress\x12\x1c\n" +
+	"\tnot_admin\x18\xd5\f \x01(\bR\bnotAdmin\x12\x1c\n" +
+	"\tby_tenant\x18\xd6\f \x01(\bR\bbyTenant\x12:\n" +
 	"\fopen_session\x18\n" +
 	" \x01(\v2\x15.cairn.v1.OpenSessionH\x00R\vopenSession\x12=\n" +
 	"\rregister_host\x18\v \x01(\v2\x16.cairn.v1.RegisterHostH\x00R\fregisterHost\x12@\n" +
@@ -12777,7 +13032,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\vshare_image\x18\xc0\f \x01(\v2\x14.cairn.v1.ShareImageH\x00R\n" +
 	"shareImage\x124\n" +
 	"\n" +
-	"set_tenant\x183 \x01(\v2\x13.cairn.v1.SetTenantH\x00R\tsetTenant\x12:\n" +
+	"set_tenant\x183 \x01(\v2\x13.cairn.v1.SetTenantH\x00R\tsetTenant\x12>\n" +
+	"\rset_retention\x18\xd4\f \x01(\v2\x16.cairn.v1.SetRetentionH\x00R\fsetRetention\x12:\n" +
 	"\ftrust_volume\x184 \x01(\v2\x15.cairn.v1.TrustVolumeH\x00R\vtrustVolume\x12@\n" +
 	"\x0edropped_copies\x185 \x01(\v2\x17.cairn.v1.DroppedCopiesH\x00R\rdroppedCopies\x127\n" +
 	"\vmove_chunks\x18F \x01(\v2\x14.cairn.v1.MoveChunksH\x00R\n" +
@@ -12941,14 +13197,15 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"%\n" +
 	"\vPurgeVolume\x12\x16\n" +
-	"\x06volume\x18\x01 \x01(\tR\x06volume\"\xa6\x01\n" +
+	"\x06volume\x18\x01 \x01(\tR\x06volume\"\xc2\x01\n" +
 	"\fShrinkVolume\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x12!\n" +
 	"\fdiscard_tail\x18\x04 \x01(\bR\vdiscardTail\x12!\n" +
-	"\fkeep_seconds\x18\x05 \x01(\x03R\vkeepSeconds\"<\n" +
+	"\fkeep_seconds\x18\x05 \x01(\x03R\vkeepSeconds\x12\x1a\n" +
+	"\bby_admin\x18\xd4\f \x01(\bR\abyAdmin\"<\n" +
 	"\n" +
 	"UndoShrink\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x16\n" +
@@ -12995,7 +13252,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05layer\x18\x01 \x01(\rR\x05layer\x12\x12\n" +
 	"\x04keys\x18\x02 \x03(\tR\x04keys\"&\n" +
 	"\fRemoveTenant\x12\x16\n" +
-	"\x06tenant\x18\x01 \x01(\tR\x06tenant\"\xb5\x02\n" +
+	"\x06tenant\x18\x01 \x01(\tR\x06tenant\"\xdb\x04\n" +
 	"\tSetTenant\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12.\n" +
 	"\x13logical_quota_bytes\x18\x02 \x01(\x04R\x11logicalQuotaBytes\x120\n" +
@@ -13003,11 +13260,21 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
 	"wrapped_by\x18\xe6\x01 \x01(\tH\x00R\twrappedBy\x88\x01\x01\x12!\n" +
 	"\tcpu_quota\x18\xf0\x01 \x01(\rH\x01R\bcpuQuota\x88\x01\x01\x122\n" +
-	"\x12memory_quota_bytes\x18\xf1\x01 \x01(\x04H\x02R\x10memoryQuotaBytes\x88\x01\x01B\r\n" +
+	"\x12memory_quota_bytes\x18\xf1\x01 \x01(\x04H\x02R\x10memoryQuotaBytes\x88\x01\x01\x12'\n" +
+	"\fvolume_quota\x18\xd4\f \x01(\x04H\x03R\vvolumeQuota\x88\x01\x01\x12+\n" +
+	"\x0esnapshot_quota\x18\xd5\f \x01(\x04H\x04R\rsnapshotQuota\x88\x01\x01\x12\x1f\n" +
+	"\bvm_quota\x18\xd6\f \x01(\x04H\x05R\avmQuota\x88\x01\x01\x12\x1f\n" +
+	"\biops_max\x18\xd7\f \x01(\x04H\x06R\aiopsMax\x88\x01\x01\x125\n" +
+	"\x14bytes_per_second_max\x18\xd8\f \x01(\x04H\aR\x11bytesPerSecondMax\x88\x01\x01B\r\n" +
 	"\v_wrapped_byB\f\n" +
 	"\n" +
 	"_cpu_quotaB\x15\n" +
-	"\x13_memory_quota_bytes\"\xa3\x01\n" +
+	"\x13_memory_quota_bytesB\x0f\n" +
+	"\r_volume_quotaB\x11\n" +
+	"\x0f_snapshot_quotaB\v\n" +
+	"\t_vm_quotaB\v\n" +
+	"\t_iops_maxB\x17\n" +
+	"\x15_bytes_per_second_max\"\xa3\x01\n" +
 	"\vTrustVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12(\n" +
 	"\x06header\x18\x02 \x01(\v2\x10.cairn.v1.HeaderR\x06header\x12,\n" +
@@ -13084,10 +13351,13 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fResizeVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\"I\n" +
+	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\"d\n" +
 	"\fDeleteVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12!\n" +
-	"\fkeep_seconds\x18( \x01(\x03R\vkeepSeconds\"\x92\x03\n" +
+	"\fkeep_seconds\x18( \x01(\x03R\vkeepSeconds\x12\x19\n" +
+	"\adiscard\x18\xd4\f \x01(\bR\adiscard\"7\n" +
+	"\fSetRetention\x12'\n" +
+	"\x0fminimum_seconds\x18\x01 \x01(\x03R\x0eminimumSeconds\"\x92\x03\n" +
 	"\x06Attach\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x18\n" +
@@ -13184,10 +13454,11 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05PutVM\x12\x1c\n" +
 	"\x02vm\x18\x01 \x01(\v2\f.cairn.v1.VMR\x02vm\x12\x16\n" +
 	"\x06create\x18\x02 \x01(\bR\x06create\x12\x1b\n" +
-	"\brevision\x18\xf0\x01 \x01(\x04R\brevision\"B\n" +
+	"\brevision\x18\xf0\x01 \x01(\x04R\brevision\"]\n" +
 	"\bDeleteVM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\"\n" +
-	"\fkeep_seconds\x18\xbe\x06 \x01(\x03R\vkeepSeconds\"o\n" +
+	"\fkeep_seconds\x18\xbe\x06 \x01(\x03R\vkeepSeconds\x12\x19\n" +
+	"\adiscard\x18\xd4\f \x01(\bR\adiscard\"o\n" +
 	"\n" +
 	"UndeleteVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +
@@ -13307,7 +13578,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aPlaceVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12!\n" +
 	"\fexcept_hosts\x18\x02 \x03(\tR\vexceptHosts\x12\x13\n" +
-	"\x04live\x18\xcc\b \x01(\bR\x04live\"\xb3\r\n" +
+	"\x04live\x18\xcc\b \x01(\bR\x04live\"\xf0\r\n" +
 	"\n" +
 	"QueryReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
@@ -13327,7 +13598,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
 	"place_host\x18\f \x01(\tR\tplaceHost\x12!\n" +
 	"\fplace_reason\x18\r \x01(\tR\vplaceReason\x12*\n" +
-	"\atenants\x18( \x03(\v2\x10.cairn.v1.TenantR\atenants\x12\"\n" +
+	"\atenants\x18( \x03(\v2\x10.cairn.v1.TenantR\atenants\x12;\n" +
+	"\x19minimum_retention_seconds\x18\xd4\f \x01(\x03R\x17minimumRetentionSeconds\x12\"\n" +
 	"\x04pool\x18) \x01(\v2\x0e.cairn.v1.PoolR\x04pool\x12+\n" +
 	"\x06tokens\x18* \x03(\v2\x13.cairn.v1.JoinTokenR\x06tokens\x127\n" +
 	"\vcredentials\x18\x90\r \x03(\v2\x14.cairn.v1.CredentialR\vcredentials\x12\x1a\n" +
@@ -13626,7 +13898,7 @@ func file_proto_pb_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 132)
+var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 133)
 var file_proto_pb_meta_proto_goTypes = []any{
 	(ChunkState)(0),              // 0: cairn.v1.ChunkState
 	(VolumeHealth_Cause)(0),      // 1: cairn.v1.VolumeHealth.Cause
@@ -13699,168 +13971,169 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*RenameVolume)(nil),         // 68: cairn.v1.RenameVolume
 	(*ResizeVolume)(nil),         // 69: cairn.v1.ResizeVolume
 	(*DeleteVolume)(nil),         // 70: cairn.v1.DeleteVolume
-	(*Attach)(nil),               // 71: cairn.v1.Attach
-	(*StoreCopy)(nil),            // 72: cairn.v1.StoreCopy
-	(*RecoverVolume)(nil),        // 73: cairn.v1.RecoverVolume
-	(*HandOver)(nil),             // 74: cairn.v1.HandOver
-	(*ChunkMove)(nil),            // 75: cairn.v1.ChunkMove
-	(*MoveChunks)(nil),           // 76: cairn.v1.MoveChunks
-	(*SetReplicas)(nil),          // 77: cairn.v1.SetReplicas
-	(*Detach)(nil),               // 78: cairn.v1.Detach
-	(*ForceDetach)(nil),          // 79: cairn.v1.ForceDetach
-	(*Allocate)(nil),             // 80: cairn.v1.Allocate
-	(*ChargeChunks)(nil),         // 81: cairn.v1.ChargeChunks
-	(*MemberChange)(nil),         // 82: cairn.v1.MemberChange
-	(*ChangeMembers)(nil),        // 83: cairn.v1.ChangeMembers
-	(*PutVM)(nil),                // 84: cairn.v1.PutVM
-	(*DeleteVM)(nil),             // 85: cairn.v1.DeleteVM
-	(*UndeleteVM)(nil),           // 86: cairn.v1.UndeleteVM
-	(*SnapshotVM)(nil),           // 87: cairn.v1.SnapshotVM
-	(*DeleteVMSnapshot)(nil),     // 88: cairn.v1.DeleteVMSnapshot
-	(*RollbackVM)(nil),           // 89: cairn.v1.RollbackVM
-	(*AssembleVM)(nil),           // 90: cairn.v1.AssembleVM
-	(*VMSnapshotQuery)(nil),      // 91: cairn.v1.VMSnapshotQuery
-	(*Result)(nil),               // 92: cairn.v1.Result
-	(*MemberResult)(nil),         // 93: cairn.v1.MemberResult
-	(*QueryRequest)(nil),         // 94: cairn.v1.QueryRequest
-	(*GiveVolume)(nil),           // 95: cairn.v1.GiveVolume
-	(*GoneVolumes)(nil),          // 96: cairn.v1.GoneVolumes
-	(*Events)(nil),               // 97: cairn.v1.Events
-	(*PlaceVM)(nil),              // 98: cairn.v1.PlaceVM
-	(*QueryReply)(nil),           // 99: cairn.v1.QueryReply
-	(*ChunkRun)(nil),             // 100: cairn.v1.ChunkRun
-	(*ReplyPart)(nil),            // 101: cairn.v1.ReplyPart
-	(*PoolMark)(nil),             // 102: cairn.v1.PoolMark
-	(*OriginState)(nil),          // 103: cairn.v1.OriginState
-	(*StoreUsage)(nil),           // 104: cairn.v1.StoreUsage
-	(*StoreState)(nil),           // 105: cairn.v1.StoreState
-	(*HostState)(nil),            // 106: cairn.v1.HostState
-	(*Lease)(nil),                // 107: cairn.v1.Lease
-	(*VolumeTrouble)(nil),        // 108: cairn.v1.VolumeTrouble
-	(*RenewRequest)(nil),         // 109: cairn.v1.RenewRequest
-	(*MachineReports)(nil),       // 110: cairn.v1.MachineReports
-	(*MachineReport)(nil),        // 111: cairn.v1.MachineReport
-	(*RenewReply)(nil),           // 112: cairn.v1.RenewReply
-	(*NodeRequest)(nil),          // 113: cairn.v1.NodeRequest
-	(*NodeReply)(nil),            // 114: cairn.v1.NodeReply
-	(*Work)(nil),                 // 115: cairn.v1.Work
-	(*WatchRequest)(nil),         // 116: cairn.v1.WatchRequest
-	(*Change)(nil),               // 117: cairn.v1.Change
-	(*WatchReply)(nil),           // 118: cairn.v1.WatchReply
-	(*Lineage)(nil),              // 119: cairn.v1.Lineage
-	(*AddNodeRequest)(nil),       // 120: cairn.v1.AddNodeRequest
-	(*RemoveNodeRequest)(nil),    // 121: cairn.v1.RemoveNodeRequest
-	(*FinishUpgradeRequest)(nil), // 122: cairn.v1.FinishUpgradeRequest
-	(*ElectRequest)(nil),         // 123: cairn.v1.ElectRequest
-	(*NodesReply)(nil),           // 124: cairn.v1.NodesReply
-	(*BackupRequest)(nil),        // 125: cairn.v1.BackupRequest
-	(*BackupPiece)(nil),          // 126: cairn.v1.BackupPiece
-	nil,                          // 127: cairn.v1.Host.LabelsEntry
-	nil,                          // 128: cairn.v1.Host.WrapsEntry
-	nil,                          // 129: cairn.v1.Volume.TagsEntry
-	nil,                          // 130: cairn.v1.VM.RolesEntry
-	nil,                          // 131: cairn.v1.VM.TransportsEntry
-	nil,                          // 132: cairn.v1.UpdateVolume.SetTagsEntry
-	nil,                          // 133: cairn.v1.CreateVolume.TagsEntry
-	nil,                          // 134: cairn.v1.QueryReply.KeyFingerprintsEntry
-	(*Disk)(nil),                 // 135: cairn.v1.Disk
-	(*HostPromise)(nil),          // 136: cairn.v1.HostPromise
-	(*HostPlatform)(nil),         // 137: cairn.v1.HostPlatform
-	(*ReplicaMark)(nil),          // 138: cairn.v1.ReplicaMark
-	(*Layer)(nil),                // 139: cairn.v1.Layer
-	(*Origin)(nil),               // 140: cairn.v1.Origin
-	(*VMNeeds)(nil),              // 141: cairn.v1.VMNeeds
-	(*VMQueue)(nil),              // 142: cairn.v1.VMQueue
-	(*NIC)(nil),                  // 143: cairn.v1.NIC
-	(*VMHardware)(nil),           // 144: cairn.v1.VMHardware
-	(*TaskAttempt)(nil),          // 145: cairn.v1.TaskAttempt
-	(*TaskProgress)(nil),         // 146: cairn.v1.TaskProgress
-	(*PrepareSnapshot)(nil),      // 147: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),        // 148: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),       // 149: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),          // 150: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),       // 151: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),        // 152: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),           // 153: cairn.v1.PruneLayer
-	(*KeepLayer)(nil),            // 154: cairn.v1.KeepLayer
-	(*BindVM)(nil),               // 155: cairn.v1.BindVM
-	(*SetPlacement)(nil),         // 156: cairn.v1.SetPlacement
-	(*DescribeStore)(nil),        // 157: cairn.v1.DescribeStore
-	(*ChangeTrust)(nil),          // 158: cairn.v1.ChangeTrust
-	(*SetRole)(nil),              // 159: cairn.v1.SetRole
-	(*RevokeKey)(nil),            // 160: cairn.v1.RevokeKey
-	(*RecordKeyUse)(nil),         // 161: cairn.v1.RecordKeyUse
-	(*PutNetwork)(nil),           // 162: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),        // 163: cairn.v1.DeleteNetwork
-	(*UpdateSnapshot)(nil),       // 164: cairn.v1.UpdateSnapshot
-	(*CreateTask)(nil),           // 165: cairn.v1.CreateTask
-	(*UpdateTask)(nil),           // 166: cairn.v1.UpdateTask
-	(*CancelTask)(nil),           // 167: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),          // 168: cairn.v1.ResumeTasks
-	(*AssignTasks)(nil),          // 169: cairn.v1.AssignTasks
-	(*PutRepository)(nil),        // 170: cairn.v1.PutRepository
-	(*DeleteRepository)(nil),     // 171: cairn.v1.DeleteRepository
-	(*SweepRepository)(nil),      // 172: cairn.v1.SweepRepository
-	(*PutPolicy)(nil),            // 173: cairn.v1.PutPolicy
-	(*DeletePolicy)(nil),         // 174: cairn.v1.DeletePolicy
-	(*RequestRun)(nil),           // 175: cairn.v1.RequestRun
-	(*ReportRun)(nil),            // 176: cairn.v1.ReportRun
-	(*SchedulePolicy)(nil),       // 177: cairn.v1.SchedulePolicy
-	(*Join)(nil),                 // 178: cairn.v1.Join
-	(*KeyChange)(nil),            // 179: cairn.v1.KeyChange
-	(*Trust)(nil),                // 180: cairn.v1.Trust
-	(*Cut)(nil),                  // 181: cairn.v1.Cut
-	(*Grant)(nil),                // 182: cairn.v1.Grant
-	(*Task)(nil),                 // 183: cairn.v1.Task
-	(*Protection)(nil),           // 184: cairn.v1.Protection
-	(*ProtectionPolicy)(nil),     // 185: cairn.v1.ProtectionPolicy
-	(*LayersOf)(nil),             // 186: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),        // 187: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),            // 188: cairn.v1.TaskQuery
-	(*TaskCall)(nil),             // 189: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),      // 190: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),          // 191: cairn.v1.PolicyQuery
-	(*Credential)(nil),           // 192: cairn.v1.Credential
-	(*VolumeLayers)(nil),         // 193: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),          // 194: cairn.v1.PlaceAnswer
-	(*Network)(nil),              // 195: cairn.v1.Network
-	(*Repository)(nil),           // 196: cairn.v1.Repository
-	(*PolicyReport)(nil),         // 197: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),     // 198: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),            // 199: cairn.v1.Witnesses
-	(*DiskHealth)(nil),           // 200: cairn.v1.DiskHealth
-	(*VolumeHeat)(nil),           // 201: cairn.v1.VolumeHeat
-	(*RunningVM)(nil),            // 202: cairn.v1.RunningVM
-	(*VolumeWishes)(nil),         // 203: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),          // 204: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),     // 205: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),            // 206: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),       // 207: cairn.v1.ChangeKeyReply
+	(*SetRetention)(nil),         // 71: cairn.v1.SetRetention
+	(*Attach)(nil),               // 72: cairn.v1.Attach
+	(*StoreCopy)(nil),            // 73: cairn.v1.StoreCopy
+	(*RecoverVolume)(nil),        // 74: cairn.v1.RecoverVolume
+	(*HandOver)(nil),             // 75: cairn.v1.HandOver
+	(*ChunkMove)(nil),            // 76: cairn.v1.ChunkMove
+	(*MoveChunks)(nil),           // 77: cairn.v1.MoveChunks
+	(*SetReplicas)(nil),          // 78: cairn.v1.SetReplicas
+	(*Detach)(nil),               // 79: cairn.v1.Detach
+	(*ForceDetach)(nil),          // 80: cairn.v1.ForceDetach
+	(*Allocate)(nil),             // 81: cairn.v1.Allocate
+	(*ChargeChunks)(nil),         // 82: cairn.v1.ChargeChunks
+	(*MemberChange)(nil),         // 83: cairn.v1.MemberChange
+	(*ChangeMembers)(nil),        // 84: cairn.v1.ChangeMembers
+	(*PutVM)(nil),                // 85: cairn.v1.PutVM
+	(*DeleteVM)(nil),             // 86: cairn.v1.DeleteVM
+	(*UndeleteVM)(nil),           // 87: cairn.v1.UndeleteVM
+	(*SnapshotVM)(nil),           // 88: cairn.v1.SnapshotVM
+	(*DeleteVMSnapshot)(nil),     // 89: cairn.v1.DeleteVMSnapshot
+	(*RollbackVM)(nil),           // 90: cairn.v1.RollbackVM
+	(*AssembleVM)(nil),           // 91: cairn.v1.AssembleVM
+	(*VMSnapshotQuery)(nil),      // 92: cairn.v1.VMSnapshotQuery
+	(*Result)(nil),               // 93: cairn.v1.Result
+	(*MemberResult)(nil),         // 94: cairn.v1.MemberResult
+	(*QueryRequest)(nil),         // 95: cairn.v1.QueryRequest
+	(*GiveVolume)(nil),           // 96: cairn.v1.GiveVolume
+	(*GoneVolumes)(nil),          // 97: cairn.v1.GoneVolumes
+	(*Events)(nil),               // 98: cairn.v1.Events
+	(*PlaceVM)(nil),              // 99: cairn.v1.PlaceVM
+	(*QueryReply)(nil),           // 100: cairn.v1.QueryReply
+	(*ChunkRun)(nil),             // 101: cairn.v1.ChunkRun
+	(*ReplyPart)(nil),            // 102: cairn.v1.ReplyPart
+	(*PoolMark)(nil),             // 103: cairn.v1.PoolMark
+	(*OriginState)(nil),          // 104: cairn.v1.OriginState
+	(*StoreUsage)(nil),           // 105: cairn.v1.StoreUsage
+	(*StoreState)(nil),           // 106: cairn.v1.StoreState
+	(*HostState)(nil),            // 107: cairn.v1.HostState
+	(*Lease)(nil),                // 108: cairn.v1.Lease
+	(*VolumeTrouble)(nil),        // 109: cairn.v1.VolumeTrouble
+	(*RenewRequest)(nil),         // 110: cairn.v1.RenewRequest
+	(*MachineReports)(nil),       // 111: cairn.v1.MachineReports
+	(*MachineReport)(nil),        // 112: cairn.v1.MachineReport
+	(*RenewReply)(nil),           // 113: cairn.v1.RenewReply
+	(*NodeRequest)(nil),          // 114: cairn.v1.NodeRequest
+	(*NodeReply)(nil),            // 115: cairn.v1.NodeReply
+	(*Work)(nil),                 // 116: cairn.v1.Work
+	(*WatchRequest)(nil),         // 117: cairn.v1.WatchRequest
+	(*Change)(nil),               // 118: cairn.v1.Change
+	(*WatchReply)(nil),           // 119: cairn.v1.WatchReply
+	(*Lineage)(nil),              // 120: cairn.v1.Lineage
+	(*AddNodeRequest)(nil),       // 121: cairn.v1.AddNodeRequest
+	(*RemoveNodeRequest)(nil),    // 122: cairn.v1.RemoveNodeRequest
+	(*FinishUpgradeRequest)(nil), // 123: cairn.v1.FinishUpgradeRequest
+	(*ElectRequest)(nil),         // 124: cairn.v1.ElectRequest
+	(*NodesReply)(nil),           // 125: cairn.v1.NodesReply
+	(*BackupRequest)(nil),        // 126: cairn.v1.BackupRequest
+	(*BackupPiece)(nil),          // 127: cairn.v1.BackupPiece
+	nil,                          // 128: cairn.v1.Host.LabelsEntry
+	nil,                          // 129: cairn.v1.Host.WrapsEntry
+	nil,                          // 130: cairn.v1.Volume.TagsEntry
+	nil,                          // 131: cairn.v1.VM.RolesEntry
+	nil,                          // 132: cairn.v1.VM.TransportsEntry
+	nil,                          // 133: cairn.v1.UpdateVolume.SetTagsEntry
+	nil,                          // 134: cairn.v1.CreateVolume.TagsEntry
+	nil,                          // 135: cairn.v1.QueryReply.KeyFingerprintsEntry
+	(*Disk)(nil),                 // 136: cairn.v1.Disk
+	(*HostPromise)(nil),          // 137: cairn.v1.HostPromise
+	(*HostPlatform)(nil),         // 138: cairn.v1.HostPlatform
+	(*ReplicaMark)(nil),          // 139: cairn.v1.ReplicaMark
+	(*Layer)(nil),                // 140: cairn.v1.Layer
+	(*Origin)(nil),               // 141: cairn.v1.Origin
+	(*VMNeeds)(nil),              // 142: cairn.v1.VMNeeds
+	(*VMQueue)(nil),              // 143: cairn.v1.VMQueue
+	(*NIC)(nil),                  // 144: cairn.v1.NIC
+	(*VMHardware)(nil),           // 145: cairn.v1.VMHardware
+	(*TaskAttempt)(nil),          // 146: cairn.v1.TaskAttempt
+	(*TaskProgress)(nil),         // 147: cairn.v1.TaskProgress
+	(*PrepareSnapshot)(nil),      // 148: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),        // 149: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),       // 150: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),          // 151: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),       // 152: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),        // 153: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),           // 154: cairn.v1.PruneLayer
+	(*KeepLayer)(nil),            // 155: cairn.v1.KeepLayer
+	(*BindVM)(nil),               // 156: cairn.v1.BindVM
+	(*SetPlacement)(nil),         // 157: cairn.v1.SetPlacement
+	(*DescribeStore)(nil),        // 158: cairn.v1.DescribeStore
+	(*ChangeTrust)(nil),          // 159: cairn.v1.ChangeTrust
+	(*SetRole)(nil),              // 160: cairn.v1.SetRole
+	(*RevokeKey)(nil),            // 161: cairn.v1.RevokeKey
+	(*RecordKeyUse)(nil),         // 162: cairn.v1.RecordKeyUse
+	(*PutNetwork)(nil),           // 163: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),        // 164: cairn.v1.DeleteNetwork
+	(*UpdateSnapshot)(nil),       // 165: cairn.v1.UpdateSnapshot
+	(*CreateTask)(nil),           // 166: cairn.v1.CreateTask
+	(*UpdateTask)(nil),           // 167: cairn.v1.UpdateTask
+	(*CancelTask)(nil),           // 168: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),          // 169: cairn.v1.ResumeTasks
+	(*AssignTasks)(nil),          // 170: cairn.v1.AssignTasks
+	(*PutRepository)(nil),        // 171: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),     // 172: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),      // 173: cairn.v1.SweepRepository
+	(*PutPolicy)(nil),            // 174: cairn.v1.PutPolicy
+	(*DeletePolicy)(nil),         // 175: cairn.v1.DeletePolicy
+	(*RequestRun)(nil),           // 176: cairn.v1.RequestRun
+	(*ReportRun)(nil),            // 177: cairn.v1.ReportRun
+	(*SchedulePolicy)(nil),       // 178: cairn.v1.SchedulePolicy
+	(*Join)(nil),                 // 179: cairn.v1.Join
+	(*KeyChange)(nil),            // 180: cairn.v1.KeyChange
+	(*Trust)(nil),                // 181: cairn.v1.Trust
+	(*Cut)(nil),                  // 182: cairn.v1.Cut
+	(*Grant)(nil),                // 183: cairn.v1.Grant
+	(*Task)(nil),                 // 184: cairn.v1.Task
+	(*Protection)(nil),           // 185: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),     // 186: cairn.v1.ProtectionPolicy
+	(*LayersOf)(nil),             // 187: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),        // 188: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),            // 189: cairn.v1.TaskQuery
+	(*TaskCall)(nil),             // 190: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),      // 191: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),          // 192: cairn.v1.PolicyQuery
+	(*Credential)(nil),           // 193: cairn.v1.Credential
+	(*VolumeLayers)(nil),         // 194: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),          // 195: cairn.v1.PlaceAnswer
+	(*Network)(nil),              // 196: cairn.v1.Network
+	(*Repository)(nil),           // 197: cairn.v1.Repository
+	(*PolicyReport)(nil),         // 198: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),     // 199: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),            // 200: cairn.v1.Witnesses
+	(*DiskHealth)(nil),           // 201: cairn.v1.DiskHealth
+	(*VolumeHeat)(nil),           // 202: cairn.v1.VolumeHeat
+	(*RunningVM)(nil),            // 203: cairn.v1.RunningVM
+	(*VolumeWishes)(nil),         // 204: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),          // 205: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 206: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 207: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 208: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
-	135, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
-	127, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
-	136, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
-	128, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
-	137, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
-	138, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
+	136, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
+	128, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
+	137, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
+	129, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
+	138, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
+	139, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
 	0,   // 6: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
 	7,   // 7: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
 	5,   // 8: cairn.v1.Volume.members:type_name -> cairn.v1.Member
-	129, // 9: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
+	130, // 9: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
 	11,  // 10: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	139, // 11: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	140, // 12: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	140, // 11: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	141, // 12: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
 	10,  // 13: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
 	9,   // 14: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
 	1,   // 15: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
-	141, // 16: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	142, // 17: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	143, // 18: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	130, // 19: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	142, // 16: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	143, // 17: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	144, // 18: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	131, // 19: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
 	17,  // 20: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
-	131, // 21: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
-	144, // 22: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
+	132, // 21: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
+	145, // 22: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
 	16,  // 23: cairn.v1.VM.sata:type_name -> cairn.v1.SATADevice
 	15,  // 24: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
 	19,  // 25: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
@@ -13870,8 +14143,8 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	24,  // 29: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
 	25,  // 30: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
 	25,  // 31: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	145, // 32: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
-	146, // 33: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
+	146, // 32: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
+	147, // 33: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
 	59,  // 34: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
 	60,  // 35: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
 	62,  // 36: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
@@ -13879,12 +14152,12 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	68,  // 38: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
 	69,  // 39: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
 	70,  // 40: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
-	71,  // 41: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
-	78,  // 42: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
-	80,  // 43: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
-	83,  // 44: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
-	84,  // 45: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
-	85,  // 46: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
+	72,  // 41: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
+	79,  // 42: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
+	81,  // 43: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
+	84,  // 44: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
+	85,  // 45: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
+	86,  // 46: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
 	58,  // 47: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
 	35,  // 48: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
 	36,  // 49: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
@@ -13899,225 +14172,226 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	48,  // 58: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
 	49,  // 59: cairn.v1.Command.share_image:type_name -> cairn.v1.ShareImage
 	54,  // 60: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
-	55,  // 61: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
-	47,  // 62: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
-	76,  // 63: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
-	77,  // 64: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
-	74,  // 65: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	147, // 66: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	148, // 67: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	149, // 68: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	150, // 69: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	151, // 70: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	152, // 71: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	153, // 72: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	154, // 73: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
-	81,  // 74: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
-	155, // 75: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	156, // 76: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
-	33,  // 77: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
-	34,  // 78: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
-	65,  // 79: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	157, // 80: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
-	67,  // 81: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
-	73,  // 82: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
-	31,  // 83: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
-	79,  // 84: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
-	32,  // 85: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
-	53,  // 86: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	158, // 87: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	159, // 88: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
-	160, // 89: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
-	161, // 90: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
-	162, // 91: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	163, // 92: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
-	29,  // 93: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
-	30,  // 94: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
-	28,  // 95: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
-	27,  // 96: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
-	50,  // 97: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
-	51,  // 98: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
-	61,  // 99: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	164, // 100: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
-	165, // 101: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	166, // 102: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	167, // 103: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	168, // 104: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	169, // 105: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
-	87,  // 106: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
-	88,  // 107: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
-	89,  // 108: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
-	90,  // 109: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
-	86,  // 110: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
-	170, // 111: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	171, // 112: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	172, // 113: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	173, // 114: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
-	174, // 115: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
-	175, // 116: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
-	176, // 117: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
-	177, // 118: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
-	22,  // 119: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	64,  // 120: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	41,  // 121: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	178, // 122: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	179, // 123: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	180, // 124: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	46,  // 125: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	132, // 126: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	11,  // 127: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	52,  // 128: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	57,  // 129: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	56,  // 130: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	139, // 131: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	6,   // 132: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	4,   // 133: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	3,   // 134: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	63,  // 135: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	64,  // 136: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	133, // 137: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	11,  // 138: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	66,  // 139: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	145, // 140: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
-	72,  // 141: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	6,   // 142: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	138, // 143: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	74,  // 144: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	155, // 145: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	2,   // 146: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	75,  // 147: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	138, // 148: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	138, // 149: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	6,   // 150: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	6,   // 151: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
-	6,   // 152: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
-	6,   // 153: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
-	138, // 154: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	82,  // 155: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	15,  // 156: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	148, // 157: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	181, // 158: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	150, // 159: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	66,  // 160: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	48,  // 161: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	84,  // 162: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
-	8,   // 163: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	6,   // 164: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	93,  // 165: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	15,  // 166: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	8,   // 167: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	182, // 168: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	183, // 169: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	18,  // 170: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
-	20,  // 171: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	184, // 172: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	185, // 173: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
-	96,  // 174: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	97,  // 175: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	98,  // 176: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	186, // 177: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	187, // 178: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	95,  // 179: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	91,  // 180: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	188, // 181: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	189, // 182: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	190, // 183: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	191, // 184: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	145, // 185: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	182, // 186: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	8,   // 187: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	6,   // 188: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	106, // 189: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	15,  // 190: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	21,  // 191: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	114, // 192: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	12,  // 193: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	13,  // 194: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	14,  // 195: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	192, // 196: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
-	46,  // 197: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	193, // 198: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	103, // 199: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	194, // 200: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	102, // 201: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	100, // 202: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	180, // 203: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	182, // 204: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	195, // 205: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	18,  // 206: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
-	20,  // 207: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	183, // 208: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	196, // 209: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	197, // 210: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	198, // 211: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	199, // 212: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	134, // 213: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	6,   // 214: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	8,   // 215: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	6,   // 216: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	135, // 217: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
-	200, // 218: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
-	3,   // 219: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	104, // 220: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	4,   // 221: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	105, // 222: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	107, // 223: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	107, // 224: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	104, // 225: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	201, // 226: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	108, // 227: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	145, // 228: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	110, // 229: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
-	202, // 230: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
-	111, // 231: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
-	107, // 232: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	8,   // 233: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	15,  // 234: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	203, // 235: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	180, // 236: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	182, // 237: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	107, // 238: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	145, // 239: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	5,   // 240: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	114, // 241: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	114, // 242: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	23,  // 243: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
-	115, // 244: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	119, // 245: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	117, // 246: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	114, // 247: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	145, // 248: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	26,  // 249: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	94,  // 250: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	94,  // 251: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	109, // 252: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	113, // 253: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	116, // 254: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	120, // 255: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	121, // 256: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	122, // 257: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	123, // 258: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	204, // 259: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	205, // 260: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	125, // 261: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	92,  // 262: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	99,  // 263: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	101, // 264: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	112, // 265: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	114, // 266: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	118, // 267: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	124, // 268: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	124, // 269: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	124, // 270: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	124, // 271: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	206, // 272: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	207, // 273: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	126, // 274: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	262, // [262:275] is the sub-list for method output_type
-	249, // [249:262] is the sub-list for method input_type
-	249, // [249:249] is the sub-list for extension type_name
-	249, // [249:249] is the sub-list for extension extendee
-	0,   // [0:249] is the sub-list for field type_name
+	71,  // 61: cairn.v1.Command.set_retention:type_name -> cairn.v1.SetRetention
+	55,  // 62: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
+	47,  // 63: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
+	77,  // 64: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
+	78,  // 65: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
+	75,  // 66: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
+	148, // 67: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	149, // 68: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	150, // 69: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	151, // 70: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	152, // 71: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	153, // 72: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	154, // 73: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	155, // 74: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
+	82,  // 75: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
+	156, // 76: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	157, // 77: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	33,  // 78: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
+	34,  // 79: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
+	65,  // 80: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
+	158, // 81: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
+	67,  // 82: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
+	74,  // 83: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
+	31,  // 84: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
+	80,  // 85: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
+	32,  // 86: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
+	53,  // 87: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
+	159, // 88: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	160, // 89: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
+	161, // 90: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
+	162, // 91: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
+	163, // 92: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	164, // 93: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	29,  // 94: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
+	30,  // 95: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
+	28,  // 96: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
+	27,  // 97: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
+	50,  // 98: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
+	51,  // 99: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
+	61,  // 100: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
+	165, // 101: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
+	166, // 102: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	167, // 103: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	168, // 104: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	169, // 105: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	170, // 106: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
+	88,  // 107: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
+	89,  // 108: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
+	90,  // 109: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
+	91,  // 110: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
+	87,  // 111: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
+	171, // 112: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	172, // 113: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	173, // 114: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	174, // 115: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
+	175, // 116: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
+	176, // 117: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
+	177, // 118: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
+	178, // 119: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
+	22,  // 120: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	64,  // 121: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	41,  // 122: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	179, // 123: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	180, // 124: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	181, // 125: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	46,  // 126: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	133, // 127: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	11,  // 128: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	52,  // 129: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	57,  // 130: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	56,  // 131: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	140, // 132: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	6,   // 133: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	4,   // 134: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	3,   // 135: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	63,  // 136: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	64,  // 137: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	134, // 138: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	11,  // 139: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	66,  // 140: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	146, // 141: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	73,  // 142: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	6,   // 143: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	139, // 144: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	75,  // 145: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	156, // 146: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	2,   // 147: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	76,  // 148: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	139, // 149: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	139, // 150: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	6,   // 151: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	6,   // 152: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
+	6,   // 153: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
+	6,   // 154: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
+	139, // 155: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	83,  // 156: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	15,  // 157: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	149, // 158: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	182, // 159: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	151, // 160: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	66,  // 161: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	48,  // 162: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	85,  // 163: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	8,   // 164: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	6,   // 165: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	94,  // 166: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	15,  // 167: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	8,   // 168: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	183, // 169: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	184, // 170: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	18,  // 171: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
+	20,  // 172: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
+	185, // 173: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	186, // 174: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	97,  // 175: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	98,  // 176: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	99,  // 177: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	187, // 178: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	188, // 179: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	96,  // 180: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	92,  // 181: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	189, // 182: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	190, // 183: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	191, // 184: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	192, // 185: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	146, // 186: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	183, // 187: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	8,   // 188: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	6,   // 189: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	107, // 190: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	15,  // 191: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	21,  // 192: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	115, // 193: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	12,  // 194: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	13,  // 195: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	14,  // 196: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	193, // 197: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
+	46,  // 198: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	194, // 199: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	104, // 200: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	195, // 201: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	103, // 202: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	101, // 203: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	181, // 204: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	183, // 205: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	196, // 206: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	18,  // 207: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	20,  // 208: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	184, // 209: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	197, // 210: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	198, // 211: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	199, // 212: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	200, // 213: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	135, // 214: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	6,   // 215: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	8,   // 216: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	6,   // 217: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	136, // 218: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
+	201, // 219: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
+	3,   // 220: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	105, // 221: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	4,   // 222: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	106, // 223: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	108, // 224: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	108, // 225: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	105, // 226: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	202, // 227: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	109, // 228: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	146, // 229: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	111, // 230: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
+	203, // 231: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
+	112, // 232: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
+	108, // 233: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	8,   // 234: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	15,  // 235: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	204, // 236: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	181, // 237: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	183, // 238: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	108, // 239: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	146, // 240: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	5,   // 241: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	115, // 242: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	115, // 243: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	23,  // 244: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
+	116, // 245: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	120, // 246: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	118, // 247: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	115, // 248: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	146, // 249: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	26,  // 250: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	95,  // 251: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	95,  // 252: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	110, // 253: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	114, // 254: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	117, // 255: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	121, // 256: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	122, // 257: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	123, // 258: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	124, // 259: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	205, // 260: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	206, // 261: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	126, // 262: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	93,  // 263: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	100, // 264: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	102, // 265: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	113, // 266: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	115, // 267: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	119, // 268: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	125, // 269: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	125, // 270: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	125, // 271: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	125, // 272: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	207, // 273: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	208, // 274: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	127, // 275: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	263, // [263:276] is the sub-list for method output_type
+	250, // [250:263] is the sub-list for method input_type
+	250, // [250:250] is the sub-list for extension type_name
+	250, // [250:250] is the sub-list for extension extendee
+	0,   // [0:250] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -14136,6 +14410,7 @@ func file_proto_pb_meta_proto_init() {
 	file_proto_pb_repository_proto_init()
 	file_proto_pb_policy_proto_init()
 	file_proto_pb_hardware_proto_init()
+	file_proto_pb_meta_proto_msgTypes[9].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[19].OneofWrappers = []any{
 		(*Noticed_SilentHost)(nil),
 		(*Noticed_BackHost)(nil),
@@ -14170,6 +14445,7 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_UpdateVolume)(nil),
 		(*Command_ShareImage)(nil),
 		(*Command_SetTenant)(nil),
+		(*Command_SetRetention)(nil),
 		(*Command_TrustVolume)(nil),
 		(*Command_DroppedCopies)(nil),
 		(*Command_MoveChunks)(nil),
@@ -14232,7 +14508,7 @@ func file_proto_pb_meta_proto_init() {
 	file_proto_pb_meta_proto_msgTypes[37].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[45].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[51].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[91].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[92].OneofWrappers = []any{
 		(*QueryRequest_Volume)(nil),
 		(*QueryRequest_Volumes)(nil),
 		(*QueryRequest_Hosts)(nil),
@@ -14259,8 +14535,8 @@ func file_proto_pb_meta_proto_init() {
 		(*QueryRequest_Policies)(nil),
 		(*QueryRequest_SharedImages)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[101].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[114].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[102].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[115].OneofWrappers = []any{
 		(*Change_Volume)(nil),
 		(*Change_Host)(nil),
 		(*Change_Store)(nil),
@@ -14276,7 +14552,7 @@ func file_proto_pb_meta_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_meta_proto_rawDesc), len(file_proto_pb_meta_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   132,
+			NumMessages:   133,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
