@@ -1526,6 +1526,7 @@ type Tenant struct {
 	Snapshots         uint64  `protobuf:"varint,1625,opt,name=snapshots,proto3" json:"snapshots,omitempty"`                                              // of its volumes, whoever owns them
 	Vms               uint64  `protobuf:"varint,1626,opt,name=vms,proto3" json:"vms,omitempty"`                                                          // including stopped ones and those that can be undeleted; only in replies
 	StoredBytes       *uint64 `protobuf:"varint,1627,opt,name=stored_bytes,json=storedBytes,proto3,oneof" json:"stored_bytes,omitempty"`                 // on the stores, with replicas and snapshots, if the leader has measured it; only in replies
+	Id                uint64  `protobuf:"varint,1740,opt,name=id,proto3" json:"id,omitempty"`                                                            // tells tenants of the same name apart; 0 if it was created before state version 7
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -1682,6 +1683,13 @@ func (x *Tenant) GetVms() uint64 {
 func (x *Tenant) GetStoredBytes() uint64 {
 	if x != nil && x.StoredBytes != nil {
 		return *x.StoredBytes
+	}
+	return 0
+}
+
+func (x *Tenant) GetId() uint64 {
+	if x != nil {
+		return x.Id
 	}
 	return 0
 }
@@ -1899,10 +1907,11 @@ type VM struct {
 	StaleSeed     *SeedChange       `protobuf:"bytes,831,opt,name=stale_seed,json=staleSeed,proto3" json:"stale_seed,omitempty"`                                                            // the cloud-init seed does not match the VM yet; until it does, the VM cannot start
 	Transports    map[string]string `protobuf:"bytes,910,rep,name=transports,proto3" json:"transports,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // by volume, for the disks that do not use NBD: vhost-user
 	Hardware      *VMHardware       `protobuf:"bytes,1000,opt,name=hardware,proto3" json:"hardware,omitempty"`
-	Sata          []*SATADevice     `protobuf:"bytes,1050,rep,name=sata,proto3" json:"sata,omitempty"`                                     // its CD-ROM drives and SATA disks
-	Profile       string            `protobuf:"bytes,1051,opt,name=profile,proto3" json:"profile,omitempty"`                               // windows; "": none
-	Timezone      string            `protobuf:"bytes,1052,opt,name=timezone,proto3" json:"timezone,omitempty"`                             // of its hardware clock, as Europe/Paris; "": UTC
-	GenerationId  string            `protobuf:"bytes,1053,opt,name=generation_id,json=generationId,proto3" json:"generation_id,omitempty"` // a UUID, with the profile windows; the state renews it when the disks go back in time
+	Sata          []*SATADevice     `protobuf:"bytes,1050,rep,name=sata,proto3" json:"sata,omitempty"`                                         // its CD-ROM drives and SATA disks
+	Profile       string            `protobuf:"bytes,1051,opt,name=profile,proto3" json:"profile,omitempty"`                                   // windows; "": none
+	Timezone      string            `protobuf:"bytes,1052,opt,name=timezone,proto3" json:"timezone,omitempty"`                                 // of its hardware clock, as Europe/Paris; "": UTC
+	GenerationId  string            `protobuf:"bytes,1053,opt,name=generation_id,json=generationId,proto3" json:"generation_id,omitempty"`     // a UUID, with the profile windows; the state renews it when the disks go back in time
+	TenantChanges uint32            `protobuf:"varint,1740,opt,name=tenant_changes,json=tenantChanges,proto3" json:"tenant_changes,omitempty"` // set by the state; a change makes hosts discard its logs
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2166,6 +2175,13 @@ func (x *VM) GetGenerationId() string {
 		return x.GenerationId
 	}
 	return ""
+}
+
+func (x *VM) GetTenantChanges() uint32 {
+	if x != nil {
+		return x.TenantChanges
+	}
+	return 0
 }
 
 // SATADevice is a CD-ROM drive or a disk on a port of a VM's SATA controller.
@@ -11227,6 +11243,7 @@ type RenewReply struct {
 	Unclaimed      []*Lease               `protobuf:"bytes,780,rep,name=unclaimed,proto3" json:"unclaimed,omitempty"`                                   // epochs that were given to this host, and that it has not attached
 	Tasks          []*TaskAttempt         `protobuf:"bytes,800,rep,name=tasks,proto3" json:"tasks,omitempty"`                                           // all that this host is to run
 	Located        []*Member              `protobuf:"bytes,750,rep,name=located,proto3" json:"located,omitempty"`                                       // store, host and data_addr of the lost stores
+	VmDisposals    uint64                 `protobuf:"varint,1740,opt,name=vm_disposals,json=vmDisposals,proto3" json:"vm_disposals,omitempty"`          // rises when a VM is removed or changes its tenant, so that hosts discard its logs
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -11406,6 +11423,13 @@ func (x *RenewReply) GetLocated() []*Member {
 		return x.Located
 	}
 	return nil
+}
+
+func (x *RenewReply) GetVmDisposals() uint64 {
+	if x != nil {
+		return x.VmDisposals
+	}
+	return 0
 }
 
 type NodeRequest struct {
@@ -12846,7 +12870,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x14bytes_per_second_max\x18\x02 \x01(\x04R\x11bytesPerSecondMax\x12\x19\n" +
 	"\bburst_ms\x18\x03 \x01(\rR\aburstMs\x12\x19\n" +
 	"\biops_min\x18\x04 \x01(\x04R\aiopsMin\x12/\n" +
-	"\x14bytes_per_second_min\x18\x05 \x01(\x04R\x11bytesPerSecondMin\"\x98\x05\n" +
+	"\x14bytes_per_second_min\x18\x05 \x01(\x04R\x11bytesPerSecondMin\"\xa9\x05\n" +
 	"\x06Tenant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
 	"\x13logical_quota_bytes\x18\x02 \x01(\x04R\x11logicalQuotaBytes\x120\n" +
@@ -12866,7 +12890,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x14bytes_per_second_max\x18\xd8\f \x01(\x04R\x11bytesPerSecondMax\x12\x1d\n" +
 	"\tsnapshots\x18\xd9\f \x01(\x04R\tsnapshots\x12\x11\n" +
 	"\x03vms\x18\xda\f \x01(\x04R\x03vms\x12'\n" +
-	"\fstored_bytes\x18\xdb\f \x01(\x04H\x00R\vstoredBytes\x88\x01\x01B\x0f\n" +
+	"\fstored_bytes\x18\xdb\f \x01(\x04H\x00R\vstoredBytes\x88\x01\x01\x12\x0f\n" +
+	"\x02id\x18\xcc\r \x01(\x04R\x02idB\x0f\n" +
 	"\r_stored_bytes\"\xe9\x01\n" +
 	"\x04Pool\x12#\n" +
 	"\rlogical_bytes\x18\x01 \x01(\x04R\flogicalBytes\x12!\n" +
@@ -12884,7 +12909,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04name\x18\xc8\x01 \x01(\tR\x04name\x12\x13\n" +
 	"\x04role\x18\xc9\x01 \x01(\tR\x04role\x12 \n" +
 	"\vkey_seconds\x18\xca\x01 \x01(\x03R\n" +
-	"keySeconds\"\xbb\t\n" +
+	"keySeconds\"\xe3\t\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04cpus\x18\x02 \x01(\rR\x04cpus\x12!\n" +
@@ -12924,7 +12949,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04sata\x18\x9a\b \x03(\v2\x14.cairn.v1.SATADeviceR\x04sata\x12\x19\n" +
 	"\aprofile\x18\x9b\b \x01(\tR\aprofile\x12\x1b\n" +
 	"\btimezone\x18\x9c\b \x01(\tR\btimezone\x12$\n" +
-	"\rgeneration_id\x18\x9d\b \x01(\tR\fgenerationId\x1a8\n" +
+	"\rgeneration_id\x18\x9d\b \x01(\tR\fgenerationId\x12&\n" +
+	"\x0etenant_changes\x18\xcc\r \x01(\rR\rtenantChanges\x1a8\n" +
 	"\n" +
 	"RolesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -13727,7 +13753,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\x03R\x03pid\x12\x12\n" +
 	"\x04cpus\x18\x03 \x01(\rR\x04cpus\x12!\n" +
-	"\fmemory_bytes\x18\x04 \x01(\x04R\vmemoryBytes\"\xd0\x05\n" +
+	"\fmemory_bytes\x18\x04 \x01(\x04R\vmemoryBytes\"\xf4\x05\n" +
 	"\n" +
 	"RenewReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
@@ -13751,7 +13777,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04part\x18\xa2\x02 \x03(\tR\x04part\x12.\n" +
 	"\tunclaimed\x18\x8c\x06 \x03(\v2\x0f.cairn.v1.LeaseR\tunclaimed\x12,\n" +
 	"\x05tasks\x18\xa0\x06 \x03(\v2\x15.cairn.v1.TaskAttemptR\x05tasks\x12+\n" +
-	"\alocated\x18\xee\x05 \x03(\v2\x10.cairn.v1.MemberR\alocated\"\x82\x01\n" +
+	"\alocated\x18\xee\x05 \x03(\v2\x10.cairn.v1.MemberR\alocated\x12\"\n" +
+	"\fvm_disposals\x18\xcc\r \x01(\x04R\vvmDisposals\"\x82\x01\n" +
 	"\vNodeRequest\x12\x1b\n" +
 	"\tterm_only\x18\x01 \x01(\bR\btermOnly\x12\x15\n" +
 	"\x05audit\x18\x98\x02 \x01(\bR\x05audit\x12(\n" +
