@@ -1911,6 +1911,7 @@ type VM struct {
 	Profile       string            `protobuf:"bytes,1051,opt,name=profile,proto3" json:"profile,omitempty"`                                   // windows; "": none
 	Timezone      string            `protobuf:"bytes,1052,opt,name=timezone,proto3" json:"timezone,omitempty"`                                 // of its hardware clock, as Europe/Paris; "": UTC
 	GenerationId  string            `protobuf:"bytes,1053,opt,name=generation_id,json=generationId,proto3" json:"generation_id,omitempty"`     // a UUID, with the profile windows; the state renews it when the disks go back in time
+	PublicBoot    bool              `protobuf:"varint,1720,opt,name=public_boot,json=publicBoot,proto3" json:"public_boot,omitempty"`          // set by the state: no administrator chose kernel and initrd, so every user of the host must be able to read them
 	TenantChanges uint32            `protobuf:"varint,1740,opt,name=tenant_changes,json=tenantChanges,proto3" json:"tenant_changes,omitempty"` // set by the state; a change makes hosts discard its logs
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2175,6 +2176,13 @@ func (x *VM) GetGenerationId() string {
 		return x.GenerationId
 	}
 	return ""
+}
+
+func (x *VM) GetPublicBoot() bool {
+	if x != nil {
+		return x.PublicBoot
+	}
+	return false
 }
 
 func (x *VM) GetTenantChanges() uint32 {
@@ -11533,6 +11541,7 @@ type NodeReply struct {
 	Refused       []string               `protobuf:"bytes,203,rep,name=refused,proto3" json:"refused,omitempty"`                               // recently refused peers: the key's name, or else the IP address
 	AuditEnd      string                 `protobuf:"bytes,280,opt,name=audit_end,json=auditEnd,proto3" json:"audit_end,omitempty"`             // as AuditEnd.sha256; "" if it keeps no audit log
 	AuditLost     string                 `protobuf:"bytes,281,opt,name=audit_lost,json=auditLost,proto3" json:"audit_lost,omitempty"`          // the end that AuditEnds recorded for it, if that line is now missing
+	RunsAsRoot    string                 `protobuf:"bytes,1720,opt,name=runs_as_root,json=runsAsRoot,proto3" json:"runs_as_root,omitempty"`    // why it has kept the privileges of root that it was told to drop
 	AuditTroubles []*AuditTrouble        `protobuf:"bytes,1640,rep,name=audit_troubles,json=auditTroubles,proto3" json:"audit_troubles,omitempty"`
 	Work          []*Work                `protobuf:"bytes,310,rep,name=work,proto3" json:"work,omitempty"`                                          // of a node that serves the console
 	Lineage       *Lineage               `protobuf:"bytes,750,opt,name=lineage,proto3" json:"lineage,omitempty"`                                    // not set if its cluster was never restored from a backup
@@ -11787,6 +11796,13 @@ func (x *NodeReply) GetAuditEnd() string {
 func (x *NodeReply) GetAuditLost() string {
 	if x != nil {
 		return x.AuditLost
+	}
+	return ""
+}
+
+func (x *NodeReply) GetRunsAsRoot() string {
+	if x != nil {
+		return x.RunsAsRoot
 	}
 	return ""
 }
@@ -12909,7 +12925,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04name\x18\xc8\x01 \x01(\tR\x04name\x12\x13\n" +
 	"\x04role\x18\xc9\x01 \x01(\tR\x04role\x12 \n" +
 	"\vkey_seconds\x18\xca\x01 \x01(\x03R\n" +
-	"keySeconds\"\xe3\t\n" +
+	"keySeconds\"\x85\n" +
+	"\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04cpus\x18\x02 \x01(\rR\x04cpus\x12!\n" +
@@ -12949,7 +12966,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04sata\x18\x9a\b \x03(\v2\x14.cairn.v1.SATADeviceR\x04sata\x12\x19\n" +
 	"\aprofile\x18\x9b\b \x01(\tR\aprofile\x12\x1b\n" +
 	"\btimezone\x18\x9c\b \x01(\tR\btimezone\x12$\n" +
-	"\rgeneration_id\x18\x9d\b \x01(\tR\fgenerationId\x12&\n" +
+	"\rgeneration_id\x18\x9d\b \x01(\tR\fgenerationId\x12 \n" +
+	"\vpublic_boot\x18\xb8\r \x01(\bR\n" +
+	"publicBoot\x12&\n" +
 	"\x0etenant_changes\x18\xcc\r \x01(\rR\rtenantChanges\x1a8\n" +
 	"\n" +
 	"RolesEntry\x12\x10\n" +
@@ -13783,7 +13802,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\tterm_only\x18\x01 \x01(\bR\btermOnly\x12\x15\n" +
 	"\x05audit\x18\x98\x02 \x01(\bR\x05audit\x12(\n" +
 	"\x04from\x18\xee\x05 \x01(\v2\x13.cairn.v1.NodeReplyR\x04from\x12\x15\n" +
-	"\x05reach\x18\x88\t \x01(\bR\x05reach\"\xe4\b\n" +
+	"\x05reach\x18\x88\t \x01(\bR\x05reach\"\x87\t\n" +
 	"\tNodeReply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x16\n" +
@@ -13823,7 +13842,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\arefused\x18\xcb\x01 \x03(\tR\arefused\x12\x1c\n" +
 	"\taudit_end\x18\x98\x02 \x01(\tR\bauditEnd\x12\x1e\n" +
 	"\n" +
-	"audit_lost\x18\x99\x02 \x01(\tR\tauditLost\x12>\n" +
+	"audit_lost\x18\x99\x02 \x01(\tR\tauditLost\x12!\n" +
+	"\fruns_as_root\x18\xb8\r \x01(\tR\n" +
+	"runsAsRoot\x12>\n" +
 	"\x0eaudit_troubles\x18\xe8\f \x03(\v2\x16.cairn.v1.AuditTroubleR\rauditTroubles\x12#\n" +
 	"\x04work\x18\xb6\x02 \x03(\v2\x0e.cairn.v1.WorkR\x04work\x12,\n" +
 	"\alineage\x18\xee\x05 \x01(\v2\x11.cairn.v1.LineageR\alineage\x12\x1a\n" +
