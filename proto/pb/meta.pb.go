@@ -9755,6 +9755,7 @@ type Events struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	After         uint64                 `protobuf:"varint,1,opt,name=after,proto3" json:"after,omitempty"`
 	Limit         uint32                 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	Last          uint32                 `protobuf:"varint,1740,opt,name=last,proto3" json:"last,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9799,6 +9800,13 @@ func (x *Events) GetAfter() uint64 {
 func (x *Events) GetLimit() uint32 {
 	if x != nil {
 		return x.Limit
+	}
+	return 0
+}
+
+func (x *Events) GetLast() uint32 {
+	if x != nil {
+		return x.Last
 	}
 	return 0
 }
@@ -13616,10 +13624,11 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04host\x18\x02 \x01(\tR\x04host\",\n" +
 	"\vGoneVolumes\x12\x1d\n" +
 	"\n" +
-	"volume_ids\x18\x01 \x03(\x04R\tvolumeIds\"4\n" +
+	"volume_ids\x18\x01 \x03(\x04R\tvolumeIds\"I\n" +
 	"\x06Events\x12\x14\n" +
 	"\x05after\x18\x01 \x01(\x04R\x05after\x12\x14\n" +
-	"\x05limit\x18\x02 \x01(\rR\x05limit\"Q\n" +
+	"\x05limit\x18\x02 \x01(\rR\x05limit\x12\x13\n" +
+	"\x04last\x18\xcc\r \x01(\rR\x04last\"Q\n" +
 	"\aPlaceVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12!\n" +
 	"\fexcept_hosts\x18\x02 \x03(\tR\vexceptHosts\x12\x13\n" +
