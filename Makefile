@@ -253,7 +253,7 @@ NEEDS := cbc:coinor-cbc qemu-system-x86_64:qemu-system-x86 qemu-nbd:qemu-utils n
   fio:fio busybox:busybox-static mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs ip:iproute2 nft:nftables \
   cpio:cpio strace:strace modprobe:kmod losetup:mount protoc:protobuf-compiler bird:bird2 promtool:prometheus \
   isoinfo:genisoimage qemu-ga:qemu-guest-agent /usr/share/OVMF/OVMF_CODE_4M.fd:ovmf mmdebstrap:mmdebstrap \
-  npm:npm chromium:chromium swtpm:swtpm dnsmasq:dnsmasq-base \
+  npm:npm chromium:chromium swtpm:swtpm dnsmasq:dnsmasq-base x86_64-linux-gnu-as:binutils-x86-64-linux-gnu \
   libvirtd:libvirt-daemon virsh:libvirt-clients virt-qemu-run:libvirt-daemon-driver-qemu /usr/share/perl5/JSON.pm:libjson-perl linux.uml:user-mode-linux
 
 deps:

@@ -7,13 +7,12 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
 func TestBootSectorMatchesItsSource(t *testing.T) {
-	if _, err := exec.LookPath("x86_64-linux-gnu-as"); err != nil {
-		t.Skip("only those who change the guest need an assembler")
-	}
+	testenv.Programs(t, "x86_64-linux-gnu-as", "x86_64-linux-gnu-ld")
 	object, binary := filepath.Join(t.TempDir(), "guest.o"), filepath.Join(t.TempDir(), "guest.bin")
 	for _, args := range [][]string{
 		{"x86_64-linux-gnu-as", "--32", "-o", object, "bootsector/guest.asm"},

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -105,7 +106,7 @@ func TestFindQEMU(t *testing.T) {
 
 func TestProbeRealQEMU(t *testing.T) {
 	if _, err := (System{}).FindQEMU(); err != nil {
-		t.Skip(err)
+		testenv.Missing(t, "%v", err)
 	}
 	p, _ := System{}.Probe(t.Context(), tcg)
 	if p.Problem != "" || !slices.Contains(p.CpuModels, "Nehalem-v1") || slices.Index(p.CpuModels, "Nehalem-v1") > slices.Index(p.CpuModels, "core2duo-v1") || slices.Contains(p.CpuModels, "486-v1") {
