@@ -27,7 +27,7 @@ type heldFD struct {
 	swap   sync.Mutex // serializes set; fd and open change under both locks
 	fd     int
 	open   bool
-	closed bool // for good
+	closed bool // permanently
 }
 
 // blockedAfter is how long a use may take before it is taken to be blocked.

@@ -180,7 +180,7 @@ func (a *Agent) reap(dir, name string) error {
 }
 
 // Forget deletes what is left of a machine whose exit Adopt has reported, once that exit has been
-// handled for good. It does nothing for other machines, including a newer one of the same name.
+// committed to the metadata. It does nothing for other machines, including a newer one of the same name.
 func (a *Agent) Forget(name string) {
 	a.reapMu.Lock()
 	defer a.reapMu.Unlock()

@@ -29,7 +29,7 @@ type hostStore struct {
 
 	damaged atomic.Pointer[[]uint64] // ids of volumes with unreadable blocks; nil before the first check
 
-	visitors sync.RWMutex // read-locked by Host.stores; locked for good when the store is released
+	visitors sync.RWMutex // read-locked by Host.stores; locked permanently when the store is released
 
 	drives    []drive.Drive                    // as found when it was opened
 	health    atomic.Pointer[[]*pb.DiskHealth] // one for each drive
