@@ -7,6 +7,7 @@ import { rmSync, writeFileSync, mkdirSync } from "node:fs";
 import { join } from "node:path";
 import axe from "axe-core";
 import { cairn, dir, log, pidOf, withCluster } from "./rig.mjs";
+import { createVM } from "./vms.mjs";
 
 const shots = process.argv[2];
 if (shots) mkdirSync(shots, { recursive: true });
@@ -152,6 +153,8 @@ async function main(browser, link) {
     await submit("Undelete");
     await title("copy");
     has("copy", "0x11");
+
+    await createVM({ page, dialog, button, submit, place, title, look: (name) => look(page, name) });
 
     log("a viewer, on a phone, may look and not touch");
     const phone = await person({ width: 390, height: 844 });

@@ -10,12 +10,14 @@ export type Values = Record<string, string>;
 export interface Field {
   name: string;
   label: string;
-  kind?: "text" | "size" | "number" | "check" | "choice";
+  kind?: "text" | "size" | "number" | "check" | "choice" | "lines";
   value?: string;
   choices?: [string, string][];
   hint?: string;
   optional?: boolean;
   leastBytes?: number; // of a size
+  invalid?: (value: string) => string; // why a value is refused, or ""
+  when?: (v: Values) => boolean; // the field is shown only while this holds
 }
 
 export interface ActionOf {
@@ -41,6 +43,9 @@ export function sizeOf(text: string): number {
   return Math.ceil(Number(n) * 1024 ** sizeUnits.indexOf(unit)) * 2 ** 20;
 }
 
+/** Splits a field that holds a list at commas and white space. */
+export const listOf = (text: string): string[] => text.split(/[\s,]+/).filter(Boolean);
+
 function Input({ f, value, set }: { f: Field; value: string; set: (v: string) => void }) {
   const id = `field-${f.name}`;
   const hint = f.hint ? { "aria-describedby": `${id}-hint` } : {};
@@ -62,6 +67,8 @@ function Input({ f, value, set }: { f: Field; value: string; set: (v: string) =>
             <option value={v}>{text}</option>
           ))}
         </select>
+      ) : f.kind === "lines" ? (
+        <textarea id={id} rows={3} spellcheck={false} required={!f.optional} value={value} onInput={(e) => set(e.currentTarget.value)} {...hint} />
       ) : f.kind === "size" ? (
         <div class="size">
           <input id={id} type="number" min={(f.leastBytes ?? 0) / sizeOf(`1 ${unit}`)} step="any" required value={n} onInput={(e) => set(`${e.currentTarget.value} ${unit}`)} {...hint} />
@@ -72,7 +79,7 @@ function Input({ f, value, set }: { f: Field; value: string; set: (v: string) =>
           </select>
         </div>
       ) : (
-        <input id={id} type={f.kind === "number" ? "number" : "text"} autocomplete="off" spellcheck={false} required={!f.optional} value={value} onInput={(e) => set(e.currentTarget.value)} {...hint} />
+        <input id={id} type={f.kind === "number" ? "number" : "text"} autocomplete="off" spellcheck={false} required={!f.optional} value={value} ref={(e) => e?.setCustomValidity(f.invalid?.(value) ?? "")} onInput={(e) => set(e.currentTarget.value)} {...hint} />
       )}
       {f.hint && <small id={`${id}-hint`}>{f.hint}</small>}
     </div>
@@ -120,8 +127,8 @@ function Form({ a, close }: { a: ActionOf; close: () => void }) {
             <Sentence text={a.text} />
           </div>
         )}
-        {a.fields?.map((f) => (
-          <Input f={f} value={v[f.name]} set={(x) => (setV({ ...v, [f.name]: x }), setError(""))} />
+        {a.fields?.filter((f) => f.when?.(v) ?? true).map((f) => (
+          <Input key={f.name} f={f} value={v[f.name]} set={(x) => (setV({ ...v, [f.name]: x }), setError(""))} />
         ))}
         {a.confirm && (
           <div class="field">

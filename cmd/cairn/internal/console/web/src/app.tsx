@@ -5,8 +5,10 @@ import { Backups } from "./pages/backups";
 import { Events } from "./pages/events";
 import { Home } from "./pages/home";
 import { Hosts, HostPage } from "./pages/hosts";
+import { Images } from "./pages/images";
 import { Login } from "./pages/login";
 import { Map } from "./pages/map";
+import { Networks } from "./pages/networks";
 import { VMs, VMPage } from "./pages/vms";
 import { Removed, Volumes } from "./pages/volumes";
 import { VolumePage } from "./pages/volume";
@@ -26,6 +28,8 @@ function Page({ place }: { place: string[] }) {
   if (kind === "backups") return <Backups />;
   if (kind === "hosts") return name ? <HostPage key={name} name={name} /> : <Hosts />;
   if (kind === "vms") return name ? <VMPage key={name} name={name} /> : <VMs />;
+  if (kind === "images") return <Images />;
+  if (kind === "networks") return <Networks />;
   if (kind === "map") return <Map />;
   if (kind === "events") return <Events />;
   return (

@@ -93,6 +93,16 @@ export function Tree({ place }: { place: string[] }) {
       {may("status") && <Branch title="Hosts" path="hosts" place={place} names={hosts.data?.map(hostLeaf)} />}
       <Branch title="Volumes" path="volumes" place={place} part names={volumes.data?.map((v) => ({ name: v.name, bad: v.health === "healthy" ? undefined : (v.health ?? "unknown") }))} />
       <Branch title="VMs" path="vms" place={place} names={vms.data?.map((v) => ({ name: v.name, bad: /crash|unknown/.test(v.state) ? v.state.split(":")[0] : undefined }))} />
+      <li>
+        <Link to="/images" current={place[0] === "images"}>
+          Images
+        </Link>
+      </li>
+      <li>
+        <Link to="/networks" current={place[0] === "networks"}>
+          VM networks
+        </Link>
+      </li>
       {may("backups") && (
         <li>
           <Link to="/backups" current={place[0] === "backups"}>

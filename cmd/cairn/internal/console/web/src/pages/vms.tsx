@@ -1,5 +1,5 @@
 import { useContext, useState } from "preact/hooks";
-import { Action, sizeOf } from "../action";
+import { Action } from "../action";
 import { useKnown } from "../api";
 import { bytes } from "../format";
 import { go, to } from "../route";
@@ -8,36 +8,14 @@ import { Terminal } from "../terminal";
 import type { VM, Volume } from "../types";
 import { Age, Command, Facts, HostLink, Section, Sentence, State, Table, usePaged, VMLink, VolumeLink } from "../ui";
 import { Who } from "../who";
-
-function Create() {
-  const volumes = useKnown<Volume[]>("/volumes?limit=500");
-  const free = (volumes.data ?? []).filter((v) => !v.attachedOn);
-  return (
-    <Action
-      may="createVM"
-      button="Create a VM"
-      title="Create a VM"
-      text="The VM boots from a volume. For images and NICs, see `cairn vm create --help`."
-      fields={[
-        { name: "name", label: "Name" },
-        { name: "disk", label: "Boot volume", kind: "choice", value: free[0]?.name ?? "", choices: free.map((v) => [v.name, `${v.name} (${bytes(v.sizeBytes)})`]) },
-        { name: "cpus", label: "vCPUs", kind: "number", value: "1" },
-        { name: "memory", label: "Memory", kind: "size", value: "1 GiB" },
-        { name: "display", label: "Graphical display", kind: "check" },
-      ]}
-      disabled={free.length ? undefined : "There is no detached volume to boot from; create one first"}
-      path={() => "/vms"}
-      body={(v) => ({ name: v.name, disks: [v.disk], cpus: Number(v.cpus), memoryBytes: sizeOf(v.memory), display: !!v.display })}
-      done={(_, v) => go(to("vms", v.name))}
-    />
-  );
-}
+import { CreateVM } from "./vm-create";
+import { NICs } from "./vm-nics";
 
 export function VMs() {
   const k = useKnown<VM[]>("/vms");
   const [shown, more] = usePaged(k.data, 100);
   return (
-    <Section title="VMs" actions={<Create />}>
+    <Section title="VMs" actions={<CreateVM />}>
       <Age of={k} />
       {k.data?.length === 0 ? (
         <p class="quiet">No VMs yet.</p>
@@ -136,6 +114,7 @@ export function VMPage({ name }: { name: string }) {
               <AddDisk vm={name} />
             </>,
           ],
+          ["NICs", <NICs vm={v} />],
           ["Addresses", v.addresses?.join(", ") || "unknown"],
           ["Console in a terminal", <Command text={`cairn vm console ${name}`} />],
         ]}

@@ -1,0 +1,71 @@
+// The networks to which VMs' NICs connect.
+import type { JSX } from "preact";
+import { Action, listOf, type Field, type Values } from "../action";
+import { useKnown } from "../api";
+import { to } from "../route";
+import type { VMNetwork } from "../types";
+import { Age, Section, Table } from "../ui";
+
+const listField = (name: string, label: string, values: string[] | undefined, hint?: string): Field => ({ name, label, value: values?.join(", "), optional: true, hint });
+
+function fieldsFor(n?: VMNetwork): Field[] {
+  return [
+    { name: "bridge", label: "Bridge", value: n?.bridge, hint: "A bridge that exists on the hosts, such as br0." },
+    { name: "vlan", label: "VLAN", kind: "number", value: n?.vlan ? String(n.vlan) : "", optional: true },
+    listField("subnets", "Subnets", n?.subnets, "Such as 10.0.5.0/24. With a subnet, cairn assigns the guests' addresses."),
+    listField("ranges", "Address ranges", n?.ranges, "Such as 10.0.5.100-10.0.5.200. The default is the whole subnet."),
+    listField("gateways", "Gateways", n?.gateways),
+    listField("dns", "DNS servers", n?.dns),
+    listField("tenants", "Tenants", n?.tenants, "The tenants whose users may connect NICs."),
+  ];
+}
+
+/** The request replaces all settings, so it repeats those that the dialog does not show. */
+function requestFor(v: Values, n?: VMNetwork): Record<string, unknown> {
+  const lists = Object.fromEntries(["subnets", "ranges", "gateways", "dns", "tenants"].map((name) => [name, listOf(v[name])]));
+  return { bridge: v.bridge, vlan: Number(v.vlan), ...lists, mtu: n?.mtu, bandwidthBytes: n?.bandwidthBytes };
+}
+
+function Create({ existing }: { existing: VMNetwork[] }): JSX.Element {
+  const taken = (name: string): string => (existing.some((n) => n.name === name) ? "A network of this name exists. Edit it instead." : "");
+  return (
+    <Action
+      may="setNetwork"
+      button="Create a network"
+      title="Create a VM network"
+      fields={[{ name: "name", label: "Name", invalid: taken }, ...fieldsFor()]}
+      path={(v) => to("networks", v.name || "NAME")}
+      body={(v) => requestFor(v)}
+    />
+  );
+}
+
+export function Networks(): JSX.Element {
+  const k = useKnown<VMNetwork[]>("/networks");
+  return (
+    <Section title="VM networks" actions={<Create existing={k.data ?? []} />}>
+      <Age of={k} />
+      {k.data?.length === 0 ? (
+        <p class="quiet">No VM networks yet. A network names a bridge of the hosts, and can assign addresses to guests.</p>
+      ) : (
+        <Table label="VM networks" head={["Name", "Bridge", "VLAN", "Subnets", "Tenants", ""]}>
+          {k.data?.map((n) => (
+            <tr key={n.name}>
+              <td>{n.name}</td>
+              <td>{n.bridge}</td>
+              <td>{n.vlan || "–"}</td>
+              <td>{n.subnets.join(", ") || "–"}</td>
+              <td>{n.tenants?.join(", ") || "–"}</td>
+              <td>
+                <div class="actions">
+                  <Action may="setNetwork" button="Edit" title={`Edit the network ${n.name}`} text="The settings apply to new NICs." fields={fieldsFor(n)} path={() => to("networks", n.name)} body={(v) => requestFor(v, n)} />
+                  <Action may="removeNetwork" button="Remove" danger title={`Remove the network ${n.name}`} text="This is refused while a VM uses it." method="DELETE" path={() => to("networks", n.name)} />
+                </div>
+              </td>
+            </tr>
+          ))}
+        </Table>
+      )}
+    </Section>
+  );
+}
