@@ -840,6 +840,7 @@ type Volume struct {
 	Prolonged       bool                   `protobuf:"varint,1620,opt,name=prolonged,proto3" json:"prolonged,omitempty"`                                     // it is deleted, and the minimum undelete period keeps it for longer than was asked
 	Unfinished      bool                   `protobuf:"varint,1621,opt,name=unfinished,proto3" json:"unfinished,omitempty"`                                   // it was created for an import or a restore that has not completed
 	TailKeptUnixNs  int64                  `protobuf:"varint,1622,opt,name=tail_kept_unix_ns,json=tailKeptUnixNs,proto3" json:"tail_kept_unix_ns,omitempty"` // until then, only an administrator can make its shrink final
+	OwnQos          *Qos                   `protobuf:"bytes,1623,opt,name=own_qos,json=ownQos,proto3" json:"own_qos,omitempty"`                              // only in replies, if its tenant's limits have lowered qos: what is set on the volume itself
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1278,6 +1279,13 @@ func (x *Volume) GetTailKeptUnixNs() int64 {
 		return x.TailKeptUnixNs
 	}
 	return 0
+}
+
+func (x *Volume) GetOwnQos() *Qos {
+	if x != nil {
+		return x.OwnQos
+	}
+	return nil
 }
 
 // VolumeHealth is a volume's state as the metadata leader assesses it (package meta/leader).
@@ -12785,7 +12793,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aFilling\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\x1a\n" +
 	"\breplaces\x18\x02 \x01(\fR\breplaces\x12\x12\n" +
-	"\x04wish\x18P \x01(\bR\x04wish\"\xc3\x0f\n" +
+	"\x04wish\x18P \x01(\bR\x04wish\"\xec\x0f\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +
@@ -12860,7 +12868,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
 	"unfinished\x18\xd5\f \x01(\bR\n" +
 	"unfinished\x12*\n" +
-	"\x11tail_kept_unix_ns\x18\xd6\f \x01(\x03R\x0etailKeptUnixNs\x1a7\n" +
+	"\x11tail_kept_unix_ns\x18\xd6\f \x01(\x03R\x0etailKeptUnixNs\x12'\n" +
+	"\aown_qos\x18\xd7\f \x01(\v2\r.cairn.v1.QosR\x06ownQos\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xac\x02\n" +
@@ -14183,272 +14192,273 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	141, // 12: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
 	10,  // 13: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
 	9,   // 14: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
-	1,   // 15: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
-	142, // 16: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	143, // 17: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	144, // 18: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	131, // 19: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
-	17,  // 20: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
-	132, // 21: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
-	145, // 22: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
-	16,  // 23: cairn.v1.VM.sata:type_name -> cairn.v1.SATADevice
-	15,  // 24: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
-	19,  // 25: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
-	15,  // 26: cairn.v1.DeletedVM.vm:type_name -> cairn.v1.VM
-	19,  // 27: cairn.v1.DeletedVM.volumes:type_name -> cairn.v1.VMVolume
-	22,  // 28: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
-	24,  // 29: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
-	25,  // 30: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
-	25,  // 31: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	146, // 32: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
-	147, // 33: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
-	59,  // 34: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
-	60,  // 35: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
-	62,  // 36: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
-	66,  // 37: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
-	68,  // 38: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
-	69,  // 39: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
-	70,  // 40: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
-	72,  // 41: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
-	79,  // 42: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
-	81,  // 43: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
-	84,  // 44: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
-	85,  // 45: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
-	86,  // 46: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
-	58,  // 47: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
-	35,  // 48: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
-	36,  // 49: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
-	37,  // 50: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
-	38,  // 51: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
-	39,  // 52: cairn.v1.Command.note:type_name -> cairn.v1.Note
-	40,  // 53: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
-	42,  // 54: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
-	43,  // 55: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
-	44,  // 56: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
-	45,  // 57: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
-	48,  // 58: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
-	49,  // 59: cairn.v1.Command.share_image:type_name -> cairn.v1.ShareImage
-	54,  // 60: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
-	71,  // 61: cairn.v1.Command.set_retention:type_name -> cairn.v1.SetRetention
-	55,  // 62: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
-	47,  // 63: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
-	77,  // 64: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
-	78,  // 65: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
-	75,  // 66: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	148, // 67: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	149, // 68: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	150, // 69: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	151, // 70: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	152, // 71: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	153, // 72: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	154, // 73: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	155, // 74: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
-	82,  // 75: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
-	156, // 76: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	157, // 77: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
-	33,  // 78: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
-	34,  // 79: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
-	65,  // 80: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	158, // 81: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
-	67,  // 82: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
-	74,  // 83: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
-	31,  // 84: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
-	80,  // 85: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
-	32,  // 86: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
-	53,  // 87: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	159, // 88: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	160, // 89: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
-	161, // 90: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
-	162, // 91: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
-	163, // 92: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	164, // 93: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
-	29,  // 94: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
-	30,  // 95: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
-	28,  // 96: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
-	27,  // 97: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
-	50,  // 98: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
-	51,  // 99: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
-	61,  // 100: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	165, // 101: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
-	166, // 102: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	167, // 103: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	168, // 104: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	169, // 105: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	170, // 106: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
-	88,  // 107: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
-	89,  // 108: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
-	90,  // 109: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
-	91,  // 110: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
-	87,  // 111: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
-	171, // 112: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	172, // 113: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	173, // 114: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	174, // 115: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
-	175, // 116: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
-	176, // 117: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
-	177, // 118: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
-	178, // 119: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
-	22,  // 120: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	64,  // 121: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	41,  // 122: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	179, // 123: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	180, // 124: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	181, // 125: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	46,  // 126: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	133, // 127: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	11,  // 128: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	52,  // 129: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	57,  // 130: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	56,  // 131: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	140, // 132: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	6,   // 133: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	4,   // 134: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	3,   // 135: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	63,  // 136: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	64,  // 137: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	134, // 138: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	11,  // 139: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	66,  // 140: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	146, // 141: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
-	73,  // 142: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	6,   // 143: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	139, // 144: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	75,  // 145: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	156, // 146: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	2,   // 147: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	76,  // 148: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	139, // 149: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	139, // 150: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	6,   // 151: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	6,   // 152: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
-	6,   // 153: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
-	6,   // 154: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
-	139, // 155: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	83,  // 156: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	15,  // 157: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	149, // 158: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	182, // 159: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	151, // 160: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	66,  // 161: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	48,  // 162: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	85,  // 163: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
-	8,   // 164: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	6,   // 165: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	94,  // 166: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	15,  // 167: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	8,   // 168: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	183, // 169: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	184, // 170: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	18,  // 171: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
-	20,  // 172: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	185, // 173: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	186, // 174: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
-	97,  // 175: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	98,  // 176: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	99,  // 177: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	187, // 178: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	188, // 179: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	96,  // 180: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	92,  // 181: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	189, // 182: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	190, // 183: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	191, // 184: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	192, // 185: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	146, // 186: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	183, // 187: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	8,   // 188: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	6,   // 189: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	107, // 190: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	15,  // 191: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	21,  // 192: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	115, // 193: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	12,  // 194: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	13,  // 195: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	14,  // 196: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	193, // 197: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
-	46,  // 198: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	194, // 199: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	104, // 200: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	195, // 201: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	103, // 202: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	101, // 203: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	181, // 204: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	183, // 205: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	196, // 206: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	18,  // 207: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
-	20,  // 208: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	184, // 209: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	197, // 210: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	198, // 211: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	199, // 212: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	200, // 213: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	135, // 214: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	6,   // 215: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	8,   // 216: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	6,   // 217: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	136, // 218: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
-	201, // 219: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
-	3,   // 220: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	105, // 221: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	4,   // 222: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	106, // 223: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	108, // 224: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	108, // 225: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	105, // 226: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	202, // 227: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	109, // 228: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	146, // 229: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	111, // 230: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
-	203, // 231: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
-	112, // 232: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
-	108, // 233: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	8,   // 234: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	15,  // 235: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	204, // 236: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	181, // 237: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	183, // 238: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	108, // 239: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	146, // 240: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	5,   // 241: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	115, // 242: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	115, // 243: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	23,  // 244: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
-	116, // 245: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	120, // 246: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	118, // 247: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	115, // 248: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	146, // 249: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	26,  // 250: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	95,  // 251: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	95,  // 252: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	110, // 253: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	114, // 254: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	117, // 255: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	121, // 256: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	122, // 257: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	123, // 258: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	124, // 259: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	205, // 260: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	206, // 261: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	126, // 262: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	93,  // 263: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	100, // 264: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	102, // 265: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	113, // 266: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	115, // 267: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	119, // 268: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	125, // 269: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	125, // 270: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	125, // 271: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	125, // 272: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	207, // 273: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	208, // 274: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	127, // 275: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	263, // [263:276] is the sub-list for method output_type
-	250, // [250:263] is the sub-list for method input_type
-	250, // [250:250] is the sub-list for extension type_name
-	250, // [250:250] is the sub-list for extension extendee
-	0,   // [0:250] is the sub-list for field type_name
+	11,  // 15: cairn.v1.Volume.own_qos:type_name -> cairn.v1.Qos
+	1,   // 16: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
+	142, // 17: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	143, // 18: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	144, // 19: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	131, // 20: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	17,  // 21: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
+	132, // 22: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
+	145, // 23: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
+	16,  // 24: cairn.v1.VM.sata:type_name -> cairn.v1.SATADevice
+	15,  // 25: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
+	19,  // 26: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
+	15,  // 27: cairn.v1.DeletedVM.vm:type_name -> cairn.v1.VM
+	19,  // 28: cairn.v1.DeletedVM.volumes:type_name -> cairn.v1.VMVolume
+	22,  // 29: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
+	24,  // 30: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
+	25,  // 31: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
+	25,  // 32: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
+	146, // 33: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
+	147, // 34: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
+	59,  // 35: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
+	60,  // 36: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
+	62,  // 37: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
+	66,  // 38: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
+	68,  // 39: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
+	69,  // 40: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
+	70,  // 41: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
+	72,  // 42: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
+	79,  // 43: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
+	81,  // 44: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
+	84,  // 45: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
+	85,  // 46: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
+	86,  // 47: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
+	58,  // 48: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
+	35,  // 49: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
+	36,  // 50: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
+	37,  // 51: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
+	38,  // 52: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
+	39,  // 53: cairn.v1.Command.note:type_name -> cairn.v1.Note
+	40,  // 54: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
+	42,  // 55: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
+	43,  // 56: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
+	44,  // 57: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
+	45,  // 58: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
+	48,  // 59: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
+	49,  // 60: cairn.v1.Command.share_image:type_name -> cairn.v1.ShareImage
+	54,  // 61: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
+	71,  // 62: cairn.v1.Command.set_retention:type_name -> cairn.v1.SetRetention
+	55,  // 63: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
+	47,  // 64: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
+	77,  // 65: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
+	78,  // 66: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
+	75,  // 67: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
+	148, // 68: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	149, // 69: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	150, // 70: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	151, // 71: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	152, // 72: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	153, // 73: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	154, // 74: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	155, // 75: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
+	82,  // 76: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
+	156, // 77: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	157, // 78: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	33,  // 79: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
+	34,  // 80: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
+	65,  // 81: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
+	158, // 82: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
+	67,  // 83: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
+	74,  // 84: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
+	31,  // 85: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
+	80,  // 86: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
+	32,  // 87: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
+	53,  // 88: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
+	159, // 89: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	160, // 90: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
+	161, // 91: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
+	162, // 92: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
+	163, // 93: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	164, // 94: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	29,  // 95: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
+	30,  // 96: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
+	28,  // 97: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
+	27,  // 98: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
+	50,  // 99: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
+	51,  // 100: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
+	61,  // 101: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
+	165, // 102: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
+	166, // 103: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	167, // 104: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	168, // 105: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	169, // 106: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	170, // 107: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
+	88,  // 108: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
+	89,  // 109: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
+	90,  // 110: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
+	91,  // 111: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
+	87,  // 112: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
+	171, // 113: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	172, // 114: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	173, // 115: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	174, // 116: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
+	175, // 117: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
+	176, // 118: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
+	177, // 119: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
+	178, // 120: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
+	22,  // 121: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	64,  // 122: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	41,  // 123: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	179, // 124: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	180, // 125: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	181, // 126: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	46,  // 127: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	133, // 128: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	11,  // 129: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	52,  // 130: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	57,  // 131: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	56,  // 132: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	140, // 133: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	6,   // 134: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	4,   // 135: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	3,   // 136: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	63,  // 137: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	64,  // 138: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	134, // 139: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	11,  // 140: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	66,  // 141: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	146, // 142: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	73,  // 143: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	6,   // 144: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	139, // 145: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	75,  // 146: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	156, // 147: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	2,   // 148: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	76,  // 149: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	139, // 150: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	139, // 151: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	6,   // 152: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	6,   // 153: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
+	6,   // 154: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
+	6,   // 155: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
+	139, // 156: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	83,  // 157: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	15,  // 158: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	149, // 159: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	182, // 160: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	151, // 161: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	66,  // 162: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	48,  // 163: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	85,  // 164: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	8,   // 165: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	6,   // 166: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	94,  // 167: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	15,  // 168: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	8,   // 169: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	183, // 170: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	184, // 171: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	18,  // 172: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
+	20,  // 173: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
+	185, // 174: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	186, // 175: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	97,  // 176: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	98,  // 177: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	99,  // 178: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	187, // 179: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	188, // 180: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	96,  // 181: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	92,  // 182: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	189, // 183: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	190, // 184: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	191, // 185: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	192, // 186: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	146, // 187: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	183, // 188: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	8,   // 189: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	6,   // 190: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	107, // 191: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	15,  // 192: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	21,  // 193: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	115, // 194: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	12,  // 195: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	13,  // 196: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	14,  // 197: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	193, // 198: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
+	46,  // 199: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	194, // 200: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	104, // 201: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	195, // 202: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	103, // 203: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	101, // 204: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	181, // 205: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	183, // 206: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	196, // 207: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	18,  // 208: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	20,  // 209: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	184, // 210: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	197, // 211: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	198, // 212: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	199, // 213: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	200, // 214: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	135, // 215: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	6,   // 216: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	8,   // 217: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	6,   // 218: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	136, // 219: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
+	201, // 220: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
+	3,   // 221: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	105, // 222: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	4,   // 223: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	106, // 224: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	108, // 225: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	108, // 226: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	105, // 227: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	202, // 228: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	109, // 229: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	146, // 230: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	111, // 231: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
+	203, // 232: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
+	112, // 233: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
+	108, // 234: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	8,   // 235: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	15,  // 236: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	204, // 237: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	181, // 238: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	183, // 239: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	108, // 240: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	146, // 241: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	5,   // 242: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	115, // 243: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	115, // 244: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	23,  // 245: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
+	116, // 246: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	120, // 247: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	118, // 248: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	115, // 249: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	146, // 250: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	26,  // 251: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	95,  // 252: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	95,  // 253: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	110, // 254: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	114, // 255: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	117, // 256: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	121, // 257: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	122, // 258: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	123, // 259: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	124, // 260: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	205, // 261: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	206, // 262: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	126, // 263: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	93,  // 264: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	100, // 265: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	102, // 266: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	113, // 267: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	115, // 268: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	119, // 269: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	125, // 270: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	125, // 271: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	125, // 272: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	125, // 273: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	207, // 274: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	208, // 275: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	127, // 276: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	264, // [264:277] is the sub-list for method output_type
+	251, // [251:264] is the sub-list for method input_type
+	251, // [251:251] is the sub-list for extension type_name
+	251, // [251:251] is the sub-list for extension extendee
+	0,   // [0:251] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
