@@ -62,6 +62,7 @@ func (a *apply) attach(op *pb.Attach) (*pb.Result, error) {
 	v.Borrowed = op.Borrow && FormatOf(a.kv) >= 6
 	v.HolderHost, v.HolderSession, v.AttachedUnixNs = op.Host, op.Session, a.now
 	a.attachedAt(v)
+	a.dropKeyCheckForOlderWriter(v)
 	a.recordWriter(v)
 	put(a.kv, key(tVolume, v.Id), v)
 	if !a.lendToPolicy(v, op) {

@@ -52,6 +52,7 @@ func (a *apply) handOver(op *pb.HandOver) (*pb.Result, error) {
 		v.HolderHost, v.HolderSession, v.AttachedUnixNs, v.Moved, v.Maintenance = op.Host, op.Session, a.now, false, false
 		v.Borrowed = false
 		a.attachedAt(v)
+		a.dropKeyCheckForOlderWriter(v)
 		a.recordWriter(v)
 		put(a.kv, key(tVolume, v.Id), v)
 		res.Volumes = append(res.Volumes, Leaving(a.kv, v))

@@ -21,6 +21,7 @@ const (
 	FeatureGuestDevices     = "guest-devices"     // it gives its VMs the devices and settings that NeedsGuestDevices names
 	FeatureMigrationControl = "migration-control" // it limits a live migration's bandwidth, and leaves an evicted VM running if that fails
 	FeatureReplaceOffline   = "replace-offline"   // it follows a placement hint that replaces an out-of-sync replica
+	FeatureHeaderMAC        = "header-mac"        // it keeps the MAC of an encryption header
 )
 
 // Features returns the features of a host of this version.
@@ -36,6 +37,7 @@ func Features() []string {
 		FeatureHardware,
 		FeatureGuestDevices,
 		FeatureMigrationControl,
+		FeatureHeaderMAC,
 	}
 }
 

@@ -98,6 +98,7 @@ func (a *apply) doubtAllKeys() {
 func (a *apply) keysPrepared(v *pb.Volume) {
 	if FormatOf(a.kv) >= keysFormat {
 		coverOpenLayers(v)
+		layer(v, layer(v, v.Top).Parent).KeyCheck = v.KeyCheck
 	}
 }
 
@@ -115,7 +116,7 @@ func (a *apply) keysRolledBack(v *pb.Volume, l *pb.Layer) {
 	if v.WrappedBy == "" || FormatOf(a.kv) < keysFormat {
 		return
 	}
-	if v.Rekeying = false; len(l.Keys) > 0 {
+	if v.Rekeying, v.KeyCheck = false, l.KeyCheck; len(l.Keys) > 0 {
 		setOwnKeys(v, l.Keys)
 	} else if !v.KeysUnverified {
 		v.PartlyPlain = v.WasPlain
@@ -207,7 +208,7 @@ func (a *apply) recordKeys(op *pb.RecordKeys) (*pb.Result, error) {
 	for _, s := range op.Snapshots {
 		read[s.Layer], err = s.Keys, cmp.Or(err, checkKeyNames(s.Keys))
 	}
-	if err != nil {
+	if err := cmp.Or(err, recordKeyCheck(v, op.KeyCheck)); err != nil {
 		return nil, err
 	}
 	if len(op.Keys) > 0 {

@@ -71,6 +71,7 @@ func (r *Restorer) Pair(k, v []byte) (key, val []byte) {
 		vol.HolderHost, vol.HolderSession, vol.AttachedUnixNs, vol.Moved = "", "", 0, false
 		vol.RestoredUnixNs = r.MadeUnixNs
 		vol.Revision += idGap
+		dropKeyChecks(vol)
 		m := NewMem()
 		put(m, k, vol)
 		return k, m.Get(k)
@@ -144,6 +145,9 @@ func (a *apply) trustVolume(op *pb.TrustVolume) (*pb.Result, error) {
 	v, err := a.find(op.Volume)
 	if err != nil {
 		return nil, err
+	}
+	if op.AcceptHeader && FormatOf(a.kv) >= keysFormat { // an older leader logs the field but ignores it
+		return a.acceptHeader(v)
 	}
 	if v.RestoredUnixNs == 0 && v.Recovered == nil {
 		return &pb.Result{Volume: v}, nil

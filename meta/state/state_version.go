@@ -90,6 +90,9 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 			return 6
 		}
 	case *pb.Command_TrustVolume:
+		if cmd.GetTrustVolume().AcceptHeader {
+			return keysFormat
+		}
 		if cmd.GetTrustVolume().Header != nil {
 			return 6
 		}
