@@ -112,6 +112,13 @@ func (g *Gateway) Return(ctx context.Context, l *Loan) error {
 	return g.detachUnused(ctx, l.Volume)
 }
 
+// Lent reports whether the name of a loan's volume still refers to that attachment.
+func (g *Gateway) Lent(l *Loan) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.volumes[l.name] == l.Volume || g.shown[l.name] == l.Volume
+}
+
 // reserve blocks attaches of v on this host while v is being released. They wait until free is
 // called, and then start over. reserve returns nil if the volume is still needed.
 func (g *Gateway) reserve(v *Volume, loans bool) (free func()) {

@@ -20,7 +20,7 @@ import (
 // of their control service:
 //
 //	1 mutual TLS; the client requests ExportProtocol (ALPN)
-//	2 client: length (4 bytes), AttachVolumeRequest: the volume and the client's name
+//	2 client: length (4 bytes), AttachVolumeRequest: the volume, and the client's name or a ticket
 //	3 host:   length (4 bytes), HostReply: whether the host accepts
 //	4 NBD, beginning with the server's greeting
 
@@ -33,6 +33,16 @@ const maxHello = 16 << 10
 // DialExport opens a connection to a host for a volume that is attached there for client. The
 // returned connection speaks NBD. Closing it skips the TLS close notification, which could block.
 func (c *Client) DialExport(ctx context.Context, h *pb.Host, volume, client string) (net.Conn, error) {
+	return c.dialExport(ctx, h, &pb.AttachVolumeRequest{Volume: volume, Client: client})
+}
+
+// DialBorrowed is DialExport for a volume that the caller has borrowed from the host. The ticket is
+// from the host's pb.BorrowReply.
+func (c *Client) DialBorrowed(ctx context.Context, h *pb.Host, volume, ticket string) (net.Conn, error) {
+	return c.dialExport(ctx, h, &pb.AttachVolumeRequest{Volume: volume, Ticket: ticket})
+}
+
+func (c *Client) dialExport(ctx context.Context, h *pb.Host, hello *pb.AttachVolumeRequest) (net.Conn, error) {
 	nc, err := link.Dialer{}.Dial(ctx, h.ControlAddr)
 	if err != nil {
 		return nil, err
@@ -43,7 +53,7 @@ func (c *Client) DialExport(ctx context.Context, h *pb.Host, volume, client stri
 	nc = abruptConn{nc}
 	stop := context.AfterFunc(ctx, func() { _ = nc.Close() }) // unblocks the handshake
 	rep := &pb.HostReply{}
-	err = errors.Join(writeHello(nc, &pb.AttachVolumeRequest{Volume: volume, Client: client}), readHello(nc, rep))
+	err = errors.Join(writeHello(nc, hello), readHello(nc, rep))
 	if !stop() {
 		err = errors.Join(err, ctx.Err())
 	}

@@ -28,9 +28,9 @@ type conn struct {
 	age  uint64
 	open bool // transmission has begun; guarded by s.mu, and name is set before it
 
-	far       bool                     // its listener is reachable beyond loopback
-	tcp       bool                     // connected over TCP
-	only      func(export string) bool // exports allowed on its listener; if nil, Config.Allow decides
+	far       bool                       // its listener is reachable beyond loopback
+	tcp       bool                       // connected over TCP
+	only      func(export string) Access // what its listener allows; if nil, Config.Allow decides
 	who       Identity
 	name      string
 	vol       volume.Target
@@ -197,9 +197,9 @@ func (c *conn) startTLS() error {
 // allowed returns this client's access to an export.
 func (c *conn) allowed(name string) Access {
 	switch {
-	case c.only != nil && !c.only(name):
-		return AccessNone
-	case c.only != nil || c.s.cfg.Allow == nil:
+	case c.only != nil:
+		return c.only(name)
+	case c.s.cfg.Allow == nil:
 		return AccessFull
 	}
 	return c.s.cfg.Allow(c.who, name)

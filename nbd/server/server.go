@@ -125,14 +125,34 @@ func (s *Server) ServeOnly(l net.Listener, exports []string) error {
 
 // ServeWhere is like ServeOnly, for a set of exports that changes.
 func (s *Server) ServeWhere(l net.Listener, only func(export string) bool) error {
-	return s.serve(l, only)
+	return s.serve(l, fullWhere(only))
 }
 
 // ServeConn serves an already secured connection, whose client may open the exports that only
 // accepts. It does not block.
-func (s *Server) ServeConn(nc net.Conn, only func(export string) bool) { s.accept(nc, false, only) }
+func (s *Server) ServeConn(nc net.Conn, only func(export string) bool) {
+	s.ServeConnWith(nc, fullWhere(only))
+}
 
-func (s *Server) serve(l net.Listener, only func(export string) bool) error {
+// ServeConnWith is like ServeConn, but can also restrict the client to reading.
+func (s *Server) ServeConnWith(nc net.Conn, access func(export string) Access) {
+	s.accept(nc, false, access)
+}
+
+// fullWhere grants full access to the exports that only accepts. It returns nil for nil.
+func fullWhere(only func(export string) bool) func(string) Access {
+	if only == nil {
+		return nil
+	}
+	return func(export string) Access {
+		if only(export) {
+			return AccessFull
+		}
+		return AccessNone
+	}
+}
+
+func (s *Server) serve(l net.Listener, only func(export string) Access) error {
 	if err := s.admit(l); err != nil {
 		return errors.Join(err, l.Close())
 	}
@@ -182,7 +202,7 @@ const unixSendBytes = 512 << 10
 
 // accept starts serving a connection. At the connection limit it evicts the oldest one that is
 // still in its handshake, so that half-open connections cannot lock clients out.
-func (s *Server) accept(nc net.Conn, far bool, only func(export string) bool) {
+func (s *Server) accept(nc net.Conn, far bool, only func(export string) Access) {
 	if u, ok := nc.(*net.UnixConn); ok {
 		_ = u.SetWriteBuffer(unixSendBytes) // affects only performance
 	}

@@ -32,11 +32,15 @@ func WithLock(ctx context.Context, repo *backup.Repo, volume, who string, say fu
 	return errors.Join(err, l.Unlock())
 }
 
-// finishBackup completes backup x of one of the volumes, and passes it to made.
+// finishBackup completes backup x of one of the volumes, and passes it to made. The volumes are
+// backed up in order, so a failure also abandons the backups of those that follow.
 func (s BackupService) finishBackup(ctx context.Context, repo *backup.Repo, of []backupSource, x *backup.Index, made func(*backup.Index)) error {
-	o := of[slices.IndexFunc(of, func(o backupSource) bool { return o.v.Name == x.Volume })]
-	if err := s.copyChanges(ctx, repo, o, x); err != nil {
+	i := slices.IndexFunc(of, func(o backupSource) bool { return o.v.Name == x.Volume })
+	o := of[i]
+	if err := s.copyChanges(ctx, repo, o, x); err != nil && x.Deferred { // the user has chosen that snapshot
 		return err
+	} else if err != nil {
+		return s.abandon(ctx, repo, of[i:], x.ID, err)
 	}
 	made(x)
 	s.sayCopied(repo, x)
@@ -44,6 +48,27 @@ func (s BackupService) finishBackup(ctx context.Context, repo *backup.Repo, of [
 		s.Say("anyone who can read %s can read the volume's data: encrypt the repository with `cairn repo encrypt %s`", repo, ids.ShellWord(repo.String()))
 	}
 	return s.replaceBases(ctx, repo, o, x)
+}
+
+// abandon deletes the snapshots of a backup that has failed with cause, and returns cause. The next
+// backup reuses the objects that were written. An interrupted backup is kept, to be resumed.
+func (s BackupService) abandon(ctx context.Context, repo *backup.Repo, of []backupSource, id string, cause error) error {
+	if ctx.Err() != nil {
+		return cause
+	}
+	ctx, cancel := uninterruptible(ctx)
+	defer cancel()
+	of = slices.DeleteFunc(slices.Clone(of), func(o backupSource) bool { return withID(o.Complete, id) != nil })
+	for _, o := range of {
+		if err := s.deleteBackupSnapshot(ctx, o.v.Name, backupSnapshot+id); err != nil {
+			s.Say("warning: snapshot %s stays until the next backup: %v", ids.SnapshotName(o.v.Name, backupSnapshot+id), err)
+			return cause
+		}
+	}
+	for _, o := range of {
+		_ = repo.Drop(ctx, &backup.Index{Volume: o.v.Name, ID: id}) // the repository may be what failed; the next backup drops it then
+	}
+	return cause
 }
 
 func (s BackupService) sayCopied(repo *backup.Repo, x *backup.Index) {
@@ -167,6 +192,11 @@ func (s BackupService) beginBackups(ctx context.Context, repo *backup.Repo, of [
 	if _, err := s.Snapshots().CreateOwned(ctx, backupSnapshot+id, names, BaseOwner(repo)); err != nil {
 		return nil, err
 	}
+	defer func() {
+		if err != nil {
+			err = s.abandon(ctx, repo, of, id, err)
+		}
+	}()
 	for _, o := range of {
 		if o.v, err = s.Meta.Volume(ctx, o.v.Name); err != nil {
 			return nil, err

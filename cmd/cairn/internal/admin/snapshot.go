@@ -113,7 +113,7 @@ func (s SnapshotService) take(ctx context.Context, g groupSnapshot) (taken *Take
 	var group []*groupMember
 	taken = &Taken{}
 	for _, n := range g.volumes {
-		l, err := s.Volumes().borrow(ctx, n)
+		l, err := s.Volumes().borrow(ctx, n, forReading)
 		if err != nil {
 			return nil, err
 		}

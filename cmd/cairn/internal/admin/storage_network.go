@@ -71,18 +71,21 @@ func (s RoutingService) Show(ctx context.Context) (*Network, error) {
 		return nil, err
 	}
 	w := &Network{Problems: []string{}, Hosts: []agent.HostReport{}, Silent: []string{}, Reach: []reachView{}, Names: map[string]string{}, maintenance: map[string]bool{}}
-	reports := make([]*agent.HostReport, len(hosts))
+	reports, errs := make([]*agent.HostReport, len(hosts)), make([]error, len(hosts))
 	var wg sync.WaitGroup
 	for i, h := range hosts {
 		w.Names[h.Host.DataAddr], w.maintenance[h.Host.Name] = h.Host.Name, state.Away(h.Host)
 		wg.Go(func() {
 			r := &agent.HostReport{}
-			if s.Query(ctx, h.Host, r, pb.HostControlClient.NetReport, &pb.NetRequest{}) == nil {
+			if errs[i] = s.Query(ctx, h.Host, r, pb.HostControlClient.NetReport, &pb.NetRequest{}); errs[i] == nil {
 				reports[i] = r
 			}
 		})
 	}
 	wg.Wait()
+	if s.Meta.ForTenant() && len(errs) > 0 { // the hosts are not silent: they refuse
+		return nil, cmp.Or(errs...)
+	}
 	for i, r := range reports {
 		if r == nil {
 			w.Silent = append(w.Silent, hosts[i].Host.Name)

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/encoding/protojson"
@@ -121,6 +122,9 @@ func (s VMService) backUpSteps(ctx context.Context, run *TaskRun, repo *backup.R
 			return made, err
 		}
 		if _, err := s.BackUpSnapshot(ctx, repo.Limited(r.Rate), snap, SnapshotBackup{ID: id, Full: r.Full}); err != nil {
+			if run.ID() == 0 && ctx.Err() == nil { // a task's snapshot is deleted with the task
+				s.abandonBackup(ctx, repo, snap)
+			}
 			return made, err
 		}
 		if err := run.Commit(ctx, "bases", id); err != nil {
@@ -146,6 +150,20 @@ func (s VMService) backUpSteps(ctx context.Context, run *TaskRun, repo *backup.R
 		s.Say("warning: VM %s has encrypted volumes, and %s is not encrypted", r.VM, repo)
 	}
 	return vmBackupsOf(l)[0], nil
+}
+
+// abandonBackup deletes the snapshot and the incomplete parts of a backup that has failed.
+func (s VMService) abandonBackup(ctx context.Context, repo *backup.Repo, snap *pb.VMSnapshot) {
+	ctx, cancel := uninterruptible(ctx)
+	defer cancel()
+	if err := s.markSnapshotDeleted(ctx, snap.Vm.Name, snap.Name); err != nil {
+		s.Say("warning: snapshot %s of VM %s stays until the next backup: %v", snap.Name, snap.Vm.Name, err)
+		return
+	}
+	id := strings.TrimPrefix(snap.Name, backupSnapshot)
+	for _, m := range snap.Volumes {
+		_ = repo.Drop(ctx, &backup.Index{Volume: m.Name, ID: id}) // the repository may be what failed; the next backup drops it then
+	}
 }
 
 // snapshotForBackup takes the snapshot of a backup, unless an earlier attempt has. The backup's ID is

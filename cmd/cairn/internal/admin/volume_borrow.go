@@ -5,6 +5,7 @@ package admin
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"sync"
 	"time"
@@ -35,11 +36,23 @@ const (
 type loan struct {
 	uri, host string
 	end       func() // returns the volume; must be called, and is idempotent
+
+	// A host of an earlier release sets neither of these.
+	ticket   string // opens the volume through the host's control port
+	socketID []byte // identifies the socket in uri
 }
+
+// loanMode says whether a command writes to the volume that it borrows.
+type loanMode bool
+
+const (
+	forReading loanMode = false
+	forWriting loanMode = true
+)
 
 // borrow borrows a volume from the host where it is attached. If it is detached, borrow picks the
 // best host that also has the given encryption keys.
-func (s VolumeService) borrow(ctx context.Context, name string, keys ...string) (*loan, error) {
+func (s VolumeService) borrow(ctx context.Context, name string, mode loanMode, keys ...string) (*loan, error) {
 	for ; ; linux.Sleep(ctx, retryDelay) {
 		base, snapshot := ids.ParseName(name)
 		v, err := s.Meta.Volume(ctx, base)
@@ -55,7 +68,7 @@ func (s VolumeService) borrow(ctx context.Context, name string, keys ...string) 
 				return nil, err
 			}
 		}
-		l, err := s.borrowFrom(ctx, host, name)
+		l, err := s.borrowFrom(ctx, host, name, mode)
 		if status.Of(err) != status.Held || ctx.Err() != nil { // Held: it has just been attached on another host
 			return l, hintIfHolderDown(err, v, host)
 		}
@@ -63,7 +76,7 @@ func (s VolumeService) borrow(ctx context.Context, name string, keys ...string) 
 }
 
 // borrowFrom borrows a volume from one host.
-func (s VolumeService) borrowFrom(ctx context.Context, host, name string) (*loan, error) {
+func (s VolumeService) borrowFrom(ctx context.Context, host, name string, mode loanMode) (*loan, error) {
 	h, err := s.Meta.Host(ctx, host)
 	if err != nil {
 		return nil, err
@@ -84,7 +97,7 @@ func (s VolumeService) borrowFrom(ctx context.Context, host, name string) (*loan
 			return nil, err
 		}
 		return st.Recv()
-	}, &pb.BorrowRequest{Volume: name, By: s.Who})
+	}, &pb.BorrowRequest{Volume: name, By: s.Who, Write: bool(mode)})
 	if err == nil && !begun() {
 		err = status.Errorf(status.Timeout, "timed out waiting for volume %s to be served: %w", name, context.Cause(ctx))
 	}
@@ -96,7 +109,7 @@ func (s VolumeService) borrowFrom(ctx context.Context, host, name string) (*loan
 		}
 		return nil, err
 	}
-	return &loan{uri: rep.Uri, host: host, end: sync.OnceFunc(func() {
+	return &loan{uri: rep.Uri, host: host, ticket: rep.Ticket, socketID: rep.SocketId, end: sync.OnceFunc(func() {
 		defer cancel()
 		late := time.AfterFunc(shortWait, cancel)
 		defer late.Stop()
@@ -143,7 +156,7 @@ func (s VolumeService) borrowByAttaching(ctx context.Context, name string) (*loa
 // are additional encryption keys that f needs on the host.
 func (s VolumeService) WhileAttached(ctx context.Context, name string, f func(host string) error, keys ...string) error {
 	for {
-		l, err := s.borrow(ctx, name, keys...)
+		l, err := s.borrow(ctx, name, forReading, keys...)
 		if err != nil {
 			return err
 		}
@@ -222,8 +235,11 @@ func (r *LentReader) ReadAt(p []byte, off int64) (int, error) {
 		default:
 			return n, err
 		}
-		if tries == borrowTries || r.ctx.Err() != nil || r.reopen(dev) != nil {
+		if tries == borrowTries || r.ctx.Err() != nil {
 			return n, err
+		}
+		if again := r.reopen(dev); again != nil {
+			return n, fmt.Errorf("%w; cannot open the volume again: %v", err, again)
 		}
 	}
 }
@@ -238,7 +254,7 @@ func (r *LentReader) reopen(lost *nbdclient.Client) error {
 	r.close()
 	for end := time.Now().Add(reconnectTimeout); ; {
 		err := r.open()
-		if err == nil || r.ctx.Err() != nil || time.Now().After(end) {
+		if err == nil || status.Of(err) == status.Permission || r.ctx.Err() != nil || time.Now().After(end) {
 			return err
 		}
 		linux.Sleep(r.ctx, retryDelay)
@@ -247,11 +263,11 @@ func (r *LentReader) reopen(lost *nbdclient.Client) error {
 
 // open borrows the volume and connects to it.
 func (r *LentReader) open() error {
-	l, err := r.s.Volumes().borrow(r.ctx, r.name)
+	l, err := r.s.Volumes().borrow(r.ctx, r.name, forReading)
 	if err != nil {
 		return err
 	}
-	dev, err := dialDevice(r.ctx, l.host, l.uri)
+	dev, err := r.s.Volumes().openLoan(r.ctx, l)
 	if err != nil {
 		l.end()
 		return err

@@ -70,7 +70,7 @@ func (s VolumeService) create(ctx context.Context, cmd *pb.Command) (*pb.Result,
 	defer wait.Stop()
 	for told := false; ; told = true {
 		res, err := s.Meta.Do(ctx, cmd)
-		if status.Of(err) != status.NoSpace {
+		if status.Of(err) != status.NoSpace || s.Meta.ForTenant() { // a tenant's users see no stores
 			return res, err
 		}
 		hosts, herr := s.Meta.Hosts(ctx)

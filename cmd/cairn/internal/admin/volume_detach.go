@@ -228,7 +228,7 @@ func (s VolumeService) fence(ctx context.Context, v *pb.Volume, lost string) {
 	hosts, err := s.fencingHosts(ctx, v, lost)
 	for _, host := range hosts {
 		var l *loan
-		if l, err = s.borrowFrom(ctx, host, v.Name); err == nil {
+		if l, err = s.borrowFrom(ctx, host, v.Name, forReading); err == nil {
 			l.end()
 			return
 		}

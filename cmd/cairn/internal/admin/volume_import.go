@@ -194,7 +194,7 @@ func (s VolumeService) fillVolume(ctx context.Context, op *pb.CreateVolume, f fu
 // returns the volume, even after an error. While the volume is not borrowed, a concurrent import may
 // replace it and reuse its name. Every step therefore checks its id.
 func (s VolumeService) writeVolume(ctx context.Context, id uint64, name string, f func(*copier.Target) error) (ret func(), err error) {
-	l, err := s.borrow(ctx, name)
+	l, err := s.borrow(ctx, name, forWriting)
 	if err != nil {
 		return func() {}, err
 	}
@@ -309,7 +309,7 @@ func (s VolumeService) onDevice(ctx context.Context, id uint64, name string, l *
 			err := s.checkNotReplaced(ctx, id, name, abort)
 			var again *loan
 			if err == nil {
-				again, err = s.borrow(ctx, name)
+				again, err = s.borrow(ctx, name, forWriting)
 			}
 			if err != nil {
 				linux.Sleep(ctx, retryDelay)
@@ -318,7 +318,7 @@ func (s VolumeService) onDevice(ctx context.Context, id uint64, name string, l *
 			*l = *again
 		}
 		opened = true
-		dev, err := dialDevice(ctx, l.host, l.uri)
+		dev, err := s.openLoan(ctx, l)
 		if err != nil {
 			return nil, err
 		}
@@ -350,12 +350,4 @@ func (s VolumeService) checkNotReplaced(ctx context.Context, id uint64, name str
 		abort(err)
 	}
 	return err
-}
-
-func dialDevice(ctx context.Context, host, uri string) (*nbdclient.Client, error) {
-	dev, err := nbdclient.Dial(ctx, uri, nil)
-	if err != nil {
-		return nil, fmt.Errorf("cannot open %s (the socket is on host %s: run this command there): %w", uri, host, err)
-	}
-	return dev, nil
 }

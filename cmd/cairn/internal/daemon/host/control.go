@@ -125,9 +125,11 @@ func (c *control) BorrowVolume(st grpc.BidiStreamingServer[pb.BorrowRequest, pb.
 	if err != nil {
 		return say(errors.Join(err, giveBack()))
 	}
-	if err = st.Send(&pb.BorrowReply{Uri: c.h.uri(r.Volume)}); err == nil {
+	ticket, void := c.h.external.issue(st.Context(), r, l)
+	if err = st.Send(&pb.BorrowReply{Uri: c.h.uri(r.Volume), Ticket: ticket, SocketId: linux.FileID(c.h.cfg.NBD)}); err == nil {
 		_, err = st.Recv() // blocks until the command has finished or disconnected
 	}
+	void()
 	back := giveBack()
 	switch {
 	case !errors.Is(err, io.EOF):

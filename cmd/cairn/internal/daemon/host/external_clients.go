@@ -10,6 +10,7 @@ import (
 	"github.com/cairnstore/cairn/chunk/gateway"
 	"github.com/cairnstore/cairn/meta/access"
 	metaclient "github.com/cairnstore/cairn/meta/client"
+	nbdserver "github.com/cairnstore/cairn/nbd/server"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -19,14 +20,16 @@ import (
 // External clients, which are machines that are not hosts, open volumes through this host's control
 // port. They authenticate by TLS with the credential of the user who logged in there, and speak NBD
 // inside that connection (see DialExport in meta/client). A user who may attach a volume may open
-// it.
+// it for the client that it is attached for. Commands open a borrowed volume in the same way, with a
+// ticket (loan_tickets.go).
 
 // externalClients tracks the connections of external clients.
 type externalClients struct {
 	h *Host
 
-	mu   sync.Mutex
-	open map[string]*externalConn // by client and volume
+	mu      sync.Mutex
+	open    map[string]*externalConn // by client and volume
+	tickets map[string]*loanTicket
 }
 
 // externalConn is one such connection. A client that reconnects has abandoned its previous
@@ -62,19 +65,33 @@ func (o *externalClients) serve(nc net.Conn, who keyring.Peer) {
 	if err == nil {
 		hello, err = metaclient.ReadExportHello(nc)
 	}
-	if err == nil {
-		err = o.authorize(who, hello)
-	}
 	c := &externalConn{Conn: nc, ended: make(chan struct{})}
+	var allowed func(export string) nbdserver.Access
 	if err == nil {
-		err = o.replace(hello.Client+"\x00"+hello.Volume, c)
+		allowed, err = o.admit(c, who, hello)
 	}
 	if err = errors.Join(err, metaclient.AnswerExportHello(nc, err)); err != nil {
 		o.h.log.Info("refused to open a volume for an external client", "peer", nc.RemoteAddr(), "who", who.Name, "volume", hello.GetVolume(), "why", err)
 		_ = c.Close() // the client has been sent the reason
 		return
 	}
-	o.h.nbd.ServeConn(c, func(export string) bool { return export == hello.Volume })
+	o.h.nbd.ServeConnWith(c, allowed)
+}
+
+// admit authorizes and records a connection, and returns what it may open.
+func (o *externalClients) admit(c *externalConn, who keyring.Peer, r *pb.AttachVolumeRequest) (func(export string) nbdserver.Access, error) {
+	if err := o.authorize(who, r); err != nil {
+		return nil, err
+	}
+	if r.Ticket != "" {
+		return o.redeem(c, who, r)
+	}
+	return func(export string) nbdserver.Access {
+		if export != r.Volume {
+			return nbdserver.AccessNone
+		}
+		return nbdserver.AccessFull
+	}, o.replace(r.Client+"\x00"+r.Volume, c)
 }
 
 // authorize refuses a user who may not attach the volume, and a client for which it is not
@@ -90,14 +107,14 @@ func (o *externalClients) authorize(who keyring.Peer, r *pb.AttachVolumeRequest)
 			return err
 		}
 	}
-	if ids.IsSnapshot(r.Volume) {
+	if ids.IsSnapshot(r.Volume) || r.Ticket != "" {
 		return nil
 	}
 	v, err := o.h.gw.Volume(r.Volume)
 	if err != nil {
 		return err
 	}
-	if v.Client() != r.Client {
+	if r.Client == "" || v.Client() != r.Client {
 		return status.Errorf(status.Fenced, "volume %s is attached on host %s for another client", r.Volume, o.h.cfg.Name)
 	}
 	return nil

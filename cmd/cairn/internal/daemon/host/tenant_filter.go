@@ -92,7 +92,7 @@ func (h *Host) tenantStatus(ctx context.Context, tenant string, st *pb.HostStatu
 	if err != nil {
 		return &pb.HostStatusReply{Status: uint32(status.Of(err)), Detail: err.Error()}, nil
 	}
-	return &pb.HostStatusReply{Host: st.Host, UnixNs: st.UnixNs, Program: st.Program,
+	return &pb.HostStatusReply{Host: st.Host, UnixNs: st.UnixNs, Program: st.Program, Nbd: st.Nbd,
 		Attachments: slices.DeleteFunc(st.Attachments, func(a *pb.AttachmentStatus) bool { return !own[a.VolumeId] }),
 		Volumes:     slices.DeleteFunc(st.Volumes, func(u *pb.VolumeUsage) bool { return !own[u.VolumeId] }),
 		Bad:         slices.DeleteFunc(st.Bad, func(b *pb.BadCount) bool { return !own[b.VolumeId] })}, nil
