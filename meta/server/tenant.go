@@ -64,6 +64,9 @@ func (t *term) answerTo(tenant string, kv state.KV, req *pb.QueryRequest, rep *p
 	if q := req.GetPolicies(); q != nil {
 		return nil, t.answerPolicies(tenant, kv, q, rep)
 	}
+	if q, is := req.Q.(*pb.QueryRequest_SharedImages); is {
+		return state.SharedImages(kv, tenant, q.SharedImages, rep), nil
+	}
 	rows, err := t.answer(kv, req, rep)
 	if err == nil && tenant != "" {
 		err = state.Theirs(kv, tenant, req, rep, rows)

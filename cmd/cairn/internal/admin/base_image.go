@@ -12,6 +12,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/image"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -19,8 +20,8 @@ import (
 // A base image is a volume with a snapshot named imageSnapshot, from which new disks are cloned.
 // The tag imageTag is set last, so a volume that has it is complete.
 const (
-	imageTag      = "cairn.image" // its value is the name of the source file
-	imageSnapshot = "image"
+	imageTag      = state.ImageTag
+	imageSnapshot = state.ImageSnapshot
 )
 
 // Golden is the JSON form of a base image.
@@ -30,6 +31,8 @@ type Golden struct {
 	Created   string   `json:"created"`
 	From      string   `json:"from"`   // name of the source file
 	Clones    []string `json:"clones"` // volumes that are cloned from it
+	// SharedWith lists the tenants that may use it, or "*" for all. A tenant's users see only their own.
+	SharedWith []string `json:"sharedWith,omitempty"`
 }
 
 // OfImages reports whether v is a base image or a VM's auxiliary volume, which have their own
@@ -95,9 +98,9 @@ func fileName(from string) string {
 	return strings.ToValidUTF8(from[:min(len(from), 200)], "")
 }
 
-// find returns the volume of a base image.
+// find returns the volume of a base image, which may be a shared one.
 func (s ImageService) find(ctx context.Context, name string) (*pb.Volume, error) {
-	v, err := s.Meta.Volume(ctx, name)
+	v, err := s.volumeOrShared(ctx, name)
 	if status.Of(err) == status.NotFound {
 		return nil, status.Errorf(status.NotFound, "there is no image %q: `cairn image ls` lists them", name)
 	}
@@ -110,30 +113,38 @@ func (s ImageService) find(ctx context.Context, name string) (*pb.Volume, error)
 	return v, nil
 }
 
-// Each calls take for each base image.
+// Each calls take for each base image, including those that are shared with the caller's tenant.
 func (s ImageService) Each(ctx context.Context, take func(Golden)) error {
 	clones, err := s.Snapshots().Clones(ctx)
 	if err != nil {
 		return err
 	}
-	return s.Volumes().Each(ctx, AllVolumes(), func(v *pb.Volume) error {
+	each := func(v *pb.Volume) error {
 		from, ok := v.Tags[imageTag]
 		if !ok {
 			return nil
 		}
-		g := Golden{Name: v.Name, SizeBytes: v.SizeBytes, Created: units.Time(v.CreatedUnixNs), From: from, Clones: []string{}}
+		g := Golden{Name: v.Name, SizeBytes: v.SizeBytes, Created: units.Time(v.CreatedUnixNs), From: from, Clones: []string{}, SharedWith: v.SharedWith}
 		for _, l := range v.Layers {
 			g.Clones = append(g.Clones, clones[SnapshotKey{v.Id, l.Id}]...)
 		}
 		take(g)
 		return nil
-	})
+	}
+	if err := s.Volumes().Each(ctx, AllVolumes(), each); err != nil {
+		return err
+	}
+	return s.eachShared(ctx, "", each)
 }
 
 // Remove removes a base image that has no clones.
 func (s ImageService) Remove(ctx context.Context, name string, keep time.Duration) error {
-	if _, err := s.find(ctx, name); err != nil {
+	v, err := s.find(ctx, name)
+	if err != nil {
 		return err
+	}
+	if s.Meta.ForTenant() && v.Tenant == "" {
+		return status.Errorf(status.Permission, "image %s is only shared with your tenant: ask an operator to remove it", v.Name)
 	}
 	return s.Volumes().Remove(ctx, name, keep, false)
 }

@@ -132,7 +132,7 @@ func (s VMService) planVolume(ctx context.Context, op *pb.AssembleVM, snap *pb.V
 	source, snapshot := &pb.Cut{VolumeId: v.Id, Layer: m.Layer}, snap.Name
 	unwritten := v.ChunkCount == 0 || v.ChunkCount == 1 && v.WrappedBy != "" && !v.WasPlain // the one chunk is its header
 	if role == state.RoleCDROM && v.Origin != nil && unwritten {                            // clone the image itself, so that the original can eject its disc
-		if image, err := s.Meta.Volume(ctx, byID(v.Origin.VolumeId)); err == nil && image.Tags[imageTag] != "" { // a tenant's user may not see it
+		if image, err := s.Images().find(ctx, byID(v.Origin.VolumeId)); err == nil { // a tenant's user may not see it
 			source, snapshot = &pb.Cut{VolumeId: image.Id, Layer: v.Origin.Layer}, imageSnapshot
 		}
 	}

@@ -67,9 +67,9 @@ func ViewVolume(v *pb.Volume) health.Volume {
 
 // OriginName returns the name of a clone's parent as VOLUME@SNAPSHOT.
 func (s VolumeService) OriginName(ctx context.Context, o *health.Origin) (string, error) {
-	v, err := s.Meta.Volume(ctx, fmt.Sprintf("id:%d", o.VolumeID))
+	v, err := s.Images().volumeOrShared(ctx, byID(o.VolumeID))
 	if status.Of(err) == status.NotFound { // a parent exists as long as its clones do, so it is hidden from the caller
-		return "another tenant's volume", nil
+		return "a volume outside your tenant", nil
 	}
 	if err != nil {
 		return "", err

@@ -7,10 +7,12 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"strings"
 
 	"github.com/cairnstore/cairn/chunk/image"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 type newImage struct {
@@ -20,6 +22,17 @@ type newImage struct {
 	Format   string `json:"format,omitempty" sample:"qcow2" doc:"required image format; default: detected"`
 	Replicas uint32 `json:"replicas,omitempty" doc:"number of replicas, 1 to 5; default 3, or as many as there are failure domains"`
 }
+
+type shareImage struct {
+	named
+	Tenants []string `json:"tenants,omitempty" doc:"replaces the tenants that may use it; default: all, including future ones"`
+}
+
+func (in shareImage) command() []string {
+	return appendIf([]string{"image", "share", in.Name}, len(in.Tenants) > 0, "--tenant", strings.Join(in.Tenants, ","))
+}
+
+var sharesImage = []rpc{commandRPC(&pb.Command_ShareImage{ShareImage: &pb.ShareImage{}})}
 
 var imageOps = []op{
 	get("/images", "images", "List the base images", seeVolumes, fixedCommand[none]("image", "ls", "-o", "json"),
@@ -43,6 +56,18 @@ var imageOps = []op{
 		func(in named) []string { return []string{"image", "rm", in.Name} },
 		func(ctx context.Context, s *admin.Session, in named) (none, error) {
 			return none{}, s.Images().Remove(ctx, in.Name, admin.DefaultKeep)
+		}),
+	mutate(http.MethodPost, "/images/{name}/share", "shareImage", "Let tenants create VMs and clones from an image", sharesImage, shareImage.command,
+		func(ctx context.Context, s *admin.Session, in shareImage) (none, error) {
+			if in.Tenants != nil && len(in.Tenants) == 0 {
+				return none{}, status.Errorf(status.Invalid, "the list of tenants is empty: name one, or omit it to share the image with all")
+			}
+			return none{}, s.Images().Share(ctx, in.Name, in.Tenants)
+		}),
+	mutate(http.MethodDelete, "/images/{name}/share", "unshareImage", "Stop sharing an image; its clones keep working", sharesImage,
+		func(in named) []string { return []string{"image", "unshare", in.Name} },
+		func(ctx context.Context, s *admin.Session, in named) (none, error) {
+			return none{}, s.Images().Unshare(ctx, in.Name)
 		}),
 }
 

@@ -21,6 +21,7 @@ import (
 var withoutJSON = map[string][]string{
 	"they change or remove something and print no result": {
 		"backup rm", "chaos allow", "device detach", "down", "host ban", "host maintenance", "host resume", "host rm", "image rm",
+		"image share", "image unshare",
 		"key adopt", "logout", "meta remove", "net lab cut", "net lab drop-data", "net lab heal", "net lab narrow", "net lab silence",
 		"repo passphrase", "repo rm", "repo upgrade", "route rm", "snapshot hold", "snapshot release", "snapshot rm",
 		"store resume", "store retire", "store rm", "tenant rm", "user rm",

@@ -19,7 +19,7 @@ import (
 // Command returns `cairn image`.
 func Command(c *command.Cluster) *cobra.Command {
 	return command.Group(&cobra.Command{Use: "image", Short: "Manage base images for new VMs"}, imageImport(c), imageList(c), imageRemove(c),
-		command.Alias("create", "cairn image import", imageImport(c)))
+		imageShare(c), imageUnshare(c), command.Alias("create", "cairn image import", imageImport(c)))
 }
 
 func imageImport(c *command.Cluster) *cobra.Command {
@@ -71,9 +71,9 @@ func imageList(c *command.Cluster) *cobra.Command {
 		Use: "ls", Short: "List images", Args: cobra.NoArgs,
 		Example: "  cairn image ls",
 		RunE: c.Run(command.Long, func(ctx context.Context, s *admin.Session, _ []string) error {
-			l := out.List("IMAGE", "SIZE", "CREATED", "SOURCE", "CLONES")
+			l := out.List("IMAGE", "SIZE", "CREATED", "SOURCE", "CLONES", "SHARED WITH")
 			return l.End(s.Images().Each(ctx, func(g admin.Golden) {
-				l.Add(g, g.Name, ids.FormatSize(g.SizeBytes), g.Created, output.Cell(g.From), units.Dash(strings.Join(g.Clones, ",")))
+				l.Add(g, g.Name, ids.FormatSize(g.SizeBytes), g.Created, units.Dash(output.Cell(g.From)), units.Dash(strings.Join(g.Clones, ",")), sharedWith(g))
 			}))
 		}),
 	})

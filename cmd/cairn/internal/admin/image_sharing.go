@@ -1,0 +1,57 @@
+// This file shares base images with tenants, and finds the images that are shared with the caller.
+
+package admin
+
+import (
+	"context"
+
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// Share lets exactly these tenants create VMs and clones from an image, or all tenants if none is named.
+func (s ImageService) Share(ctx context.Context, name string, tenants []string) error {
+	if len(tenants) == 0 {
+		tenants = []string{state.AllTenants}
+	}
+	return s.shareWith(ctx, name, tenants)
+}
+
+// Unshare hides an image from all tenants. Their clones keep reading from it.
+func (s ImageService) Unshare(ctx context.Context, name string) error {
+	return s.shareWith(ctx, name, nil)
+}
+
+func (s ImageService) shareWith(ctx context.Context, name string, tenants []string) error {
+	v, err := s.find(ctx, name)
+	if err != nil {
+		return err
+	}
+	return s.Do(ctx, &pb.Command{Op: &pb.Command_ShareImage{ShareImage: &pb.ShareImage{Volume: v.Name, Tenants: tenants}}})
+}
+
+// eachShared calls take for the named image, or for each one if name is "", that is shared with the
+// caller's tenant. Other callers see the images as volumes, and get none here.
+func (s ImageService) eachShared(ctx context.Context, name string, take func(*pb.Volume) error) error {
+	if !s.Meta.ForTenant() {
+		return nil
+	}
+	err := s.Volumes().Each(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_SharedImages{SharedImages: name}}, take)
+	if status.Of(err) == status.Unsupported { // a cluster of an earlier release shares none
+		return nil
+	}
+	return err
+}
+
+// volumeOrShared returns a volume that the caller can see, or else the shared image of that name.
+func (s ImageService) volumeOrShared(ctx context.Context, name string) (*pb.Volume, error) {
+	v, err := s.Meta.Volume(ctx, name)
+	if status.Of(err) != status.NotFound || name == "" {
+		return v, err
+	}
+	if serr := s.eachShared(ctx, name, func(image *pb.Volume) error { v, err = image, nil; return nil }); serr != nil {
+		return nil, serr
+	}
+	return v, err
+}

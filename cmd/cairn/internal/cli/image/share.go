@@ -1,0 +1,51 @@
+package image
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+func imageShare(c *command.Cluster) *cobra.Command {
+	var tenants []string
+	cmd := &cobra.Command{
+		Use: "share NAME", Short: "Let tenants create VMs and clones from an image", Args: cobra.ExactArgs(1),
+		Long: `Let tenants create VMs and clones from an image that belongs to no tenant. They can read all its data
+that way, but cannot change or delete it. The command replaces the image's earlier list of tenants.`,
+		Example: "  cairn image share debian-12\n  cairn image share windows --tenant acme,globex",
+	}
+	cmd.RunE = c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
+		if len(tenants) == 0 && cmd.Flags().Changed("tenant") { // as from an unset shell variable
+			return status.Errorf(status.Invalid, "--tenant is empty: name a tenant, or omit the flag to share the image with all")
+		}
+		return s.Images().Share(ctx, args[0], tenants)
+	})
+	cmd.Flags().StringSliceVar(&tenants, "tenant", nil, "tenants that may use it (default: all, including future ones)")
+	return cmd
+}
+
+func imageUnshare(c *command.Cluster) *cobra.Command {
+	return &cobra.Command{
+		Use: "unshare NAME", Short: "Stop sharing an image; its clones keep working", Args: cobra.ExactArgs(1),
+		Example: "  cairn image unshare debian-11",
+		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
+			return s.Images().Unshare(ctx, args[0])
+		}),
+	}
+}
+
+// sharedWith returns the table cell for the tenants that may use an image.
+func sharedWith(g admin.Golden) string {
+	if slices.Contains(g.SharedWith, state.AllTenants) {
+		return "all tenants"
+	}
+	return units.Dash(strings.Join(g.SharedWith, ","))
+}
