@@ -2,12 +2,16 @@ package audit
 
 import (
 	"bytes"
+	"encoding/json"
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -72,7 +76,7 @@ func TestLogKeepsDenialsAndSkipsRoutineCalls(t *testing.T) {
 		{"/cairn.v1.HostControl/AttachVolume", &pb.AttachVolumeRequest{}, &pb.AttachVolumeReply{Status: uint32(status.Unavailable), Detail: "no leader"}, 1},
 	} {
 		before := lines(t, file)
-		l.note(t.Context(), c.method, c.req, c.rep, nil)
+		l.newCall(t.Context(), c.method).ended(c.req, c.rep, nil)
 		if got := lines(t, file) - before; got != c.kept {
 			t.Errorf("%s, %v: %d lines, want %d", c.method, c.rep, got, c.kept)
 		}
@@ -119,24 +123,105 @@ func TestEntriesNameTheirObjects(t *testing.T) {
 	}
 }
 
-// A long name does not make a long line, which would rotate the history away and break the chain at
-// the next start.
-func TestEntrySizeIsBounded(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "audit.log")
-	long := strings.Repeat("x", 1<<20)
-	for range 2 {
-		l, err := Open(file, slog.Default())
-		if err != nil {
-			t.Fatal(err)
-		}
-		l.note(t.Context(), "/cairn.v1.Meta/Do", &pb.Command{Op: &pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{Volume: long}}},
-			&pb.Result{Status: uint32(status.NotFound), Detail: "there is no volume " + long}, nil)
-		if err := l.Close(); err != nil {
-			t.Fatal(err)
+// No input makes a long line, not even one that JSON escapes.
+func TestLineSizeIsBounded(t *testing.T) {
+	l := newTestLog(t, Settings{})
+	for _, unit := range []string{"x", "<", "\x00", `"`, "\xff", "\u2028", "é", "𝄞"} {
+		long := strings.Repeat(unit, 1<<16)
+		l.Add(Entry{Who: long, Key: long, From: long, Process: long, For: long, Client: long, Ask: long, Of: long, Outcome: long})
+	}
+	b, err := os.ReadFile(l.cfg.Path)
+	if n, _, cerr := Check(bytes.NewReader(b)); err != nil || cerr != nil || n != 8 {
+		t.Fatalf("%d lines: %v, %v", n, err, cerr)
+	}
+	for line := range bytes.Lines(b) {
+		if len(line) > 4<<10 {
+			t.Errorf("a line has %d bytes: %.80s", len(line), line)
 		}
 	}
-	b, err := os.ReadFile(file)
-	if n, _, cerr := Check(bytes.NewReader(b)); err != nil || cerr != nil || n != 2 || len(b) > 2*3*textBytes {
-		t.Errorf("%d lines of %d bytes: %v, %v", n, len(b), err, cerr)
+}
+
+// A long name does not displace the other names of its request.
+func TestLongNameHidesNoOther(t *testing.T) {
+	_, of := about(&pb.Command{Op: &pb.Command_CreateVolumes{CreateVolumes: &pb.CreateVolumes{Names: []string{strings.Repeat("a", 1<<16), "b"}}}})
+	if of = (Entry{Of: of}).bounded().Of; !strings.HasSuffix(of, "names=b") {
+		t.Errorf("%q", of)
+	}
+}
+
+// testLog is a log with a clock and a disk that the test controls.
+type testLog struct {
+	*Log
+	t     *testing.T
+	ahead *atomic.Int64 // of its clock
+	free  *atomic.Int64
+}
+
+func newTestLog(t *testing.T, s Settings) *testLog {
+	l := &testLog{t: t, ahead: new(atomic.Int64), free: new(atomic.Int64)}
+	l.free.Store(1 << 40)
+	l.open(Config{Path: filepath.Join(t.TempDir(), File), Settings: s, free: func(string) int64 { return l.free.Load() },
+		now: func() time.Time { return time.Unix(2e9, l.ahead.Load()) }})
+	t.Cleanup(l.close)
+	return l
+}
+
+func (l *testLog) open(cfg Config) {
+	var err error
+	if l.Log, err = OpenWith(cfg); err != nil {
+		l.t.Fatal(err)
+	}
+}
+
+func (l *testLog) close() {
+	if err := l.Close(); err != nil {
+		l.t.Error(err)
+	}
+}
+
+func (l *testLog) restart() {
+	l.close()
+	l.open(l.cfg)
+}
+
+func (l *testLog) pass(d time.Duration) {
+	l.ahead.Add(int64(d))
+	l.flush()
+}
+
+// entries verifies one of the log's chains, and returns its entries.
+func (l *testLog) entries(suffix string) (out []Entry) {
+	l.t.Helper()
+	files, err := OpenFiles(l.cfg.Path + suffix)
+	if err != nil {
+		l.t.Fatal(err)
+	}
+	if _, _, err := files.Check(); errors.Join(err, files.Close()) != nil {
+		l.t.Fatal(err)
+	}
+	for _, f := range files {
+		b, err := os.ReadFile(f.Name())
+		for line := range bytes.Lines(b) {
+			out = append(out, Entry{})
+			err = errors.Join(err, json.Unmarshal(line, &out[len(out)-1]))
+		}
+		if err != nil {
+			l.t.Fatal(err)
+		}
+	}
+	return out
+}
+
+// has reports whether a chain has an entry with the given text.
+func (l *testLog) has(suffix, text string) bool {
+	l.t.Helper()
+	return strings.Contains(fmt.Sprintf("%+v", l.entries(suffix)), text)
+}
+
+// wantTrouble checks that a trouble has the given text, or with "" that there is none.
+func (l *testLog) wantTrouble(text string) {
+	l.t.Helper()
+	if got := l.Troubles(); text == "" && len(got) > 0 || !strings.Contains(fmt.Sprint(got), text) {
+		l.t.Errorf("troubles: %v, want %q", got, text)
 	}
 }

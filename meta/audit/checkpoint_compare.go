@@ -36,6 +36,9 @@ const noteEvery = 2 * time.Hour
 // rotated away.
 func Compare(notes []Note, files ...io.Reader) (c Compared, err error) {
 	lines, first, last := map[string]bool{}, "", []byte(nil)
+	for _, n := range notes {
+		lines[n.Sha256] = false // until it is found
+	}
 	for _, f := range files {
 		in := bufio.NewReader(f)
 		for {
@@ -46,9 +49,13 @@ func Compare(notes []Note, files ...io.Reader) (c Compared, err error) {
 			if err != nil {
 				return c, err
 			}
+			if last == nil {
+				_, first = begin(b)
+			}
 			last = b[:len(b)-1]
-			if lines[hash(last)] = true; len(lines) == 1 {
-				_, first = begin(last)
+			sum := hash(last)
+			if _, noted := lines[sum]; noted {
+				lines[sum] = true
 			}
 		}
 	}

@@ -1,0 +1,165 @@
+// This file logs gRPC calls.
+
+package audit
+
+import (
+	"context"
+	"net"
+	"path"
+	"strings"
+	"sync/atomic"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/peer"
+	gstatus "google.golang.org/grpc/status"
+
+	"github.com/cairnstore/cairn/netplane/keyring"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// quiet lists frequent read-only calls. When a machine makes them, they are logged only if they are
+// refused.
+var quiet = map[string]bool{"Renew": true, "Node": true, "Query": true, "Parts": true, "Watch": true, "HostStatus": true, "LookNow": true, "NetReport": true, "NetEvents": true, "VolumeStats": true, "Beat": true, "Heard": true}
+
+// reads lists the other calls that change nothing and return none of a guest's data. Any call that
+// is not listed counts as a change.
+var reads = map[string]bool{"ShowVM": true, "InspectVM": true, "SlowRequests": true, "ShowStore": true, "UnusedVolume": true, "ListRepository": true, "ListDevices": true}
+
+func isRead(method string) bool { return quiet[path.Base(method)] || reads[path.Base(method)] }
+
+// Unary is a gRPC interceptor that logs unary calls. It must come before interceptors that refuse
+// calls.
+func (l *Log) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+	if l == nil {
+		return next(ctx, req)
+	}
+	c := l.newCall(ctx, info.FullMethod)
+	if !isRead(c.method) {
+		if err := c.admit(req); err != nil {
+			return nil, err
+		}
+		if isUser(c.who) {
+			ctx = l.passOn(ctx, c.caller())
+		}
+	}
+	rep, err := next(ctx, req)
+	c.ended(req, rep, err)
+	return rep, err
+}
+
+// Stream is a gRPC interceptor that logs streams when they end. A stream that is not a read is also
+// logged when its first message arrives, because the daemon may not live to see its end.
+func (l *Log) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+	if l == nil {
+		return next(srv, ss)
+	}
+	s := &stream{ServerStream: ss, call: l.newCall(ss.Context(), info.FullMethod)}
+	if !isRead(info.FullMethod) {
+		if err := s.call.admit(nil); err != nil {
+			return err
+		}
+	}
+	err := next(srv, s)
+	s.call.ended(s.first.Load(), nil, err)
+	return err
+}
+
+type stream struct {
+	grpc.ServerStream
+	call  *call
+	first atomic.Value
+}
+
+// RecvMsg implements grpc.ServerStream.
+func (s *stream) RecvMsg(m any) error {
+	err := s.ServerStream.RecvMsg(m)
+	if err == nil && s.first.Load() == nil {
+		if s.first.Store(m); !isRead(s.call.method) {
+			s.call.record(Change, m, Started)
+		}
+	}
+	return err
+}
+
+// call is a gRPC call in progress.
+type call struct {
+	l      *Log
+	ctx    context.Context
+	who    keyring.Peer
+	method string
+	by     *Entry // the result of caller, once it was needed
+}
+
+func (l *Log) newCall(ctx context.Context, method string) *call {
+	return &call{l: l, ctx: ctx, who: keyring.Caller(ctx), method: method}
+}
+
+// caller returns an entry that identifies the caller.
+func (c *call) caller() Entry {
+	if c.by == nil {
+		var from net.Addr
+		if p, ok := peer.FromContext(c.ctx); ok {
+			from = p.Addr
+		}
+		e := By(c.who, from)
+		e.For, e.Client = c.l.clientOf(c.ctx, c.who)
+		c.by = &e
+	}
+	return *c.by
+}
+
+// admit waits for the caller's turn, or logs and returns the refusal.
+func (c *call) admit(req any) error {
+	err := c.l.Admit(c.ctx, c.caller())
+	if err == nil {
+		return nil
+	}
+	c.record(Attempt, req, err.Error())
+	return gstatus.Error(codes.Unavailable, err.Error())
+}
+
+// ended logs the outcome of the call, unless it is routine.
+func (c *call) ended(req, rep any, err error) {
+	kind, outcome := status.Of(err), Outcome(err)
+	if said, ok := rep.(interface {
+		GetStatus() uint32
+		GetDetail() string
+	}); ok && err == nil && said.GetStatus() != 0 {
+		kind, outcome = status.Kind(said.GetStatus()), said.GetDetail()
+	}
+	service, name := path.Split(c.method)
+	cmd, _ := req.(*pb.Command)
+	switch {
+	case kind == status.Permission: // every denial is logged
+		c.record(Attempt, req, outcome)
+	case kind == status.Unavailable && strings.HasSuffix(service, "Meta/"): // the caller retries on another node, which logs it
+	case cmd.GetOpenSession() != nil, quiet[name] && !isUser(c.who):
+	case isRead(c.method):
+		c.record(Read, req, outcome)
+	case cmd != nil && hadNoEffect[kind]:
+		c.record(Attempt, req, outcome)
+	default: // a call that fails may have done part of its work
+		c.record(Change, req, outcome)
+	}
+}
+
+// hadNoEffect lists the errors with which a metadata command is rejected as a whole.
+var hadNoEffect = map[status.Kind]bool{status.Invalid: true, status.NotFound: true, status.Exists: true, status.NoSpace: true, status.TooBig: true, status.Unsupported: true}
+
+func (c *call) record(class Class, req any, outcome string) {
+	what, of := about(req)
+	e := c.caller()
+	e.Ask, e.Of, e.Outcome = strings.TrimSuffix(path.Base(c.method)+" "+what, " "), of, outcome
+	joined := outcome == Done && path.Base(c.method) == "Join" // the caller had a token instead of a credential
+	if c.who.Name == "" && !c.who.Anybody && !joined {
+		c.l.RecordStranger(e)
+		return
+	}
+	c.l.Record(class, e)
+}
+
+// isUser reports whether a caller is known to be a user. The frequent calls of machines would drown
+// out the rest.
+func isUser(p keyring.Peer) bool { return p.Is("user") || p.Is("tenant") || p.Is("local") }

@@ -1,0 +1,70 @@
+// This file extracts from a request what an entry says about it.
+
+package audit
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
+
+// about returns a request's command or query, and the names of the objects in it. It never includes
+// secrets.
+func about(req any) (what, of string) {
+	m, ok := req.(proto.Message)
+	if !ok {
+		return "", ""
+	}
+	r := m.ProtoReflect()
+	for _, name := range []protoreflect.Name{"op", "q"} { // the oneofs of a command and of a query
+		if o := m.ProtoReflect().Descriptor().Oneofs().ByName(name); o != nil {
+			set := r.WhichOneof(o)
+			if set == nil {
+				return "", ""
+			}
+			if what = string(set.Name()); set.Message() != nil {
+				r = r.Get(set).Message()
+			}
+		}
+	}
+	var names []string
+	collect(r, &names)
+	slices.Sort(names) // fields are visited in no particular order
+	return what, strings.Join(names, " ")
+}
+
+// named lists the fields that name objects or contain such fields, as in RegisterHost{host:
+// Host{name: …}}.
+var named = map[protoreflect.Name]bool{
+	"volume": true, "volume_id": true, "snapshot": true, "name": true, "names": true, "host": true, "hosts": true, "store": true,
+	"vm": true, "disk": true, "nic": true, "network": true, "tenant": true, "to": true, "from": true,
+	"like": true, "cuts": true, "changes": true, "add": true, "remove": true, "role": true, "mode": true,
+}
+
+func collect(r protoreflect.Message, names *[]string) {
+	one := func(f protoreflect.FieldDescriptor, v protoreflect.Value) {
+		switch f.Kind() {
+		case protoreflect.MessageKind:
+			collect(v.Message(), names)
+		case protoreflect.BytesKind: // a store id, abbreviated as commands print it
+			*names = append(*names, fmt.Sprintf("%s=%.4x", f.Name(), v.Bytes()))
+		default:
+			*names = append(*names, string(f.Name())+"="+clip(v.String(), nameBytes)) // so that one value cannot displace the others
+		}
+	}
+	r.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
+		switch {
+		case !named[f.Name()] || f.IsMap() || f.Kind() == protoreflect.BoolKind:
+		case f.IsList():
+			for i := range v.List().Len() {
+				one(f, v.List().Get(i))
+			}
+		default:
+			one(f, v)
+		}
+		return true
+	})
+}
