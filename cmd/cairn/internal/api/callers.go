@@ -158,6 +158,7 @@ func (p *callerCache) close() error {
 func (s *Server) authenticate(w http.ResponseWriter, r *http.Request) (*caller, func()) {
 	who, done, err := s.callers.acquire(credentialOf(r, s.cookie()))
 	if err == nil {
+		s.identified(r, who.peer)
 		return who, done
 	}
 	code, f := failure(err)

@@ -76,11 +76,16 @@ func (s *Server) login(w http.ResponseWriter, r *http.Request, secure bool) {
 		return
 	}
 	defer done()
+	s.identified(r, who.peer)
 	s.setCookie(w, key, int(loginAge/time.Second), secure)
 	writeJSON(w, http.StatusOK, s.identityOf(who))
 }
 
-func (s *Server) logout(w http.ResponseWriter, secure bool) {
+func (s *Server) logout(w http.ResponseWriter, r *http.Request, secure bool) {
+	if who, done, err := s.callers.acquire(credentialOf(r, s.cookie())); err == nil {
+		s.identified(r, who.peer)
+		done()
+	}
 	s.setCookie(w, "", -1, secure)
 	writeJSON(w, http.StatusOK, struct{}{})
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/console"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
+	"github.com/cairnstore/cairn/meta/audit"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
@@ -45,6 +46,7 @@ type Server struct {
 	cfg     *config.MetaNode
 	keys    *keyring.Ring
 	log     *slog.Logger
+	audit   *audit.Log         // nil: none
 	meta    *metaclient.Client // uses this node's own credential: for discovering the cluster, never on behalf of a caller
 	conns   *admin.ConnPool    // uses the same credential to poll hosts: for the charts, and for callers who may see the whole cluster
 	srv     *http.Server
@@ -120,7 +122,7 @@ func (s *Server) Handler(secure bool) http.Handler {
 		mux.HandleFunc(o.method+" "+prefix+o.path, strict(o.parameters(), func(w http.ResponseWriter, r *http.Request) { s.serveOp(w, r, o) }))
 	}
 	mux.HandleFunc("POST "+prefix+"/login", strict(nil, func(w http.ResponseWriter, r *http.Request) { s.login(w, r, secure) }))
-	mux.HandleFunc("POST "+prefix+"/logout", strict(nil, func(w http.ResponseWriter, r *http.Request) { s.logout(w, secure) }))
+	mux.HandleFunc("POST "+prefix+"/logout", strict(nil, func(w http.ResponseWriter, r *http.Request) { s.logout(w, r, secure) }))
 	mux.HandleFunc("GET "+prefix+"/me", s.me)
 	mux.HandleFunc("GET "+prefix+"/tasks", s.listTasks)
 	mux.HandleFunc("GET "+prefix+"/tasks/{id}", s.showTask)
@@ -132,7 +134,7 @@ func (s *Server) Handler(secure bool) http.Handler {
 	mux.HandleFunc("GET "+prefix+"/openapi.json", func(w http.ResponseWriter, _ *http.Request) { writeJSON(w, http.StatusOK, Document()) })
 	mux.HandleFunc(prefix+"/", func(w http.ResponseWriter, r *http.Request) { writeError(w, errNoRoute(r)) })
 	mux.Handle("/", console.Handler())
-	return s.protect(mux)
+	return s.audited(s.protect(mux))
 }
 
 // Close closes all connections, cancels the running tasks and waits for them.

@@ -15,6 +15,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
 	"github.com/cairnstore/cairn/meta/access"
+	"github.com/cairnstore/cairn/meta/audit"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -217,7 +218,7 @@ func (s *Server) runTask(w http.ResponseWriter, r *http.Request, who *caller, o 
 	}
 	s.tasks.wg.Go(func() {
 		defer done()
-		ctx, cancel := context.WithTimeout(s.ctx, taskWait)
+		ctx, cancel := context.WithTimeout(audit.KeepClient(s.ctx, r.Context()), taskWait)
 		defer cancel()
 		sess := session(again, t.say, t.progress)
 		sess.TaskOptions = admin.TaskOptions{Keep: true, Started: t.link} // the cluster's tasks outlive this node
