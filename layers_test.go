@@ -130,6 +130,7 @@ var layers = map[string]int{
 	"proto/wire":        0,
 	"proto/retry":       0,
 	"proto/runset":      0,
+	"proto/share":       0,
 	"proto/sizes":       0,
 	"proto/status":      0,
 	"proto/systemd":     0,

@@ -31,6 +31,7 @@ import (
 
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/share"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -57,14 +58,14 @@ type Ring struct {
 
 	shutOut atomic.Pointer[Key] // this ring's key, if a metadata node has rejected it
 
+	shares                    Shares
+	waiting, handshakes, open share.Pool // connections, by their stage
+
 	mu         sync.Mutex // guards the fields below, and writes to list
 	conns      map[*accepted]struct{}
-	strangers  []*accepted                  // the latest connections with an unknown key, oldest first; ≤ maxStrangers
-	refusals   []refusal                    // the latest rejections, oldest first; ≤ maxRefusals
-	paced      map[string]time.Time         // by caller name: the time at which its last call was scheduled
-	limiters   map[string]*handshakeLimiter // by address
-	mismatches map[string]mismatch          // by the address dialled; ≤ maxMismatches
-	entering   int                          // handshakes running or queued
+	strangers  []*accepted         // the latest connections with an unknown key, oldest first; ≤ maxStrangers
+	refusals   []refusal           // the latest rejections, oldest first; ≤ maxRefusals
+	mismatches map[string]mismatch // by the address dialled; ≤ maxMismatches
 }
 
 // list is an immutable pb.Trust with indexes.
@@ -120,7 +121,7 @@ func Open(dir string) (*Ring, error) {
 }
 
 func newRing(dir string) *Ring {
-	return &Ring{dir: dir, conns: map[*accepted]struct{}{}, limiters: map[string]*handshakeLimiter{}, paced: map[string]time.Time{}, mismatches: map[string]mismatch{}}
+	return &Ring{dir: dir, conns: map[*accepted]struct{}{}, mismatches: map[string]mismatch{}}
 }
 
 // open reads a directory that already has a key.
@@ -419,6 +420,9 @@ type accepted struct {
 	peer Peer
 	free bool // no grants were required of it
 
+	owner   share.Owner
+	release func() // returns the connection to the owner's share; nil: not registered
+
 	claimed atomic.Pointer[string] // the name claimed by a caller without a key
 
 	// Owned by the connection's single reader.
@@ -432,6 +436,9 @@ func (r *Ring) register(c *accepted) error {
 	defer r.mu.Unlock()
 	if r.list.Load().revoked(c.peer) {
 		return errRemoved(c.peer.Name)
+	}
+	if err := r.count(c); err != nil {
+		return err
 	}
 	r.conns[c] = struct{}{}
 	if r.hasUnknownKey(c) {
@@ -450,4 +457,7 @@ func (c *accepted) forget() {
 	c.r.mu.Lock()
 	delete(c.r.conns, c)
 	c.r.mu.Unlock()
+	if c.release != nil {
+		c.release()
+	}
 }

@@ -284,7 +284,7 @@ func TestHandshakeFloodDoesNotDelayOtherAddresses(t *testing.T) {
 		}
 	}()
 	flood := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 9)}}
-	for range 20 * maxHandshakes {
+	for range 20 * handshakeLimit.Each {
 		c, err := flood.Dial("tcp", l.Addr().String())
 		if err != nil {
 			t.Fatal(err)

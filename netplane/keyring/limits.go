@@ -1,4 +1,4 @@
-// This file limits the connections, handshakes and request rates of clients.
+// This file limits the connections and handshakes of clients.
 
 package keyring
 
@@ -6,9 +6,8 @@ import (
 	"context"
 	"net"
 	"slices"
-	"time"
 
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/share"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -16,12 +15,16 @@ import (
 // expensive, so each address may run only a few at a time while its other connections queue; a
 // flood from one address then does not delay the others. Neither queued connections nor those with
 // unknown keys can use up all connection slots.
+var (
+	connLimit      = share.Limit{What: "connections", Total: 16_384, Each: 1024} // across all of the daemon's sockets
+	waitingLimit   = share.Limit{What: "connections that wait for their handshake", Total: 16_384, Each: 4096}
+	handshakeLimit = share.Limit{What: "handshakes", Total: waitingLimit.Total, Each: 16}
+)
+
 const (
-	maxConns      = 16_384   // across all of the daemon's sockets
-	maxHandshakes = 16       // per address
-	maxWaiting    = 4096     // per address, including running handshakes
 	maxStrangers  = 256      // connections with a key that is not in the trust list; such a client may want to join
 	strangerBytes = 32 << 10 // how much each of those may send
+	connWeight    = 2        // the calls that a handshake counts as
 )
 
 // hasUnknownKey reports whether a connection's key is unknown and the cluster requires
@@ -31,14 +34,15 @@ func (r *Ring) hasUnknownKey(c *accepted) bool {
 	return p.Name == "" && !p.Anybody
 }
 
-// addStranger records a connection with an unknown key, closing the oldest such connection if the
-// limit is reached. The caller must hold r.mu.
+// addStranger records a connection with an unknown key. At the limit it closes the oldest such
+// connection of the address that has the most. The caller must hold r.mu.
 func (r *Ring) addStranger(c *accepted) {
 	if len(r.strangers) == maxStrangers {
-		if old := r.strangers[0]; r.hasUnknownKey(old) {
+		i := share.Victim(r.strangers, func(c *accepted) share.Owner { return c.owner })
+		if old := r.strangers[i]; r.hasUnknownKey(old) {
 			_ = old.raw.Close() // it may have been closed long ago
 		}
-		r.strangers = slices.Delete(r.strangers, 0, 1)
+		r.strangers = slices.Delete(r.strangers, i, i+1)
 	}
 	r.strangers, c.stranger = append(r.strangers, c), true
 }
@@ -56,88 +60,32 @@ func (c *accepted) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// A rate-limited caller may make a burst of paceBurst's worth of calls. A call that would have to
-// wait longer than paceWait is rejected.
-const (
-	paceBurst = 5 * time.Second
-	paceWait  = 10 * time.Second
-)
-
-// Pace delays a call while its caller exceeds rate calls per second on this daemon. Callers are
-// identified by name.
-func Pace(ctx context.Context, rate int) error {
-	a, ok := authOf(ctx)
-	if !ok || a.r == nil {
-		return nil
-	}
-	return a.r.pace(ctx, a.r.resolve(a.peer).Name, rate)
-}
-
-func (r *Ring) pace(ctx context.Context, name string, rate int) error {
-	r.mu.Lock()
-	now := time.Now()
-	due := now.Add(-paceBurst)
-	if last := r.paced[name]; last.After(due) {
-		due = last
-	}
-	due = due.Add(time.Second / time.Duration(rate))
-	wait := due.Sub(now)
-	if wait <= paceWait {
-		r.paced[name] = due
-	}
-	r.mu.Unlock()
-	switch {
-	case wait <= 0:
-		return nil
-	case wait > paceWait:
-		return status.Errorf(status.Unavailable, "%s exceeds the limit of %d calls per second; retry later", name, rate)
-	}
-	return linux.Sleep(ctx, wait)
-}
-
-// handshakeLimiter limits the concurrent handshakes of one address.
-type handshakeLimiter struct {
-	slots chan struct{}
-	users int // running or queued
-}
-
-// enter waits for a handshake slot and returns a function that releases it.
+// enter waits for a handshake slot and returns a function that releases it. IPv6 addresses count
+// one by one here, because the machines of a cluster usually share a prefix.
 func (r *Ring) enter(from net.Addr) (leave func(), err error) {
-	host := hostOf(from)
-	r.mu.Lock()
-	if len(r.conns)+r.entering >= maxConns {
-		r.mu.Unlock()
-		return nil, status.Errorf(status.TooBig, "too many open connections (the limit is %d)", maxConns)
+	owner := share.Owner{Name: "address " + hostOf(from)}
+	dequeue, err := r.waiting.Take(owner, waitingLimit)
+	if err != nil {
+		return nil, status.New(status.TooBig, err.Error())
 	}
-	g := r.limiters[host]
-	if g == nil {
-		g = &handshakeLimiter{slots: make(chan struct{}, maxHandshakes)}
-		r.limiters[host] = g
+	ctx, cancel := context.WithTimeout(context.Background(), handshakeWait)
+	defer cancel()
+	release, err := r.handshakes.Wait(ctx, owner, handshakeLimit)
+	if err != nil {
+		dequeue()
+		return nil, status.New(status.TooBig, err.Error())
 	}
-	if g.users >= maxWaiting {
-		r.mu.Unlock()
-		return nil, status.Errorf(status.TooBig, "%d other connections from %s are waiting for their handshake", maxWaiting, host)
+	return func() { release(); dequeue() }, nil
+}
+
+// count takes a connection from its owner's share.
+func (r *Ring) count(c *accepted) (err error) {
+	c.owner = r.resolve(c.peer).Owner(c.raw.RemoteAddr().String())
+	r.shares.Rate.Charge(c.owner, connWeight)
+	if c.release, err = r.open.Take(c.owner, connLimit); err != nil {
+		return status.New(status.TooBig, err.Error())
 	}
-	g.users++
-	r.entering++
-	r.mu.Unlock()
-	done := func() {
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		r.entering--
-		if g.users--; g.users == 0 {
-			delete(r.limiters, host)
-		}
-	}
-	t := time.NewTimer(handshakeWait)
-	defer t.Stop()
-	select {
-	case g.slots <- struct{}{}:
-		return func() { <-g.slots; done() }, nil
-	case <-t.C:
-		done()
-		return nil, status.Errorf(status.TooBig, "%d other connections from %s have not finished their handshake", maxHandshakes, host)
-	}
+	return nil
 }
 
 func hostOf(a net.Addr) string {

@@ -6,6 +6,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,10 +18,13 @@ import (
 // ended is a connection that records being closed.
 type ended struct {
 	net.Conn
-	is bool
+	is   bool
+	from byte
 }
 
 func (e *ended) Close() error { e.is = true; return nil }
+
+func (e *ended) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10, 0, 0, e.from)} }
 
 // The number of connections with unknown keys is limited. One whose key has been added in the
 // meantime stays open.
@@ -42,30 +46,81 @@ func TestUnknownKeyConnectionsAreLimited(t *testing.T) {
 	}
 }
 
-// Queued handshakes are limited per address, and connections in total.
-func TestHandshakesAndConnectionsAreLimited(t *testing.T) {
+// A flood of unknown keys from one address does not close the connection of a host that joins.
+func TestUnknownKeysEvictTheirOwnAddress(t *testing.T) {
+	node, _, _, _ := world(t, Require)
+	joining := &ended{from: 1}
+	for i := range 2 * maxStrangers {
+		c := &ended{from: 2}
+		if i == 0 {
+			c = joining
+		}
+		if err := node.register(&accepted{raw: c, r: node, peer: Peer{Key: Key{1, byte(i), byte(i >> 8)}}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if joining.is {
+		t.Error("the connection from the other address was closed")
+	}
+}
+
+// Queued handshakes are limited per address.
+func TestHandshakesAreLimited(t *testing.T) {
 	node := ring(t)
 	synctest.Test(t, func(t *testing.T) {
 		from := func(i byte) net.Addr { return &net.TCPAddr{IP: net.IPv4(10, 0, 0, i)} }
 		var wg sync.WaitGroup
 		defer wg.Wait()
-		for range maxWaiting {
-			wg.Go(func() { _, _ = node.enter(from(1)) })
+		var running atomic.Int32
+		for range waitingLimit.Each {
+			wg.Go(func() {
+				if _, err := node.enter(from(1)); err == nil {
+					running.Add(1)
+				}
+			})
 		}
 		synctest.Wait()
-		if _, err := node.enter(from(1)); !errors.Is(err, status.TooBig) || node.entering != maxWaiting {
-			t.Errorf("one more of that address: %v, and %d wait", err, node.entering)
+		began := time.Now()
+		if _, err := node.enter(from(1)); !errors.Is(err, status.TooBig) || int(running.Load()) != handshakeLimit.Each {
+			t.Errorf("one more of that address: %v, and %d run", err, running.Load())
 		}
-		if _, err := node.enter(from(2)); err != nil {
-			t.Errorf("one of another address: %v", err)
-		}
-		for range maxConns {
-			node.conns[&accepted{}] = struct{}{}
-		}
-		if _, err := node.enter(from(3)); !errors.Is(err, status.TooBig) {
-			t.Errorf("one more than all: %v", err)
+		if _, err := node.enter(from(2)); err != nil || time.Since(began) > 0 {
+			t.Errorf("one of another address, after %v: %v", time.Since(began), err)
 		}
 	})
+}
+
+// The users of a tenant share one limit of connections, which leaves other tenants and hosts theirs.
+func TestConnectionsAreSharedByTenant(t *testing.T) {
+	node, _, _, _ := world(t, Require)
+	names := []string{"tenant/acme/ann", "tenant/acme/bob", "tenant/globex/cy", "host/h9"}
+	amend(t, node, func(l *pb.Trust) {
+		for i, name := range names {
+			key := Key{1, byte(i)}
+			l.Keys = append(l.Keys, &pb.Identity{Name: name, Key: key[:]})
+		}
+	})
+	var last *accepted
+	connect := func(i byte) error {
+		last = &accepted{raw: &ended{}, r: node, peer: Peer{Key: Key{1, i}}}
+		return node.register(last)
+	}
+	for range connLimit.Each {
+		if err := connect(0); err != nil {
+			t.Fatal(err)
+		}
+	}
+	anns := last
+	if err := connect(1); !errors.Is(err, status.TooBig) {
+		t.Errorf("another user of the tenant: %v", err)
+	}
+	if err := errors.Join(connect(2), connect(3)); err != nil {
+		t.Errorf("another tenant and a host: %v", err)
+	}
+	anns.forget()
+	if err := connect(1); err != nil {
+		t.Errorf("after one has closed: %v", err)
+	}
 }
 
 // A client with an unknown key may send only enough to join. The limit is lifted once its key is in
@@ -93,31 +148,4 @@ func TestUnknownKeyBytesAreLimited(t *testing.T) {
 		_ = in.Close() // unblocks the writer
 		wg.Wait()
 	}
-}
-
-// After a burst, a caller is limited to its rate, and other callers are unaffected. The test uses
-// virtual time.
-func TestPaceLimitsCallRate(t *testing.T) {
-	node := ring(t)
-	synctest.Test(t, func(t *testing.T) {
-		const ann, more, rate, callEvery = "user/ann", 400, 200, 5 * time.Millisecond
-		began := time.Now()
-		for range paceBurst/callEvery + more {
-			if err := node.pace(t.Context(), ann, rate); err != nil {
-				t.Fatal(err)
-			}
-		}
-		if err := node.pace(t.Context(), "user/bob", rate); err != nil || time.Since(began) != more*callEvery {
-			t.Errorf("%d calls after the burst took %v: %v", more, time.Since(began), err)
-		}
-		var wg sync.WaitGroup
-		defer wg.Wait()
-		for range paceWait / callEvery {
-			wg.Go(func() { _ = node.pace(t.Context(), ann, rate) })
-		}
-		synctest.Wait()
-		if err := node.pace(t.Context(), ann, rate); !errors.Is(err, status.Unavailable) {
-			t.Errorf("one that would wait too long: %v", err)
-		}
-	})
 }
