@@ -109,10 +109,20 @@ func (c *clock) stamp(cmd *pb.Command, own time.Time, now time.Duration) {
 	cmd.TimeUnixNs, cmd.ClockNs = c.timeOfDay(own, now), c.measured(now)
 }
 
+// adjustment returns the entry that sets the cluster's wall-clock time to the majority's, or nil.
+func (c *clock) adjustment(now time.Duration) *pb.Housekeeping {
+	lo, hi, agreed := c.majority(now)
+	if today := c.today(now); !agreed || today >= lo-int64(dayOff) && today <= hi+int64(dayOff) {
+		return nil
+	}
+	to := lo + (hi-lo)/2 - c.measured(now)
+	return &pb.Housekeeping{OffsetNs: &to}
+}
+
 // due returns the entry that the leader must commit to adjust the clock or process deadlines, or
 // nil.
 func (c *clock) due(kv state.KV, now time.Duration) *pb.Housekeeping {
-	lo, hi, agreed := c.majority(now)
+	lo, _, agreed := c.majority(now)
 	next := state.NextDue(kv)
 	if !state.Measures(kv) {
 		if agreed && next > 0 && next <= lo {
@@ -120,12 +130,10 @@ func (c *clock) due(kv state.KV, now time.Duration) *pb.Housekeeping {
 		}
 		return nil
 	}
-	today := c.today(now)
-	switch {
-	case agreed && (today < lo-int64(dayOff) || today > hi+int64(dayOff)):
-		to := lo + (hi-lo)/2 - c.measured(now)
-		return &pb.Housekeeping{OffsetNs: &to}
-	case next > 0 && next <= today, c.measured(now)-state.Clock(kv) >= int64(keepTime) && (next > 0 || state.HasSchedules(kv)):
+	switch op := c.adjustment(now); {
+	case op != nil:
+		return op
+	case next > 0 && next <= c.today(now), c.measured(now)-state.Clock(kv) >= int64(keepTime) && (next > 0 || state.HasSchedules(kv)):
 		return &pb.Housekeeping{}
 	}
 	return nil

@@ -89,6 +89,9 @@ func (s *Server) makeReady(r *raft.Raft, t *term) error {
 	if err := s.await(r.Barrier(s.enqueueWait())); err != nil {
 		return status.Errorf(status.Unavailable, "the new metadata leader is not ready: %w", err)
 	}
+	if err := s.setTimeOfDay(); err != nil {
+		return status.Errorf(status.Unavailable, "the new metadata leader is not ready: %w", err)
+	}
 	if err := s.beginRestored(); err != nil {
 		return status.Errorf(status.Unavailable, "the new metadata leader is not ready: %w", err)
 	}
