@@ -31,3 +31,23 @@ func (l *Log) OpenedExport(nc net.Conn, names []string, export string, readOnly 
 	_ = l.Admit(context.Background(), e) // by the time that it fails, so has the client's handshake
 	l.Record(Change, e)
 }
+
+// OpenFor calls open and logs the result, for a client that presents a credential of the cluster and
+// asks for a data connection to an export.
+func (l *Log) OpenFor(ctx context.Context, who keyring.Peer, from net.Addr, export string, open func() error) error {
+	e := By(who, from)
+	err := l.Admit(ctx, e)
+	if err == nil {
+		err = open()
+	}
+	e.Ask, e.Of, e.Outcome = "NBD open", "export="+export, Outcome(err)
+	switch {
+	case who.Name == "" && !who.Anybody:
+		l.RecordStranger(e)
+	case err != nil:
+		l.Record(Attempt, e)
+	default:
+		l.Record(Change, e)
+	}
+	return err
+}

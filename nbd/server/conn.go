@@ -102,7 +102,7 @@ func (c *conn) handshake() error {
 		return errLeaving
 	}
 	c.who = identify(c.nc)
-	n := &nbd.Negotiation{TLS: c.tlsRule(), List: c.list, Lookup: c.lookup}
+	n := &nbd.Negotiation{TLS: c.tlsRule(), List: c.list, Lookup: c.reportedLookup}
 	if _, err := c.nc.Write(nbd.AppendGreeting(nil, nbd.FlagFixedNewstyle|nbd.FlagNoZeroes)); err != nil {
 		return err
 	}
@@ -154,6 +154,7 @@ func (c *conn) option(n *nbd.Negotiation, head []byte) (nbd.Next, error) {
 	if next == nbd.NextTransmit {
 		// Register the connection before replying, so that a client that gets the reply is served.
 		c.name = n.Chosen.Name
+		c.report(c.name, c.readOnly(), nil)
 		if !c.s.opened(c) {
 			return 0, errLeaving
 		}
@@ -208,6 +209,26 @@ func (c *conn) allowed(name string) Access {
 // list names the exports this client may open.
 func (c *conn) list() []string {
 	return slices.DeleteFunc(slices.Clone(c.s.cfg.Exports.List()), func(name string) bool { return c.allowed(name) == AccessNone })
+}
+
+// report calls Config.Opened.
+func (c *conn) report(export string, readOnly bool, err error) {
+	nc := c.nc
+	if tc, ok := nc.(*tls.Conn); ok {
+		nc = tc.NetConn()
+	}
+	if f := c.s.cfg.Opened; f != nil {
+		f(nc, c.who.Names, export, readOnly, err)
+	}
+}
+
+// reportedLookup is lookup, and reports a refusal.
+func (c *conn) reportedLookup(name string) (nbd.Export, error) {
+	e, err := c.lookup(name)
+	if err != nil {
+		c.report(name, false, err)
+	}
+	return e, err
 }
 
 // lookup opens an export during negotiation. The last one opened is served.

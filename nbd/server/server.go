@@ -50,6 +50,10 @@ type Config struct {
 	MaxConns int                            // concurrent connections (default 1024)
 	Log      *slog.Logger                   // nil disables logging
 
+	// Opened, if set, is called before a client learns that it may use an export, or
+	// why not. nc is its connection, and names are those in its certificate. Only that client waits.
+	Opened func(nc net.Conn, names []string, export string, readOnly bool, err error)
+
 	MaxRequests int           // requests in flight per connection (default 1024)
 	MaxBytes    int           // their data (default 64 MiB, at least nbd.MaxPayload)
 	MaxAllBytes int           // data of all connections (default 2 GiB); beyond it, one data request each

@@ -68,7 +68,10 @@ func (o *externalClients) serve(nc net.Conn, who keyring.Peer) {
 	c := &externalConn{Conn: nc, ended: make(chan struct{})}
 	var allowed func(export string) nbdserver.Access
 	if err == nil {
-		allowed, err = o.admit(c, who, hello)
+		err = o.h.audit.OpenFor(o.h.ctx, who, nc.RemoteAddr(), hello.Volume, func() (err error) {
+			allowed, err = o.admit(c, who, hello)
+			return err
+		})
 	}
 	if err = errors.Join(err, metaclient.AnswerExportHello(nc, err)); err != nil {
 		o.h.log.Info("refused to open a volume for an external client", "peer", nc.RemoteAddr(), "who", who.Name, "volume", hello.GetVolume(), "why", err)

@@ -13,7 +13,7 @@ import (
 // serveNBD starts the host's NBD server on its sockets, and its vhost-user-blk server.
 func (h *Host) serveNBD() error {
 	sc := nbdserver.Config{Exports: h.gw.Exports(), Default: h.cfg.NBDDefault, Log: h.log, Refused: func(from net.Addr, why error) { h.audit.Refused(from, keyring.Peer{}, why) }}
-	sc.MaxAllBytes = int(h.requestBytes())
+	sc.MaxAllBytes, sc.Opened = int(h.requestBytes()), h.openedExport
 	tcp := h.cfg.NBDTCP
 	if tcp != nil {
 		sc.Allow = h.cfg.NBDServer.Allow
@@ -47,4 +47,11 @@ func (h *Host) serveNBD() error {
 	}
 	go h.served("NBD server on TCP", func() error { return h.nbd.Serve(tl) })
 	return nil
+}
+
+// openedExport logs an NBD client, unless externalClients has logged it under its user's name.
+func (h *Host) openedExport(nc net.Conn, names []string, export string, readOnly bool, err error) {
+	if _, external := nc.(*externalConn); !external {
+		h.audit.OpenedExport(nc, names, export, readOnly, err)
+	}
 }
