@@ -7,8 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
-	"path/filepath"
 	"strings"
 	"time"
 
@@ -19,18 +17,15 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// CheckAudit verifies the hash chain of an audit log. It returns the number of lines and the hash
-// of the line that precedes the first.
-func CheckAudit(file string) (lines int, before string, err error) {
-	f, err := os.Open(file)
+// CheckAudit verifies the hash chain across all kept files of the audit log that file belongs to. It
+// returns the number of files and lines, and the hash of the line that precedes the first.
+func CheckAudit(file string) (kept, lines int, before string, err error) {
+	files, err := audit.OpenFiles(file)
 	if err != nil {
-		return 0, "", err
+		return 0, 0, "", err
 	}
-	lines, before, err = audit.Check(f)
-	if err = errors.Join(err, f.Close()); err != nil {
-		return 0, "", fmt.Errorf("%s: %w", file, err)
-	}
-	return lines, before, nil
+	lines, before, err = files.Check()
+	return len(files), lines, before, errors.Join(err, files.Close())
 }
 
 // AuditNotes returns the audit checkpoints in the event log, oldest first.
@@ -51,26 +46,19 @@ func (s SecurityService) AuditNotes(ctx context.Context) (out []audit.Note, err 
 	return out, err
 }
 
-// CompareAudit compares an audit log, together with its rotated or current counterpart, with the
-// recorded checkpoints and describes the result. A missing checkpointed line is an error.
+// CompareAudit compares all kept files of an audit log with the recorded checkpoints, and
+// describes the result. A missing checkpointed line is an error.
 func CompareAudit(file string, noted []audit.Note) (found string, err error) {
-	newest := strings.TrimSuffix(file, ".1")
-	if strings.HasSuffix(newest, ".refused") {
-		return "the cluster records no checkpoints for the log of refused connections", nil
+	if !audit.HasCheckpoints(file) {
+		return "the cluster records no checkpoints for this log, only for the " + audit.File + " of metadata nodes and hosts", nil
 	}
-	if filepath.Base(newest) == audit.GuardFile {
-		return "the cluster records no checkpoints for a fencing agent's log", nil
+	kept, err := audit.OpenFiles(file)
+	if err != nil {
+		return "", err
 	}
+	defer func() { err = errors.Join(err, kept.Close()) }()
 	var files []io.Reader
-	for _, name := range []string{newest + ".1", newest} {
-		f, oerr := os.Open(name)
-		if errors.Is(oerr, os.ErrNotExist) && name != file {
-			continue
-		}
-		if oerr != nil {
-			return "", oerr
-		}
-		defer func() { err = errors.Join(err, f.Close()) }()
+	for _, f := range kept {
 		files = append(files, f)
 	}
 	c, err := audit.Compare(noted, files...)

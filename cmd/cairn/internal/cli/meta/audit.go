@@ -21,20 +21,23 @@ func metaAuditCommand(c *command.Cluster) *cobra.Command {
 		Use: "audit FILE", Short: "Verify an audit log", Args: cobra.ExactArgs(1),
 		Long: `Verify an audit log. Every metadata node and host keeps one, as audit.log in its directory. It has a
 line for each command, each query by a user and each denied request, with the caller's name, key and
-address, the request, and the outcome.
+address, the request, and the outcome. Its older files, audit.log.1 and so on, are verified with it.
 
 Each line contains the hash of the previous line, so a changed or removed line is detected. A log
 that was rewritten entirely is detected too, because the cluster's event log records the hash of
 each audit log's last line every hour.`,
 		Example: "  cairn meta audit /var/lib/cairn/meta/audit.log",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			n, before, err := admin.CheckAudit(args[0])
+			files, n, before, err := admin.CheckAudit(args[0])
 			if err != nil {
 				return err
 			}
-			v := auditView{File: args[0], Lines: n, PreviousHash: before}
+			v := auditView{File: args[0], Files: files, Lines: n, PreviousHash: before}
 			if !out.JSON() {
 				fmt.Printf("%s: %s, intact\n", args[0], units.Count(n, "line"))
+			}
+			if files > 1 {
+				command.Say("checked all %d files of this log", files)
 			}
 			if before != "" {
 				command.Say("this log continues an earlier file, whose last line has the hash %s", before)
@@ -60,7 +63,8 @@ each audit log's last line every hour.`,
 // auditView is the JSON output of `cairn meta audit` for an intact log.
 type auditView struct {
 	File         string `json:"file"`
-	Lines        int    `json:"lines"`
+	Files        int    `json:"files"`                  // that belong to the log
+	Lines        int    `json:"lines"`                  // in all of them
 	PreviousHash string `json:"previousHash,omitempty"` // of the last line of the preceding file
 	Comparison   string `json:"comparison,omitempty"`   // with the cluster's hashes; empty if it was unreachable
 }
