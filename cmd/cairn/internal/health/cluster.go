@@ -252,7 +252,8 @@ type MetaNode struct {
 	Dir       string `json:"dir,omitempty"`
 	WriteMs   uint32 `json:"writeLatencyMs"` // of its Raft log; 0 if unknown or below a millisecond
 
-	Tiebreaker bool `json:"tiebreaker,omitempty"` // unknown while the node is unreachable
+	Tiebreaker bool   `json:"tiebreaker,omitempty"` // unknown while the node is unreachable
+	RunsAsRoot string `json:"runsAsRoot,omitempty"` // why it has not switched to its own user
 
 	Version string     `json:"-"` // as in Daemon
 	Refused []string   `json:"-"` // names or IP addresses that recently failed to authenticate
@@ -282,6 +283,9 @@ type Host struct {
 	KeyTroubles []KeyTrouble      `json:"keyTroubles,omitempty"`
 	VMsTrouble  string            `json:"vmsTrouble,omitempty"` // what its VMs cannot do because of the fencing agent, and why
 	Keys        map[string]string `json:"keys,omitempty"`       // fingerprints of its encryption keys, by name
+
+	VMsRefused   bool   `json:"vmsRefused,omitempty"`   // it starts no VM, for the reason in VMsOpen
+	VMsUnlimited string `json:"vmsUnlimited,omitempty"` // why its VMs have no memory and process limits
 
 	features  []string
 	snapshots int         // attached here

@@ -74,11 +74,24 @@ func keyFindings(hosts []Host, key string, volumes []string) (out []Finding) {
 		out = append(out, Finding{Severity: severityIfUsed(volumes), What: fmt.Sprintf("there are %d different keys named %s: %s", len(kinds), key, strings.Join(who, "; ")), Means: keyMeans(key, volumes),
 			Next: fmt.Sprintf(keep+"Choose the cluster's key with `cairn key adopt %s --host HOST`. On the other hosts, "+replace, key, "that host")})
 	}
-	if len(without) > 0 && len(volumes) > 0 {
+	if len(volumes) > 0 && noLivingHostHas(hosts, key) {
+		next := "add it to the hosts' configuration as a [[key]], and restart them"
+		if len(right) > 0 {
+			next = "start " + units.Some(right) + ", or add the key to the other hosts' configuration as a [[key]] and restart them"
+		}
+		out = append(out, Finding{Severity: Critical, What: fmt.Sprintf("no host that is up has key %s", key),
+			Means: "these volumes, or their snapshots or origins, cannot be read: " + units.Some(volumes), Next: next})
+	} else if len(without) > 0 && len(volumes) > 0 {
 		out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("key %s is not on %s", key, units.Some(without)), Means: keyMeans(key, volumes),
 			Next: "add it to their configuration as a [[key]], and restart them"})
 	}
 	return out
+}
+
+// noLivingHostHas reports whether hosts are up, and all of them lack a key.
+func noLivingHostHas(hosts []Host, key string) bool {
+	return slices.ContainsFunc(hosts, func(h Host) bool { return h.Up }) &&
+		!slices.ContainsFunc(hosts, func(h Host) bool { return h.Up && h.Keys[key] != "" })
 }
 
 func severityIfUsed(volumes []string) string {

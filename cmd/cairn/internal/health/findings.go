@@ -76,6 +76,7 @@ func Findings(w *Cluster, now time.Time) (out []Finding) {
 	defer func() { w.domainCounts = nil }()
 	out = append(out, metaHealth(w)...)
 	out = append(out, metaNodeHealth(w)...)
+	out = append(out, privilegeHealth(w)...)
 	out = append(out, clockHealth(w)...)
 	out = append(out, versionHealth(w)...)
 	out = append(out, upgradeHealth(w)...)
@@ -233,10 +234,7 @@ func hostHealth(w *Cluster, h Host, now time.Time) (out []Finding) {
 		out = append(out, h.announced(Finding{Severity: Warning, What: fmt.Sprintf("host %s sends heartbeats but does not respond to this machine at %s within %v", h.Name, h.Control, HostWait),
 			Means: "the state of its volumes is unknown here, and commands that need the host fail", Next: "check its log for a hung process, and check that this machine can reach that address"}))
 	}
-	if h.VMsOpen != "" {
-		out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("VMs are not isolated from host %s: %s", h.Name, h.VMsOpen),
-			Means: "a guest that escapes from QEMU gets the privileges of the cairn daemon", Next: "run the host daemon as root, or allow its user to create user namespaces; VMs are isolated from their next start"})
-	}
+	out = append(out, h.isolationFindings()...)
 	if h.VMsTrouble != "" {
 		out = append(out, Finding{Severity: Warning, What: fmt.Sprintf("VMs of host %s %s", h.Name, h.VMsTrouble), Next: "check the fencing agent there with `systemctl status cairn-guard`; the host keeps retrying"})
 	}

@@ -84,6 +84,10 @@ var hostCases = []findingCase{
 	{"a key that is not everywhere", func(w *Cluster) {
 		w.Volumes[0].Key, w.Hosts[0].Keys, w.Hosts[1].Keys = "acme", map[string]string{"acme": "a"}, map[string]string{"acme": "a"}
 	}, Notice, []string{"key acme is not on host-3", "cannot fail over to every host", "v;", "[[key]]"}},
+	{"a key that no host has", func(w *Cluster) { w.Volumes[0].Key = "acme" }, Critical, []string{"no host that is up has key acme", "cannot be read: v", "[[key]]"}},
+	{"a host that refuses VMs", func(w *Cluster) { w.Hosts[1].VMsOpen, w.Hosts[1].VMsRefused = "no namespaces", true }, Warning, []string{"host-2 starts no VMs", "no namespaces", "require_vm_isolation = false"}},
+	{"VMs without limits", func(w *Cluster) { w.Hosts[1].VMsUnlimited = "no cgroups" }, Info, []string{"host-2 run without memory and process limits: no cgroups"}},
+	{"a metadata node that stays root", func(w *Cluster) { w.Meta[1].RunsAsRoot = "no user" }, Info, []string{"meta-2 runs as root: no user"}},
 	{"two keys of one name", func(w *Cluster) {
 		w.Volumes[0].Key = "acme"
 		for i, mark := range []string{"a", "b", "a"} {
