@@ -216,7 +216,7 @@ func (d *daemon) writeConfig(config map[string]any) error {
 	if config["bridges"] == nil {
 		delete(config, "guard")
 	}
-	for _, key := range []string{"metrics", "http", "boot_dirs"} {
+	for _, key := range []string{"metrics", "http", "boot_dirs", "require_vm_isolation"} {
 		delete(config, key)
 	}
 	config["log_format"] = "text"

@@ -93,9 +93,10 @@ type Agent struct {
 	accel     machine.Accel
 	platform  *platform.Tracker
 
-	cageMu    sync.Mutex // guards the two fields below
+	cageMu    sync.Mutex // guards the three fields below
 	cageTried bool
 	cageless  string // why machines are not isolated
+	limitless string // why they have no resource limits
 
 	reapMu sync.Mutex        // guards reaped, and is held while one of its records is deleted
 	reaped map[string]string // directories of the machines that await Forget, by name
@@ -141,6 +142,9 @@ func New(cfg Config) *Agent {
 	cfg.Log = cmp.Or(cfg.Log, slog.Default())
 	a := &Agent{cfg: cfg, vms: map[string]*vm{}, reaped: map[string]string{}}
 	a.platform = platform.NewTracker(platform.System{QEMU: cfg.QEMU}, func() string { return a.accelerator(a.ctx).Name })
+	if a.mustIsolate() {
+		a.platform.Check = a.requireCage
+	}
 	a.SetNetwork(cfg.Network)
 	a.ctx, a.end = context.WithCancel(context.Background())
 	return a
@@ -268,7 +272,7 @@ func (a *Agent) start(ctx context.Context, v *pb.VM, e *vm) (*machine.Machine, e
 func (a *Agent) spec(ctx context.Context, v *pb.VM) machine.Spec {
 	return machine.Spec{
 		Name: v.GetName(), CPUs: int(v.GetCpus()), MemoryBytes: v.GetMemoryBytes(),
-		Kernel: v.GetKernel(), Initrd: v.GetInitrd(), Append: v.GetAppend(),
+		Kernel: v.GetKernel(), Initrd: v.GetInitrd(), Append: v.GetAppend(), PublicBoot: v.GetPublicBoot(),
 		Boot: v.GetBoot(), Firmware: v.GetFirmware(), Display: v.GetDisplay(), Guest: guestOf(v),
 		Dir: a.cfg.Dir, QEMU: a.cfg.QEMU, Paused: v.GetDesired() == "paused", Accel: a.accelerator(ctx),
 		BootDirs: a.cfg.BootDirs, Unfiltered: a.cfg.Unfiltered,

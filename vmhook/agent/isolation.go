@@ -5,6 +5,7 @@ package agent
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
@@ -20,6 +21,8 @@ import (
 // Isolation configures the isolation of QEMU processes from the host and from each other.
 type Isolation struct {
 	Users cage.Users // each machine gets one of these if this process runs as root
+	// Required refuses machines if QEMU cannot be isolated. Otherwise they run without isolation.
+	Required bool
 	// Serve serves a machine's current volumes, and no others, on its private socket until the
 	// socket is closed. It must not block.
 	Serve func(l net.Listener, has func(volume string) bool)
@@ -43,18 +46,58 @@ func (a *Agent) Open(ctx context.Context) string {
 	return ""
 }
 
+// Refuses reports whether this host starts no machine, because it must isolate them and cannot.
+func (a *Agent) Refuses() bool { return a.mustIsolate() && a.uncaged() != "" }
+
+// Unlimited returns why isolated machines have no memory and process limits here, or "".
+func (a *Agent) Unlimited() string {
+	a.uncaged()
+	a.cageMu.Lock()
+	defer a.cageMu.Unlock()
+	return a.limitless
+}
+
+func (a *Agent) mustIsolate() bool { return a.cfg.Isolation != nil && a.cfg.Isolation.Required }
+
 // uncaged returns why QEMU cannot run in a sandbox, or "". It tests this only once, as soon as a
-// working QEMU is installed.
+// working QEMU is installed. If isolation is required, it leaves the test to requireCage.
 func (a *Agent) uncaged() string {
 	a.cageMu.Lock()
 	defer a.cageMu.Unlock()
-	if a.cageTried || a.cfg.Isolation == nil {
+	if a.cageTried || a.cfg.Isolation == nil || a.mustIsolate() {
 		return a.cageless
 	}
 	program, err := platform.System{QEMU: a.cfg.QEMU}.FindQEMU()
 	if err != nil {
 		return "" // nothing to isolate
 	}
+	a.cageless, a.limitless = a.tryCage(program)
+	if a.cageless != "" && a.Platform(a.ctx).Problem != "" {
+		a.cageless = ""
+		return "" // it fails outside a sandbox too
+	}
+	a.cageTried = true
+	if a.cageless != "" {
+		a.cfg.Log.Warn("VMs are not isolated from this host", "why", a.cageless)
+	}
+	return a.cageless
+}
+
+// requireCage is a platform.Tracker.Check. The scheduler thus avoids a host that cannot isolate
+// machines, and the test is repeated until it succeeds.
+func (a *Agent) requireCage(program string) string {
+	cageless, limitless := a.tryCage(program)
+	a.cageMu.Lock()
+	defer a.cageMu.Unlock()
+	if a.cageless, a.limitless = cageless, limitless; cageless == "" {
+		return ""
+	}
+	return fmt.Sprintf("require_vm_isolation is set, and QEMU cannot be isolated: %.300s", cageless)
+}
+
+// tryCage returns why QEMU cannot run in a sandbox, or else why it gets no limits there.
+func (a *Agent) tryCage(program string) (cageless, limitless string) {
+	var err error
 	uid := 0
 	if os.Getuid() == 0 {
 		uid, err = a.cfg.Isolation.Users.Free(a.cfg.Dir, func(int) bool { return false })
@@ -62,23 +105,20 @@ func (a *Agent) uncaged() string {
 	if err == nil {
 		err = machine.TryCage(program, uid)
 	}
-	if err != nil && a.Platform(a.ctx).Problem != "" {
-		return "" // it fails outside a sandbox too
-	}
-	a.cageTried = true
 	if err != nil {
-		a.cageless = err.Error()
-		a.cfg.Log.Warn("VMs are not isolated from this host", "why", a.cageless)
-	} else if err := machine.TryLimits(uid); err != nil {
-		a.cfg.Log.Warn("VMs run without memory and process limits", "why", err)
+		return err.Error(), ""
 	}
-	return a.cageless
+	if err := machine.TryLimits(uid); err != nil {
+		a.cfg.Log.Warn("VMs run without memory and process limits", "why", err)
+		return "", err.Error()
+	}
+	return "", ""
 }
 
 // isolate gives a machine that is about to start its own user and a socket that serves only its
 // disks.
 func (a *Agent) isolate(e *vm, spec *machine.Spec) error {
-	if a.cfg.Isolation == nil || a.uncaged() != "" {
+	if a.cfg.Isolation == nil || !a.mustIsolate() && a.uncaged() != "" {
 		return nil
 	}
 	c := &machine.Cage{}

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -15,6 +16,9 @@ import (
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/vmhook/cage"
+	"github.com/cairnstore/cairn/vmhook/machine"
+	"github.com/cairnstore/cairn/vmhook/platform"
 )
 
 // serve proxies the connections to a machine's private socket to the NBD server.
@@ -172,6 +176,55 @@ func TestIsolationFailureIsReported(t *testing.T) {
 	}
 	if why := f.Open(ctx); !strings.Contains(why, "in isolation") {
 		t.Errorf("why it is not isolated: %q", why)
+	}
+}
+
+// A host that must isolate QEMU and cannot reports that to the scheduler, and starts and receives no
+// machine until it can.
+func TestRequiredIsolation(t *testing.T) {
+	ctx, x := testContext(t), newExports(t, "a")
+	needSandbox(t, x)
+	real, err := exec.LookPath(machine.QEMU)
+	if err != nil {
+		t.Fatal(err)
+	}
+	bin := t.TempDir()
+	script := filepath.Join(bin, machine.QEMU)
+	if err := os.WriteFile(script, []byte("#!/bin/sh\nexec "+real+" \"$@\"\n"), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
+	f := fixtureWith(t, x, &Isolation{Users: cage.Users{First: 2100000000, Last: 2100000999}, Serve: x.serve, Required: true})
+	if problem := f.Platform(ctx).Problem; !strings.Contains(problem, "require_vm_isolation") || !f.Refuses() || f.Open(ctx) == "" {
+		t.Errorf("the platform's problem is %q; refuses: %v; not isolated: %q", problem, f.Refuses(), f.Open(ctx))
+	}
+	if err := f.Start(ctx, vmOf("vm", "a")); !platform.IsFault(err) || !strings.Contains(err.Error(), "require_vm_isolation") {
+		t.Errorf("start: %v", err)
+	}
+	if _, err := f.Accept(ctx, &pb.ReceiveVMRequest{Running: &pb.RunningVM{}}, "h"); err == nil || !strings.Contains(err.Error(), "require_vm_isolation") {
+		t.Errorf("accept: %v", err)
+	}
+	if _, err := f.Receive(ctx, vmOf("vm", "a"), "host-2", []uint64{1 << 20}, nil); err == nil || !strings.Contains(err.Error(), "in isolation") {
+		t.Errorf("receive: %v", err)
+	}
+	if err := os.Remove(script); err != nil {
+		t.Fatal(err)
+	}
+	if err := f.Start(ctx, vmOf("vm", "a")); err != nil || f.Refuses() || f.Open(ctx) != "" {
+		t.Errorf("with a QEMU that can be isolated: %v; not isolated: %q", err, f.Open(ctx))
+	}
+}
+
+// A kernel that no administrator chose must not be in a private directory.
+func TestStartRejectsPublicKernelInPrivateDirectory(t *testing.T) {
+	f := newFixture(t, newExports(t, "a"))
+	v := vmOf("vm", "a")
+	v.Kernel, v.PublicBoot = filepath.Join(f.x.dir, "private", "kernel"), true
+	if err := errors.Join(os.Mkdir(filepath.Dir(v.Kernel), 0o700), os.WriteFile(v.Kernel, nil, 0o644)); err != nil {
+		t.Fatal(err)
+	}
+	if err := f.Start(testContext(t), v); !errors.Is(err, status.Permission) || !strings.Contains(err.Error(), "not every user") {
+		t.Errorf("start: %v", err)
 	}
 }
 

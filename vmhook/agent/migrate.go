@@ -52,7 +52,7 @@ func (a *Agent) Definition(ctx context.Context, name string) (*pb.VM, error) {
 		return nil, err
 	}
 	s := e.m.Spec()
-	v := &pb.VM{Name: s.Name, Cpus: uint32(s.CPUs), MemoryBytes: s.MemoryBytes, Nics: e.m.Places(), Kernel: s.Kernel, Initrd: s.Initrd, Append: s.Append,
+	v := &pb.VM{Name: s.Name, Cpus: uint32(s.CPUs), MemoryBytes: s.MemoryBytes, Nics: e.m.Places(), Kernel: s.Kernel, Initrd: s.Initrd, Append: s.Append, PublicBoot: s.PublicBoot,
 		Boot: s.Boot, Firmware: s.Firmware, Display: s.Display, Roles: map[string]string{}}
 	for _, d := range s.Disks {
 		v.Disks = append(v.Disks, d.Name)

@@ -8,6 +8,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -37,6 +39,58 @@ func OpenBoot(path string, dirs []string) (*os.File, error) {
 		return f, nil
 	}
 	return nil, errors.Join(err, f.Close())
+}
+
+// OpenPublicBoot is OpenBoot for a file that was chosen by somebody who may not read everything on
+// the host. Every user must also be able to enter the directories that lead to it, from the root or
+// from one of dirs.
+func OpenPublicBoot(path string, dirs []string) (*os.File, error) {
+	if err := checkPassable(path, path, dirs); err != nil { // first, so as not to reveal what exists there
+		return nil, err
+	}
+	f, err := OpenBoot(path, dirs)
+	if err != nil {
+		return nil, err
+	}
+	link := "/proc/self/fd/" + strconv.Itoa(int(f.Fd()))
+	target, err := os.Readlink(link)
+	if err == nil && !sameFile(link, target) {
+		err = refuse(fs.ErrPermission, "boot file %s has no name in this host's file system: copy it to a directory that every user can enter", path)
+	}
+	if err == nil {
+		err = checkPassable(path, target, dirs)
+	}
+	if err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return f, nil
+}
+
+// checkPassable refuses the boot file name if a directory above path is closed to other users.
+func checkPassable(name, path string, dirs []string) error {
+	for dir := filepath.Dir(path); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		if slices.ContainsFunc(dirs, func(allowed string) bool { return sameFile(allowed, dir) }) {
+			break
+		}
+		if st, err := os.Stat(dir); err == nil && st.Mode()&0o001 == 0 {
+			return refuse(fs.ErrPermission, "boot file %s is in a directory that not every user of this host can enter: move it, or have an administrator choose it", name)
+		}
+	}
+	return nil
+}
+
+func sameFile(a, b string) bool {
+	x, errX := os.Stat(a)
+	y, errY := os.Stat(b)
+	return errX == nil && errY == nil && os.SameFile(x, y)
+}
+
+// OpenBoot opens one of the cage's boot files.
+func (c *Cage) OpenBoot(path string) (*os.File, error) {
+	if c.PublicBoot {
+		return OpenPublicBoot(path, c.BootDirs)
+	}
+	return OpenBoot(path, c.BootDirs)
 }
 
 func beneath(path string, dirs []string) (*os.File, error) {

@@ -28,6 +28,8 @@ type Cage struct {
 	Dir      string   // working directory; "": the root
 	Files    int      // number of extra descriptors (exec.Cmd.ExtraFiles); no others are inherited
 	Network  bool     // share the host's network; the program then dies with the thread that started it
+
+	PublicBoot bool // Boot is opened by OpenPublicBoot
 }
 
 // self is the argv[0] that tells the re-executed binary to enter a cage.

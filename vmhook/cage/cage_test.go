@@ -126,6 +126,40 @@ func TestOpenBoot(t *testing.T) {
 	}
 }
 
+func TestOpenPublicBoot(t *testing.T) {
+	boot := t.TempDir()
+	err := errors.Join(os.Mkdir(boot+"/open", 0o711), os.Mkdir(boot+"/closed", 0o750), os.Mkdir(boot+"/closed/open", 0o755),
+		os.Symlink("closed/open/kernel", boot+"/link"), os.Symlink("closed/open", boot+"/dir"), os.Chmod(filepath.Dir(boot), 0o711))
+	for _, dir := range []string{"/open", "/closed/open"} {
+		err = errors.Join(err, os.WriteFile(boot+dir+"/kernel", nil, 0o644))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		path string
+		dirs []string
+		want error
+	}{
+		{"/open/kernel", []string{boot}, nil},
+		{"/open/none", []string{boot}, fs.ErrNotExist},
+		{"/closed/open/kernel", []string{boot + "/closed"}, nil},
+		{"/closed/open/kernel", []string{boot}, fs.ErrPermission},
+		{"/closed/open/kernel", nil, fs.ErrPermission},
+		{"/closed/none", nil, fs.ErrPermission},
+		{"/link", nil, fs.ErrPermission},
+		{"/dir/kernel", nil, fs.ErrPermission},
+	} {
+		f, err := OpenPublicBoot(boot+c.path, c.dirs)
+		if err == nil {
+			err = f.Close()
+		}
+		if !errors.Is(err, c.want) {
+			t.Errorf("%s of %v: %v, want %v", c.path, c.dirs, err, c.want)
+		}
+	}
+}
+
 func TestUsersFree(t *testing.T) {
 	u := Users{First: 2100000100, Last: 2100000102}
 	taken := map[int]bool{}

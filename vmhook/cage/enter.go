@@ -63,7 +63,7 @@ func (c *Cage) populate() error {
 		}
 	}
 	for _, p := range c.Boot {
-		f, err := OpenBoot(p, c.BootDirs)
+		f, err := c.OpenBoot(p)
 		if err != nil {
 			return err
 		}

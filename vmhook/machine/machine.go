@@ -145,7 +145,7 @@ func preconditions(s *Spec) (string, error) {
 		if file == "" {
 			continue
 		}
-		boot, err := cage.OpenBoot(file, s.BootDirs)
+		boot, err := (&cage.Cage{BootDirs: s.BootDirs, PublicBoot: s.PublicBoot}).OpenBoot(file)
 		if err == nil {
 			err = boot.Close()
 		}

@@ -136,6 +136,7 @@ func command(s *Spec, program string, args []string, f files) (*exec.Cmd, error)
 	if err != nil {
 		return nil, err
 	}
+	c.PublicBoot = s.PublicBoot
 	c.UID, c.BootDirs, c.Files = s.Cage.UID, s.BootDirs, nicFD-monitorFD+len(s.nicFiles())+len(s.vhostDisks())
 	if s.hasTPM() {
 		c.Files++

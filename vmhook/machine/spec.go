@@ -70,9 +70,10 @@ type Spec struct {
 	Kernel      string   `json:"kernel"` // direct boot; "": boot from the first disk
 	Initrd      string   `json:"initrd"`
 	Append      string   `json:"append"`
-	Boot        []string `json:"boot,omitempty"`     // disks and devices to boot from, in this order, before the others; see pb.VM
-	Firmware    string   `json:"firmware,omitempty"` // UEFI or SecureUEFI; "": BIOS
-	Display     string   `json:"display,omitempty"`  // VNC; "": no display
+	PublicBoot  bool     `json:"public_boot,omitempty"` // see pb.VM
+	Boot        []string `json:"boot,omitempty"`        // disks and devices to boot from, in this order, before the others; see pb.VM
+	Firmware    string   `json:"firmware,omitempty"`    // UEFI or SecureUEFI; "": BIOS
+	Display     string   `json:"display,omitempty"`     // VNC; "": no display
 	Guest       Guest    `json:"guest,omitzero"`
 	Layout      Layout   `json:"layout,omitzero"`
 	Cage        *Cage    `json:"cage,omitempty"` // nil: QEMU runs with the host process's privileges

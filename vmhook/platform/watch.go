@@ -27,6 +27,10 @@ const (
 // Tracker caches the result of System.Probe until a relevant file changes. It is safe for
 // concurrent use.
 type Tracker struct {
+	// Check, if set before the first use, returns why a QEMU that works may not run VMs, or "". A
+	// reason counts as a failed probe.
+	Check func(qemu string) string
+
 	system System
 	accel  func() string
 	probed chan struct{} // capacity 1: tells Watch that Current has probed
@@ -61,6 +65,10 @@ func (t *Tracker) refresh(ctx context.Context) (p *pb.HostPlatform, failed, prob
 	if probed = t.current == nil || t.failed || stamp != t.stamp; probed {
 		t.stamp = stamp
 		t.current, t.failed = t.system.Probe(ctx, t.accel)
+		if t.Check != nil && t.current.Problem == "" {
+			t.current.Problem = t.Check(t.current.QemuPath)
+			t.failed = t.current.Problem != ""
+		}
 	}
 	return t.current, t.failed, probed
 }

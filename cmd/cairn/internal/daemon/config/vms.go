@@ -20,6 +20,8 @@ type VMs struct {
 	Bridges      []string `toml:"bridges,omitempty"`       // bridges for VM NICs; requires a fencing agent
 	UserNICs     bool     `toml:"user_nics,omitempty"`     // allows NAT NICs
 
+	RequireVMIsolation bool `toml:"require_vm_isolation,omitempty"` // refuses VMs if QEMU cannot be isolated
+
 	users cage.Users `toml:"-"`
 }
 
