@@ -1,5 +1,10 @@
 package keyring
 
+import (
+	"net"
+	"path/filepath"
+)
+
 // Dir returns the directory of the machine's key. It outlives the data directory of its daemon.
 func (r *Ring) Dir() string { return r.dir }
 
@@ -11,4 +16,13 @@ func OpenShared(dir string) (*Ring, error) {
 		r.shared = true
 	}
 	return r, err
+}
+
+// ListenLocalFor is Ring.ListenLocal for the ring in a directory, which it does not open.
+func ListenLocalFor(dir, addr string) (net.Listener, error) {
+	dir, err := filepath.Abs(dir)
+	if err != nil {
+		return nil, err
+	}
+	return newRing(dir).ListenLocal(addr)
 }

@@ -23,6 +23,8 @@ type repository struct {
 	Where      string    `json:"-" sample:"REPO"`
 	Passphrase string    `json:"-" sample:"FILE"` // path of the passphrase file
 	opened     *openRepo `json:"-"`
+
+	read func(string) ([]byte, error) `json:"-"` // see config.MetaNode.ReadFile
 }
 
 // openRepo caches an open encrypted repository, because deriving its key takes 64 MiB of memory.
@@ -35,6 +37,7 @@ type openRepo struct {
 type configured interface{ configure(*Server) error }
 
 func (r *repository) configure(s *Server) error {
+	r.read = s.cfg.ReadFile
 	if r.Where, r.Passphrase, r.opened = s.cfg.HTTPBackups, s.cfg.HTTPPhrase, &s.encrypted; r.Where == "" {
 		return status.Errorf(status.Unsupported, "node %s has no backup repository: set http_backups in its configuration, or use `cairn backup create`", s.cfg.ID)
 	}
@@ -50,7 +53,7 @@ func (r repository) open(ctx context.Context, create bool) (*backup.Repo, error)
 	if r.opened.repo != nil {
 		return r.opened.repo, nil
 	}
-	text, err := prompt.ReadFile(r.Passphrase)
+	text, err := prompt.ReadWith(r.read, r.Passphrase)
 	if err != nil {
 		return nil, err
 	}

@@ -50,7 +50,7 @@ func certificate(cfg *config.MetaNode, log *slog.Logger) (*tls.Config, error) {
 			return nil, err
 		}
 	}
-	first, err := tls.LoadX509KeyPair(cert, key)
+	first, err := loadPair(cfg, cert, key)
 	if err != nil {
 		return nil, fmt.Errorf("cannot load the console's certificate: %w", err)
 	}
@@ -59,12 +59,25 @@ func certificate(cfg *config.MetaNode, log *slog.Logger) (*tls.Config, error) {
 		log.Info("the console uses a self-signed certificate; browsers will ask whether to trust it", "sha256", hex.EncodeToString(sum[:]))
 	}
 	return &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-		c, err := tls.LoadX509KeyPair(cert, key) // it may have been renewed
+		c, err := loadPair(cfg, cert, key) // it may have been renewed
 		if err != nil {
 			return &first, nil
 		}
 		return &c, nil
 	}}, nil
+}
+
+// loadPair reads a certificate and its key, which the node's user may not be able to open itself.
+func loadPair(cfg *config.MetaNode, cert, key string) (tls.Certificate, error) {
+	if cfg.ReadFile == nil {
+		return tls.LoadX509KeyPair(cert, key)
+	}
+	certPEM, certErr := cfg.ReadFile(cert)
+	keyPEM, keyErr := cfg.ReadFile(key)
+	if err := errors.Join(certErr, keyErr); err != nil {
+		return tls.Certificate{}, err
+	}
+	return tls.X509KeyPair(certPEM, keyPEM)
 }
 
 // makeCert writes a self-signed certificate, unless the existing one is valid for 30 more days.

@@ -33,6 +33,22 @@ func ReadFile(file string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("cannot read the passphrase: %w", err)
 	}
+	return parse(file, b)
+}
+
+// ReadWith is ReadFile for a file that read opens. A nil read opens it directly.
+func ReadWith(read func(string) ([]byte, error), file string) (string, error) {
+	if read == nil {
+		return ReadFile(file)
+	}
+	b, err := read(file)
+	if err != nil {
+		return "", fmt.Errorf("cannot read the passphrase: %w", err)
+	}
+	return parse(file, b)
+}
+
+func parse(file string, b []byte) (string, error) {
 	if len(b) > text.MaxFile {
 		return "", status.Errorf(status.Invalid, "%s is too large for a passphrase: check that it is the right file", file)
 	}

@@ -23,7 +23,11 @@ type GuestServer interface {
 // gives the daemon the time that its guests need. Otherwise the daemon is probably restarting, guests
 // keep running, and it returns at once.
 func (s *Startup) Stopping(daemon GuestServer) {
-	shutdown, err := systemd.ShuttingDown()
+	ask := systemd.ShuttingDown
+	if d, ok := daemon.(interface{ ShuttingDown() (bool, error) }); ok { // it may no longer be root
+		ask = d.ShuttingDown
+	}
+	shutdown, err := ask()
 	if err != nil {
 		s.log.Warn("cannot tell whether the machine is shutting down; leaving guests running", "err", err)
 	}

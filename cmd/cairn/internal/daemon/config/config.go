@@ -50,6 +50,8 @@ type MetaNode struct {
 	JoinTokenFile string   `toml:"join_token_file,omitempty"` // alternatively, a file that contains it
 	FirstKeys     string   `toml:"first_keys,omitempty"`      // from `cairn config new`; needed once, to found a cluster
 	Identity      string   `toml:"identity,omitempty"`        // directory of this node's key and key list (default: identity/ID next to dir)
+
+	ReadFile func(path string) ([]byte, error) `toml:"-"` // reads HTTPCert, HTTPKey and HTTPPhrase; nil: the node opens them itself
 }
 
 type Peer struct {

@@ -149,7 +149,7 @@ func (m *Machine) checkUnused(ctx context.Context, node *config.MetaNode) (err e
 }
 
 func volumesOf(ctx context.Context, node *config.MetaNode) (names []string, err error) {
-	keys, err := node.Keys()
+	keys, err := keyring.OpenShared(node.KeysDir())
 	if err != nil {
 		return nil, err
 	}

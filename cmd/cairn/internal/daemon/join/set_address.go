@@ -137,12 +137,11 @@ func (v *move) moved(addrs []string) (out []string) {
 
 // connect opens a client with the credential of a running daemon.
 func (v *move) connect() error {
-	open := v.host.Keys
+	var keys *keyring.Ring
+	var err error
 	if v.nodeRuns {
-		open = v.node.Keys
-	}
-	keys, err := open()
-	if err == nil {
+		keys, err = keyring.OpenShared(v.node.KeysDir())
+	} else if keys, err = v.host.Keys(); err == nil {
 		keys, err = keyring.OpenShared(keys.Dir())
 	}
 	if err == nil {
