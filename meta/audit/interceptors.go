@@ -7,6 +7,7 @@ import (
 	"net"
 	"path"
 	"strings"
+	"sync"
 	"sync/atomic"
 
 	"google.golang.org/grpc"
@@ -27,7 +28,14 @@ var quiet = map[string]bool{"Renew": true, "Node": true, "Query": true, "Parts":
 // is not listed counts as a change.
 var reads = map[string]bool{"ShowVM": true, "InspectVM": true, "SlowRequests": true, "ShowStore": true, "UnusedVolume": true, "ListRepository": true, "ListDevices": true}
 
-func isRead(method string) bool { return quiet[path.Base(method)] || reads[path.Base(method)] }
+// isRead reports whether the call is a Read. Two queries are not: they give a host access to a volume,
+// and start moves.
+func (c *call) isRead(req any) bool {
+	if q, _ := req.(*pb.QueryRequest); isUser(c.who) && (q.GetGive() != nil || q.GetPlace().GetCarryOut()) {
+		return false
+	}
+	return quiet[path.Base(c.method)] || reads[path.Base(c.method)]
+}
 
 // Unary is a gRPC interceptor that logs unary calls. It must come before interceptors that refuse
 // calls.
@@ -36,7 +44,7 @@ func (l *Log) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, ne
 		return next(ctx, req)
 	}
 	c := l.newCall(ctx, info.FullMethod)
-	if !isRead(c.method) {
+	if !c.isRead(req) {
 		if err := c.admit(req); err != nil {
 			return nil, err
 		}
@@ -56,31 +64,34 @@ func (l *Log) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo,
 		return next(srv, ss)
 	}
 	s := &stream{ServerStream: ss, call: l.newCall(ss.Context(), info.FullMethod)}
-	if !isRead(info.FullMethod) {
-		if err := s.call.admit(nil); err != nil {
-			return err
-		}
-	}
 	err := next(srv, s)
-	s.call.ended(s.first.Load(), nil, err)
+	if first := s.first.Load(); first != nil {
+		s.call.ended(first, nil, err)
+	} else if isUser(s.call.who) || status.Of(err) == status.Permission {
+		s.call.record(Attempt, nil, Outcome(err))
+	}
 	return err
 }
 
 type stream struct {
 	grpc.ServerStream
 	call  *call
-	first atomic.Value
+	first atomic.Value // its first message, once that was admitted
 }
 
 // RecvMsg implements grpc.ServerStream.
 func (s *stream) RecvMsg(m any) error {
-	err := s.ServerStream.RecvMsg(m)
-	if err == nil && s.first.Load() == nil {
-		if s.first.Store(m); !isRead(s.call.method) {
-			s.call.record(Change, m, Started)
-		}
+	if err := s.ServerStream.RecvMsg(m); err != nil || s.first.Load() != nil {
+		return err
 	}
-	return err
+	if !s.call.isRead(m) {
+		if err := s.call.admit(m); err != nil {
+			return err
+		}
+		s.call.record(Change, m, Started)
+	}
+	s.first.Store(m)
+	return nil
 }
 
 // call is a gRPC call in progress.
@@ -89,29 +100,28 @@ type call struct {
 	ctx    context.Context
 	who    keyring.Peer
 	method string
-	by     *Entry // the result of caller, once it was needed
+	caller func() Entry // returns an entry that identifies the caller
 }
 
 func (l *Log) newCall(ctx context.Context, method string) *call {
-	return &call{l: l, ctx: ctx, who: keyring.Caller(ctx), method: method}
-}
-
-// caller returns an entry that identifies the caller.
-func (c *call) caller() Entry {
-	if c.by == nil {
+	c := &call{l: l, ctx: ctx, who: keyring.Caller(ctx), method: method}
+	c.caller = sync.OnceValue(func() Entry { // routine calls never need it
 		var from net.Addr
-		if p, ok := peer.FromContext(c.ctx); ok {
+		if p, ok := peer.FromContext(ctx); ok {
 			from = p.Addr
 		}
 		e := By(c.who, from)
-		e.For, e.Client = c.l.clientOf(c.ctx, c.who)
-		c.by = &e
-	}
-	return *c.by
+		e.For, e.Client = l.clientOf(ctx, c.who)
+		return e
+	})
+	return c
 }
 
 // admit waits for the caller's turn, or logs and returns the refusal.
 func (c *call) admit(req any) error {
+	if c.who.Is("local") && c.who.Role == "admin" { // it can change the files anyway
+		return nil
+	}
 	err := c.l.Admit(c.ctx, c.caller())
 	if err == nil {
 		return nil
@@ -136,7 +146,7 @@ func (c *call) ended(req, rep any, err error) {
 		c.record(Attempt, req, outcome)
 	case kind == status.Unavailable && strings.HasSuffix(service, "Meta/"): // the caller retries on another node, which logs it
 	case cmd.GetOpenSession() != nil, quiet[name] && !isUser(c.who):
-	case isRead(c.method):
+	case c.isRead(req):
 		c.record(Read, req, outcome)
 	case cmd != nil && hadNoEffect[kind]:
 		c.record(Attempt, req, outcome)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 type fakeStream struct{ grpc.ServerStream }
@@ -115,5 +116,42 @@ func TestLocalClientsProcess(t *testing.T) {
 	process := fmt.Sprintf("uid=%d pid=%d", os.Getuid(), os.Getpid())
 	if got := l.entries(""); got[0].Process != process || got[0].From != "" || got[1].Process != process || got[1].Who != fmt.Sprint("nbd/uid-", os.Getuid()) {
 		t.Errorf("%+v", got)
+	}
+}
+
+func (l *testLog) callBy(name, method string) *call {
+	c := l.newCall(l.t.Context(), method)
+	c.who = keyring.Peer{Name: name}
+	return c
+}
+
+// Whatever may have had an effect gets a line, also from a caller that has used up its shares of
+// reads and refusals.
+func TestCallsWithAnEffectAreAlwaysWritten(t *testing.T) {
+	l := newTestLog(t, Settings{MaxBytes: smallLog})
+	const bob = "tenant/acme/bob"
+	for i := range 100 {
+		l.Record(Class(i%2), bulky(bob, i))
+	}
+	failed := func(k status.Kind) *pb.Result { return &pb.Result{Status: uint32(k), Detail: k.String()} }
+	for _, c := range []struct {
+		method   string
+		req, rep any
+		lines    int
+	}{
+		{pb.Meta_Query_FullMethodName, &pb.QueryRequest{}, &pb.QueryReply{}, 0},
+		{pb.Meta_Query_FullMethodName, &pb.QueryRequest{Q: &pb.QueryRequest_Give{Give: &pb.GiveVolume{}}}, &pb.QueryReply{}, 1},
+		{pb.Meta_Do_FullMethodName, &pb.Command{}, failed(status.Permission), 0},
+		{pb.Meta_Do_FullMethodName, &pb.Command{}, failed(status.NotFound), 0},
+		{pb.Meta_Do_FullMethodName, &pb.Command{}, failed(status.Unknown), 1},
+		{pb.Meta_Do_FullMethodName, &pb.Command{}, &pb.Result{}, 1},
+		{pb.HostControl_ExecVM_FullMethodName, &pb.ExecVMRequest{}, failed(status.Timeout), 1},
+		{"/cairn.v1.HostControl/AddedLater", nil, nil, 1},
+	} {
+		before := len(l.entries(""))
+		l.callBy(bob, c.method).ended(c.req, c.rep, nil)
+		if got := len(l.entries("")) - before; got != c.lines {
+			t.Errorf("%s %v, %v: %d lines", c.method, c.req, c.rep, got)
+		}
 	}
 }

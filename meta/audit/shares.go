@@ -209,10 +209,10 @@ func (g *ledger) writeBeyond(s *share, c Class) {
 func isSlowed(who string) bool {
 	kind, name, _ := strings.Cut(who, "/")
 	switch kind {
-	case "user", "tenant":
+	case "user", "tenant", "local":
 		return true
-	case "local", "nbd":
-		return name != "root" && name != "uid-0"
+	case "nbd":
+		return name != "uid-0"
 	}
 	return false
 }

@@ -115,7 +115,7 @@ func TestStrangersHaveSharesByAddress(t *testing.T) {
 		l.Refused(&net.TCPAddr{IP: net.ParseIP(fmt.Sprintf("2001:db8::%x", i)), Port: i}, keyring.Peer{Key: keyring.Key{byte(i)}}, denied)
 	}
 	l.Refused(&net.TCPAddr{IP: net.IPv4(192, 0, 2, 7), Port: 99}, keyring.Peer{}, denied)
-	(&call{l: l.Log, ctx: t.Context(), method: "/cairn.v1.Meta/Query"}).ended(nil, nil, status.Errorf(status.Permission, "this key is not known"))
+	l.callBy("", "/cairn.v1.Meta/Query").ended(nil, nil, status.Errorf(status.Permission, "this key is not known"))
 	l.pass(flushEvery)
 	for _, want := range []string{"[2001:db8::1]:1", "192.0.2.7:99", "Who:2001:db8::/64", "this key is not known"} {
 		if !l.has(refusedFile, want) {

@@ -40,7 +40,7 @@ func (s *Server) node() *pb.NodeReply {
 	if used, err := s.formatInUse(); err == nil { // otherwise it is reported as 0
 		rep.FormatInUse = used
 	}
-	rep.Version = s.cfg.Version
+	rep.Version, rep.AuditTroubles = s.cfg.Version, s.cfg.Audit.Troubles()
 	if s.cfg.Work != nil {
 		rep.Work = s.cfg.Work()
 	}
