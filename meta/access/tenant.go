@@ -31,6 +31,7 @@ func ListFor(tenant string, t *pb.Trust) *pb.Trust {
 	}
 	hosts := AliasesOf(t)
 	t = proto.CloneOf(t)
+	t.LocalRoles = nil
 	t.Keys = slices.DeleteFunc(t.Keys, func(id *pb.Identity) bool {
 		machine := strings.HasPrefix(id.Name, keyring.AnyMeta) || strings.HasPrefix(id.Name, keyring.AnyHost)
 		return !machine && !strings.HasPrefix(id.Name, tenantKind+tenant+"/")

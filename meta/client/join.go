@@ -75,7 +75,7 @@ func joinAt(ctx context.Context, keys *keyring.Ring, t *pb.Ticket, addr, name st
 	defer func() { err = errors.Join(err, conn.Close()) }()
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	rep, err = pb.NewMetaClient(conn).Join(ctx, &pb.JoinRequest{Name: name, Secret: t.Secret})
+	rep, err = pb.NewMetaClient(conn).Join(ctx, &pb.JoinRequest{Name: name, Secret: t.Secret, ApiToken: keys.InMemory()})
 	if err != nil {
 		return nil, err
 	}
@@ -87,7 +87,13 @@ func joinAt(ctx context.Context, keys *keyring.Ring, t *pb.Ticket, addr, name st
 func (c *Client) ChangeKey(ctx context.Context) error { return c.replaceKey(ctx, 0) }
 
 // AddKey registers an additional key under this client's identity.
-func (c *Client) AddKey(ctx context.Context, key []byte) error { return c.changeKey(ctx, key) }
+func (c *Client) AddKey(ctx context.Context, key []byte) error { return c.AddKeyFor(ctx, key, 0) }
+
+// AddKeyFor is like AddKey, but the key expires after the given number of seconds at the latest. A
+// metadata node of an earlier release ignores that limit.
+func (c *Client) AddKeyFor(ctx context.Context, key []byte, seconds int64) error {
+	return c.changeKey(ctx, &pb.ChangeKeyRequest{Key: key, ValidSeconds: seconds})
+}
 
 // replaceKey rotates the key, and keeps both keys valid for the duration both. That gives a
 // metadata node time to sign again what it signed with the old key.
@@ -96,7 +102,7 @@ func (c *Client) replaceKey(ctx context.Context, both time.Duration) error {
 	if err != nil {
 		return err
 	}
-	if err := c.changeKey(ctx, next); err != nil {
+	if err := c.AddKey(ctx, next); err != nil {
 		return err
 	}
 	if err := c.cfg.Keys.TakeNext(); err != nil {
@@ -104,18 +110,18 @@ func (c *Client) replaceKey(ctx context.Context, both time.Duration) error {
 	}
 	linux.Sleep(ctx, both)
 	// This call uses the new key, which proves that the old one is no longer needed.
-	return c.changeKey(ctx, nil)
+	return c.changeKey(ctx, &pb.ChangeKeyRequest{})
 }
 
 // changeKey uses fresh connections, because the client's own may use a replaced key, which cannot
 // authorize another.
-func (c *Client) changeKey(ctx context.Context, key []byte) (err error) {
+func (c *Client) changeKey(ctx context.Context, req *pb.ChangeKeyRequest) (err error) {
 	cfg := c.cfg
 	cfg.Addrs = c.addrs()
 	fresh := New(cfg)
 	defer func() { err = errors.Join(err, fresh.Close()) }()
 	return fresh.ask(ctx, waitTimeout, func(ctx context.Context, m pb.MetaClient) (status.Kind, string, string, error) {
-		rep, err := m.ChangeKey(ctx, &pb.ChangeKeyRequest{Key: key})
+		rep, err := m.ChangeKey(ctx, req)
 		if err == nil {
 			err = c.cfg.Keys.Update(rep.Trust)
 		}

@@ -72,6 +72,9 @@ func (s *Server) do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 	if err := s.checkFormat(cmd); err != nil {
 		return nil, err
 	}
+	if err := s.authorizeCredential(ctx, cmd); err != nil {
+		return nil, err
+	}
 	if err := s.authorize(ctx, t, cmd); err != nil {
 		return nil, err
 	}
@@ -83,7 +86,7 @@ func (s *Server) do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 			return nil, err
 		}
 	}
-	if cmd.GetChangeTrust() != nil && s.cfg.Keys != nil {
+	if changesKeyList(cmd) && s.cfg.Keys != nil {
 		if err := s.trustFirst(); err != nil {
 			return nil, err
 		}
@@ -100,6 +103,7 @@ func (s *Server) do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 	if err != nil {
 		return nil, err
 	}
+	last := changesKeyList(cmd) && s.endsCaller(keyring.Caller(ctx), cmd)
 	res, err := s.stampAndCommit(cmd)
 	if err != nil || res.Status != 0 {
 		return res, err
@@ -107,8 +111,8 @@ func (s *Server) do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 	switch cmd.Op.(type) {
 	case *pb.Command_BindVm, *pb.Command_PutVm, *pb.Command_DeleteVm, *pb.Command_SetPlacement, *pb.Command_RegisterHost:
 		s.kickQueue()
-	case *pb.Command_ChangeTrust:
-		if access.ClosesOwn(keyring.Caller(ctx), cmd) { // the caller's credential is revoked, so the reply cannot wait
+	case *pb.Command_ChangeTrust, *pb.Command_SetRole, *pb.Command_RevokeKey:
+		if last { // the caller's connection is about to be closed, so the reply cannot wait
 			return res, nil
 		}
 		if err := s.spreadTrust(ctx); err != nil {

@@ -186,6 +186,9 @@ func (s *Server) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinReply, 
 	switch {
 	case p.Is("local"): // identified by the kernel
 		req = &pb.JoinRequest{Name: state.UserKind + access.Who(p, ""), Key: req.Key, Role: p.Role}
+		if state.ValidKey(s.cfg.Keys.Trust(), req.Key).GetName() == req.Name { // each command of a member asks
+			return s.joined(req.Name, req.Key)
+		}
 		if addr := s.leaderAPI(); !s.leads() && addr != "" {
 			conn, err := s.dial(addr)
 			if err != nil {
@@ -199,11 +202,20 @@ func (s *Server) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinReply, 
 	default:
 		sum := sha256.Sum256(req.Secret)
 		op.SecretSha256 = sum[:]
+		if used, err := s.formatInUse(); err == nil && used >= state.CredentialsFormat && req.ApiToken {
+			op.Who.Kind = state.TokenKey
+		}
 	}
 	if err := s.join(ctx, op); err != nil {
 		return &pb.JoinReply{Status: uint32(status.Of(err)), Detail: err.Error()}, nil
 	}
-	rep := &pb.JoinReply{Trust: access.ListFor(access.TenantOf(keyring.Peer{Name: req.Name}), s.cfg.Keys.Trust())}
+	return s.joined(op.Who.Name, op.Who.Key)
+}
+
+// joined returns the reply for a key that is in the list.
+func (s *Server) joined(name string, key []byte) (*pb.JoinReply, error) {
+	t := s.cfg.Keys.Trust()
+	rep := &pb.JoinReply{Trust: access.ListOf(keyring.Peer{Name: name, Role: state.ValidKey(t, key).GetRole()}, t)}
 	for _, p := range s.members() {
 		rep.Meta = append(rep.Meta, p.APIAddr)
 	}
@@ -242,11 +254,14 @@ func (s *Server) join(ctx context.Context, join *pb.Join) error {
 // ChangeKey implements pb.MetaServer.
 func (s *Server) ChangeKey(ctx context.Context, req *pb.ChangeKeyRequest) (*pb.ChangeKeyReply, error) {
 	p := keyring.Caller(ctx)
-	op := &pb.KeyChange{Name: p.Name, Add: req.Key, By: p.Key[:]}
+	op := &pb.KeyChange{Name: p.Name, Add: req.Key, By: p.Key[:], ValidSeconds: req.ValidSeconds}
 	if len(req.Key) == 0 {
 		op.Keep = p.Key[:]
 	}
 	_, err := s.lead()
+	if err == nil {
+		err = s.mayChangeKey(p, op)
+	}
 	if err == nil {
 		err = s.propose(&pb.Housekeeping{ChangeKey: op})
 	}
@@ -256,7 +271,7 @@ func (s *Server) ChangeKey(ctx context.Context, req *pb.ChangeKeyRequest) (*pb.C
 	if err != nil {
 		return &pb.ChangeKeyReply{Status: uint32(status.Of(err)), Detail: err.Error()}, nil
 	}
-	return &pb.ChangeKeyReply{Trust: s.cfg.Keys.Trust()}, nil
+	return &pb.ChangeKeyReply{Trust: access.ListOf(p, s.cfg.Keys.Trust())}, nil
 }
 
 // completeTrust adds the keys of all machines to the first key list.

@@ -28,7 +28,7 @@ func counted[N int | int32 | int64 | uint32 | uint64](n N, one string) string {
 // refusal logs a refused command. It skips the commands that gateways and hosts issue and retry
 // automatically.
 func (a *apply) refusal(cmd *pb.Command, err error) {
-	if FormatOf(a.kv) < TaskFormat && isTaskCommand(cmd) { // an older node sees no operation
+	if FormatOf(a.kv) < TaskFormat && isTaskCommand(cmd) || FormatOf(a.kv) < CredentialsFormat && isCredentialCommand(cmd) { // an older node sees no operation
 		return
 	}
 	if FormatOf(a.kv) < policyFormat && isPolicyCommand(cmd) || cmd.GetSchedulePolicy() != nil { // the leader records its own refusals

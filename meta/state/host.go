@@ -93,7 +93,7 @@ func (a *apply) useToken(t *pb.JoinToken) {
 }
 
 func (a *apply) makeToken(op *pb.MakeToken) (*pb.Result, error) {
-	if err := cmp.Or(checkTokenName(op), a.checkPerson(op.Name)); err != nil {
+	if err := cmp.Or(checkTokenName(op), a.checkPerson(op.Name), a.checkOneRole(op)); err != nil {
 		return nil, err
 	}
 	if len(op.SecretSha256) != sha256.Size || op.Uses == 0 || op.Uses > maxTokenUses || op.ValidSeconds <= 0 || op.ValidSeconds > maxTokenValid {

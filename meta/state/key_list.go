@@ -66,14 +66,18 @@ func (a *apply) changeTrust(op *pb.ChangeTrust) (*pb.Result, error) {
 	}
 	for _, name := range op.Remove {
 		invited := slices.ContainsFunc(Tokens(a.kv), func(token *pb.JoinToken) bool { return token.Name == name })
-		if !a.removeIdentity(t, name) && !invited {
+		if !a.removeIdentity(t, name) && !invited && !a.wasLocal(t, name) {
 			return nil, status.Errorf(status.NotFound, "there is no user or machine named %s", name)
 		}
+		a.setLocalRole(t, name, "")
 	}
 	for _, id := range op.Add {
 		if err := a.addIdentity(t, id); err != nil {
 			return nil, err
 		}
+	}
+	for _, name := range op.Remove {
+		a.forgetRevoked(t, name)
 	}
 	put(a.kv, trustKey, t)
 	a.logTrustChange(old, t, op)
@@ -178,6 +182,9 @@ func (a *apply) admit(op *pb.Join) (*pb.Result, error) {
 	}
 	t := proto.CloneOf(old)
 	t.Number++
+	if err := a.describeJoining(t, who, op.Vouched); err != nil {
+		return nil, err
+	}
 	if op.Vouched || token.Name == who.Name && !IsPerson(who.Name) { // an administrator issued the token to replace this machine's key
 		a.removeIdentity(t, who.Name)
 	}
@@ -186,6 +193,8 @@ func (a *apply) admit(op *pb.Join) (*pb.Result, error) {
 	}
 	if !op.Vouched {
 		a.useToken(token)
+	} else {
+		a.forgetRevoked(t, who.Name)
 	}
 	put(a.kv, trustKey, t)
 	a.event("%s was granted access %s", who.Name, how)
@@ -209,6 +218,7 @@ func (a *apply) revokeExpiredKeys() {
 	for _, id := range t.GetKeys() {
 		if overdue(id, a.now) {
 			id.RemovedUnixNs, changed = a.now, true
+			a.forgetRevoked(t, id.Name)
 			a.event("the credential of %s has expired", id.Name)
 		}
 	}
@@ -219,11 +229,16 @@ func (a *apply) revokeExpiredKeys() {
 }
 
 // changeKey rotates a machine's key: it adds a further key, or revokes all but one. Connections
-// that use the revoked keys stay open.
+// that use the revoked keys stay open. A key that a user adds is an API token, unless it then
+// replaces the key that added it.
 func (a *apply) changeKey(op *pb.KeyChange) (*pb.Result, error) {
 	t := proto.CloneOf(TrustOf(a.kv))
 	if t == nil {
 		return nil, status.Errorf(status.Unavailable, "the cluster has no key list yet: retry")
+	}
+	user := IsPerson(op.Name) && FormatOf(a.kv) >= CredentialsFormat
+	if user {
+		a.dropRevoked(t)
 	}
 	own := slices.DeleteFunc(slices.Clone(t.Keys), func(id *pb.Identity) bool { return id.Name != op.Name })
 	i := slices.IndexFunc(own, func(id *pb.Identity) bool { return slices.Equal(id.Key, op.By) && id.RemovedUnixNs == 0 })
@@ -242,12 +257,20 @@ func (a *apply) changeKey(op *pb.KeyChange) (*pb.Result, error) {
 		}
 		id := proto.CloneOf(own[i])
 		id.Key = op.Add
+		if user {
+			if err := a.describeOwnToken(t, id, op); err != nil {
+				return nil, err
+			}
+		}
 		if err := appendKey(t, id); err != nil {
 			return nil, err
 		}
 	}
+	if user && len(op.Keep) > 0 && !a.replaceParent(t, own[i]) && len(op.Add) == 0 {
+		return &pb.Result{}, nil
+	}
 	for _, id := range own {
-		if len(op.Keep) > 0 && id.RemovedUnixNs == 0 && !slices.Equal(id.Key, op.Keep) {
+		if !user && len(op.Keep) > 0 && id.RemovedUnixNs == 0 && !slices.Equal(id.Key, op.Keep) {
 			id.RemovedUnixNs, id.Replaced = max(1, a.now), true
 		}
 	}

@@ -79,7 +79,7 @@ func (s scope) adminOnly(what string) error {
 func Narrow(kv KV, tenant string, cmd *pb.Command) error {
 	s := scope{kv, tenant}
 	switch op := cmd.Op.(type) {
-	case nil, *pb.Command_OpenSession:
+	case nil, *pb.Command_OpenSession, *pb.Command_RevokeKey: // the leader checks whose key it is
 		return nil
 	case *pb.Command_CreateVolume:
 		return s.create(op.CreateVolume, op.CreateVolume.Name)

@@ -56,13 +56,16 @@ func OfPortable(word string) (*Ring, error) {
 	return r, nil
 }
 
+// InMemory reports whether the ring has no key directory, as that of an API token.
+func (r *Ring) InMemory() bool { return r.dir == "" }
+
 // Holder returns the owner of a key according to the ring's trust list. Without a list, the result
-// is anonymous.
+// is anonymous. The call counts as a use of the key.
 func (r *Ring) Holder(key []byte) Peer {
 	if len(key) != len(Key{}) || r.Trust() == nil {
 		return Peer{Anybody: r.Trust() == nil}
 	}
-	return r.resolve(Peer{Key: Key(key)})
+	return r.noteUse(r.resolve(Peer{Key: Key(key)}))
 }
 
 // WriteOneTime encodes a ticket without the cluster's addresses, which makes it short enough for a

@@ -74,7 +74,7 @@ func (*grpcCredentials) OverrideServerName(string) error { return nil }
 // Caller returns the peer that made a call to a server with these credentials.
 func Caller(ctx context.Context) Peer {
 	if a, ok := authOf(ctx); ok {
-		return a.r.resolve(a.peer)
+		return a.r.noteUse(a.r.resolve(a.peer))
 	}
 	return Peer{Anybody: true} // the server does not use these credentials
 }
@@ -124,6 +124,7 @@ type lazyConn struct {
 	l        *listener
 	once     sync.Once
 	in       atomic.Pointer[net.Conn] // the connection after the handshake; nil: rejected or not yet done
+	peer     Peer
 	err      error
 }
 
@@ -137,6 +138,7 @@ func (c *lazyConn) ready() error {
 			}
 		}
 		if c.err = err; err == nil {
+			c.peer = p
 			c.in.Store(&in)
 		}
 	})
@@ -164,5 +166,6 @@ func (c *lazyConn) Write(b []byte) (int, error) {
 	if err := c.ready(); err != nil {
 		return 0, err
 	}
+	c.l.r.noteUse(c.peer) // a scraper keeps its connection
 	return (*c.in.Load()).Write(b)
 }

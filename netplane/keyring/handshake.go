@@ -41,6 +41,7 @@ func (r *Ring) Accept(c net.Conn) (net.Conn, Peer, error) { return r.admit(c) }
 // admit is like Accept, and offers the given ALPN protocols.
 func (r *Ring) admit(c net.Conn, protocols ...string) (net.Conn, Peer, error) {
 	if l, ok := c.(*localConn); ok {
+		r.noteVisit(l.peer)
 		return c, l.peer, nil
 	}
 	if r == nil {

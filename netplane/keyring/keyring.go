@@ -61,6 +61,8 @@ type Ring struct {
 	shares                    Shares
 	waiting, handshakes, open share.Pool // connections, by their stage
 
+	usage usage
+
 	mu         sync.Mutex // guards the fields below, and writes to list
 	conns      map[*accepted]struct{}
 	strangers  []*accepted         // the latest connections with an unknown key, oldest first; ≤ maxStrangers
@@ -177,9 +179,20 @@ func (l *list) identity(p Peer) *pb.Identity {
 	return nil
 }
 
-// revoked reports whether a connected peer had a valid entry and has lost it.
+// revoked reports whether a connected peer had a valid entry and has lost it. A user's revoked key
+// may have left the list.
 func (l *list) revoked(p Peer) bool {
-	return l != nil && l.identity(p) == nil && (l.byKey[p.Key] != nil || l.byKey[p.by] != nil)
+	return l != nil && l.identity(p) == nil && (l.byKey[p.Key] != nil || l.byKey[p.by] != nil || p.IsUser())
+}
+
+// changesRole reports whether a connected user has another role than at the handshake. Streams are
+// authorized only when they begin, so the user must reconnect.
+func (l *list) changesRole(old *list, p Peer) bool {
+	if p.Name == "" && old != nil && old.identity(p) != nil { // its key was listed after the handshake
+		p.Name, p.Role = old.identity(p).Name, old.identity(p).Role
+	}
+	id := l.identity(p)
+	return p.IsUser() && id != nil && id.Role != p.Role
 }
 
 // Key returns the ring's own key ID, or nil for a nil ring.
@@ -246,7 +259,8 @@ func Newer(t *pb.Trust, asks uint64) *pb.Trust {
 	return t
 }
 
-// Update installs a newer trust list and closes the connections of the keys that it revokes.
+// Update installs a newer trust list and closes the connections of the keys that it revokes or
+// gives another role.
 func (r *Ring) Update(t *pb.Trust) error {
 	if r == nil || t.GetNumber() <= r.Number() {
 		return nil
@@ -266,14 +280,19 @@ func (r *Ring) Update(t *pb.Trust) error {
 		}
 	}
 	l, old := newList(t), r.Trust()
-	r.list.Store(l)
+	before := r.list.Swap(l)
 	if t.Reconnect > old.GetReconnect() {
 		time.AfterFunc(r.reconnectDelay(t), func() { r.hangUp(func(c *accepted) bool { return c.peer.Key == (Key{}) }) })
 	}
 	if t.Mode == Require && old != nil && old.Mode != Require { // these clients reconnect with grants
 		time.AfterFunc(r.reconnectDelay(t), func() { r.hangUp(func(c *accepted) bool { return c.free }) })
 	}
-	time.AfterFunc(removedWait, func() { r.hangUp(func(c *accepted) bool { return l.revoked(c.peer) }) })
+	time.AfterFunc(removedWait, func() {
+		r.hangUp(func(c *accepted) bool {
+			l := r.list.Load() // the connection may be newer than this update
+			return l.revoked(c.peer) || l.changesRole(before, c.peer)
+		})
+	})
 	return nil
 }
 
@@ -363,7 +382,7 @@ func (p Peer) Is(kind string) bool { return strings.HasPrefix(p.Name, kind+"/") 
 // handshake.
 func (r *Ring) resolve(p Peer) Peer {
 	if r == nil || p.Key == (Key{}) || r.list.Load() == nil {
-		return p
+		return r.withLocalRole(p)
 	}
 	id := r.list.Load().identity(p)
 	p.Name, p.Role = id.GetName(), id.GetRole()
@@ -441,6 +460,7 @@ func (r *Ring) register(c *accepted) error {
 		return err
 	}
 	r.conns[c] = struct{}{}
+	r.noteUse(c.peer)
 	if r.hasUnknownKey(c) {
 		r.addStranger(c)
 	}

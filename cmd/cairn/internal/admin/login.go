@@ -58,14 +58,11 @@ func NewLogin(ctx context.Context, token, to string) (*Login, error) {
 // group cairn. It returns nil if there is no such node or the user is not admitted.
 func LoginHere(ctx context.Context, addrs []string) (*Login, error) {
 	for _, a := range addrs {
-		c, err := keyring.DialOperators(ctx, a)
-		if err != nil {
+		if visit(ctx, a) != nil {
 			continue
 		}
-		if err := c.Close(); err != nil {
-			return nil, err
-		}
-		_, err = makeLogin("", func(keys *keyring.Ring) (*Login, error) {
+		go keepVisiting(a)
+		_, err := makeLogin("", func(keys *keyring.Ring) (*Login, error) {
 			rep, err := metaclient.JoinHere(ctx, keys, a)
 			name, _ := userName(keys.Name())
 			return &Login{Name: name, Cluster: rep.GetClusterId(), Meta: rep.GetMeta()}, err
@@ -104,7 +101,11 @@ func makeLogin(to string, join func(*keyring.Ring) (*Login, error)) (l *Login, e
 	if l.dir = to; to == "" {
 		l.dir = filepath.Join(logins, l.Cluster)
 	}
-	return l, errors.Join(os.RemoveAll(l.dir), linux.Rename(tmp, l.dir))
+	if err := errors.Join(os.RemoveAll(l.dir), linux.Rename(tmp, l.dir)); err != nil {
+		return nil, err
+	}
+	l.Keys, err = keyring.Open(l.dir)
+	return l, err
 }
 
 func newLogin(dir string, join func(*keyring.Ring) (*Login, error)) (*Login, error) {

@@ -45,6 +45,7 @@ func (s SecurityService) joinToken(ctx context.Context, op *pb.MakeToken, permit
 	if err := s.Do(ctx, &pb.Command{Op: &pb.Command_MakeToken{MakeToken: op}}); err != nil {
 		return "", err
 	}
+	s.Users().warnOfOtherRoles(trust, op.Name, op.Role)
 	if op.Role == "" && len(nodes) == 1 && nodes[0].Addr == "127.0.0.1:7100" { // as the package configures it
 		s.Say("other machines cannot reach this cluster: run `cairn host set-address ADDRESS` first, and create a new token")
 	}
@@ -92,12 +93,16 @@ func (s UserService) APIToken(ctx context.Context, name, role string, key time.D
 	return JoinPortable(ctx, t)
 }
 
-// OwnToken creates an additional API token for the logged-in user. It has the same permissions and
-// expiry as the user's own credential.
-func (s UserService) OwnToken(ctx context.Context, l *Login) (string, error) {
-	if l == nil || l.Tenant() != "" {
-		return "", status.Errorf(status.Invalid, "missing user name: run `cairn api token NAME`. The name is optional only if you have logged in with "+
-			"`cairn login` and are not a tenant user")
+// OwnToken creates an additional API token for the logged-in user. It has the user's role, and
+// expires with the user's own credential, or after valid if that is sooner and not 0.
+func (s UserService) OwnToken(ctx context.Context, l *Login, valid time.Duration) (string, error) {
+	if l == nil {
+		return "", status.Errorf(status.Invalid, "missing user name: run `cairn api token NAME`. The name is optional only if you have logged in with `cairn login`")
+	}
+	if valid > 0 { // a metadata leader of an earlier release would ignore it, and does not know this query
+		if _, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Credentials{Credentials: true}}); err != nil {
+			return "", needsFinish(err, "limiting the lifetime of your own token")
+		}
 	}
 	word, err := keyring.NewPortable()
 	if err != nil {
@@ -107,7 +112,7 @@ func (s UserService) OwnToken(ctx context.Context, l *Login) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return word, s.Meta.AddKey(ctx, keys.Key())
+	return word, s.Meta.AddKeyFor(ctx, keys.Key(), units.Seconds(valid))
 }
 
 // JoinPortable generates a credential encoded as a single string, and registers it with the ticket
@@ -151,29 +156,6 @@ func (s SecurityService) awaitTrust(ctx context.Context, number uint64) error {
 		}
 	}
 	return nil
-}
-
-// User is an entry of `cairn user ls -o json`.
-type User struct {
-	Name  string `json:"name"`
-	Role  string `json:"role"`
-	Until string `json:"until"` // expiry time; "": never expires
-}
-
-// List returns the users who have a credential.
-func (s UserService) List(ctx context.Context) ([]User, error) {
-	t, _, err := s.Security().Trust(ctx)
-	users := []User{}
-	for _, id := range t.GetKeys() {
-		if name, is := userName(id.Name); is && id.RemovedUnixNs == 0 {
-			u := User{Name: name, Role: id.Role}
-			if id.UntilUnixNs != 0 {
-				u.Until = units.Time(id.UntilUnixNs)
-			}
-			users = append(users, u)
-		}
-	}
-	return users, err
 }
 
 // PersonName converts a user name, NAME or TENANT/NAME, to its form in the trust list.

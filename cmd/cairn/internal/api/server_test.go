@@ -304,7 +304,7 @@ func (c *cluster) ownToken(t *testing.T, word string) string {
 		t.Fatal(err)
 	}
 	s := &admin.Session{Meta: metaclient.New(metaclient.Config{Addrs: []string{nodes[0].Addr}, Keys: keys}), Say: t.Logf}
-	token, err := s.Users().OwnToken(t.Context(), &admin.Login{Name: "ann"})
+	token, err := s.Users().OwnToken(t.Context(), &admin.Login{Name: "ann"}, 0)
 	if err = errors.Join(err, s.Meta.Close()); err != nil {
 		t.Fatal(err)
 	}

@@ -28,7 +28,7 @@ func accessHealth(w *Cluster) (out []Finding) {
 				Next: fmt.Sprintf("if it has lost its key, set join_token in its configuration to a token from `cairn meta token --for %s`", m.Name)})
 		}
 	}
-	return out
+	return append(out, mixedRoles(w.Keys)...)
 }
 
 // authProblem explains an unreachable machine by a failed authentication, and returns the remedy.

@@ -16,7 +16,10 @@ func TestFindingsReportAuthenticationFailures(t *testing.T) {
 		"if it has lost its key: to readmit it, set join_token in its configuration to the output of `cairn host token --for host-3`": func(w *Cluster) { w.Meta[1].Refused = []string{"10.0.0.3"} },
 		"the replicas resync when it is back": func(w *Cluster) { w.Meta[1].Refused = []string{"10.0.0.4", "user/ann"} },
 		"`cairn meta token --for meta-3`":     func(w *Cluster) { w.Meta[1].Refused, w.Meta[2].State = []string{"meta/meta-3"}, "unreachable" },
-		"authentication is off":               func(w *Cluster) { w.Keys, w.Open = nil, true },
+		"`cairn user set ann --role viewer`": func(w *Cluster) {
+			w.Keys.Keys = append(w.Keys.Keys, &pb.Identity{Name: "user/ann", Role: "admin"}, &pb.Identity{Name: "user/ann", Role: "viewer"}, &pb.Identity{Name: "user/ann", Role: "metrics", RemovedUnixNs: 1})
+		},
+		"authentication is off": func(w *Cluster) { w.Keys, w.Open = nil, true },
 	} {
 		w := healthyCluster()
 		w.Keys = &pb.Trust{Mode: "require", Keys: []*pb.Identity{{Name: "host/host-3"}, {Name: "meta/meta-3"}}}

@@ -69,6 +69,24 @@ func (c *Cluster) Addrs() ([]string, error) {
 
 // Login returns the user's credential for the cluster, or nil if there is none.
 func (c *Cluster) Login() (*admin.Login, error) {
+	l, err := c.SavedLogin()
+	if err != nil || l == nil && (c.Meta == "" || os.Getuid() == 0) {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), Wait)
+	defer cancel()
+	if l != nil {
+		return l.Confirm(ctx)
+	}
+	addrs, err := c.Addrs()
+	if err != nil {
+		return nil, err
+	}
+	return admin.LoginHere(ctx, addrs)
+}
+
+// SavedLogin is like Login, but does not ask a metadata node on this machine for a credential.
+func (c *Cluster) SavedLogin() (*admin.Login, error) {
 	if c.Meta == "" {
 		if _, err := local.Open(c.LocalDir()); c.Dir != "" || status.Of(err) != status.NotFound {
 			return nil, nil
@@ -84,14 +102,11 @@ func (c *Cluster) Login() (*admin.Login, error) {
 	if err != nil {
 		return nil, err
 	}
-	l, err := admin.FindLogin(addrs)
-	if l != nil || err != nil || os.Getuid() == 0 {
-		return l, err
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), Wait)
-	defer cancel()
-	return admin.LoginHere(ctx, addrs)
+	return admin.FindLogin(addrs)
 }
+
+// UsedLogin returns the credential of the last session, or nil if it had none.
+func (c *Cluster) UsedLogin() *admin.Login { return c.login }
 
 // NewSession returns a session with the metadata nodes at addrs that reports to standard error. The
 // caller closes its Meta client.

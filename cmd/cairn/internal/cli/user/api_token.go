@@ -4,9 +4,6 @@ package user
 
 import (
 	"context"
-	"maps"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -27,21 +24,21 @@ func apiToken(c *command.Cluster) *cobra.Command {
 	var out output.Flag
 	var role, tenant string
 	var key time.Duration
-	roles := strings.Join(slices.Sorted(maps.Keys(access.ByName)), ", ")
+	roles := roleNames()
 	cmd := &cobra.Command{
 		Use: "token [NAME]", Short: "Create an API token", Args: cobra.MaximumNArgs(1),
 		Long: `Create an API token and print it to standard output. Programs send it as "Authorization: Bearer
 TOKEN", and the web console accepts it as a login.
 
-The token authenticates its holder as the user NAME, with the given role, until it expires or you run
-"cairn user rm NAME".
+The token authenticates its holder as the user NAME, with the given role, until it expires or you
+revoke it with "cairn user revoke". If NAME exists, the role must be that user's.
 
 Without NAME, the command creates a token for yourself. This requires "cairn login". The token has
-your permissions and is valid for as long as your credential.`,
+your permissions and is valid for as long as your credential, or for --key-valid if that is shorter.`,
 		Example: "  cairn api token dashboard\n  cairn api token ci --role operator --key-valid 7d\n  cairn api token bob --tenant acme\n  cairn api token",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return ownToken(c, cmd, &out)
+				return ownToken(c, cmd, &out, key)
 			}
 			name := args[0]
 			if tenant != "" {
@@ -66,18 +63,21 @@ your permissions and is valid for as long as your credential.`,
 }
 
 // ownToken prints an API token for the user who is logged in.
-func ownToken(c *command.Cluster, cmd *cobra.Command, out *output.Flag) error {
-	for _, f := range []string{"role", "tenant", "key-valid"} {
+func ownToken(c *command.Cluster, cmd *cobra.Command, out *output.Flag, valid time.Duration) error {
+	for _, f := range []string{"role", "tenant"} {
 		if cmd.Flags().Changed(f) {
-			return command.Usagef("--%s needs NAME: your own token always has your permissions and the lifetime of your credential", f)
+			return command.Usagef("--%s needs NAME: your own token always has your permissions", f)
 		}
+	}
+	if !cmd.Flags().Changed("key-valid") {
+		valid = 0
 	}
 	l, err := c.Login()
 	if err != nil {
 		return err
 	}
 	return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-		token, err := s.Users().OwnToken(ctx, l)
+		token, err := s.Users().OwnToken(ctx, l, valid)
 		if err != nil {
 			return err
 		}

@@ -3,6 +3,7 @@
 package user
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/spf13/cobra"
@@ -11,6 +12,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/prompt"
+	"github.com/cairnstore/cairn/meta/state"
 )
 
 // Login returns `cairn login`.
@@ -40,6 +42,8 @@ key.pem in that directory holds both the private key and the certificate.`,
 			shows := "run `cairn status` to see the cluster"
 			if l.Tenant() != "" {
 				shows = "run `cairn volume ls` to see the volumes of " + l.Tenant()
+			} else if state.ValidKey(l.Keys.Trust(), l.Keys.Key()).GetRole() == state.AttachRole {
+				shows = "run `cairn device attach VOLUME` to use a volume"
 			}
 			command.Say("%s is logged in to cluster %s; %s", l.Name, l.Cluster, shows)
 			return out.Result(map[string]any{"name": l.Name, "cluster": l.Cluster, "meta": l.Meta}, "")
@@ -53,9 +57,11 @@ key.pem in that directory holds both the private key and the certificate.`,
 func Logout(c *command.Cluster) *cobra.Command {
 	return &cobra.Command{
 		Use: "logout", Short: "Revoke and delete your credential on this machine", Args: cobra.NoArgs,
+		Long: `Revoke and delete your credential on this machine. Your credentials on other machines and your API
+tokens stay valid.`,
 		Example: "  cairn logout",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			l, err := c.Login()
+			l, err := c.SavedLogin()
 			if err != nil {
 				return err
 			}
@@ -63,10 +69,10 @@ func Logout(c *command.Cluster) *cobra.Command {
 				return command.Usagef("you are not logged in on this machine; if you have logins for several clusters, select one with --meta")
 			}
 			err = c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				return s.Users().Remove(ctx, admin.PersonName(l.Name))
+				return s.Users().Logout(ctx, cmp.Or(c.UsedLogin(), l))
 			})
 			if err != nil {
-				command.Say("cannot revoke the credential, so it stays valid until an administrator runs `cairn user rm %s`: %v", l.Name, err)
+				command.Say("cannot revoke the credential, so it stays valid until an administrator runs `cairn user revoke %s`: %v", state.KeyID(l.Keys.Key()), err)
 			}
 			return l.Forget()
 		},

@@ -21,7 +21,7 @@ import (
 // Command returns `cairn user`.
 func Command(c *command.Cluster) *cobra.Command {
 	cmd := &cobra.Command{Use: "user", Short: "Manage users and their credentials"}
-	cmd.AddCommand(userAddCommand(c), command.Alias("create", "cairn user add", userAddCommand(c)), userListCommand(c), &cobra.Command{
+	cmd.AddCommand(userAddCommand(c), command.Alias("create", "cairn user add", userAddCommand(c)), userListCommand(c), userSetCommand(c), userRevokeCommand(c), &cobra.Command{
 		Use: "rm NAME", Short: "Remove a user and revoke their credentials", Args: cobra.ExactArgs(1),
 		Example: "  cairn user rm ann\n  cairn user rm acme/bob",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
@@ -31,11 +31,13 @@ func Command(c *command.Cluster) *cobra.Command {
 	return cmd
 }
 
+func roleNames() string { return strings.Join(slices.Sorted(maps.Keys(access.ByName)), ", ") }
+
 func userAddCommand(c *command.Cluster) *cobra.Command {
 	var out output.Flag
 	var role, tenant string
 	var valid, key time.Duration
-	roles := strings.Join(slices.Sorted(maps.Keys(access.ByName)), ", ")
+	roles := roleNames()
 	cmd := &cobra.Command{
 		Use:   "add NAME",
 		Short: "Add a user and print a one-time login token",
@@ -46,6 +48,10 @@ to create a credential on their own machine. The roles are:
   operator   manage volumes, snapshots, backups and VMs, with access to all data
   admin      do everything, including managing machines, users and quotas
   metrics    only scrape /metrics
+  attach     only attach and detach volumes with "cairn device"
+
+A name has one role. For an existing user, the command prints a token for another machine, and
+refuses a different role: change that with "cairn user set".
 
 With --tenant, the user manages that tenant's volumes, snapshots, backups and VMs within its quotas,
 and sees nothing else. The user's name is TENANT/NAME, and the names of the objects that the user
@@ -74,23 +80,4 @@ creates begin with the tenant's name and a dot.`,
 	units.SpanVar(cmd.Flags(), &valid, "valid", 24*time.Hour, "lifetime of the login token")
 	units.SpanVar(cmd.Flags(), &key, "key-valid", admin.KeyTime, "lifetime of the credential")
 	return out.On(cmd)
-}
-
-func userListCommand(c *command.Cluster) *cobra.Command {
-	var out output.Flag
-	return out.On(&cobra.Command{
-		Use: "ls", Short: "List users", Args: cobra.NoArgs,
-		Example: "  cairn user ls",
-		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			users, err := s.Users().List(ctx)
-			if err != nil {
-				return err
-			}
-			l := out.List("NAME", "ROLE", "EXPIRES")
-			for _, u := range users {
-				l.Add(u, u.Name, u.Role, units.Dash(u.Until))
-			}
-			return l.End(nil)
-		}),
-	})
 }

@@ -19,7 +19,7 @@ import (
 // A client id is USER@HOSTNAME#MACHINE-BOOT. BOOT is random, so a rebooted machine is a new
 // client, and taking a volume back fences the old one like any other detach. MACHINE only
 // decides whether that needs --force. Cloned machines may share it, so the gateway must also
-// confirm that the old client is gone.
+// confirm that the old client is gone. With authentication, /OWNER follows (access.OwnedClient).
 
 // machineFiles identify a machine. The second differs between clones of a VM.
 var machineFiles = []string{"/etc/machine-id", "/sys/class/dmi/id/product_uuid"}

@@ -20,11 +20,13 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/meta/access"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/nbd/client"
@@ -99,11 +101,15 @@ func New(cfg Config) (*Service, error) {
 	if err != nil {
 		return nil, err
 	}
-	if s.saved.Client == "" || s.saved.Boot != "" && s.saved.Boot != boot { // a cloned machine has the same file
+	owner := cfg.Meta.KeyName()
+	id, _, _ := strings.Cut(s.saved.Client, "/")
+	newOwner := len(s.saved.Devices) == 0 && s.saved.Client != access.OwnedClient(id, owner)
+	if s.saved.Client == "" || newOwner || s.saved.Boot != "" && s.saved.Boot != boot { // a cloned machine has the same file
 		s.saved = savedState{Devices: map[string]string{}}
 		if s.saved.Client, err = newClientID(cfg.Who, cfg.Dir); err != nil {
 			return nil, err
 		}
+		s.saved.Client = access.OwnedClient(s.saved.Client, owner)
 	}
 	s.saved.Boot = boot
 	s.ctx, s.cancel = context.WithCancel(context.Background())

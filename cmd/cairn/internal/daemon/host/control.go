@@ -145,6 +145,9 @@ func (c *control) BorrowVolume(st grpc.BidiStreamingServer[pb.BorrowRequest, pb.
 
 // DetachVolume implements pb.HostControlServer.
 func (c *control) DetachVolume(ctx context.Context, r *pb.DetachVolumeRequest) (*pb.HostReply, error) {
+	if err := c.h.mayDetach(ctx, r.Volume); err != nil {
+		return reply(err), nil
+	}
 	if !ids.IsSnapshot(r.Volume) {
 		if err := c.unused(ctx, r.Volume); err != nil {
 			return reply(err), nil

@@ -381,6 +381,7 @@ func (h *Host) serveControl(ctx context.Context) error {
 	h.background(h.watch)
 	h.background(h.reportIOErrors)
 	h.background(func(ctx context.Context) { h.meta.KeepKey(ctx, h.log) })
+	h.background(func(ctx context.Context) { h.meta.ReportKeyUse(ctx, h.log) })
 	h.background(h.reportDamage)
 	h.background(h.retryDisks)
 	h.background(h.labelStores)

@@ -96,6 +96,8 @@ func Start(cfg *config.MetaNode, log *slog.Logger, sidecars ...Sidecar) (*Node, 
 	ctx, cancel := context.WithCancel(context.Background())
 	m.stop = cancel
 	m.wg.Go(func() { m.self.KeepKey(ctx, log) })
+	m.wg.Go(func() { m.self.ReportKeyUse(ctx, log) })
+	m.wg.Go(func() { m.watchMembers(ctx) })
 	go m.watch()
 	for _, serve := range sidecars {
 		c, err := serve(cfg, m.keys, log)

@@ -1,0 +1,153 @@
+// This file lists and revokes users' credentials, and changes their role.
+
+package admin
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// User is an entry of `cairn user ls -o json`: one credential of a user.
+type User struct {
+	Name      string `json:"name"`
+	Role      string `json:"role"`
+	Until     string `json:"until"` // expiry time; "": never expires
+	ID        string `json:"id"`
+	Kind      string `json:"kind"`      // login, token, local or pending; "": from an earlier release
+	Created   string `json:"created"`   // "": unknown
+	CreatedBy string `json:"createdBy"` // the id of the credential with which the user created this token
+	LastUsed  string `json:"lastUsed"`  // "": no use is recorded
+}
+
+func timeOrNone(unixNs int64) string {
+	if unixNs == 0 {
+		return ""
+	}
+	return units.Time(unixNs)
+}
+
+// credentials returns the valid credentials that the caller may see.
+func (s UserService) credentials(ctx context.Context) ([]*pb.Credential, error) {
+	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Credentials{Credentials: true}})
+	if status.Of(err) != status.Unsupported {
+		return rep.GetCredentials(), err
+	}
+	t, _, err := s.Security().Trust(ctx) // the metadata leader runs an earlier release
+	return state.Credentials(state.NewMem(), t, ""), err
+}
+
+// List returns the credentials of all users or, to a user who cannot see the cluster, their own.
+func (s UserService) List(ctx context.Context) ([]User, error) {
+	all, err := s.credentials(ctx)
+	users := []User{}
+	for _, c := range all {
+		id := c.Identity
+		users = append(users, User{Name: state.UserName(id.Name), Role: id.Role, Until: timeOrNone(id.UntilUnixNs), ID: state.KeyID(id.Key), Kind: id.Kind,
+			Created: timeOrNone(id.CreatedUnixNs), CreatedBy: state.KeyID(id.Parent), LastUsed: timeOrNone(c.UsedUnixNs)})
+	}
+	return users, err
+}
+
+// loginTokens returns the users' login tokens that are neither used nor expired.
+func (s UserService) loginTokens(ctx context.Context) ([]*pb.JoinToken, error) {
+	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tokens{Tokens: true}})
+	return slices.DeleteFunc(rep.GetTokens(), func(t *pb.JoinToken) bool {
+		return !state.IsPerson(t.Name) || t.UntilUnixNs < time.Now().UnixNano()
+	}), err
+}
+
+// Pending returns the login tokens that can still be used.
+func (s UserService) Pending(ctx context.Context) ([]User, error) {
+	tokens, err := s.loginTokens(ctx)
+	users := []User{}
+	for _, t := range tokens {
+		users = append(users, User{Name: state.UserName(t.Name), Role: t.Role, Until: timeOrNone(t.UntilUnixNs), ID: state.KeyID(t.SecretSha256), Kind: "pending"})
+	}
+	return users, err
+}
+
+// SetRole changes the role of all of a user's credentials and login tokens.
+func (s UserService) SetRole(ctx context.Context, name, role string) error {
+	return s.Do(ctx, &pb.Command{Op: &pb.Command_SetRole{SetRole: &pb.SetRole{Name: PersonName(name), Role: role}}})
+}
+
+// Revoke revokes the credential or login token with the given id, and the tokens that its user has
+// created with that credential.
+func (s UserService) Revoke(ctx context.Context, id string) error {
+	all, err := s.credentials(ctx)
+	if err != nil {
+		return err
+	}
+	if i := slices.IndexFunc(all, func(c *pb.Credential) bool { return state.KeyID(c.Identity.Key) == id }); i >= 0 {
+		return s.revoke(ctx, all[i].Identity, all)
+	}
+	tokens, err := s.loginTokens(ctx)
+	if err != nil && status.Of(err) != status.Permission {
+		return err
+	}
+	for _, t := range tokens {
+		if state.KeyID(t.SecretSha256) == id {
+			return s.Do(ctx, &pb.Command{Op: &pb.Command_RevokeToken{RevokeToken: &pb.RevokeToken{SecretSha256: t.SecretSha256}}})
+		}
+	}
+	return state.NoKey(id)
+}
+
+func (s UserService) revoke(ctx context.Context, id *pb.Identity, all []*pb.Credential) error {
+	if err := s.Do(ctx, &pb.Command{Op: &pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{Key: id.Key}}}); err != nil {
+		return needsFinish(err, "revoking a single credential")
+	}
+	var tokens []string
+	for _, c := range all {
+		if bytes.Equal(c.Identity.Parent, id.Key) {
+			tokens = append(tokens, state.KeyID(c.Identity.Key))
+		}
+	}
+	if len(tokens) > 0 {
+		s.Say("the tokens that were created with it are revoked too: %s", strings.Join(tokens, ", "))
+	}
+	if name := state.UserName(id.Name); id.Kind == state.LocalKey {
+		s.Say("as a member of the group cairn, %s gets a new credential with the next command; `cairn user rm %s` prevents that", name, name)
+	}
+	return nil
+}
+
+// needsFinish explains the refusal of a cluster whose upgrade is not finished.
+func needsFinish(err error, what string) error {
+	if status.Of(err) != status.Unsupported {
+		return err
+	}
+	return status.Errorf(status.Unsupported, "%s needs state version %d: upgrade every machine, then run `cairn upgrade finish`", what, state.CredentialsFormat)
+}
+
+// Logout revokes the key of a login. The user's other credentials stay valid.
+func (s UserService) Logout(ctx context.Context, l *Login) error {
+	err := s.Do(ctx, &pb.Command{Op: &pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{Key: l.Keys.Key(), KeepTokens: true}}})
+	if status.Of(err) != status.Unsupported {
+		return err
+	}
+	if err := s.Remove(ctx, PersonName(l.Name)); err != nil {
+		return err
+	}
+	s.Say("all credentials of %s are revoked: the cluster can revoke a single one only after `cairn upgrade finish`", l.Name)
+	return nil
+}
+
+// warnOfOtherRoles says so if a user has credentials with another role than a new one, which is
+// possible until an upgrade is finished.
+func (s UserService) warnOfOtherRoles(t *pb.Trust, listed, role string) {
+	for _, id := range t.GetKeys() {
+		if name := state.UserName(listed); id.Name == listed && id.RemovedUnixNs == 0 && id.Role != role && state.IsPerson(listed) {
+			s.Say("warning: %s keeps a credential with the role %s; `cairn user set %s --role %s` changes that once the upgrade is finished", name, id.Role, name, role)
+			return
+		}
+	}
+}

@@ -1,0 +1,92 @@
+// This file authorizes the commands about users' credentials, and lists those.
+
+package server
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/cairnstore/cairn/meta/access"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/netplane/keyring"
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// authorizeCredential restricts the revocations of all but administrators to their own keys, and
+// the role Attach to its own attachments.
+func (s *Server) authorizeCredential(ctx context.Context, cmd *pb.Command) error {
+	if cmd.GetChangeTrust() == nil && cmd.GetRevokeKey() == nil && cmd.GetForceDetach() == nil {
+		return nil
+	}
+	p := keyring.Caller(ctx)
+	if access.RoleOf(p)&access.Admin != 0 {
+		return nil
+	}
+	var bad error
+	err := s.fsm.read(func(kv state.KV) {
+		switch op := cmd.Op.(type) {
+		case *pb.Command_ChangeTrust: // the logout of an earlier release, which names the user
+			if state.FormatOf(kv) >= state.CredentialsFormat {
+				cmd.Op = &pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{Key: s.cfg.Keys.ListedKey(p), KeepTokens: true}}
+			}
+		case *pb.Command_RevokeKey: // a name from an earlier release may also have stronger keys
+			if id := state.ValidKey(s.cfg.Keys.Trust(), op.RevokeKey.GetKey()); id == nil || id.Name != p.Name || id.Role != p.Role {
+				bad = state.NoKey(state.KeyID(op.RevokeKey.GetKey()))
+			}
+		case *pb.Command_ForceDetach:
+			if v := state.VolumeByID(kv, op.ForceDetach.GetVolumeId()); v.GetHolderHost() != "" {
+				bad = access.MayDetach(p, v)
+			}
+		}
+	})
+	return cmp.Or(err, bad)
+}
+
+// mayChangeKey refuses a change that the state version in use cannot express, or cannot limit for
+// the caller's role.
+func (s *Server) mayChangeKey(p keyring.Peer, op *pb.KeyChange) error {
+	if op.ValidSeconds == 0 && access.SeesUsers(p) {
+		return nil
+	}
+	return s.checkFormat(&pb.Command{Op: &pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{}}})
+}
+
+// changesKeyList reports whether a client's command creates a new version of the key list.
+func changesKeyList(cmd *pb.Command) bool {
+	return cmd.GetChangeTrust() != nil || cmd.GetSetRole() != nil || cmd.GetRevokeKey() != nil
+}
+
+// endsCaller reports whether a change of the key list closes its caller's connection.
+func (s *Server) endsCaller(p keyring.Peer, cmd *pb.Command) bool {
+	if op := cmd.GetRevokeKey(); op != nil {
+		t := s.cfg.Keys.Trust()
+		for id := state.ValidKey(t, s.cfg.Keys.ListedKey(p)); id != nil; id = state.ValidKey(t, id.Parent) {
+			if bytes.Equal(id.Key, op.Key) {
+				return true
+			}
+		}
+	}
+	return access.ClosesOwn(p, cmd) || p.Name != "" && cmd.GetSetRole().GetName() == p.Name
+}
+
+// credentials lists the keys that the caller may see. It adds the uses that this node has seen and
+// not yet reported.
+func (s *Server) credentials(ctx context.Context, rep *pb.QueryReply) error {
+	p, name := keyring.Caller(ctx), ""
+	if !access.SeesUsers(p) {
+		name = p.Name
+	}
+	if _, err := s.learnTrust(); err != nil {
+		return err
+	}
+	today := s.fsm.clock.today(s.cfg.boot())
+	err := s.fsm.read(func(kv state.KV) { rep.Credentials = state.Credentials(kv, s.cfg.Keys.Trust(), name) })
+	for _, c := range rep.Credentials {
+		if at := s.cfg.Keys.LastUse(c.Identity.Key); !at.IsZero() {
+			c.UsedUnixNs = max(c.UsedUnixNs, today-int64(time.Since(at)))
+		}
+	}
+	return err
+}
