@@ -5,12 +5,14 @@ package sim
 import (
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/cipher"
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
 )
@@ -55,7 +57,6 @@ func (a *attachment) unlock(wrappedBy string) {
 		return
 	}
 	o := a.opener()
-	o.Plain = state.VolumeByID(w.meta.kv, uint64(a.id)).GetWasPlain()
 	row := o.NewRow(ids.MakeVersion(ids.Epoch(a.epoch), 0))
 	w.spawn(a.g.later, func() {
 		for !a.dead && a.e.State() != volume.Ended {
@@ -65,7 +66,11 @@ func (a *attachment) unlock(wrappedBy string) {
 					a.ring = keys.Own.Clone()
 				}
 				a.step(keys)
+				a.recordKeyCheck()
 				return
+			}
+			if status.Of(err) == status.Corrupt && strings.Contains(err.Error(), "the encryption header of volume") {
+				w.violate("encryption", "a header that nobody has tampered with is refused: %v", err)
 			}
 			if status.Of(err) == status.Fenced && !a.dead && a.e.State() != volume.Ended {
 				w.violate("P4", "epoch %d has two writers: %v", a.epoch, err)
@@ -78,6 +83,15 @@ func (a *attachment) unlock(wrappedBy string) {
 	})
 }
 
+// recordKeyCheck has the metadata require the header that a writer has just authenticated.
+func (a *attachment) recordKeyCheck() {
+	v, check := state.VolumeByID(a.g.w.meta.kv, uint64(a.id)), a.e.KeyCheck()
+	if check != nil && !a.dead && !slices.Equal(check, v.GetKeyCheck()) {
+		op := &pb.RecordKeys{VolumeId: uint64(a.id), Epoch: a.epoch, PartlyPlain: v.GetPartlyPlain(), KeyCheck: check}
+		a.g.agent.do(&pb.Command{Op: &pb.Command_RecordKeys{RecordKeys: op}}, func(*pb.Result, error) {}) // a later writer makes up for a failure
+	}
+}
+
 func (a *attachment) openKeys(o *cipher.Opener, wrappedBy string, row *cipher.Row) (_ *volume.Keys, err error) {
 	keys := &volume.Keys{Origins: map[ids.VolumeID]*cipher.Ring{}}
 	o.Readable = func(own *cipher.Ring) {
@@ -85,6 +99,7 @@ func (a *attachment) openKeys(o *cipher.Opener, wrappedBy string, row *cipher.Ro
 		a.step(&volume.Keys{Own: own, Origins: keys.Origins, Pending: true})
 	}
 	for _, s := range slices.Backward(a.e.Sealed()) {
+		o.Plain, o.KeyCheck = s.Plain, s.KeyCheck
 		if s.Origin == 0 {
 			keys.Own, err = o.Own(s.Volume, wrappedBy, row)
 		} else {
@@ -98,7 +113,8 @@ func (a *attachment) openKeys(o *cipher.Opener, wrappedBy string, row *cipher.Ro
 }
 
 func (a *attachment) opener() *cipher.Opener {
-	return &cipher.Opener{Access: simHeader{a}, Vault: simVault{a.g.w}, Bytes: chunkBytes, Random: func(b []byte) {
+	own := a.e.Own()
+	return &cipher.Opener{Access: simHeader{a}, Vault: simVault{a.g.w}, Bytes: chunkBytes, Plain: own.Plain, KeyCheck: own.KeyCheck, Random: func(b []byte) {
 		for i := range b {
 			b[i] = byte(a.g.w.secrets.rng.Uint32())
 		}

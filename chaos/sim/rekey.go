@@ -76,7 +76,7 @@ func (r *rekey) run() {
 		a.step(&volume.Submit{Ops: []*volume.Op{{Kind: volume.OpRenew, Off: win.first * ids.BlockSize, Len: win.count * ids.BlockSize, User: func(status.Kind) {}}}})
 	}
 	if h, err := o.Look(); err == nil {
-		r.command(&pb.Command{Op: &pb.Command_RecordKeys{RecordKeys: &pb.RecordKeys{VolumeId: uint64(a.id), Epoch: a.epoch, Keys: h.WrappedBy(), Rewritten: true}}})
+		r.command(&pb.Command{Op: &pb.Command_RecordKeys{RecordKeys: &pb.RecordKeys{VolumeId: uint64(a.id), Epoch: a.epoch, Keys: h.WrappedBy(), Rewritten: true, KeyCheck: a.e.KeyCheck()}}})
 	}
 }
 

@@ -47,6 +47,7 @@ type Ring struct {
 	rows   []Row             // sorted by From
 	aeads  []cipher.AEAD     // one per row, created on first use
 	by     []string          // see WrappedBy
+	check  []byte            // see KeyCheck
 	at     int               // most recently used row
 
 	blockName
@@ -88,11 +89,18 @@ func (r *Ring) Add(row Row) error {
 
 // Clone returns a ring with the same keys, for use by another goroutine.
 func (r *Ring) Clone() *Ring {
-	return &Ring{volume: r.volume, keys: r.keys, plain: r.plain, by: r.by, rows: slices.Clone(r.rows), aeads: make([]cipher.AEAD, len(r.rows))}
+	return &Ring{volume: r.volume, keys: r.keys, plain: r.plain, by: r.by, check: r.check, rows: slices.Clone(r.rows), aeads: make([]cipher.AEAD, len(r.rows))}
 }
 
 // WrappedBy returns Header.WrappedBy of the header that the ring was built from.
 func (r *Ring) WrappedBy() []string { return r.by }
+
+// KeyCheck returns the value for Opener.KeyCheck that the header passes from now on. It is nil
+// unless the ring's writer has made an authenticated header durable.
+func (r *Ring) KeyCheck() []byte { return r.check }
+
+// TakesPlain reports whether Open accepts any block without a tag.
+func (r *Ring) TakesPlain() bool { return r.plain > 0 }
 
 // KeyFrom returns the first version that uses the newest key. Older blocks use an older key or are
 // unencrypted.

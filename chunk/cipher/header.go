@@ -14,7 +14,7 @@ import (
 // The header of an encrypted volume is stored unencrypted in a chunk of its own (ids.HeaderChunk).
 // In a chunk of 2n blocks:
 //
-//	block 0      {"version":1,"keys":[{"number":1,"by":"default","wrapped":"…"}]}, then zeros
+//	block 0      {"version":1,"keys":[{"number":1,"by":"default","wrapped":"…"}],"mac":"…"}, then zeros
 //	block 1      a copy of block 0
 //	block 2…     rows of 48 bytes, 85 per block, terminated by a row with version 0
 //	block n+2…   a copy of the rows, as long as they end before block n
@@ -51,6 +51,8 @@ type Header struct {
 	Version    int         `json:"version"`
 	Keys       []Wrapped   `json:"keys"`
 	PlainBelow ids.Version `json:"plainBelow,omitempty"` // blocks of older versions may be unencrypted
+	WasPlain   bool        `json:"wasPlain,omitempty"`   // the writer of the MAC knew that PlainBelow is right
+	MAC        []byte      `json:"mac,omitempty"`        // see authentication.go
 
 	Rows []Row `json:"-"` // one per writer, oldest first
 

@@ -11,8 +11,8 @@ import (
 // This file builds a volume's Ring when a gateway attaches the volume:
 //
 //  1. The header is read.
-//  2. The vault unwraps its keys. A new volume has none, so its first writer generates one.
-//     From here on the volume can be read.
+//  2. The vault unwraps its keys, which authenticate the header. A new volume has none, so its
+//     first writer generates one. From here on the volume can be read.
 //  3. Damaged or outdated header blocks are rewritten. This writer's row is added and made
 //     durable. Only then may any data be encrypted.
 //
@@ -37,7 +37,10 @@ type Opener struct {
 	Vault  Vault
 	Random func([]byte)
 	Bytes  uint64 // space for a header: the size of a chunk
-	Plain  bool   // the volume was created unencrypted
+
+	// What the metadata says about the volume or origin that is opened next.
+	Plain    bool   // it may have blocks from before it was encrypted
+	KeyCheck []byte // its header is authenticated; see Ring.KeyCheck
 
 	// Readable, if not nil, is called by Own before it writes, with a ring that lacks the writer's
 	// row.
@@ -54,7 +57,7 @@ func (o *Opener) NewRow(from ids.Version) *Row {
 // Own adds row to the volume's own header and returns the volume's ring. wrappedBy names the
 // wrapping key to use if the volume has no keys yet.
 func (o *Opener) Own(volume ids.VolumeID, wrappedBy string, row *Row) (*Ring, error) {
-	s, err := o.open(volume)
+	s, err := o.open(volume, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -77,20 +80,16 @@ func (o *Opener) Own(volume ids.VolumeID, wrappedBy string, row *Row) (*Ring, er
 }
 
 // Origin returns the ring of one of the volume's parents. A snapshot that was taken before
-// encryption was enabled has no header.
+// encryption was enabled, or before the first attach, has no header.
 func (o *Opener) Origin(volume ids.VolumeID, origin int) (*Ring, error) {
-	h, err := o.read(origin)
+	s, err := o.open(volume, origin)
 	if err != nil {
 		return nil, err
 	}
-	if h == nil {
-		h = &Header{PlainBelow: ids.MaxVersion}
+	if len(s.keys) == 0 {
+		s.header.PlainBelow = ids.MaxVersion
 	}
-	keys, err := o.unwrap(h)
-	if err != nil {
-		return nil, err
-	}
-	return (&session{volume: volume, header: h, keys: keys}).ring()
+	return s.ring()
 }
 
 // unwrap unwraps the keys of a header. For a key that is wrapped several times, one wrapping key is
@@ -115,13 +114,14 @@ func (o *Opener) unwrap(h *Header) (map[uint32][]byte, error) {
 	return keys, h.unchain(keys)
 }
 
-// Look returns the volume's own header without unwrapping its keys, or nil if there is none.
+// Look returns the volume's own header, or nil if there is none. It does not unwrap the keys, so the
+// result is not authenticated.
 func (o *Opener) Look() (*Header, error) { return o.read(0) }
 
 // read reads a header. It returns nil if there is none.
 func (o *Opener) read(origin int) (*Header, error) { return o.blocks(origin).header() }
 
-// session holds the volume's own header and unwrapped keys while the writer modifies the header.
+// session holds a header and its unwrapped keys, for a writer while it modifies the header.
 type session struct {
 	opener *Opener
 	volume ids.VolumeID
@@ -130,23 +130,29 @@ type session struct {
 	keys   map[uint32][]byte
 }
 
-// open reads the volume's own header and unwraps its keys. A missing header is treated as one
+// open reads a header, unwraps its keys and authenticates it. A missing header is treated as one
 // without keys.
-func (o *Opener) open(volume ids.VolumeID) (_ *session, err error) {
-	s := &session{opener: o, volume: volume, blocks: o.blocks(0)}
+func (o *Opener) open(volume ids.VolumeID, origin int) (_ *session, err error) {
+	s := &session{opener: o, volume: volume, blocks: o.blocks(origin)}
 	if s.header, err = s.blocks.header(); err != nil {
 		return nil, err
 	}
 	if s.header == nil {
 		s.header = &Header{Version: 1}
 	}
-	s.keys, err = o.unwrap(s.header)
-	return s, err
+	if s.keys, err = o.unwrap(s.header); err != nil {
+		return nil, err
+	}
+	return s, s.authenticate()
 }
 
 func (s *session) ring() (*Ring, error) {
 	r, err := NewRing(s.volume, s.header, s.keys)
-	if err == nil && r.plain.Counter() > 0 {
+	switch {
+	case err != nil:
+	case !s.opener.Plain && !s.header.WasPlain: // only the store says so
+		r.plain = 0
+	case r.plain.Counter() > 0:
 		// After an interrupted rekey, older releases kept writing unencrypted until the epoch
 		// ended.
 		r.plain = ids.MakeVersion(r.plain.Epoch(), ids.MaxCounter)
@@ -166,7 +172,7 @@ func (s *session) addKey(wrappedBy string) error {
 			return err
 		}
 		h.Keys = slices.Insert(h.Keys, 0, Wrapped{Number: i, By: wrappedBy, Data: wrapped})
-		if _, err := h.EncodeKeys(); err != nil && i == n {
+		if err := h.checkKeysFit(); err != nil && i == n {
 			return err
 		} else if err != nil || h.Version == chained {
 			h.chain(s.keys)
@@ -183,7 +189,7 @@ func (s *session) commit(row *Row) (*Ring, error) {
 	if err := s.add(row); err != nil {
 		return nil, err
 	}
-	keys, err := h.EncodeKeys()
+	keys, err := s.signedKeys()
 	if err != nil {
 		return nil, err
 	}
@@ -199,7 +205,11 @@ func (s *session) commit(row *Row) (*Ring, error) {
 	if err := s.blocks.putRows(h.table); err != nil {
 		return nil, err
 	}
-	return s.ring()
+	ring, err := s.ring()
+	if err == nil && h.MAC != nil {
+		ring.check = s.keyCheck(h.Last())
+	}
+	return ring, err
 }
 
 // add adds a writer's row for the newest key.

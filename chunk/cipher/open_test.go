@@ -142,6 +142,7 @@ func TestOwnWithUnreadableHeader(t *testing.T) {
 		t.Errorf("with a row that is damaged in both copies: %v", err)
 	}
 	fresh, _ := newOpener(64 << 10)
+	fresh.Plain = true
 	if r, err := fresh.Origin(1, 1); err != nil || !r.Open(1, 1, ids.MakeVersion(5, 5), &wire.Tag{}, make([]byte, ids.BlockSize)) || r.Open(1, 1, 5, &wire.Tag{1}, make([]byte, ids.BlockSize)) {
 		t.Errorf("an origin that was not encrypted yet has plain blocks, and no others: %v", err)
 	}

@@ -19,7 +19,7 @@ type Writer interface {
 
 // NewKey generates and wraps a new key. It writes nothing, so an error leaves the volume unchanged.
 func (o *Opener) NewKey(volume ids.VolumeID, wrappedBy string) (*Rekey, error) {
-	s, err := o.open(volume)
+	s, err := o.open(volume, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -39,7 +39,7 @@ func (k *Rekey) Apply(w Writer) error {
 	s := k.s
 	row := s.opener.NewRow(w.Ahead())
 	if s.header.Last() == 1 {
-		s.header.PlainBelow = row.From
+		s.header.PlainBelow, s.header.WasPlain = row.From, true
 	}
 	for {
 		ring, err := s.commit(row)

@@ -52,8 +52,8 @@ func (v *Volume) logForged() {
 		v.g.log.Error("volume cannot be read or written", "volume", v.name, "why", volume.WhyUnnamed)
 	}
 	if more {
-		v.g.log.Error("blocks of an encrypted volume failed authentication: a store was tampered with, or the encryption "+
-			"header belongs to another volume", "volume", v.name, "blocks", n)
+		v.g.log.Error("blocks of an encrypted volume failed authentication: a store was tampered with, the encryption "+
+			"header belongs to another volume, or the blocks are unencrypted (see `cairn volume trust --help`)", "volume", v.name, "blocks", n)
 	}
 }
 
@@ -84,14 +84,13 @@ func (v *Volume) unlock(vol *pb.Volume) {
 	v.mu.Lock()
 	unrecorded := vol.WrappedBy != "" && !vol.WasPlain && v.engine.NeverEncrypted()
 	v.mu.Unlock()
-	o.Plain = vol.WasPlain || unrecorded
 	row := o.NewRow(ids.MakeVersion(v.epoch, 0))
 	for pause, told := unlockRetry, ""; ctx.Err() == nil; pause = min(2*pause, unlockMost) {
 		keys, err := v.openKeys(o, vol.WrappedBy, row)
 		switch {
 		case err == nil:
 			v.step(keys)
-			if keys.Own != nil && (unrecorded || !slices.Equal(keys.Own.WrappedBy(), append([]string{vol.WrappedBy}, vol.OtherKeys...))) {
+			if keys.Own != nil && (unrecorded || !matchesRecord(keys.Own, vol)) {
 				v.keys.differs.Store(true)
 				v.reconcileKeys(vol)
 			}
@@ -123,8 +122,17 @@ func (v *Volume) unlock(vol *pb.Volume) {
 	}
 }
 
+// matchesRecord reports whether metadata has the key names and the key check of a volume's header.
+func matchesRecord(own *cipher.Ring, vol *pb.Volume) bool {
+	return slices.Equal(own.WrappedBy(), append([]string{vol.WrappedBy}, vol.OtherKeys...)) && slices.Equal(own.KeyCheck(), vol.KeyCheck)
+}
+
+// opener returns an opener that is set up for the volume's own header.
 func (v *Volume) opener(ctx context.Context) *cipher.Opener {
-	return &cipher.Opener{Access: header{v, ctx}, Vault: volumeVault{v.g.cfg.Vault, ctx}, Bytes: v.chunkBytes,
+	v.mu.Lock()
+	own := v.engine.Own()
+	v.mu.Unlock()
+	return &cipher.Opener{Access: header{v, ctx}, Vault: volumeVault{v.g.cfg.Vault, ctx}, Bytes: v.chunkBytes, Plain: own.Plain, KeyCheck: own.KeyCheck,
 		Random: func(b []byte) { _, _ = rand.Read(b) }} // it never fails
 }
 
@@ -137,6 +145,7 @@ func (v *Volume) openKeys(o *cipher.Opener, wrappedBy string, row *cipher.Row) (
 	o.Readable = func(own *cipher.Ring) { v.step(&volume.Keys{Own: own, Origins: keys.Origins, Pending: true}) }
 	for _, s := range slices.Backward(sealed) {
 		var err error
+		o.Plain, o.KeyCheck = s.Plain, s.KeyCheck
 		if s.Origin == 0 {
 			keys.Own, err = o.Own(s.Volume, wrappedBy, row)
 		} else {

@@ -23,6 +23,7 @@ import (
 //   - It reports the names when those of its header differ from the recorded ones, or when the
 //     metadata doubts them (Volume.keys_unverified). That needs no key, so a maintenance session
 //     does it for a detached volume.
+//   - It reports the key check of the header that it has authenticated.
 //   - It gives a volume that has become encrypted its first key.
 //   - It finishes a rekey that was interrupted.
 
@@ -168,12 +169,16 @@ func (v *Volume) recordKeys(ctx context.Context, rewritten bool) (vol *pb.Volume
 	if vol, err = v.recorded(ctx); err != nil || vol.WrappedBy == "" {
 		return vol, err
 	}
-	h, err := v.opener(ctx).Look()
+	o := v.opener(ctx)
+	h, err := o.Look()
 	if err != nil {
 		return vol, err
 	}
 	op := &pb.RecordKeys{VolumeId: uint64(v.id), Epoch: uint32(v.epoch), Keys: h.WrappedBy(), Rewritten: rewritten}
-	if !rewritten {
+	v.mu.Lock()
+	op.KeyCheck = v.engine.KeyCheck()
+	v.mu.Unlock()
+	if !rewritten && (o.Plain || vol.WasPlain) { // h is not authenticated, and must not make the volume count as once plain
 		below := ids.MaxVersion
 		if h != nil {
 			below = h.PlainBelow

@@ -60,6 +60,9 @@ func (m *memMeta) Query(_ context.Context, q *pb.QueryRequest) (*pb.QueryReply, 
 	if name := q.GetVolume(); name != "" {
 		rep.Volumes = slices.DeleteFunc(rep.Volumes, func(v *pb.Volume) bool { return v.Name != name && fmt.Sprint("id:", v.Id) != name })
 	}
+	if q.GetWithChunks() && len(rep.Volumes) == 1 {
+		rep.Chunks = state.Chunks(m.kv, rep.Volumes[0].Id)
+	}
 	if q.GetWithOrigins() && len(rep.Volumes) == 1 {
 		rep.Origins = state.Origins(m.kv, rep.Volumes[0])
 	}

@@ -42,6 +42,7 @@ func interruptRekey(r *rig, how string, at int32) bool {
 	v, p := r.attach(), r.process
 	r.write(v, 0, 1)
 	r.write(v, lastBlock, 2)
+	r.settled(v)
 	ctx, cancel := context.WithCancel(r.patience())
 	defer cancel()
 	var steps atomic.Int32
@@ -162,13 +163,15 @@ func TestRekeyRefusedChangesNothing(t *testing.T) {
 	for _, first := range []string{"", "old"} {
 		for _, why := range []status.Kind{status.NotFound, status.NoSpace} {
 			r := newRig(t, first, state.Format)
-			r.write(r.attach(), 0, 1)
+			v := r.attach()
+			r.write(v, 0, 1)
+			r.settled(v)
 			if why == status.NotFound {
 				r.restart("old")
 			} else {
 				r.inject(faults{room: wire.RoomNoWrites})
 			}
-			v := r.attach()
+			v = r.attach()
 			r.expect(v, 0, 1)
 			before, key := r.volume(), v.keyFrom()
 			if err := r.g.Rekey(r.patience(), "v", "new"); status.Of(err) != why {

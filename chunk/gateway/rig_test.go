@@ -71,7 +71,7 @@ func newRig(t *testing.T, wrappedBy string, format uint32) *rig {
 	}
 	r.raise(format)
 	state.Apply(r.meta.kv, &pb.Command{Session: "s", Op: &pb.Command_OpenSession{OpenSession: &pb.OpenSession{}}})
-	host := &pb.Host{Name: "h1", DataAddr: "h1:1", KeepsTags: true, Wraps: map[string]string{"old": "service", "new": "service"}}
+	host := &pb.Host{Name: "h1", DataAddr: "h1:1", KeepsTags: true, Features: []string{state.FeatureHeaderMAC}, Wraps: map[string]string{"old": "service", "new": "service"}}
 	r.meta.ok(&pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: host}}})
 	r.meta.ok(&pb.Command{Op: &pb.Command_RegisterStore{RegisterStore: &pb.RegisterStore{Store: &pb.Store{Id: rigStore[:], Incarnation: 1, Host: "h1", CapacityBytes: 1 << 40}}}})
 	r.meta.ok(&pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: "v", SizeBytes: 2 << 20, ChunkBytes: 1 << 20, Replicas: 1, WrappedBy: wrappedBy}}})

@@ -44,6 +44,8 @@ type origin struct {
 	chain  []ids.LayerID
 	size   uint64 // bytes visible to the clone
 	sealed bool   // the origin is encrypted
+	plain  bool   // it may have blocks from before it was encrypted
+	check  []byte // the key check of its snapshot
 	chunks map[ids.ChunkIndex]*originChunk
 }
 
@@ -101,7 +103,8 @@ func (e *Engine) takeOrigins(os []*pb.OriginState, call *MetaCall) error {
 			return status.Errorf(status.Internal, "an origin of volume %d has chunks of %d bytes, but the volume has chunks of %d bytes", e.volume, v.GetChunkBytes(), uint64(e.perChunk)*ids.BlockSize)
 		}
 		size = min(size, s.SizeBytes)
-		o := &origin{volume: ids.VolumeID(v.Id), head: ids.LayerID(s.Layer), chain: chainOf(v.Layers, ids.LayerID(s.Layer)), size: size, sealed: v.WrappedBy != "", chunks: map[ids.ChunkIndex]*originChunk{}}
+		o := &origin{volume: ids.VolumeID(v.Id), head: ids.LayerID(s.Layer), chain: chainOf(v.Layers, ids.LayerID(s.Layer)), size: size, chunks: map[ids.ChunkIndex]*originChunk{}}
+		o.adoptEncryption(s)
 		whole := map[ids.StoreID]source{}
 		for _, m := range v.Members {
 			id, err := ids.StoreIDFromBytes(m.Store)

@@ -1,11 +1,13 @@
 package volume
 
 import (
+	"iter"
 	"slices"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/cipher"
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
 )
@@ -29,6 +31,8 @@ import (
 // crypt is the engine's encryption state.
 type crypt struct {
 	on      bool                          // the volume is encrypted
+	plain   bool                          // it may have blocks from before it was encrypted
+	check   []byte                        // the key check that metadata recorded at the attach
 	locked  bool                          // keys are needed and have not arrived
 	why     string                        // why they have not arrived
 	ring    *cipher.Ring                  // for the volume's own blocks; nil: unencrypted or locked
@@ -66,6 +70,52 @@ type Locked struct {
 
 func (*Keys) event()   {}
 func (*Locked) event() {}
+
+// adoptEncryption takes what metadata records about the encryption of a new engine's volume.
+func (e *Engine) adoptEncryption(v *pb.Volume) {
+	e.crypt.on, e.crypt.check = v.WrappedBy != "", v.KeyCheck
+	e.crypt.plain = mayBePlain(v, func(yield func(ids.ChunkIndex, ids.ChunkID) bool) {
+		for c := range e.chunks.all() {
+			if !yield(c.index, c.id) {
+				return
+			}
+		}
+	})
+}
+
+// adoptEncryption takes what metadata records about the encryption of an origin.
+func (o *origin) adoptEncryption(s *pb.OriginState) {
+	o.sealed = s.Volume.WrappedBy != ""
+	for _, l := range s.Volume.Layers {
+		if l.Id == s.Layer {
+			o.check = l.KeyCheck
+		}
+	}
+	o.plain = mayBePlain(s.Volume, func(yield func(ids.ChunkIndex, ids.ChunkID) bool) {
+		for _, c := range s.Chunks {
+			if !yield(ids.ChunkIndex(c.Index), ids.ChunkID(c.Id)) {
+				return
+			}
+		}
+	})
+}
+
+// mayBePlain reports whether metadata shows that a volume may have unencrypted blocks. Before state
+// version 7, WasPlain misses a volume that was empty when its encryption was announced, and was
+// then written. Its chunks show that: their ids only rise, and a volume that is encrypted from the
+// start writes its header first.
+func mayBePlain(v *pb.Volume, chunks iter.Seq2[ids.ChunkIndex, ids.ChunkID]) bool {
+	if v.WrappedBy == "" || v.WasPlain {
+		return true
+	}
+	oldest, at := ^ids.ChunkID(0), ids.ChunkIndex(ids.HeaderChunk)
+	for i, id := range chunks {
+		if id < oldest {
+			oldest, at = id, i
+		}
+	}
+	return at != ids.HeaderChunk
+}
 
 // needsKeys reports whether the engine must wait for keys before it serves clients.
 func (e *Engine) needsKeys() bool {
@@ -207,16 +257,41 @@ func (e *Engine) Oldest() ids.Version { return e.inFlight.lowest() }
 type Sealed struct {
 	Origin int
 	Volume ids.VolumeID
+
+	// As in cipher.Opener.
+	Plain    bool
+	KeyCheck []byte
+}
+
+// Own describes the engine's own volume, even if it is not encrypted yet. It includes what the
+// engine has learned from its keys.
+func (e *Engine) Own() Sealed {
+	s := Sealed{Volume: e.volume, Plain: e.crypt.plain, KeyCheck: e.crypt.check}
+	if ring := e.crypt.ring; ring != nil {
+		s.Plain = s.Plain || ring.TakesPlain()
+	}
+	if check := e.KeyCheck(); check != nil {
+		s.KeyCheck = check
+	}
+	return s
+}
+
+// KeyCheck returns the key check of the header that this epoch has written, or nil.
+func (e *Engine) KeyCheck() []byte {
+	if e.crypt.ring == nil {
+		return nil
+	}
+	return e.crypt.ring.KeyCheck()
 }
 
 // Sealed returns the encrypted volumes whose keys the engine needs.
 func (e *Engine) Sealed() (out []Sealed) {
 	if e.crypt.on {
-		out = append(out, Sealed{0, e.volume})
+		out = append(out, e.Own())
 	}
 	for i, o := range e.origins {
 		if o.sealed {
-			out = append(out, Sealed{i + 1, o.volume})
+			out = append(out, Sealed{Origin: i + 1, Volume: o.volume, Plain: o.plain, KeyCheck: o.check})
 		}
 	}
 	return out
@@ -276,7 +351,7 @@ func (e *Engine) open(ring *cipher.Ring, vol ids.VolumeID, q *wire.Request, rep 
 		case en.Tag == wire.Tag{} && wire.BlockSum(vol, q.Chunk, en.Layer, en.Block, en.Version, b) != en.Sum:
 			return false
 		case !ring.Open(q.Chunk, en.Block, en.Version, &en.Tag, b):
-			if len(rep.Entries) == 1 && ring.Sound(vol, en) {
+			if len(rep.Entries) == 1 && (en.Tag == wire.Tag{} || ring.Sound(vol, en)) {
 				e.stats.Forged++
 			}
 			return false
@@ -341,5 +416,6 @@ func (e *Engine) startHeaderView(v *view) {
 	e.viewDone(v.rd, status.OK)
 }
 
-// Forged returns the number of blocks that a store returned with a valid checksum but a wrong tag.
+// Forged returns the number of blocks that a store returned with a valid checksum but a wrong or
+// missing tag.
 func (e *Engine) Forged() uint64 { return e.stats.Forged }

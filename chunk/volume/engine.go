@@ -240,7 +240,7 @@ func New(now time.Duration, cfg Config, out *Out) (*Engine, error) {
 	if err := e.takeOrigins(cfg.Origins, nil); err != nil {
 		return nil, err
 	}
-	e.crypt.on = v.WrappedBy != ""
+	e.adoptEncryption(v)
 	e.crypt.locked = e.needsKeys() && !v.Maintenance && cfg.Recover == nil
 	if e.cfg.Origins = nil; cfg.ReadOnly {
 		e.readOnly()

@@ -51,6 +51,22 @@ func (t *Truster) Trust(ctx context.Context, v *pb.Volume) error {
 	return t.open(ctx, v.Id, t.Parents)
 }
 
+// TrustHeader makes hosts believe the encryption header that a volume's stores have. An older
+// leader would take the command for an ordinary Trust, so it is sent only where that does nothing.
+func (t *Truster) TrustHeader(ctx context.Context, v *pb.Volume) error {
+	if v.RestoredUnixNs > 0 || v.Recovered != nil {
+		return status.Errorf(status.Conflict, "volume %s was restored or recovered: run `cairn volume trust %[1]s` without --header first", v.Name)
+	}
+	if err := t.commit(ctx, &pb.TrustVolume{Volume: v.Name, AcceptHeader: true}); err != nil {
+		return err
+	}
+	now, _, err := t.read(ctx, v.Id, false)
+	if err == nil && !now.WasPlain {
+		return status.Errorf(status.Unsupported, "the metadata service cannot trust the header of volume %s yet: upgrade every machine, then run `cairn upgrade finish`", v.Name)
+	}
+	return err
+}
+
 func (t *Truster) commit(ctx context.Context, op *pb.TrustVolume) error {
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()

@@ -19,7 +19,7 @@ import (
 )
 
 func volumeTrust(c *command.Cluster) *cobra.Command {
-	var force, all bool
+	var force, all, header bool
 	var parents []string
 	cmd := &cobra.Command{
 		Use: "trust NAME... | --all", Short: "Open volumes after a metadata restore, or clear a recovery warning",
@@ -36,7 +36,11 @@ volume returns the data that was last flushed. Snapshots that were taken after t
 recovered-N. The parents of a clone are opened with it. A volume whose state cannot be determined
 stays closed and unchanged.
 
-For an open volume, the command clears the data loss warning of "cairn volume recover".`,
+For an open volume, the command clears the data loss warning of "cairn volume recover".
+
+With --header, the command only makes hosts believe the encryption header that the volume's stores
+have now, and the unencrypted blocks that it allows. Use it only if you know that no store was
+tampered with. It takes effect at the next attach.`,
 		Example: "  cairn volume trust db web\n  cairn volume trust --all",
 		RunE: c.Run(command.Long, func(ctx context.Context, s *admin.Session, args []string) (err error) {
 			t := &admin.Truster{Session: s, Force: force}
@@ -47,6 +51,9 @@ For an open volume, the command clears the data loss warning of "cairn volume re
 			if err != nil {
 				return err
 			}
+			if header {
+				return trustHeaders(ctx, t, volumes)
+			}
 			if len(volumes) == 1 {
 				return trustOne(ctx, t, volumes[0])
 			}
@@ -56,7 +63,21 @@ For an open volume, the command clears the data loss warning of "cairn volume re
 	cmd.Flags().BoolVar(&all, "all", false, "open every volume that is closed after a metadata restore")
 	cmd.Flags().BoolVar(&force, "force", false, "open a volume even if a store is unreachable or a chunk is missing, and lose the affected data")
 	cmd.Flags().StringArrayVar(&parents, "parent", nil, "LAYER=PARENT, if the stores do not show whether the volume was rolled back; the error lists the choices")
+	cmd.Flags().BoolVar(&header, "header", false, "accept an encryption header that does not match the metadata's record")
+	for _, other := range []string{"all", "force", "parent"} {
+		cmd.MarkFlagsMutuallyExclusive("header", other)
+	}
 	return cmd
+}
+
+func trustHeaders(ctx context.Context, t *admin.Truster, volumes []*pb.Volume) error {
+	for _, v := range volumes {
+		if err := t.TrustHeader(ctx, v); err != nil {
+			return err
+		}
+		command.Say("the encryption header of volume %s is trusted from its next attach on", v.Name)
+	}
+	return nil
 }
 
 // layerParents parses the values of --parent.
