@@ -67,9 +67,18 @@ func copyTail(from, to string, maxBytes int64) (err error) {
 
 // LastLines returns the last output of a machine that has exited: up to n lines of its guest's
 // console, then up to n lines of QEMU's log. Terminal control sequences are removed.
-func LastLines(dir, name string, n int) (out []string) {
+func LastLines(dir, name string, n int) []string {
 	f := filesOf(dir, name)
-	for _, file := range []string{f.consoleLog, f.log} {
+	return printableEnds(n, f.consoleLog, f.log)
+}
+
+// LastMessages is LastLines without the guest's console, which must stay out of errors: they end up
+// in logs, events and support bundles.
+func LastMessages(dir, name string, n int) []string { return printableEnds(n, filesOf(dir, name).log) }
+
+// printableEnds returns up to n lines from the end of each file.
+func printableEnds(n int, files ...string) (out []string) {
+	for _, file := range files {
 		text, err := readTail(file, lastBytes)
 		if err != nil {
 			continue // the machine never ran here, or wrote nothing

@@ -45,4 +45,7 @@ func TestLastLines(t *testing.T) {
 	if got, want := LastLines(dir, "a", 2), []string{"panic", "halted", "qemu: out of memory"}; !slices.Equal(got, want) {
 		t.Errorf("%q, want %q", got, want)
 	}
+	if got := LastMessages(dir, "a", 2); !slices.Equal(got, []string{"qemu: out of memory"}) {
+		t.Errorf("without the console: %q", got)
+	}
 }

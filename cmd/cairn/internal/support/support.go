@@ -1,5 +1,7 @@
 // Package support creates support bundles: one archive with the cluster's state, logs and
-// configuration files, with secrets removed. The caller supplies the paths of the files.
+// configuration files. The caller supplies the paths of the files. Of a configuration file it has
+// only the settings that package config lists as harmless. Logs are free text, from which it removes
+// what looks like a secret.
 package support
 
 import (
@@ -15,11 +17,13 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/build"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -29,11 +33,12 @@ const tail = 8 << 20
 // journalLines is how many lines of the system journal are included.
 const journalLines = "50000"
 
-// Write writes a compressed archive with the cluster's state and the ends of the given files, all
-// with secrets removed. Anything that cannot be read is listed in missing.txt.
+// Write writes a compressed archive with the cluster's state and the given files: configuration
+// files (*.toml) and logs. Anything that cannot be read is listed in missing.txt.
 func Write(ctx context.Context, s *admin.Session, files []string, w io.Writer) error {
 	z := gzip.NewWriter(w)
 	a := &archive{out: tar.NewWriter(z), now: time.Now()}
+	logs := a.addConfigurations(files)
 	a.add("version.txt", []byte(build.Version()+"\n"))
 	for _, part := range parts(s) {
 		v, err := part.ask(ctx)
@@ -46,13 +51,13 @@ func Write(ctx context.Context, s *admin.Session, files []string, w io.Writer) e
 		}
 		a.add(part.name+".json", b)
 	}
-	for _, f := range files {
+	for _, f := range logs {
 		b, err := readTail(f)
 		if err != nil {
 			a.miss(f, err)
 			continue
 		}
-		a.add("files/"+strings.TrimPrefix(f, "/"), b)
+		a.addFile(f, b)
 	}
 	if b, err := journal(ctx); err != nil {
 		a.miss("journal", err)
@@ -99,10 +104,39 @@ type archive struct {
 	out     *tar.Writer
 	now     time.Time
 	missing []string
-	err     error // the first error
+	secrets []string // from the configuration files, in case a log quotes one
+	err     error    // the first error
 }
 
+// minSecret is the length from which a secret is removed wherever it appears. A shorter one would
+// match ordinary words, and the gaps would reveal it.
+const minSecret = 8
+
+// addConfigurations adds the configuration files among files, and returns the others. It comes
+// first, because it learns the secrets.
+func (a *archive) addConfigurations(files []string) (others []string) {
+	for _, f := range files {
+		if filepath.Ext(f) != ".toml" {
+			others = append(others, f)
+			continue
+		}
+		b, secrets, err := config.Harmless(f)
+		if err != nil {
+			a.miss(f, err)
+			continue
+		}
+		a.addFile(f, b)
+		a.secrets = append(a.secrets, slices.DeleteFunc(secrets, func(s string) bool { return len(s) < minSecret })...)
+	}
+	return others
+}
+
+func (a *archive) addFile(path string, b []byte) { a.add("files/"+strings.TrimPrefix(path, "/"), b) }
+
 func (a *archive) add(name string, b []byte) {
+	for _, s := range a.secrets {
+		b = bytes.ReplaceAll(b, []byte(s), []byte("(removed)"))
+	}
 	b = Clean(b)
 	if a.err == nil {
 		a.err = a.out.WriteHeader(&tar.Header{Name: "cairn-support/" + name, Mode: 0o600, Size: int64(len(b)), ModTime: a.now})
@@ -152,7 +186,10 @@ var secrets = []struct {
 	{regexp.MustCompile(`cairn-(join|keys|api)-[A-Za-z0-9_-]+`), "(cairn-$1 removed)"},
 	{regexp.MustCompile(`(?im)^(\s*"?[\w.-]*(token|secret|password|passphrase|first_keys|credential)[\w.-]*"?\s*[=:]\s*)\S.*$`), "$1(removed)"},
 	{regexp.MustCompile(`(?i)((token|secret|password|passphrase)=)("[^"]*"|\S+)`), "$1(removed)"},
-	{regexp.MustCompile(`(://[^/\s:@]+):[^/\s@]+@`), "$1:(removed)@"},
+	{regexp.MustCompile(`cairn-key-1 [0-9a-fA-F]+`), "(encryption key removed)"},
+	{regexp.MustCompile(`(?i)(authorization"?[=:] *"?(bearer|basic) +)[^\s"]+`), "$1(removed)"},
+	{regexp.MustCompile(`://[^/\s"]+@`), "://(removed)@"},
+	{regexp.MustCompile(`(https?://[^\s"?]+\?)[^\s"\\]+`), "$1(removed)"}, // the query of a signed URL
 	{regexp.MustCompile(`(#login=)\S+`), "$1(removed)"},
 }
 

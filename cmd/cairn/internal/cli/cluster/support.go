@@ -33,8 +33,9 @@ func Support(c *command.Cluster) *cobra.Command {
 cluster's status, events, space usage, network state and VMs, and this machine's configuration files
 and logs.
 
-Keys, tokens, passwords and guest console output are left out. Names and addresses are included, so
-review the bundle before you publish it.`,
+Of a configuration file, it has only the settings that are known to be harmless. Keys, tokens,
+passwords and guest console output are left out. Names and addresses are included, so review the
+bundle before you publish it.`,
 		Example: "  cairn support\n  cairn support /tmp/cairn.tar.gz",
 		RunE: c.Run(supportWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			name := cmp.Or(strings.Join(args, ""), time.Now().Format("cairn-support-20060102-150405.tar.gz"))

@@ -26,36 +26,37 @@ import (
 
 // fileKind is one kind of configuration file.
 type fileKind struct {
-	What     string // describes the kind in messages
-	Settings any    // the type that the file is decoded into
+	What       string // describes the kind in messages
+	Settings   any    // the type that the file is decoded into
+	disclosure disclosure
 	// Load reads and validates the file. here lists why this machine could not run it.
 	Load func(path string) (here []string, err error)
 }
 
 var fileKinds = []fileKind{
-	{"configuration of a host", Host{}, func(path string) ([]string, error) {
+	{"configuration of a host", Host{}, hostDisclosure, func(path string) ([]string, error) {
 		c, err := LoadHost(path)
 		if err != nil {
 			return nil, err
 		}
-		here := append(c.Here(), exposed(path, "join_token", inFile(c.JoinToken, c.JoinTokenFile), "first_keys", c.FirstKeys)...)
-		here = append(here, exposed(c.JoinTokenFile, "join_token", c.JoinTokenFile)...)
+		here := append(c.Here(), hostDisclosure.exposed(path)...)
+		here = append(here, exposed(c.JoinTokenFile, "join_token")...)
 		if t := c.NBDTCP; t != nil {
-			here = append(here, exposed(t.Key, "a private key", t.Key)...)
+			here = append(here, exposed(t.Key, "a private key")...)
 		}
 		return here, nil
 	}},
-	{"configuration of a metadata node", MetaNode{}, func(path string) ([]string, error) {
+	{"configuration of a metadata node", MetaNode{}, metaNodeDisclosure, func(path string) ([]string, error) {
 		c, err := LoadMetaNode(path)
 		if err != nil {
 			return nil, err
 		}
-		here := append(c.here(), exposed(path, "join_token", inFile(c.JoinToken, c.JoinTokenFile), "first_keys", c.FirstKeys)...)
-		return append(here, exposed(c.JoinTokenFile, "join_token", c.JoinTokenFile)...), nil
+		here := append(c.here(), metaNodeDisclosure.exposed(path)...)
+		return append(here, exposed(c.JoinTokenFile, "join_token")...), nil
 	}},
-	{"storage network", topology.Topology{}, func(path string) ([]string, error) {
-		t, err := LoadTopology(path)
-		return exposedKeys(path, t), err
+	{"storage network", topology.Topology{}, topologyDisclosure, func(path string) ([]string, error) {
+		_, err := LoadTopology(path)
+		return topologyDisclosure.exposed(path), err
 	}},
 }
 

@@ -7,7 +7,6 @@ import (
 	"os"
 	"strings"
 
-	"github.com/cairnstore/cairn/netplane/topology"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/text"
 )
@@ -15,37 +14,13 @@ import (
 // othersRead is the mode bit that makes a file world-readable.
 const othersRead = 0o004
 
-// exposed returns a warning if a file with secrets is world-readable, and nil otherwise.
-func exposed(path string, secrets ...string) []string {
-	var has []string
-	for i := 0; i < len(secrets); i += 2 { // pairs of name and value
-		if secrets[i+1] != "" {
-			has = append(has, secrets[i])
-		}
-	}
+// exposed returns a warning if a file that has the named secrets is world-readable, and nil otherwise.
+func exposed(path string, has ...string) []string {
 	st, err := os.Stat(path)
 	if len(has) == 0 || err != nil || st.Mode()&othersRead == 0 {
 		return nil
 	}
 	return []string{fmt.Sprintf("every user of this machine can read %s, which contains %s: run `chmod o-r %s`", path, strings.Join(has, " and "), path)}
-}
-
-// exposedKeys is exposed for the BGP secrets of a storage network's links.
-func exposedKeys(path string, t topology.Topology) []string {
-	for _, c := range t.Cables {
-		if c.Key != "" {
-			return exposed(path, "BGP secrets", c.Key)
-		}
-	}
-	return nil
-}
-
-// inFile returns the token if it is in the configuration file itself.
-func inFile(token, file string) string {
-	if file != "" {
-		return ""
-	}
-	return token
 }
 
 // tokenOf returns the join token, reading it from its own file if one is set.
