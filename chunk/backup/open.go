@@ -230,6 +230,18 @@ func (r *Repo) Encrypted() bool { _, ok := r.b.(*encryptedBucket); return ok }
 // unencrypted and on S3 over plain HTTP.
 func (r *Repo) Overheard() bool { s, ok := r.b.(*S3); return ok && s.c.EndpointURL().Scheme == "http" }
 
+// Endpoint returns the URL of the repository's S3 service, or "" for a directory.
+func (r *Repo) Endpoint() string {
+	b := r.b
+	if e, ok := b.(*encryptedBucket); ok {
+		b = e.Bucket
+	}
+	if s, ok := b.(*S3); ok {
+		return s.c.EndpointURL().String()
+	}
+	return ""
+}
+
 // key returns the encrypting bucket, which holds the keys. It fails for an unencrypted repository.
 func (r *Repo) key() (*encryptedBucket, error) {
 	if s, ok := r.b.(*encryptedBucket); ok {

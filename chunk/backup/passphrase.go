@@ -21,6 +21,11 @@ func decodePassphrase(given string) string {
 	return strings.TrimRight(line, "\r\n")
 }
 
+// PassphraseLength returns the number of characters of a passphrase.
+func PassphraseLength(given string) int {
+	return len([]rune(norm.NFC.String(decodePassphrase(given))))
+}
+
 // passphraseForms returns the forms in which a passphrase may have been set: with composed or
 // decomposed letters or, by an earlier release, as undecoded bytes.
 func passphraseForms(given string) (forms []string) {

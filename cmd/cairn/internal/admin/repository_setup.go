@@ -383,8 +383,9 @@ func (s RepositoryService) prepare(ctx context.Context, host *pb.Host, row *pb.R
 	if err := s.setUp(ctx, host, "register", row, setup, &encoded); err != nil {
 		return nil, err
 	}
-	if !row.Encrypted && strings.HasPrefix(row.Endpoint, "http://") {
-		s.Say("%s is not encrypted and its endpoint uses plain http: anyone on the network path can read the volumes' data", row.Url)
+	WarnOfPlainHTTP(s.Say, row.Endpoint, row.Encrypted)
+	if setup.Create && setup.Passphrase != "" {
+		WarnOfShortPassphrase(s.Say, setup.Passphrase)
 	}
 	done := &pb.Repository{}
 	return done, proto.Unmarshal(encoded, done)

@@ -115,8 +115,8 @@ func create(ctx context.Context, s *admin.Session, pass *command.Passphrase, r a
 			return nil, err
 		}
 		repo, err := s.Backups().OpenOrCreate(ctx, r.Location, given)
-		if err == nil && repo.Overheard() {
-			command.Say("%s is not encrypted and its endpoint uses plain http: anyone on the network path can read the volume's data", r.Location)
+		if err == nil {
+			admin.WarnOfPlainHTTP(command.Say, repo.Endpoint(), repo.Encrypted())
 		}
 		return repo, err
 	}

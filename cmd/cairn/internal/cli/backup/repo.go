@@ -135,6 +135,8 @@ twice the space. To resume after an interruption, even kill -9, run the same com
 			if err != nil {
 				return err
 			}
+			admin.WarnOfPlainHTTP(command.Say, repo.Endpoint(), true)
+			admin.WarnOfShortPassphrase(command.Say, text)
 			command.Say("%s is encrypted; this recovery phrase opens it if the passphrase is lost:", args[0])
 			return printRecovery(&out, repo)
 		},
@@ -166,7 +168,10 @@ passphrase can still read it.` + locationHelp,
 			if err != nil {
 				return err
 			}
-			return repo.SetPassphrase(cmd.Context(), text)
+			if err = repo.SetPassphrase(cmd.Context(), text); err == nil {
+				admin.WarnOfShortPassphrase(command.Say, text)
+			}
+			return err
 		},
 	}
 	cmd.Flags().StringVar(&file, "new-passphrase-file", "", "file with the new passphrase (default: a prompt)")

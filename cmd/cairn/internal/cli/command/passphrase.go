@@ -43,5 +43,9 @@ func (p *Passphrase) Open(ctx context.Context, repo string, create bool) (*backu
 	if err != nil {
 		return nil, err
 	}
-	return admin.OpenRepo(ctx, repo, create, given)
+	r, err := admin.OpenRepo(ctx, repo, create, given)
+	if err == nil {
+		admin.WarnOfPlainHTTP(Say, r.Endpoint(), r.Encrypted())
+	}
+	return r, err
 }
