@@ -4,12 +4,14 @@ import (
 	"bytes"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 )
 
-// Import and restore can create an encrypted volume.
+// Import and restore can create an encrypted volume. The same cluster checks the commands that
+// accept a header and set a passphrase.
 func TestImportAndRestoreEncrypt(t *testing.T) {
 	t.Parallel()
 	n := startUp(t, dir(t), "--hosts", "1")
@@ -24,12 +26,27 @@ func TestImportAndRestoreEncrypt(t *testing.T) {
 	n.ok("volume", "restore", repo, "v", "same")
 	n.ok("volume", "restore", repo, "v", "plain", "--no-encrypt")
 	n.fails("no host has an encryption key \"other\"", "volume", "restore", repo, "v", "x", "--encrypt=other")
+	n.ok("volume", "trust", "r", "--header")
+	n.fails("is not encrypted", "volume", "trust", "plain", "--header")
 	for name, key := range map[string]string{"v": "default", "r": "default", "same": "default", "plain": ""} {
 		if v := decodeJSON[health.Volume](t, n.ok("volume", "show", name, "-o", "json")); v.Key != key {
 			t.Errorf("%s is encrypted with %q, not %q", name, v.Key, key)
 		}
 		if !bytes.Equal(n.image(name), img) {
 			t.Errorf("%s does not hold the image", name)
+		}
+	}
+	short := filepath.Join(base, "short")
+	if err := os.WriteFile(short, []byte("a\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, args := range [][]string{
+		{"repo", "encrypt", repo},
+		{"repo", "passphrase", repo, "--new-passphrase-file", short},
+		{"repo", "add", "new", filepath.Join(base, "new"), "--hosts", "all"},
+	} {
+		if r := n.cairn(append(args, "--passphrase-file", short)...); r.status != 0 || !strings.Contains(r.err, "fewer than 12 characters") {
+			t.Errorf("%v with a short passphrase: status %d: %s", args, r.status, r.err)
 		}
 	}
 }
