@@ -82,7 +82,7 @@ func (x *hostReports) mergeInto(views []health.Host) map[string]*pb.HostStatusRe
 		for _, k := range rep.Keys {
 			w.KeyTroubles = append(w.KeyTroubles, health.KeyTrouble{Key: k.Name, Why: k.Why, Since: units.Time(k.SinceUnixNs)})
 		}
-		w.Retries, w.Version = rep.Retries, rep.Version
+		w.Retries, w.Version, w.AuditTroubles = rep.Retries, rep.Version, rep.AuditTroubles
 		w.Fresh(rep)
 	}
 	return out

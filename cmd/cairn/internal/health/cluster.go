@@ -252,8 +252,10 @@ type MetaNode struct {
 	Dir       string `json:"dir,omitempty"`
 	WriteMs   uint32 `json:"writeLatencyMs"` // of its Raft log; 0 if unknown or below a millisecond
 
-	Tiebreaker bool   `json:"tiebreaker,omitempty"` // unknown while the node is unreachable
-	RunsAsRoot string `json:"runsAsRoot,omitempty"` // why it has not switched to its own user
+	Tiebreaker bool `json:"tiebreaker,omitempty"` // unknown while the node is unreachable
+
+	AuditTroubles []*pb.AuditTrouble `json:"-"`
+	RunsAsRoot    string             `json:"runsAsRoot,omitempty"` // why it has not switched to its own user
 
 	Version string     `json:"-"` // as in Daemon
 	Refused []string   `json:"-"` // names or IP addresses that recently failed to authenticate
@@ -292,6 +294,8 @@ type Host struct {
 	Version   string      `json:"-"` // as in Daemon
 	WrongKeys []string    `json:"-"` // names in Keys that are not the cluster's keys
 	Retries   []*pb.Retry `json:"-"` // start-up work that still fails
+
+	AuditTroubles []*pb.AuditTrouble `json:"-"`
 
 	Answers    bool  `json:"-"` // it responded to this machine
 	GuardAway  bool  `json:"-"` // a majority of the metadata nodes has lost contact with its fencing agent

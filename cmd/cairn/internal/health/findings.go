@@ -82,6 +82,7 @@ func Findings(w *Cluster, now time.Time) (out []Finding) {
 	out = append(out, upgradeHealth(w)...)
 	out = append(out, keyHealth(w)...)
 	out = append(out, retryHealth(w)...)
+	out = append(out, auditHealth(w)...)
 	if len(w.Hosts) == 0 {
 		out = append(out, Finding{Severity: Warning, What: "no host has joined the cluster yet", Means: "no volume can be created", Next: "start `cairn host run` on each host; if one is already running, its log shows what it is waiting for"})
 	}

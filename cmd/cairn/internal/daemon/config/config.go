@@ -51,6 +51,8 @@ type MetaNode struct {
 	FirstKeys     string   `toml:"first_keys,omitempty"`      // from `cairn config new`; needed once, to found a cluster
 	Identity      string   `toml:"identity,omitempty"`        // directory of this node's key and key list (default: identity/ID next to dir)
 
+	Audit
+
 	ReadFile func(path string) ([]byte, error) `toml:"-"` // reads HTTPCert, HTTPKey and HTTPPhrase; nil: the node opens them itself
 }
 
@@ -94,6 +96,8 @@ type Host struct {
 	VMs
 
 	Shutdown
+
+	Audit
 
 	Network Network `toml:"network,omitempty"`
 
@@ -239,7 +243,7 @@ func (c *MetaNode) check() error {
 	if c.ID == "" || c.Dir == "" || c.Cluster == "" {
 		return fmt.Errorf("id, dir and cluster are required")
 	}
-	if err := cmp.Or(checkLogFormat(c.LogFormat), checkMetrics(c.Metrics), c.checkHTTP()); err != nil {
+	if err := cmp.Or(checkLogFormat(c.LogFormat), checkMetrics(c.Metrics), c.checkHTTP(), c.Audit.check()); err != nil {
 		return err
 	}
 	if c.Join {
@@ -287,7 +291,7 @@ func checkLogFormat(f string) error {
 }
 
 func (c *Host) Check() (err error) {
-	if err := cmp.Or(checkLogFormat(c.LogFormat), checkMetrics(c.Metrics)); err != nil {
+	if err := cmp.Or(checkLogFormat(c.LogFormat), checkMetrics(c.Metrics), c.Audit.check()); err != nil {
 		return err
 	}
 	if c.Name == "" || c.Dir == "" || c.Cluster == "" || len(c.Meta) == 0 {

@@ -45,7 +45,7 @@ func Guard(ctx context.Context, cfg *config.Host, log *slog.Logger, ready func()
 	if err != nil {
 		return err
 	}
-	asked, err := audit.Open(filepath.Join(cfg.Dir, audit.GuardFile), log)
+	asked, err := cfg.OpenAudit(filepath.Join(cfg.Dir, audit.GuardFile), keys, log)
 	if err != nil { // not fatal: leases must not depend on a disk
 		log.Error("cannot open the audit log of the fencing agent", "err", err)
 	}
