@@ -9,6 +9,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
 	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -74,9 +75,10 @@ func (s VolumeService) Stats(ctx context.Context, name string) (*VolumeStats, er
 // Activity holds the cumulative I/O counters of the attached volumes, and the replicas that are not
 // in sync. Hosts that do not reply in time are omitted.
 type Activity struct {
-	Counts map[string]history.Counts // by volume
-	Out    []history.Copy
-	Stores []history.Store
+	Counts   map[string]history.Counts // by history.Key
+	Attached map[string]bool           // by name
+	Out      []history.Copy
+	Stores   []history.Store
 }
 
 // Activity polls all hosts for their current activity.
@@ -86,7 +88,7 @@ func (s ClusterService) Activity(ctx context.Context) (*Activity, error) {
 		return nil, err
 	}
 	s.Conns.keep(all.Hosts)
-	out := &Activity{Counts: map[string]history.Counts{}}
+	out := &Activity{Counts: map[string]history.Counts{}, Attached: map[string]bool{}}
 	for _, h := range all.Hosts {
 		for _, st := range h.Stores {
 			x := history.Store{Host: h.Host.Name, ID: fmt.Sprintf("%x", st.Store.Id), Leaves: h.Host.Drained || st.Store.Retired, Live: st.Usage.GetLiveBytes()}
@@ -118,7 +120,12 @@ func (a *Activity) add(rep *pb.HostStatusReply) {
 		if strings.HasPrefix(v.State, "ended") { // a host keeps listing a fenced attachment
 			continue
 		}
-		a.Counts[v.Volume] = history.Counts{ReadOps: v.ReadOps, ReadBytes: v.ReadBytes, ReadUs: v.ReadUs, WriteOps: v.WriteOps, WriteBytes: v.WriteBytes, WriteUs: v.WriteUs}
+		key := history.Key(v.VolumeId)
+		if ids.IsSnapshot(v.Volume) { // it counts for the cluster, but not for its volume
+			key += " " + v.Volume
+		}
+		a.Attached[v.Volume] = true
+		a.Counts[key] = history.Counts{ReadOps: v.ReadOps, ReadBytes: v.ReadBytes, ReadUs: v.ReadUs, WriteOps: v.WriteOps, WriteBytes: v.WriteBytes, WriteUs: v.WriteUs}
 		for _, r := range v.Replicas {
 			if r.State != "in-sync" && r.State != "origin" {
 				a.Out = append(a.Out, history.Copy{Volume: v.Volume, Host: r.Host, Store: fmt.Sprintf("%x", r.Store), Joining: r.State == "joining", Bytes: r.JoinedBytes, Left: r.LeftChunks, All: r.AllChunks, Ms: r.JoiningMs})

@@ -15,6 +15,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
 	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -68,7 +69,7 @@ func (s *Server) sampleActivity() {
 		if now, err := sess.Cluster().Activity(ctx); err == nil { // on error the history has a gap
 			at := time.Now()
 			s.rates.Take(float64(at.UnixMilli())/1000, now.Counts)
-			s.rates.Copies(at.Unix(), now.Out, func(volume string) bool { _, known := now.Counts[volume]; return known })
+			s.rates.Copies(at.Unix(), now.Out, func(volume string) bool { return now.Attached[volume] })
 			s.rates.Stores(at.Unix(), now.Stores)
 		}
 		cancel()
@@ -87,6 +88,7 @@ func (s *Server) history(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), readWait)
 	defer cancel()
 	volume, seconds := r.URL.Query().Get("volume"), int64(historySeconds)
+	var v *pb.Volume
 	var err error
 	if text := r.URL.Query().Get("seconds"); text != "" {
 		if seconds, err = strconv.ParseInt(text, 10, 64); err != nil || seconds <= 0 {
@@ -94,7 +96,7 @@ func (s *Server) history(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	if err == nil && volume != "" { // the metadata service decides whether the caller may see the volume
-		_, err = who.meta.Volume(ctx, volume)
+		v, err = who.meta.Volume(ctx, volume)
 	} else if err == nil {
 		err = (&op{requires: seeCluster}).allowed(who.peer)
 	}
@@ -102,7 +104,11 @@ func (s *Server) history(w http.ResponseWriter, r *http.Request) {
 		writeError(w, err)
 		return
 	}
-	writeJSON(w, http.StatusOK, s.rates.Points(volume, time.Now().Unix(), seconds))
+	if now := time.Now().Unix(); v == nil {
+		writeJSON(w, http.StatusOK, s.rates.Points("", now, seconds))
+	} else {
+		writeJSON(w, http.StatusOK, s.rates.VolumePoints(v.Id, v.Name, v.CreatedUnixNs/1e9, now, seconds))
+	}
 }
 
 // rebuilds serves the replica resyncs, store drains and store rebuilds that this node has observed.

@@ -7,6 +7,7 @@ package history
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 	"sync"
@@ -116,7 +117,10 @@ func NewLog() *Log {
 	return &Log{all: ring{fines: clusterFine, many: clusterMany}, by: map[string]*series{}}
 }
 
-// Take records a sample of all attached volumes at a time in Unix seconds. It retains counts.
+// Key returns the key of a volume's chart. Unlike a name, it is never given to another volume.
+func Key(volume uint64) string { return fmt.Sprintf("id:%d", volume) }
+
+// Take records a sample of all attached volumes, by Key, at a time in Unix seconds. It retains counts.
 func (l *Log) Take(now float64, counts map[string]Counts) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -177,7 +181,17 @@ func (l *Log) begin(first map[string]Rate, now int64) {
 	}
 }
 
-// Points returns the points of the last seconds for a volume, or for the cluster if volume is "".
+// VolumePoints returns the points of the last seconds for a volume that was created at a time in Unix
+// seconds. Earlier releases saved charts by name; their points count from the volume's creation on.
+func (l *Log) VolumePoints(id uint64, name string, created, now, seconds int64) []Rate {
+	own := l.Points(Key(id), now, seconds)
+	earlier := slices.DeleteFunc(l.Points(name, now, seconds), func(p Rate) bool {
+		return p.At-int64(p.Seconds) < created || len(own) > 0 && p.At >= own[0].At
+	})
+	return append(earlier, own...)
+}
+
+// Points returns the points of the last seconds for a volume's Key, or for the cluster if volume is "".
 // It uses the fine resolution if that covers the period.
 func (l *Log) Points(volume string, now, seconds int64) []Rate {
 	l.mu.Lock()
