@@ -20,6 +20,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/build"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -42,7 +43,7 @@ func Report(err error) int {
 	if err == nil {
 		return exitOK
 	}
-	fmt.Fprintln(os.Stderr, "cairn: "+status.Plain(err))
+	fmt.Fprintln(os.Stderr, "cairn: "+output.Escape(status.Plain(err)))
 	if status.Of(err) == status.Invalid {
 		return exitUsage
 	}

@@ -4,9 +4,7 @@ package cluster
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
-	"os"
 
 	"github.com/spf13/cobra"
 
@@ -55,7 +53,7 @@ func Events(c *command.Cluster) *cobra.Command {
 
 func printEvent(out *output.Flag, v admin.Event) error {
 	if out.JSON() {
-		return json.NewEncoder(os.Stdout).Encode(v)
+		return output.JSONLine(v)
 	}
 	_, err := fmt.Printf("%-6d %s  %s: %s (%s)\n", v.Seq, v.Time, output.Cell(v.Who), output.Cell(v.What), output.Cell(v.Outcome))
 	return err

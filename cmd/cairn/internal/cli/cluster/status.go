@@ -62,7 +62,7 @@ follows the convention of monitoring plugins: 0 healthy or information only, 1 w
 
 func printStatus(w *health.Cluster) error {
 	if line := w.Headline(); line != "" {
-		fmt.Println(line)
+		output.Printf("%s\n", line)
 	}
 	for _, f := range w.Evidence {
 		printFinding(f)
@@ -137,11 +137,11 @@ func printFinding(f health.Finding) {
 	if f.Since != "" {
 		since = ", since " + f.Since
 	}
-	fmt.Printf("%s %s%s\n", mark, f.What, since)
+	output.Printf("%s %s%s\n", mark, f.What, since)
 	if f.Means != "" {
-		fmt.Println("    impact: " + f.Means)
+		output.Printf("    impact: %s\n", f.Means)
 	}
 	if f.Next != "" {
-		fmt.Println("    action: " + f.Next)
+		output.Printf("    action: %s\n", f.Next)
 	}
 }

@@ -13,13 +13,16 @@ import (
 	"golang.org/x/term"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 )
 
 // Long is a timeout that never expires, for commands that stream a long reply.
 const Long = 100 * 365 * 24 * time.Hour
 
 // Say prints a message for the user to standard error. Standard output is reserved for results.
-func Say(format string, args ...any) { fmt.Fprintf(os.Stderr, format+"\n", args...) }
+func Say(format string, args ...any) {
+	fmt.Fprintln(os.Stderr, output.Escape(fmt.Sprintf(format, args...)))
+}
 
 // OnTerminal reports whether standard error is a terminal.
 func OnTerminal() bool { return term.IsTerminal(int(os.Stderr.Fd())) }

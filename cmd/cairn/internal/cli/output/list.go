@@ -46,7 +46,7 @@ func (l *List) Add(v any, row ...string) {
 		if l.count++; l.count == 1 {
 			begin = "[\n  "
 		}
-		fmt.Fprintf(l.out, "%s%s", begin, b)
+		fmt.Fprintf(l.out, "%s%s", begin, Escape(string(b)))
 		return
 	}
 	for i, cell := range row {

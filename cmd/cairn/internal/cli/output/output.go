@@ -9,7 +9,7 @@ import (
 	"os"
 	"strconv"
 	"strings"
-	"unicode"
+	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 )
@@ -46,9 +46,7 @@ func (o *Flag) Progress() io.Writer {
 // Show prints rows as a table, or v as JSON.
 func (o *Flag) Show(v any, header []string, rows [][]string) error {
 	if o.JSON() {
-		enc := json.NewEncoder(os.Stdout)
-		enc.SetIndent("", "  ")
-		return enc.Encode(v)
+		return printJSON(json.MarshalIndent(v, "", "  "))
 	}
 	return Table(header, rows)
 }
@@ -61,7 +59,7 @@ func (o *Flag) Result(v any, line string) error {
 	if line == "" {
 		return nil
 	}
-	_, err := fmt.Println(line)
+	_, err := fmt.Println(Escape(line))
 	return err
 }
 
@@ -79,7 +77,7 @@ func Table(header []string, rows [][]string) error {
 
 // Cell quotes text that contains control characters, so that it cannot break the table's layout.
 func Cell(text string) string {
-	if strings.ContainsFunc(text, unicode.IsControl) {
+	if strings.ContainsFunc(text, isControl) || !utf8.ValidString(text) {
 		return strconv.Quote(text)
 	}
 	return text

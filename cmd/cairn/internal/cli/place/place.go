@@ -36,7 +36,7 @@ func placeExplain(c *command.Cluster) *cobra.Command {
 				if out.JSON() {
 					return out.Show(admin.ViewExplain(args[0], ans), nil, nil)
 				}
-				fmt.Print(ans.Text)
+				output.Printf("%s", ans.Text)
 				return nil
 			})
 		},
@@ -149,7 +149,7 @@ The metadata leader does the same automatically, as far as "cairn place policy -
 					}
 					return out.Show(list, nil, nil)
 				}
-				fmt.Print(ans.Text)
+				output.Printf("%s", ans.Text)
 				if !dry && len(ans.Moves) > 0 {
 					command.Say("%s started; follow the progress with `cairn events`", units.Count(len(ans.Moves), "move"))
 				}

@@ -116,7 +116,7 @@ one of them, or "metadata", also list its snapshots and backups.`,
 }
 
 func printSettings(p *health.Policy) {
-	line := func(name, format string, args ...any) { fmt.Printf("%-11s%s\n", name, fmt.Sprintf(format, args...)) }
+	line := func(name, format string, args ...any) { output.Printf("%-11s%s\n", name, fmt.Sprintf(format, args...)) }
 	keeps := func(keep, former map[string]uint32) string {
 		text := health.FormatKeep(keep)
 		if text == "" {
@@ -173,16 +173,16 @@ func printSubjects(subjects []health.Subject) error {
 	var points [][]string
 	for _, s := range subjects {
 		if o := s.LastRun; o != nil && o.Failed {
-			fmt.Printf("%s: the run that ended %s failed: %s\n", s.Label(), o.Ended, output.Cell(o.Reason))
+			output.Printf("%s: the run that ended %s failed: %s\n", s.Label(), o.Ended, output.Cell(o.Reason))
 		}
 		if s.Waiting != "" {
-			fmt.Printf("%s: task %d is waiting: %s\n", s.Label(), s.Task, output.Cell(s.Waiting))
+			output.Printf("%s: task %d is waiting: %s\n", s.Label(), s.Task, output.Cell(s.Waiting))
 		}
 		if o := s.LastDrill; o != nil && o.Failed {
-			fmt.Printf("%s: the drill of %s failed: %s\n", s.Label(), units.Dash(o.Point), output.Cell(o.Reason))
+			output.Printf("%s: the drill of %s failed: %s\n", s.Label(), units.Dash(o.Point), output.Cell(o.Reason))
 		}
 		if s.DrillOverdue && s.DrillBlocked != "" {
-			fmt.Printf("%s: its drill cannot start: %s\n", s.Label(), s.DrillBlocked)
+			output.Printf("%s: its drill cannot start: %s\n", s.Label(), s.DrillBlocked)
 		}
 		for _, p := range s.Points {
 			points = append(points, []string{p.Kind, p.Name, p.Created, units.Dash(strings.Join(p.Tiers, ",")), p.State})

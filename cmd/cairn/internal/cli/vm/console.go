@@ -48,9 +48,18 @@ func connectTerminal(conn io.ReadWriter) error {
 		defer func() { command.Must(term.Restore(fd, old)) }()
 	}
 	done := make(chan error, 2)
-	go func() { _, err := io.Copy(os.Stdout, conn); done <- err }()
+	go func() { _, err := io.Copy(fromGuest(os.Stdout), conn); done <- err }()
 	go func() { done <- copyUntilEscape(conn, os.Stdin) }()
 	return <-done
+}
+
+// fromGuest returns where to write a guest's output. A file or pipe gets it unchanged. On a terminal the
+// guest may draw, but not reach the clipboard or the window.
+func fromGuest(to *os.File) io.Writer {
+	if term.IsTerminal(int(to.Fd())) {
+		return &machine.Text{To: to, Screen: true}
+	}
+	return to
 }
 
 func copyUntilEscape(w io.Writer, r io.Reader) error {

@@ -42,8 +42,8 @@ is started directly, without a shell.`,
 				rep, err = s.VMs().Exec(ctx, ask)
 				return err
 			})
-			_, oerr := os.Stdout.Write(rep.GetOut())
-			_, eerr := os.Stderr.Write(rep.GetErr())
+			_, oerr := fromGuest(os.Stdout).Write(rep.GetOut())
+			_, eerr := fromGuest(os.Stderr).Write(rep.GetErr())
 			if err = errors.Join(err, oerr, eerr); err != nil {
 				return err
 			}
