@@ -91,7 +91,7 @@ func Narrow(kv KV, tenant string, cmd *pb.Command) error {
 		if t := op.CloneVolume.Tenant; t != nil && *t != s.tenant {
 			return s.adminOnly("creating a volume for another tenant")
 		}
-		return cmp.Or(s.volume(op.CloneVolume.Volume), s.name("volume", op.CloneVolume.Name))
+		return cmp.Or(s.cloneSource(op.CloneVolume), s.name("volume", op.CloneVolume.Name))
 	case *pb.Command_UndeleteVolume:
 		return s.undelete(op.UndeleteVolume)
 	case *pb.Command_UpdateVolume:

@@ -346,6 +346,7 @@ func TestTenantIsolation(t *testing.T) {
 	if bob.want(200, "GET", "/tasks", nil, &tasks); len(tasks) != 1 {
 		t.Errorf("he sees the tasks %+v", tasks)
 	}
+	checkTenantBackups(t, boss, bob)
 }
 
 // Cross-origin, misaddressed, oversized and malformed requests are refused, even without

@@ -91,6 +91,9 @@ func TestTenantIsolation(t *testing.T) {
 	if r := bob("volume", "create", "acme.big", "--size", "1G"); r.status == 0 || !strings.Contains(r.err, "tenant acme would have") {
 		t.Errorf("beyond the quota: status %d: %s", r.status, r.err)
 	}
+	checkTenantMovesData(t, n, bob, ok)
+	checkSharedImages(t, n, bob, ok)
+	checkTenantIsNotMisled(t, bob, ok)
 	ok("logout")
 }
 

@@ -30,6 +30,10 @@ func hostListCommand(c *command.Cluster) *cobra.Command {
 			}
 			l := out.List("HOST", "STATE", "STORES", "CPUS", "MEMORY", "DATA", "CONTROL")
 			for _, h := range hs {
+				if s.Meta.ForTenant() { // the rest is hidden from them
+					l.Add(h, h.Name, health.Seen(h), "-", "-", "-", "-", h.Control)
+					continue
+				}
 				l.Add(h, h.Name, health.Seen(h), fmt.Sprint(len(h.Stores)), fmt.Sprint(h.CPUs), ids.FormatSize(h.Memory), h.Data, h.Control)
 			}
 			return l.End(nil)

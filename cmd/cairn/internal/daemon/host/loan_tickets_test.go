@@ -1,0 +1,132 @@
+package host
+
+import (
+	"bytes"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/meta/access"
+	"github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/meta/state"
+	nbdclient "github.com/cairnstore/cairn/nbd/client"
+	"github.com/cairnstore/cairn/netplane/keyring"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// borrower is a user who borrows volumes, and opens them through a host's control port.
+type borrower struct {
+	t    *testing.T
+	meta *client.Client
+}
+
+// newBorrower adds a user to a tenant, and gives the tenant a volume TENANT.USER.
+func newBorrower(t *testing.T, root *admin.Session, hosts []*Host, tenant, user string) borrower {
+	t.Helper()
+	if _, err := root.Volumes().Create(t.Context(), admin.CreateVolume{Name: tenant + "." + user, SizeBytes: 1 << 20, Replicas: 2, Tenant: tenant}); err != nil {
+		t.Fatal(err)
+	}
+	token, err := root.Users().APIToken(t.Context(), tenant+"/"+user, "tenant", time.Hour)
+	if err != nil {
+		t.Fatal(err)
+	}
+	keys, err := keyring.OfPortable(token)
+	trust, _, terr := root.Security().Trust(t.Context())
+	if err = errors.Join(err, terr); err == nil {
+		err = keys.Update(access.ListFor(tenant, trust))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "the hosts know the user", func() bool {
+		return min(hosts[0].keys.Number(), hosts[1].keys.Number()) >= trust.Number
+	})
+	c := client.New(client.Config{Addrs: hosts[0].cfg.Meta, Keys: keys})
+	t.Cleanup(func() { _ = c.Close() }) // its credential may be revoked by then
+	return borrower{t, c}
+}
+
+// borrow returns the host and the ticket of a new loan, and a function that ends it.
+func (b borrower) borrow(volume string, write bool) (h *pb.Host, ticket string, end func()) {
+	b.t.Helper()
+	must := func(err error) {
+		b.t.Helper()
+		if err != nil {
+			b.t.Fatal(err)
+		}
+	}
+	name, err := b.meta.PlaceVolume(b.t.Context(), volume)
+	must(err)
+	host, err := b.meta.Host(b.t.Context(), name)
+	must(err)
+	conn, err := b.meta.DialHost(host.Host)
+	must(err)
+	b.t.Cleanup(func() { must(conn.Close()) })
+	st, err := pb.NewHostControlClient(conn).BorrowVolume(b.t.Context())
+	must(err)
+	must(st.Send(&pb.BorrowRequest{Volume: volume, Write: write}))
+	rep, err := st.Recv()
+	must(errors.Join(err, status.New(status.Kind(rep.GetStatus()), rep.GetDetail())))
+	return host.Host, rep.Ticket, func() {
+		must(st.CloseSend())
+		_, err := st.Recv()
+		must(err)
+	}
+}
+
+// open opens a volume with a ticket, and requires the result want.
+func (b borrower) open(h *pb.Host, volume, ticket string, want status.Kind) (dev *nbdclient.Client) {
+	b.t.Helper()
+	conn, err := b.meta.DialBorrowed(b.t.Context(), h, volume, ticket)
+	if err == nil {
+		dev, err = nbdclient.Open(b.t.Context(), conn, volume)
+	}
+	if status.Of(err) != want {
+		b.t.Fatalf("opening %s: %v, want %v", volume, err, want)
+	}
+	if dev != nil {
+		b.t.Cleanup(func() { _ = dev.Close() }) // the host has cut the connection
+	}
+	return dev
+}
+
+func TestTicketOpensOneVolumeForOneCallerWhileItIsBorrowed(t *testing.T) {
+	meta, hosts := twoHosts(t)
+	eventually(t, "the state version rises", func() bool { return meta.Nodes(t.Context())[0].FormatInUse == state.Format })
+	root := &admin.Session{Meta: meta, Say: t.Logf}
+	bob, ann, zoe := newBorrower(t, root, hosts, "acme", "bob"), newBorrower(t, root, hosts, "acme", "ann"), newBorrower(t, root, hosts, "zeta", "zoe")
+	data, got := bytes.Repeat([]byte{7}, 4096), make([]byte, 4096)
+
+	h, ticket, end := bob.borrow("acme.bob", true)
+	zoe.open(h, "acme.bob", ticket, status.NotFound)
+	ann.open(h, "acme.bob", ticket, status.Permission)
+	bob.open(h, "acme.ann", ticket, status.Permission)
+	bob.open(h, "acme.bob", "", status.Fenced)
+	dev := bob.open(h, "acme.bob", ticket, status.OK)
+	if _, err := dev.WriteAt(data, 0); err != nil {
+		t.Fatal(err)
+	}
+	end()
+	if _, err := dev.ReadAt(got, 0); err == nil {
+		t.Error("the volume can be read after it was returned")
+	}
+	bob.open(h, "acme.bob", ticket, status.Permission)
+
+	h, ticket, _ = ann.borrow("acme.bob", false)
+	dev = ann.open(h, "acme.bob", ticket, status.OK)
+	if _, err := dev.WriteAt(got, 0); err == nil {
+		t.Error("a volume that was borrowed for reading accepts a write")
+	}
+	if _, err := dev.ReadAt(got, 0); err != nil || !bytes.Equal(got, data) {
+		t.Errorf("the data differs: %v", err)
+	}
+	if err := root.Users().Remove(t.Context(), "tenant/acme/ann"); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "a removed user cannot read", func() bool {
+		_, err := dev.ReadAt(got, 0)
+		return err != nil
+	})
+}
