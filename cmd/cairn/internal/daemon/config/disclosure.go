@@ -31,7 +31,7 @@ var hostDisclosure = disclosure{
 		nbd_mode nbd_owner nbd_group nbd_default
 		nbd_tcp.listen nbd_tcp.cert nbd_tcp.ca nbd_tcp.client.name nbd_tcp.client.volumes nbd_tcp.client.read_only
 		vm_disk vm_bandwidth networks cpu_percent memory_percent disk_percent bandwidth_percent
-		qemu boot_dirs vm_uids vm_unfiltered bridges user_nics
+		qemu boot_dirs vm_uids vm_unfiltered require_vm_isolation bridges user_nics
 		shutdown_migrate_timeout shutdown_guest_timeout
 		network.topology network.node network.dscp
 	`),

@@ -352,7 +352,7 @@ func (h *Host) serveControl(ctx context.Context) error {
 	h.ctx = living
 	h.cleanups = append(h.cleanups, func() error { end(); return nil })
 	h.vms = agent.New(agent.Config{Dir: filepath.Join(h.cfg.Dir, "vm"), Volumes: vmVolumes{h}, Vhost: h.vhost, Log: h.log, OnExit: h.vmEnded, Here: h.hasVM, RenewSeed: h.renewSeedAtStart, Epoch: h.epochOf, Listen: h.listenMemory, Dial: h.dialMemory,
-		Network: h.network, Isolation: &agent.Isolation{Users: h.cfg.Users(), Serve: h.serveVM}, QEMU: h.cfg.QEMU, BootDirs: h.cfg.BootDirs, Unfiltered: h.cfg.VMUnfiltered})
+		Network: h.network, Isolation: &agent.Isolation{Users: h.cfg.Users(), Required: h.cfg.RequireVMIsolation, Serve: h.serveVM}, QEMU: h.cfg.QEMU, BootDirs: h.cfg.BootDirs, Unfiltered: h.cfg.VMUnfiltered})
 	// Keepalives detect a command whose machine has died, so that the volumes it borrowed are
 	// released.
 	h.grpc = grpc.NewServer(grpc.Creds(h.keys.CredentialsWithProtocol(keyring.SecondProtocol{Protocol: metaclient.ExportProtocol, Serve: h.external.serve})), grpc.ChainUnaryInterceptor(knownUnary, h.audit.Unary, access.Unary, h.tenantUnary, h.taskUnary, h.resolveUnary), grpc.ChainStreamInterceptor(knownStream, h.audit.Stream, access.Stream, h.tenantStream, h.taskStream, h.resolveStream),
