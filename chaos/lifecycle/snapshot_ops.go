@@ -92,12 +92,18 @@ func planClone(r *round, a []string) *command {
 	}
 	flags, key := encryption(a[3])
 	s, replicas, tenant := origin.snapshots[a[1]], origin.replicas, origin.tenant
-	keys := []string{key}
+	keys, iops := []string{key}, 0
+	if tenant != "" { // a tenant's clone inherits the limits
+		iops = origin.iops
+	}
 	if key == "" {
 		keys = union(origin.keys, s.keys)
 	}
 	return &command{args: append([]string{"volume", "clone", origin.name + "@" + a[1], name}, flags...), volumes: []string{a[0], name}, promised: true, busy: true,
-		effect: func(m *model) { m.add(name, s.image, replicas, keys...).tenant = tenant }}
+		effect: func(m *model) {
+			v := m.add(name, s.image, replicas, keys...)
+			v.tenant, v.iops = tenant, iops
+		}}
 }
 
 func planFlatten(r *round, a []string) *command {

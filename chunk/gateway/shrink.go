@@ -34,6 +34,7 @@ type ShrinkRequest struct {
 	Bytes       uint64
 	DiscardTail bool // discard data beyond the new end, which must be on a chunk boundary
 	KeepSeconds int64
+	ByAdmin     bool // the minimum undelete period does not apply
 }
 
 // Shrink reduces the size of a volume attached here. If there is data beyond the new end, it
@@ -66,7 +67,7 @@ func (v *Volume) shrink(ctx context.Context, r ShrinkRequest) error {
 		err = v.tailIsEmpty(ctx, r.Bytes)
 	}
 	cmd := &pb.Command{Op: &pb.Command_ShrinkVolume{ShrinkVolume: &pb.ShrinkVolume{
-		VolumeId: uint64(v.id), Epoch: uint32(v.epoch), SizeBytes: r.Bytes, DiscardTail: r.DiscardTail, KeepSeconds: r.KeepSeconds}}}
+		VolumeId: uint64(v.id), Epoch: uint32(v.epoch), SizeBytes: r.Bytes, DiscardTail: r.DiscardTail, KeepSeconds: r.KeepSeconds, ByAdmin: r.ByAdmin}}}
 	if err == nil {
 		_, err = v.recorded(ctx) // without a quorum, give up while that is still possible
 	}

@@ -129,7 +129,9 @@ func (e *Engine) takeOrigins(os []*pb.OriginState, call *MetaCall) error {
 		}
 		out = append(out, o)
 	}
-	e.origins = out
+	if e.origins = out; e.cfg.ReadOnly && len(os) > 0 {
+		e.limitView(os[0].Volume)
+	}
 	e.originUpdates++
 	if call != nil {
 		e.trust(call)

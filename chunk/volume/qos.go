@@ -101,3 +101,12 @@ func (e *Engine) releaseHeld() {
 		e.admit(op)
 	}
 }
+
+// limitView gives the view of a tenant's snapshot the limits of its volume, without the reservations.
+func (e *Engine) limitView(of *pb.Volume) {
+	var q *pb.Qos
+	if of.Tenant != "" {
+		q = &pb.Qos{IopsMax: of.Qos.GetIopsMax(), BytesPerSecondMax: of.Qos.GetBytesPerSecondMax(), BurstMs: of.Qos.GetBurstMs()}
+	}
+	e.setQos(q)
+}

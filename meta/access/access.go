@@ -162,6 +162,7 @@ var rights = map[string]Role{
 	"Meta/Do/remove_store":   Admin,
 	"Meta/Do/make_token":     Admin,
 	"Meta/Do/revoke_token":   Admin,
+	"Meta/Do/set_retention":  Admin,
 	"Meta/Do/set_tenant":     Admin,
 	"Meta/Do/remove_tenant":  Admin,
 	"Meta/Do/set_placement":  Admin,

@@ -272,7 +272,7 @@ func (t *term) answer(kv state.KV, req *pb.QueryRequest, rep *pb.QueryReply) (ro
 	case *pb.QueryRequest_DeletedVolumes:
 		rows = append(rows, state.VolumeRows(true, ""))
 	case *pb.QueryRequest_Tenants:
-		rep.Tenants, rep.Pool = state.Tenants(kv), state.PoolOf(kv)
+		rep.Tenants, rep.Pool, rep.MinimumRetentionSeconds = t.tenants(kv), state.PoolOf(kv), state.MinimumRetention(kv)
 		rep.Pool.CapacityBytes = state.StoreBytes(kv)
 		if req.WithVolumes {
 			rows = append(rows, state.VolumeRows(false, ""), state.VolumeRows(true, ""))

@@ -34,6 +34,7 @@ func (s *Server) asTask(ctx context.Context, at *pb.TaskAttempt, f func(state.KV
 // or a host.
 func (s *Server) authorize(ctx context.Context, t *term, cmd *pb.Command) error {
 	tenant := access.TenantOf(keyring.Caller(ctx))
+	cmd.NotAdmin, cmd.ByTenant = access.RoleOf(keyring.Caller(ctx))&access.Admin == 0, tenant != ""
 	if task := cmd.GetCreateTask().GetTask(); task != nil {
 		task.Tenant = tenant
 	}
@@ -44,7 +45,7 @@ func (s *Server) authorize(ctx context.Context, t *term, cmd *pb.Command) error 
 		return cmp.Or(s.authorizePolicy(ctx, cmd), s.authorizeHost(ctx, t, cmd))
 	}
 	err := s.asTask(ctx, cmd.Task, func(kv state.KV, task *pb.Task) error {
-		tenant = state.ActsAsTenant(task, cmd)
+		tenant, cmd.ByTenant = state.ActsAsTenant(task, cmd), task.Tenant != ""
 		return state.TaskMay(kv, task, cmd)
 	})
 	if err != nil {

@@ -30,8 +30,9 @@ const (
 
 // storedUsage is the leader's view of the bytes that volumes store.
 type storedUsage struct {
-	said map[string][]*pb.VolumeUsage     // latest report by host; used only by measureLive
-	over atomic.Pointer[map[string]error] // tenants over their quotas; nil: none
+	said map[string][]*pb.VolumeUsage      // latest report by host; used only by measureLive
+	over atomic.Pointer[map[string]error]  // tenants over their quotas; nil: none
+	used atomic.Pointer[map[string]uint64] // bytes by tenant; nil: not measured
 }
 
 // releasesAtOnce bounds the deferred merges that one measurement ends.
@@ -56,6 +57,7 @@ func (s *Server) measureLive(_ *leader.Term, now time.Duration) error {
 	})
 	if err != nil || len(quotas) == 0 {
 		t.live.over.Store(nil)
+		t.live.used.Store(nil)
 		return err
 	}
 	silent := s.askLive(&t.live, hosts)
@@ -89,6 +91,7 @@ func (s *Server) measureLive(_ *leader.Term, now time.Duration) error {
 		}
 	}
 	t.live.over.Store(&over)
+	t.live.used.Store(&used)
 	if len(release) > 0 {
 		err = s.propose(&pb.Housekeeping{ReleaseLayers: release[:min(len(release), releasesAtOnce)]})
 	}
@@ -138,4 +141,16 @@ func (s *Server) checkLive(t *term, cmd *pb.Command) (err error) {
 	}
 	bad := s.fsm.read(func(kv state.KV) { err = (*over)[state.VolumeByID(kv, id).GetTenant()] })
 	return cmp.Or(bad, err)
+}
+
+// tenants returns the tenants for a reply, with the figures that the state does not store.
+func (t *term) tenants(kv state.KV) []*pb.Tenant {
+	all := state.Tenants(kv)
+	state.CountVMs(kv, all)
+	if used := t.live.used.Load(); used != nil {
+		for _, x := range all {
+			x.StoredBytes = new((*used)[x.Name])
+		}
+	}
+	return all
 }

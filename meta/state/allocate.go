@@ -80,7 +80,7 @@ func (a *apply) checkChunkRoom(v *pb.Volume, fresh uint64) error {
 	if fresh == 0 {
 		return nil
 	}
-	if err := a.checkQuota(v.Tenant, 0, fresh); err != nil {
+	if err := a.legacyQuota(v.Tenant, 0, fresh); err != nil {
 		return err
 	}
 	thin := fresh

@@ -29,7 +29,7 @@ const (
 func Apply(kv KV, cmd *pb.Command) *pb.Result {
 	clock, now := clocks(kv, cmd)
 	expireSessions(kv, clock)
-	a := &apply{kv: kv, clock: clock, now: now, told: cmd.TimeUnixNs, who: cmd.Who}
+	a := &apply{kv: kv, clock: clock, now: now, told: cmd.TimeUnixNs, who: cmd.Who, notAdmin: cmd.NotAdmin, byTenant: cmd.ByTenant}
 	if op := cmd.GetHousekeeping(); op != nil {
 		res, err := a.housekeeping(op)
 		if err != nil {
@@ -79,6 +79,9 @@ type apply struct {
 	now   int64 // the cluster's wall-clock time, used for dates and deadlines
 	told  int64 // wall-clock time according to the nodes' own clocks
 	who   string
+
+	notAdmin bool // the minimum undelete period applies to the caller
+	byTenant bool // the caller is a tenant's user or task
 
 	task   *pb.Task // that sent the command, or nil
 	purged uint64   // chunks of the volumes that discardVolume has purged

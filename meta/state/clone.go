@@ -11,21 +11,30 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// clonesOf returns the names of a volume's clones, or only of one layer's if layer is not nil.
-func (a *apply) clonesOf(v *pb.Volume, layer *pb.Layer) (names []string) {
+// cloneVolumes returns a volume's clones, including deleted ones.
+func (a *apply) cloneVolumes(v *pb.Volume) (clones []*pb.Volume) {
 	a.kv.Scan(key(tOrigin, v.Id), nil, func(k, _ []byte) bool {
-		if c := VolumeByID(a.kv, u64(k[9:])); c != nil && (layer == nil || c.Origin.GetLayer() == layer.Id) {
-			if c.DeletedUnixNs > 0 {
-				names = append(names, fmt.Sprintf("%s (deleted; `cairn volume purge id:%d` removes it)", c.Name, c.Id))
-			} else {
-				names = append(names, c.Name)
-			}
-			if c.Parting && c.DeletedUnixNs == 0 {
-				names[len(names)-1] += " (being copied; it will be flattened automatically)"
-			}
+		if c := VolumeByID(a.kv, u64(k[9:])); c != nil {
+			clones = append(clones, c)
 		}
 		return true
 	})
+	return clones
+}
+
+// clonesOf returns the names of a volume's clones, or only of one layer's if layer is not nil.
+func (a *apply) clonesOf(v *pb.Volume, layer *pb.Layer) (names []string) {
+	for _, c := range a.cloneVolumes(v) {
+		switch {
+		case layer != nil && c.Origin.GetLayer() != layer.Id:
+		case c.DeletedUnixNs > 0:
+			names = append(names, fmt.Sprintf("%s (deleted; `cairn volume purge id:%d` removes it)", c.Name, c.Id))
+		case c.Parting:
+			names = append(names, c.Name+" (being copied; it will be flattened automatically)")
+		default:
+			names = append(names, c.Name)
+		}
+	}
 	return names
 }
 
@@ -74,8 +83,8 @@ func (a *apply) cloneVolume(op *pb.CloneVolume) (*pb.Result, error) {
 	}
 	v := &pb.Volume{Name: op.Name, SizeBytes: l.SizeBytes, ChunkBytes: o.ChunkBytes, Replicas: o.Replicas, ReplicasWanted: o.ReplicasWanted, Domain: o.Domain, Tenant: tenant,
 		CreatedUnixNs: a.now, Revision: 1, WrappedBy: wrappedBy, Origin: &pb.Origin{VolumeId: o.Id, Layer: l.Id, SizeBytes: l.SizeBytes}}
-	v.Parting = a.readsWithForeignKey(v)
-	if err := a.checkQuota(tenant, l.SizeBytes, a.toCopy(v)); err != nil {
+	v.Parting, v.Qos = a.readsWithForeignKey(v), a.inheritedQos(o, tenant)
+	if err := a.legacyQuota(tenant, l.SizeBytes, a.toCopy(v)); err != nil {
 		return nil, err
 	}
 	v.Id = next(a.kv, "volume")

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/cairnstore/cairn/proto/pb"
@@ -35,8 +36,12 @@ func (a *apply) cloneFor(o *pb.Volume, op *pb.CloneVolume) (tenant, wrappedBy st
 			wrappedBy = defaultKey
 		}
 	}
-	if op.WrappedBy != "" {
-		wrappedBy = op.WrappedBy
+	if op.WrappedBy != "" || FormatOf(a.kv) >= limitsFormat {
+		asked, err := a.keyForNew(tenant, op.WrappedBy)
+		if err != nil {
+			return "", "", err
+		}
+		wrappedBy = cmp.Or(asked, wrappedBy)
 	}
 	if wrappedBy != o.WrappedBy {
 		err = a.checkCanEncrypt(wrappedBy)

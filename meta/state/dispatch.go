@@ -110,6 +110,10 @@ func (a *apply) doVolume(cmd *pb.Command) (*pb.Result, error) {
 		return a.undeleteVolume(op.UndeleteVolume)
 	case *pb.Command_PurgeVolume:
 		return a.purgeVolume(op.PurgeVolume)
+	case *pb.Command_SetRetention:
+		if FormatOf(a.kv) >= retentionFormat {
+			return a.setRetention(op.SetRetention)
+		}
 	case *pb.Command_ShrinkVolume:
 		return a.shrinkVolume(op.ShrinkVolume)
 	case *pb.Command_UndoShrink:

@@ -81,6 +81,9 @@ func (a *apply) housekeeping(op *pb.Housekeeping) (*pb.Result, error) {
 		a.endMaintenances()
 	case a.postpone(v, due):
 	case v != nil && v.DeletedUnixNs > 0 && v.PurgeUnixNs <= a.now:
+		if a.awaitClones(v, due) {
+			break
+		}
 		if len(due) > 0 && u64(due[1:]) != uint64(dueAtOnceNs) {
 			a.kv.Delete(due)
 			a.event("volume %s, deleted %s, is purged: its retention period has expired", v.Name, stamp(v.DeletedUnixNs))

@@ -129,7 +129,7 @@ func (a *apply) keysRolledBack(v *pb.Volume, l *pb.Layer) {
 // expectKey records that a volume's header is about to be wrapped by a key. An unencrypted volume
 // counts as encrypted from here on, so every later writer looks for its header.
 func (a *apply) expectKey(v *pb.Volume, wrappedBy string) error {
-	if err := a.checkCanEncrypt(wrappedBy); err != nil {
+	if err := cmp.Or(a.checkRekey(v, wrappedBy), a.checkCanEncrypt(wrappedBy)); err != nil {
 		return err
 	}
 	if v.HolderSession != "" && !v.Maintenance && HostByName(a.kv, v.HolderHost).GetWraps()[wrappedBy] == "" {
@@ -138,7 +138,8 @@ func (a *apply) expectKey(v *pb.Volume, wrappedBy string) error {
 	}
 	if v.WrappedBy == "" {
 		if ChunkAt(a.kv, v.Id, uint32(ids.HeaderChunk)) == nil {
-			if err := a.checkChunkRoom(v, v.ChunkBytes*uint64(v.Replicas)); err != nil {
+			header := v.ChunkBytes * uint64(v.Replicas) // its allocation comes later, and must not fail
+			if err := cmp.Or(checkStorage(tenantNamed(a.kv, v.Tenant), 0, header), a.checkChunkRoom(v, header)); err != nil {
 				return err
 			}
 		}

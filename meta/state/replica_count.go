@@ -39,7 +39,8 @@ func Wanting(kv KV, after uint64, limit int) (out []*pb.Volume) {
 // domains have free space, or nil if the count cannot be raised.
 func MoreCopies(kv KV, v *pb.Volume, domains int) *pb.MoreCopies {
 	for n := min(v.ReplicasWanted, uint32(domains)); n > v.Replicas && v.DeletedUnixNs == 0; n-- {
-		if (&apply{kv: kv}).checkReplicas(v, n) == nil {
+		more := AllocatedBytes(v) * uint64(n-v.Replicas)
+		if checkStorage(tenantNamed(kv, v.Tenant), 0, more) == nil && (&apply{kv: kv}).checkReplicas(v, n) == nil {
 			return &pb.MoreCopies{VolumeId: v.Id, Replicas: n}
 		}
 	}

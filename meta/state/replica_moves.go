@@ -263,8 +263,8 @@ func (m *relocator) keep() {
 }
 
 // Leaving returns a copy of v in which each member is marked as leaving (its chunks must move
-// elsewhere) or kept (its host is in maintenance), and Metered is set. The marks appear in replies
-// only and are not stored.
+// elsewhere) or kept (its host is in maintenance), Metered is set, and the tenant's QoS limits apply.
+// The marks appear in replies only and are not stored.
 func Leaving(kv KV, v *pb.Volume) *pb.Volume {
 	if v == nil {
 		return nil
@@ -281,6 +281,7 @@ func MemberMarker(kv KV) func(*pb.Volume) {
 	byStore := map[string]marks{}
 	return func(v *pb.Volume) {
 		v.Metered = metered(kv, v)
+		limitToTenant(tenantNamed(kv, v.Tenant), v)
 		for _, m := range v.Members {
 			k, read := byStore[string(m.Store)]
 			if !read {

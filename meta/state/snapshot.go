@@ -180,13 +180,18 @@ func (a *apply) deleteSnapshot(op *pb.DeleteSnapshot) (*pb.Result, error) {
 	if err := a.checkNotOfVM(v, l); err != nil {
 		return nil, err
 	}
-	if names := a.clonesOf(v, l); len(names) > 0 {
+	names := a.clonesOf(v, l)
+	if len(names) > 0 && !a.onlyKeptClones(v, l) {
 		return nil, status.Errorf(status.Held, "snapshot %s of volume %s has clones that read from it: %s: flatten or remove them first", op.Name, v.Name, listed(names))
 	}
 	if err := CheckNotHeld(v, l); err != nil {
 		return nil, err
 	}
-	a.dropSnapshot(v, l)
+	if len(names) > 0 {
+		a.leaveToClones(v, l)
+	} else {
+		a.dropSnapshot(v, l)
+	}
 	put(a.kv, key(tVolume, v.Id), v)
 	return &pb.Result{Volume: v}, nil
 }
@@ -211,7 +216,7 @@ func (a *apply) rollbackVolume(op *pb.RollbackVolume) (*pb.Result, error) {
 		return nil, status.Errorf(status.Conflict, "volume %s has a shrink that can be undone: undo it or make it final before you roll back", v.Name)
 	}
 	if more := int64(l.SizeBytes) - int64(v.SizeBytes); more > 0 {
-		if err := a.checkQuota(v.Tenant, uint64(more), 0); err != nil {
+		if err := a.legacyQuota(v.Tenant, uint64(more), 0); err != nil {
 			return nil, err
 		}
 	}

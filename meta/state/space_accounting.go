@@ -17,6 +17,7 @@ var poolKey = key(tMeta, "pool")
 // charge is one volume's contribution to the accounting rows.
 type charge struct {
 	logical, physical, volumes, deletedLogical uint64 // added to its tenant's row
+	snapshots                                  uint64 // likewise, from limitsFormat on
 	thick, thickPlaced, deletedPlaced          uint64 // added to the pool's row
 }
 
@@ -27,6 +28,11 @@ func chargeOf(v *pb.Volume) (c charge) {
 		return c
 	}
 	c.logical, c.physical, c.volumes = v.SizeBytes, placed(v), 1
+	for _, l := range v.Layers {
+		if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT {
+			c.snapshots++
+		}
+	}
 	if v.DeletedUnixNs > 0 {
 		c.deletedLogical, c.deletedPlaced = c.logical, c.physical
 	}
@@ -40,6 +46,9 @@ func chargeOf(v *pb.Volume) (c charge) {
 // volume does not exist.
 func recount(kv KV, old, v *pb.Volume) {
 	was, is := chargeOf(old), chargeOf(v)
+	if was.snapshots+is.snapshots > 0 && FormatOf(kv) < limitsFormat {
+		was.snapshots, is.snapshots = 0, 0
+	}
 	if was == is && old.GetTenant() == v.GetTenant() {
 		return
 	}
@@ -65,6 +74,7 @@ func countTenant(kv KV, name string, was, is charge) {
 	t.LogicalBytes += is.logical - was.logical
 	t.PhysicalBytes += is.physical - was.physical
 	t.Volumes += is.volumes - was.volumes
+	t.Snapshots += is.snapshots - was.snapshots
 	t.DeletedBytes += is.deletedLogical - was.deletedLogical
 	if t.Volumes == 0 && t.LogicalQuotaBytes == 0 && t.PhysicalQuotaBytes == 0 && (name == "" || FormatOf(kv) < 6) {
 		kv.Delete(k)
@@ -151,18 +161,17 @@ func (a *apply) checkReserved(moreThick, moreThin, most uint64) error {
 }
 
 // checkMore checks the additional space that a change of a volume allocates or reserves against the
-// tenant's quotas and the reservations of thick volumes. v is the volume after the change. Before
+// reservations of thick volumes, and with legacyQuota. v is the volume after the change. Before
 // state version 3, only the logical size was checked against a quota.
 func (a *apply) checkMore(old, v *pb.Volume) error {
 	if FormatOf(a.kv) < 3 {
-		return a.checkQuota(v.Tenant, max(old.SizeBytes, v.SizeBytes)-old.SizeBytes, 0)
+		return a.legacyQuota(v.Tenant, max(old.SizeBytes, v.SizeBytes)-old.SizeBytes, 0)
 	}
 	was, is := chargeOf(old), chargeOf(v)
-	more := func(was, is uint64) uint64 { return max(was, is) - was }
-	if err := a.checkQuota(v.Tenant, more(was.logical, is.logical), more(was.physical, is.physical)); err != nil {
+	if err := a.legacyQuota(v.Tenant, growth(was.logical, is.logical), growth(was.physical, is.physical)); err != nil {
 		return err
 	}
-	thick, thin := more(was.thick, is.thick), more(was.physical-was.thickPlaced, is.physical-is.thickPlaced)
+	thick, thin := growth(was.thick, is.thick), growth(was.physical-was.thickPlaced, is.physical-is.thickPlaced)
 	if thick+thin == 0 {
 		return nil
 	}

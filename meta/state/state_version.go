@@ -50,6 +50,9 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 	if cmd.GetDescribeStore() != nil || len(cmd.GetRetireStore().GetSuccessor()) > 0 {
 		return disksFormat
 	}
+	if setsLimits(cmd.GetSetTenant()) {
+		return limitsFormat
+	}
 	if isRepositoryCommand(cmd) {
 		return repositoryFormat
 	}
@@ -100,6 +103,8 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 		if op := cmd.GetCloneVolume(); op.Tenant != nil || op.WrappedBy != "" {
 			return 6
 		}
+	case *pb.Command_SetRetention:
+		return retentionFormat
 	case *pb.Command_AdoptKey:
 		return fingerprintFormat
 	case *pb.Command_ChargeChunks:
@@ -173,6 +178,12 @@ func (a *apply) raiseFormat(to uint32) {
 		}
 		if now == 1 && to >= followFormat { // only a new cluster rises from the first version in one step
 			a.followByDefault()
+		}
+		if now == 1 && to >= retentionFormat {
+			a.kv.Set(retentionKey, put64(newClusterRetention))
+		}
+		if now < limitsFormat && to >= limitsFormat {
+			a.countAllSnapshots()
 		}
 		a.kv.Set(formatKey, put64(uint64(to)))
 		a.event("state version %d is in use: metadata nodes that support only version %d can no longer start", to, now)

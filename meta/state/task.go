@@ -175,10 +175,12 @@ func (a *apply) createTask(from *pb.Task, creator string) (*pb.Result, error) {
 	if len(hosts) == 0 {
 		return nil, status.Errorf(status.Unsupported, "no host can run tasks: upgrade the hosts")
 	}
-	for _, k := range t.Scope.GetKeys() {
-		if err := a.checkCanEncrypt(k); err != nil {
+	for i, asked := range t.Scope.GetKeys() {
+		k, err := a.keyForNew(t.Tenant, asked)
+		if err := cmp.Or(err, a.checkCanEncrypt(k)); err != nil {
 			return nil, err
 		}
+		t.Scope.Keys[i] = k
 	}
 	if _, err := TaskHosts(a.kv, t, hosts); err != nil {
 		return nil, cmp.Or(a.checkNeedsOldHost(t), err)

@@ -21,7 +21,7 @@ func (a *apply) checkTenant(name string) error {
 	}
 	var bound []string
 	for _, t := range Tenants(a.kv) {
-		if t.LogicalQuotaBytes+t.PhysicalQuotaBytes+t.MemoryQuotaBytes+uint64(t.CpuQuota) > 0 {
+		if t.LogicalQuotaBytes+t.PhysicalQuotaBytes+t.MemoryQuotaBytes+uint64(t.CpuQuota)+t.VolumeQuota+t.SnapshotQuota+t.VmQuota > 0 {
 			bound = append(bound, t.Name)
 		}
 	}
@@ -76,7 +76,7 @@ func (a *apply) giveTo(v *pb.Volume, tenant string) error {
 	}
 	v.Tenant = tenant
 	v.Parting = a.readsWithForeignKey(v)
-	if err := a.checkQuota(tenant, c.logical, c.physical+a.toCopy(v)); err != nil {
+	if err := a.legacyQuota(tenant, c.logical, c.physical+a.toCopy(v)); err != nil {
 		return err
 	}
 	if tenant == "" {
@@ -96,6 +96,9 @@ func (a *apply) setTenant(op *pb.SetTenant) (*pb.Result, error) {
 	}
 	k := key(tTenant, op.Tenant)
 	t := cmp.Or(one[pb.Tenant](a.kv, k), &pb.Tenant{Name: op.Tenant})
+	if err := checkQos(&pb.Qos{BytesPerSecondMax: op.GetBytesPerSecondMax()}); err != nil && FormatOf(a.kv) >= limitsFormat {
+		return nil, err
+	}
 	t.LogicalQuotaBytes, t.PhysicalQuotaBytes = op.LogicalQuotaBytes, op.PhysicalQuotaBytes
 	if w := op.WrappedBy; w != nil && *w != t.WrappedBy {
 		if err := a.checkCanEncrypt(*w); err != nil {
@@ -107,6 +110,7 @@ func (a *apply) setTenant(op *pb.SetTenant) (*pb.Result, error) {
 			a.event("tenant %s: new volumes are encrypted, with key %s", t.Name, *w)
 		}
 	}
+	a.setLimits(t, op)
 	if op.CpuQuota != nil {
 		t.CpuQuota = *op.CpuQuota
 	}
@@ -125,12 +129,12 @@ func (a *apply) setTenant(op *pb.SetTenant) (*pb.Result, error) {
 	return &pb.Result{}, nil
 }
 
-// checkQuota refuses additional usage that would exceed a tenant's storage quotas.
-func (a *apply) checkQuota(tenant string, moreLogical, morePhysical uint64) error {
-	t := one[pb.Tenant](a.kv, key(tTenant, tenant))
+// checkStorage refuses additional usage that would exceed the storage quotas of t, which may be nil.
+func checkStorage(t *pb.Tenant, moreLogical, morePhysical uint64) error {
 	if t == nil {
 		return nil
 	}
+	tenant := t.Name
 	if q := t.LogicalQuotaBytes; q > 0 && moreLogical > 0 && t.LogicalBytes+moreLogical > q {
 		return status.Errorf(status.NoSpace, "tenant %s would have %s of volumes, over its quota of %s (%s are deleted but not yet purged): purge "+
 			"or shrink volumes, or raise the quota with `cairn tenant set`", tenant, ids.FormatSize(t.LogicalBytes+moreLogical), ids.FormatSize(q), ids.FormatSize(t.DeletedBytes))

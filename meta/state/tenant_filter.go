@@ -50,11 +50,9 @@ func Theirs(kv KV, tenant string, req *pb.QueryRequest, rep *pb.QueryReply, rows
 			n.Tenants = []string{tenant}
 		}
 	case *pb.QueryRequest_Tenants:
-		t := one[pb.Tenant](kv, key(tTenant, tenant))
-		rep.Tenants, rep.Pool = nil, &pb.Pool{LogicalBytes: t.GetLogicalBytes(), PlacedBytes: t.GetPhysicalBytes()}
-		if t != nil {
-			rep.Tenants = []*pb.Tenant{t}
-		}
+		t := tenantNamed(kv, tenant)
+		rep.Pool = &pb.Pool{LogicalBytes: t.GetLogicalBytes(), PlacedBytes: t.GetPhysicalBytes()}
+		rep.Tenants = slices.DeleteFunc(rep.Tenants, func(t *pb.Tenant) bool { return t.Name != tenant })
 	}
 	return nil
 }

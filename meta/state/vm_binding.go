@@ -98,7 +98,7 @@ func (a *apply) bind(op *pb.BindVM, handed bool) (*pb.Result, error) {
 	if err := checkMotion(old, vm, handed); err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(a.checkVMQuota(old, vm), a.checkRoom(old, vm)); err != nil {
+	if err := cmp.Or(a.legacyVMQuota(old, vm), a.checkRoom(old, vm)); err != nil {
 		return nil, err
 	}
 	if q := vm.Queue; q.GetStep() == StepQueued && q.SinceUnixNs == 0 {

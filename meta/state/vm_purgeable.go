@@ -18,17 +18,16 @@ const maxPurgedForQuota = 64
 // isPurgeable reports whether v is a deleted auxiliary volume that one command can purge.
 func (a *apply) isPurgeable(v *pb.Volume) bool {
 	_, auxiliary := v.GetTags()[AuxiliaryTag]
-	return auxiliary && v.DeletedUnixNs > 0 && v.ChunkCount < purgeChunks && FormatOf(a.kv) >= wholeVMFormat
+	return auxiliary && v.DeletedUnixNs > 0 && v.ChunkCount < purgeChunks && FormatOf(a.kv) >= wholeVMFormat &&
+		!a.isProtected(v) && a.afterClones(v) == 0
 }
 
 // purgeableClones returns the clones of a volume if all of them are purgeable, and otherwise nil.
-func (a *apply) purgeableClones(v *pb.Volume) (clones []*pb.Volume) {
-	a.kv.Scan(key(tOrigin, v.Id), nil, func(k, _ []byte) bool {
-		if clones = append(clones, VolumeByID(a.kv, u64(k[9:]))); !a.isPurgeable(clones[len(clones)-1]) {
-			clones = nil
-		}
-		return clones != nil
-	})
+func (a *apply) purgeableClones(v *pb.Volume) []*pb.Volume {
+	clones := a.cloneVolumes(v)
+	if slices.ContainsFunc(clones, func(c *pb.Volume) bool { return !a.isPurgeable(c) }) {
+		return nil
+	}
 	return clones
 }
 
@@ -47,11 +46,11 @@ func (a *apply) purgeEarly(volumes []*pb.Volume) {
 	}
 }
 
-// doWithinQuota is do. If a new or larger volume, or a new chunk, fits into its tenant's quota only
+// doWithinQuota is withinLimits. If a new or larger volume, or a new chunk, fits into its tenant's quota only
 // without some purgeable volumes, it purges those: the largest first, which are discs, and then the oldest.
 // It spares those that are kept for longer than the default.
 func (a *apply) doWithinQuota(cmd *pb.Command) (*pb.Result, error) {
-	res, refusal := a.do(cmd)
+	res, refusal := a.withinLimits(cmd)
 	if status.Of(refusal) != status.NoSpace {
 		return res, refusal
 	}
@@ -66,7 +65,7 @@ func (a *apply) doWithinQuota(cmd *pb.Command) (*pb.Result, error) {
 		err := refusal
 		for i := 0; i < min(len(spare), maxPurgedForQuota) && status.Of(err) == status.NoSpace; i++ {
 			a.purgeEarly(spare[i : i+1])
-			res, err = a.do(cmd)
+			res, err = a.withinLimits(cmd)
 		}
 		return err
 	})
@@ -84,13 +83,13 @@ func (a *apply) purgeableInQuota(cmd *pb.Command) []*pb.Volume {
 	}
 	id, chunks := ChunksWanted(cmd)
 	if chunks == 0 {
-		if t := one[pb.Tenant](a.kv, key(tTenant, a.chargedFor(cmd))); t.GetLogicalQuotaBytes() > 0 {
+		if t := one[pb.Tenant](a.kv, key(tTenant, a.chargedFor(cmd))); t.GetLogicalQuotaBytes() > 0 || t.GetVolumeQuota() > 0 {
 			return a.purgeableOf(t)
 		}
 		return nil
 	}
 	v := VolumeByID(a.kv, id)
-	if a.checkQuota(v.GetTenant(), 0, uint64(chunks)*v.GetChunkBytes()*uint64(v.GetReplicas())) == nil || owningTask(a.kv, v.Owner).GetPolicy() != "" {
+	if checkStorage(tenantNamed(a.kv, v.GetTenant()), 0, uint64(chunks)*v.GetChunkBytes()*uint64(v.GetReplicas())) == nil || owningTask(a.kv, v.Owner).GetPolicy() != "" {
 		return nil
 	}
 	return slices.DeleteFunc(a.purgeableOf(one[pb.Tenant](a.kv, key(tTenant, v.Tenant))), func(v *pb.Volume) bool { return placed(v) == 0 })

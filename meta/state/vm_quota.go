@@ -31,9 +31,9 @@ func (a *apply) countVMs() {
 	}
 }
 
-// checkVMQuota refuses to start or grow a VM beyond its tenant's quotas.
-func (a *apply) checkVMQuota(old, vm *pb.VM) error {
-	format := FormatOf(a.kv)
+// checkVMSizes refuses to start or grow a VM beyond its tenant's quotas.
+func checkVMSizes(kv KV, old, vm *pb.VM) error {
+	format := FormatOf(kv)
 	size := func(vm *pb.VM) (uint64, uint64) {
 		if cpus, memory := Counted(vm); format >= machinesFormat {
 			return uint64(cpus), memory
@@ -46,11 +46,11 @@ func (a *apply) checkVMQuota(old, vm *pb.VM) error {
 		return nil
 	}
 	tenant := vm.Needs.Tenant
-	t := one[pb.Tenant](a.kv, key(tTenant, tenant))
+	t := tenantNamed(kv, tenant)
 	if t.GetCpuQuota() == 0 && t.GetMemoryQuotaBytes() == 0 {
 		return nil
 	}
-	for _, o := range indexed(a.kv, key(tOfTenant, tenant, "\x00")) {
+	for _, o := range indexed(kv, key(tOfTenant, tenant, "\x00")) {
 		if o.Name == vm.Name {
 			continue
 		}
@@ -87,7 +87,7 @@ func checkVMTotals(t *pb.Tenant, cpus, memory uint64) error {
 	return nil
 }
 
-// IsOverVMQuota reports whether a command was refused by checkVMQuota, so that no other host helps.
+// IsOverVMQuota reports whether a command was refused by checkVMSizes, so that no other host helps.
 func IsOverVMQuota(err error) bool {
 	return status.Of(err) == status.NoSpace && strings.Contains(err.Error(), " would have VMs with ")
 }

@@ -50,7 +50,7 @@ func (a *apply) putVM(op *pb.PutVM) (*pb.Result, error) {
 		vm.Id = old.GetId()
 	}
 	a.setOverhead(old, vm)
-	if err := cmp.Or(a.ownVM(old, vm), a.checkVM(vm), a.checkTransports(vm), a.setHardware(old, vm), checkStep(vm), checkMotion(old, vm, false), a.checkVMQuota(old, vm), a.setNICs(old, vm), a.setGuest(old, vm), a.checkRoom(old, vm)); err != nil {
+	if err := cmp.Or(a.ownVM(old, vm), a.checkVM(vm), a.checkTransports(vm), a.setHardware(old, vm), checkStep(vm), checkMotion(old, vm, false), a.legacyVMQuota(old, vm), a.setNICs(old, vm), a.setGuest(old, vm), a.checkRoom(old, vm)); err != nil {
 		return nil, err
 	}
 	a.storeVM(old, vm)
@@ -78,7 +78,7 @@ func (a *apply) deleteVM(op *pb.DeleteVM) (*pb.Result, error) {
 	a.unindexVM(vm)
 	a.kv.Delete(key(tVM, op.Name))
 	if undoable {
-		return a.keepDeletedVM(vm, op.KeepSeconds), nil
+		return a.keepDeletedVM(vm, a.vmKeepSeconds(vm, op)), nil
 	}
 	a.event("VM %s removed", op.Name)
 	return &pb.Result{Vm: vm}, nil

@@ -124,12 +124,14 @@ func (a *apply) create(op *pb.CreateVolume, names []string) ([]*pb.Volume, error
 	if err := checkSize(op.SizeBytes); err != nil {
 		return nil, err
 	}
-	v := &pb.Volume{SizeBytes: op.SizeBytes, ChunkBytes: op.ChunkBytes, Replicas: op.Replicas, Domain: op.Domain,
-		Tenant: op.Tenant, Tags: op.Tags, Thick: op.Thick, Qos: op.Qos, WrappedBy: cmp.Or(op.WrappedBy, a.wrappedFor(op.Tenant))}
-	if err := a.checkCanEncrypt(v.WrappedBy); err != nil {
+	wrappedBy, err := a.keyForNew(op.Tenant, op.WrappedBy)
+	if err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(checkTags(op.Tags), checkQos(op.Qos)); err != nil {
+	v := &pb.Volume{SizeBytes: op.SizeBytes, ChunkBytes: op.ChunkBytes, Replicas: op.Replicas, Domain: op.Domain,
+		Tenant: op.Tenant, Tags: op.Tags, Thick: op.Thick, Qos: op.Qos, WrappedBy: wrappedBy}
+	v.Unfinished = op.Tags[PartOfTag] != "" && FormatOf(a.kv) >= retentionFormat
+	if err := cmp.Or(a.checkCanEncrypt(v.WrappedBy), checkTags(op.Tags), checkQos(op.Qos)); err != nil {
 		return nil, err
 	}
 	if op.Tenant != "" && !validName(op.Tenant) {
@@ -170,7 +172,7 @@ func (a *apply) create(op *pb.CreateVolume, names []string) ([]*pb.Volume, error
 			return nil, status.Errorf(status.Exists, "volume %s already exists: choose another name", name)
 		}
 	}
-	if err := cmp.Or(a.checkQuota(v.Tenant, n*v.SizeBytes, 0), a.checkThick(n*chargeOf(v).thick, 0)); err != nil {
+	if err := cmp.Or(a.legacyQuota(v.Tenant, n*v.SizeBytes, 0), a.checkThick(n*chargeOf(v).thick, 0)); err != nil {
 		return nil, err
 	}
 	made := make([]*pb.Volume, 0, n)
@@ -212,7 +214,7 @@ func (a *apply) renameVolume(op *pb.RenameVolume) (*pb.Result, error) {
 		}
 	}
 	a.kv.Delete(key(tName, old))
-	v.Name = op.Name
+	v.Name, v.Unfinished = op.Name, false
 	a.kv.Set(key(tName, v.Name), put64(v.Id))
 	put(a.kv, key(tVolume, v.Id), v)
 	a.event("volume %s renamed to %s", old, v.Name)
@@ -239,7 +241,7 @@ func (a *apply) resizeVolume(op *pb.ResizeVolume) (*pb.Result, error) {
 		if v.Thick {
 			thick = more * uint64(v.Replicas)
 		}
-		if err := cmp.Or(a.checkGrow(v), a.checkQuota(v.Tenant, more, 0), a.checkThick(thick, 0)); err != nil {
+		if err := cmp.Or(a.checkGrow(v), a.legacyQuota(v.Tenant, more, 0), a.checkThick(thick, 0)); err != nil {
 			return nil, err
 		}
 	}

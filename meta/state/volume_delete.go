@@ -80,7 +80,7 @@ func (a *apply) deleteVolume(op *pb.DeleteVolume) (*pb.Result, error) {
 		return nil, err
 	}
 	purgeable := a.purgeableClones(v)
-	if err := a.checkNoClones(v); err != nil && purgeable == nil {
+	if err := a.checkNoClones(v); err != nil && purgeable == nil && !a.onlyKeptClones(v, nil) {
 		return nil, err
 	}
 	keep, err := keepNs(op.KeepSeconds)
@@ -92,9 +92,10 @@ func (a *apply) deleteVolume(op *pb.DeleteVolume) (*pb.Result, error) {
 		v = VolumeByID(a.kv, v.Id) // it may have lost a snapshot with its last clone
 	}
 	a.kv.Delete(key(tName, v.Name))
-	v.DeletedUnixNs, v.PurgeUnixNs = max(a.now, 1), max(a.now+keep, 1)
+	v.DeletedUnixNs, v.PurgeUnixNs = max(a.now, 1), a.volumePurgeTime(v, keep, op.Discard)
+	v.Prolonged = v.PurgeUnixNs > max(a.now+keep, 1)
 	put(a.kv, key(tVolume, v.Id), v)
-	if keep > 0 {
+	if keep > 0 || v.Prolonged {
 		a.kv.Set(key(tDue, uint64(v.PurgeUnixNs), v.Id), []byte{})
 		a.event("volume %s removed: it can be undeleted until %s as id:%d", v.Name, stamp(v.PurgeUnixNs), v.Id)
 		return &pb.Result{Volume: v}, nil
@@ -151,8 +152,11 @@ func (a *apply) undeleteVolume(op *pb.UndeleteVolume) (*pb.Result, error) {
 	if v.PurgeUnixNs <= a.now {
 		return nil, status.Errorf(status.NotFound, "volume %s cannot be undeleted: its purge began at %s", v.Name, stamp(v.PurgeUnixNs))
 	}
+	if err := a.checkParentLives(v); err != nil {
+		return nil, err
+	}
 	a.kv.Delete(key(tDue, uint64(v.PurgeUnixNs), v.Id))
-	v.Name, v.DeletedUnixNs, v.PurgeUnixNs = name, 0, 0
+	v.Name, v.DeletedUnixNs, v.PurgeUnixNs, v.Prolonged = name, 0, 0, false
 	if v.ShrunkFrom > 0 && FormatOf(a.kv) >= resumeShrinkFormat { // housekeeping drops this deadline of a deleted volume
 		a.kv.Set(key(tDue, uint64(v.UndoUnixNs), v.Id), []byte{})
 	}
@@ -165,6 +169,9 @@ func (a *apply) undeleteVolume(op *pb.UndeleteVolume) (*pb.Result, error) {
 func (a *apply) purgeVolume(op *pb.PurgeVolume) (*pb.Result, error) {
 	v, err := a.deleted(op.Volume)
 	if err != nil {
+		return nil, err
+	}
+	if err := a.checkNoClones(v); err != nil {
 		return nil, err
 	}
 	a.kv.Delete(key(tDue, uint64(v.PurgeUnixNs), v.Id))

@@ -59,7 +59,7 @@ func (a *apply) shrinkVolume(op *pb.ShrinkVolume) (*pb.Result, error) {
 	}
 	from := v.SizeBytes
 	v.ShrunkFrom = max(v.ShrunkFrom, v.SizeBytes)
-	until := max(a.now+keep, 1)
+	until := max(a.now+a.protectTail(v, op, keep), 1)
 	if FormatOf(a.kv) >= 4 { // keep the undo period of an earlier shrink
 		until = max(until, v.UndoUnixNs)
 	}
@@ -94,14 +94,17 @@ func (a *apply) undoShrink(op *pb.UndoShrink) (*pb.Result, error) {
 		return nil, err
 	}
 	if op.Forget {
-		v.UndoUnixNs = max(a.now, 1)
+		if err := a.checkMayForget(v); err != nil {
+			return nil, err
+		}
+		v.UndoUnixNs, v.TailKeptUnixNs = max(a.now, 1), 0
 		a.kv.Set(key(tDue, uint64(v.UndoUnixNs), v.Id), []byte{})
 		put(a.kv, key(tVolume, v.Id), v)
 		a.event("volume %s: its shrink is final", v.Name)
 		return &pb.Result{Volume: v}, nil
 	}
 	old := proto.Clone(v).(*pb.Volume)
-	v.SizeBytes, v.ShrunkFrom, v.UndoUnixNs = v.ShrunkFrom, 0, 0
+	v.SizeBytes, v.ShrunkFrom, v.UndoUnixNs, v.TailKeptUnixNs = v.ShrunkFrom, 0, 0, 0
 	if err := a.checkMore(old, v); err != nil {
 		return nil, err
 	}

@@ -81,6 +81,9 @@ func (c *cluster) audit() {
 		}
 		placed := n * v.ChunkBytes * uint64(v.Replicas)
 		t.Volumes++
+		if n := CountSnapshots(v); FormatOf(c.kv) >= limitsFormat {
+			t.Snapshots += uint64(n.Users + n.Clones + n.Others)
+		}
 		t.LogicalBytes += v.SizeBytes
 		t.PhysicalBytes += placed
 		pool.LogicalBytes += v.SizeBytes

@@ -74,7 +74,7 @@ func (a *apply) updateVolume(op *pb.UpdateVolume) (*pb.Result, error) {
 			return nil, err
 		}
 	}
-	v.Tags = tags
+	v.Tags, v.Unfinished = tags, v.Unfinished && tags[PartOfTag] != ""
 	if op.Qos != nil {
 		if v.Qos = op.Qos; proto.Equal(v.Qos, &pb.Qos{}) {
 			v.Qos = nil

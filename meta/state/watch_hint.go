@@ -41,6 +41,10 @@ func Hint(k, old, val []byte) *pb.Change {
 			return nil
 		}
 		return &pb.Change{What: &pb.Change_Waste{Waste: bytes.Clone(k[1:17])}}
+	case tMeta:
+		if string(k[1:]) == qosChanges {
+			return &pb.Change{What: &pb.Change_Volume{}} // id 0 stands for all
+		}
 	case tTenant:
 		return &pb.Change{What: &pb.Change_Tenant{Tenant: string(k[1:])}, Gone: gone}
 	}

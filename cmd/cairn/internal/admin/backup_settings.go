@@ -11,6 +11,7 @@ import (
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/chunk/vault"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -19,7 +20,7 @@ import (
 func settingsOf(v *pb.Volume) *backup.VolumeSettings {
 	tags := maps.Clone(v.Tags)
 	maps.DeleteFunc(tags, func(name, _ string) bool { return describesIdentity(name) })
-	q := v.Qos
+	q := state.OwnQos(v)
 	return &backup.VolumeSettings{Replicas: max(v.Replicas, v.ReplicasWanted), Domain: v.Domain, Tenant: v.Tenant, Thick: v.Thick, Key: v.WrappedBy, Tags: tags,
 		QoS: backup.VolumeQoS{MaxIOPS: q.GetIopsMax(), MinIOPS: q.GetIopsMin(), MaxBandwidth: q.GetBytesPerSecondMax(), MinBandwidth: q.GetBytesPerSecondMin(), BurstMs: q.GetBurstMs()}}
 }
@@ -49,13 +50,14 @@ func (s BackupService) restoredVolume(ctx context.Context, r RestoreBackup, was 
 		}
 	}
 	switch {
+	case v.WrappedBy != "" && (r.Key == "" || r.Key == vault.Default): // the tenant's key
 	case r.Key != "":
 		v.WrappedBy = r.Key
 	case r.Unencrypted || was.Key == "":
 	case v.Tenant == was.Tenant:
 		v.WrappedBy = was.Key
 	default:
-		v.WrappedBy = cmp.Or(v.WrappedBy, vault.Default)
+		v.WrappedBy = vault.Default
 	}
 	return v, nil
 }

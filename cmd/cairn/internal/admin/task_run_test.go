@@ -300,7 +300,7 @@ func TestRekeyWithoutAKeyKeepsThatOfAnEarlierTask(t *testing.T) {
 	first := rekey("old")
 	var args rekeyArgs
 	m.must(newTaskRun(s, first).Arguments(&args))
-	if key := args.keyFor(&pb.Volume{WrappedBy: "new"}); key != "new" || rekey("new").Id != first.Id {
+	if key, _ := state.KeyForRekey(nil, &pb.Volume{WrappedBy: "new"}, args.Key, false); key != "new" || rekey("new").Id != first.Id {
 		t.Errorf("the task moves the volume to key %s, or is not joined", key)
 	}
 }

@@ -13,7 +13,9 @@ import (
 
 func viewTenant(t *pb.Tenant) health.Tenant {
 	return health.Tenant{Name: t.Name, Volumes: t.Volumes, CPUQuota: t.CpuQuota, MemoryQuota: t.MemoryQuotaBytes, Logical: t.LogicalBytes, LogicalQuota: t.LogicalQuotaBytes,
-		Physical: t.PhysicalBytes, PhysicalQuota: t.PhysicalQuotaBytes, Deleted: t.DeletedBytes}
+		Physical: t.PhysicalBytes, PhysicalQuota: t.PhysicalQuotaBytes, Deleted: t.DeletedBytes, Stored: t.StoredBytes, Key: t.WrappedBy,
+		VolumeQuota: t.VolumeQuota, Snapshots: t.Snapshots, SnapshotQuota: t.SnapshotQuota, VMs: t.Vms, VMCountQuota: t.VmQuota,
+		MaxIOPS: t.IopsMax, MaxBandwidth: t.BytesPerSecondMax}
 }
 
 // List returns the tenants with their usage and quotas.
@@ -26,6 +28,20 @@ func (s TenantService) List(ctx context.Context) ([]health.Tenant, error) {
 	return out, err
 }
 
+// named returns a tenant, or nil if it does not exist or name is "".
+func (s TenantService) named(ctx context.Context, name string) (*pb.Tenant, error) {
+	if name == "" {
+		return nil, nil
+	}
+	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}})
+	for _, t := range rep.GetTenants() {
+		if t.Name == name {
+			return t, nil
+		}
+	}
+	return nil, err
+}
+
 // SetTenant describes changes to a tenant. A nil field keeps its current value, and zero
 // removes the quota.
 type SetTenant struct {
@@ -33,6 +49,8 @@ type SetTenant struct {
 	LogicalBytes, PhysicalBytes *uint64
 	CPUs                        *uint32
 	MemoryBytes                 *uint64
+	Volumes, Snapshots, VMs     *uint64
+	MaxIOPS, MaxBandwidth       *uint64 // for each volume
 	WrappedBy                   *string // encryption key for the tenant's new volumes; "": none
 }
 
@@ -49,6 +67,7 @@ func (s TenantService) Set(ctx context.Context, r SetTenant) error {
 		}
 	}
 	op := &pb.SetTenant{Tenant: r.Name, WrappedBy: r.WrappedBy, CpuQuota: r.CPUs, MemoryQuotaBytes: r.MemoryBytes,
+		VolumeQuota: r.Volumes, SnapshotQuota: r.Snapshots, VmQuota: r.VMs, IopsMax: r.MaxIOPS, BytesPerSecondMax: r.MaxBandwidth,
 		LogicalQuotaBytes: valueOr(r.LogicalBytes, current.LogicalQuota), PhysicalQuotaBytes: valueOr(r.PhysicalBytes, current.PhysicalQuota)}
 	return s.Do(ctx, &pb.Command{Op: &pb.Command_SetTenant{SetTenant: op}})
 }
@@ -63,7 +82,7 @@ func (s TenantService) Remove(ctx context.Context, name string) error {
 func NewTenant(ts []health.Tenant, name string, volumes int) string {
 	var bound []string
 	for _, t := range ts {
-		has := t.LogicalQuota+t.PhysicalQuota+t.MemoryQuota+uint64(t.CPUQuota) > 0
+		has := t.LogicalQuota+t.PhysicalQuota+t.MemoryQuota+uint64(t.CPUQuota)+t.VolumeQuota+t.SnapshotQuota+t.VMCountQuota > 0
 		switch {
 		case t.Name == name && (has || t.Volumes > uint64(volumes)):
 			return ""

@@ -21,7 +21,11 @@ func (s VMService) Remove(ctx context.Context, name string, keep time.Duration) 
 		return err
 	}
 	if d := res.DeletedVm; d != nil {
-		s.Say("VM %s has been removed; you can restore it with `cairn vm undelete id:%d` until %s", name, d.Vm.Id, units.Time(d.PurgeUnixNs))
+		why := ""
+		if d.PurgeUnixNs-d.DeletedUnixNs > units.Seconds(keep)*1e9 {
+			why = keptLonger
+		}
+		s.Say("VM %s has been removed; you can restore it with `cairn vm undelete id:%d` until %s%s", name, d.Vm.Id, units.Time(d.PurgeUnixNs), why)
 	} else if keep > 0 {
 		s.Say("VM %s has been removed; only VMs that are removed after `cairn upgrade finish` can be undeleted", name)
 	}

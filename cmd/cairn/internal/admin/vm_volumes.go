@@ -138,7 +138,7 @@ func (s VMService) createSeed(ctx context.Context, vm *pb.VM, content seed.Seed,
 		err = s.renewSeed(whole, res.Vm)
 	}
 	if err != nil {
-		_, derr := do(&pb.Command{Op: &pb.Command_DeleteVm{DeleteVm: &pb.DeleteVM{Name: vm.Name}}})
+		_, derr := do(&pb.Command{Op: &pb.Command_DeleteVm{DeleteVm: &pb.DeleteVM{Name: vm.Name, Discard: true}}})
 		return nil, errors.Join(err, derr)
 	}
 	return res.Vm, nil

@@ -61,7 +61,7 @@ func (f failFastWriter) WriteAt(p []byte, off int64) (int, error) {
 const partSuffix = ".part"
 
 // partOf is the tag of a volume that is being filled. Its value is the final name.
-const partOf = "part-of"
+const partOf = state.PartOfTag
 
 // partName returns the temporary name of a volume. Later tries get a number, in case an unrelated
 // volume has that name.
@@ -265,7 +265,7 @@ func (s VolumeService) discardNow(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	return s.Do(ctx, &pb.Command{Op: &pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{Volume: name}}})
+	return s.Do(ctx, &pb.Command{Op: &pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{Volume: name, Discard: true}}})
 }
 
 // writePiece writes the runs of blocks in buf that are not all zeros.

@@ -123,10 +123,15 @@ func (s VolumeService) shrink(ctx context.Context, v *pb.Volume, r *pb.ShrinkVol
 	err := s.WhileAttached(ctx, v.Name, func(host string) error {
 		return metaclient.TellHost(ctx, s.Meta, host, pb.HostControlClient.ShrinkVolume, r)
 	})
-	if err == nil {
-		s.Say("volume %s is now %s; `cairn volume undo-shrink %s` restores it to %s within %s", v.Name, ids.FormatSize(r.SizeBytes), v.Name, ids.FormatSize(max(v.SizeBytes, v.ShrunkFrom)), units.Span(time.Duration(r.KeepSeconds)*time.Second))
+	if err != nil {
+		return err
 	}
-	return err
+	when := "within " + units.Span(time.Duration(r.KeepSeconds)*time.Second)
+	if now, err := s.Meta.Volume(ctx, v.Name); err == nil && now.TailKeptUnixNs > 0 && now.TailKeptUnixNs == now.UndoUnixNs {
+		when = "until " + units.Time(now.UndoUnixNs) + keptLonger
+	}
+	s.Say("volume %s is now %s; `cairn volume undo-shrink %s` restores it to %s %s", v.Name, ids.FormatSize(r.SizeBytes), v.Name, ids.FormatSize(max(v.SizeBytes, v.ShrunkFrom)), when)
+	return nil
 }
 
 // UndoShrink restores the size and the data that a volume had before it was shrunk. With
@@ -175,8 +180,12 @@ func (s VolumeService) Remove(ctx context.Context, name string, keep time.Durati
 			break
 		}
 	}
-	if err == nil && keep > 0 {
-		s.Say("volume %s has been removed; you can restore it with `cairn volume undelete id:%d` until %s", name, res.Volume.Id, units.Time(res.Volume.PurgeUnixNs))
+	if err == nil && (keep > 0 || res.Volume.Prolonged) {
+		why := ""
+		if res.Volume.Prolonged {
+			why = keptLonger
+		}
+		s.Say("volume %s has been removed; you can restore it with `cairn volume undelete id:%d` until %s%s", name, res.Volume.Id, units.Time(res.Volume.PurgeUnixNs), why)
 	}
 	return err
 }

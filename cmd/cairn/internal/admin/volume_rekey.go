@@ -1,11 +1,10 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 
-	"github.com/cairnstore/cairn/chunk/vault"
 	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -24,11 +23,8 @@ func (s VolumeService) Rekey(ctx context.Context, name, key string) error {
 // rekeyArgs are the arguments of a rekey task.
 type rekeyArgs struct {
 	Volume uint64 `json:"volume"`
-	Key    string `json:"key"` // "" for the volume's key when the task runs, which an earlier task may have changed
+	Key    string `json:"key"` // "" for the tenant's key, or else the volume's when the task runs, which an earlier task may have changed
 }
-
-// keyFor returns the name of the key that is to wrap the new key of v.
-func (a rekeyArgs) keyFor(v *pb.Volume) string { return cmp.Or(a.Key, v.WrappedBy, vault.Default) }
 
 // stepRewrite is the step of a rekey task once the new key is in use.
 const stepRewrite = "rewrite"
@@ -42,7 +38,13 @@ func runRekey(ctx context.Context, run *TaskRun) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	args.Key = args.keyFor(v)
+	tenant, err := run.Tenants().named(ctx, v.Tenant)
+	if err != nil {
+		return nil, err
+	}
+	if args.Key, err = state.KeyForRekey(tenant, v, args.Key, run.Task().GetTenant() != "" || run.Meta.ForTenant()); err != nil {
+		return nil, err
+	}
 	return nil, run.failEarly(run.Volumes().WhileAttached(ctx, v.Name, func(host string) error {
 		if run.ID() != 0 {
 			return rekeyInHalves(ctx, run, v, host, args.Key)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -84,7 +85,7 @@ func (s VolumeService) Update(ctx context.Context, r UpdateVolume) error {
 		if err != nil {
 			return err
 		}
-		op.Qos = r.QoS.applyTo(v.Qos)
+		op.Qos = r.QoS.applyTo(state.OwnQos(v))
 	}
 	return s.Do(ctx, &pb.Command{Op: &pb.Command_UpdateVolume{UpdateVolume: op}})
 }

@@ -26,7 +26,7 @@ var withoutRoute = map[string][]string{
 		"place explain", "place policy", "route", "secure", "store add", "store replace", "store format", "store grow", "store ls", "store resume", "store scrub",
 		"tenant rm", "tenant set", "user add", "user revoke", "user rm", "user set", "vm exec", "vm logs", "vm pause",
 		"vm reset", "vm resume", "vm xml",
-		"volume diff", "volume purge", "volume recover", "volume trust",
+		"volume diff", "volume purge", "volume recover", "volume retention", "volume trust",
 		"volume undo-shrink", "volume xml",
 	},
 }

@@ -40,6 +40,7 @@ var notInLifecycle = map[string][]string{
 	"they change routes, not storage; `chaos run fabric` breaks the network":                      {"net run", "route add", "route rm"},
 	"they change who has access, not what is stored":                                              {"user", "login", "logout", "api token", "secure"},
 	"an image is an import and a snapshot, which are drawn":                                       {"image import", "image rm"},
+	"it binds only callers other than administrators, and rounds have none":                       {"volume retention"},
 	"they change only who may clone an image":                                                     {"image share", "image unshare"},
 	"they run Argon2id for a second; chunk/backup interrupts them at every operation":             {"repo encrypt", "repo passphrase"},
 	"it declares another key file to be the right one, and rounds have only right ones":           {"key adopt"},

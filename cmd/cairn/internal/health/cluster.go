@@ -475,6 +475,16 @@ type Tenant struct {
 	Physical      uint64 `json:"physicalBytes"` // chunks × replicas
 	PhysicalQuota uint64 `json:"physicalQuotaBytes"`
 	Deleted       uint64 `json:"deletedBytes"` // the part of Logical that deleted volumes use
+
+	Stored        *uint64 `json:"storedBytes,omitempty"` // on the stores, with replicas and snapshots; nil if it is not measured
+	VolumeQuota   uint64  `json:"volumeQuota"`
+	Snapshots     uint64  `json:"snapshots"`
+	SnapshotQuota uint64  `json:"snapshotQuota"`
+	VMs           uint64  `json:"vms"` // including stopped and deleted ones
+	VMCountQuota  uint64  `json:"vmQuota"`
+	MaxIOPS       uint64  `json:"iopsMax"`           // for each volume
+	MaxBandwidth  uint64  `json:"bytesPerSecondMax"` // for each volume
+	Key           string  `json:"encryptedWith,omitempty"`
 }
 
 // VMQuota formats the tenant's vCPU and memory quotas.

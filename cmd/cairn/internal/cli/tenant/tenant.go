@@ -24,14 +24,18 @@ func Command(c *command.Cluster) *cobra.Command {
 	ls := &cobra.Command{
 		Example: "  cairn tenant ls",
 		Use:     "ls", Short: "List tenants with their usage and quotas", Args: cobra.NoArgs,
+		Long: `List tenants with their usage and quotas. VOLUMES, SNAPSHOTS, VMS and LOGICAL include what is deleted
+but not yet purged. PHYSICAL counts allocated chunks, once for each replica. STORED is the data on the
+stores, which includes what only snapshots hold; it is measured every 10 seconds while any tenant has a
+physical quota. That quota limits both. IOPS and BANDWIDTH are the limits for each volume.`,
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
 			views, err := s.Tenants().List(ctx)
 			if err != nil {
 				return err
 			}
-			l := out.List("TENANT", "VOLUMES", "LOGICAL", "PHYSICAL", "DELETED", "VCPU QUOTA", "MEMORY QUOTA")
+			l := out.List("TENANT", "VOLUMES", "LOGICAL", "PHYSICAL", "DELETED", "VCPU QUOTA", "MEMORY QUOTA", "STORED", "SNAPSHOTS", "VMS", "IOPS", "BANDWIDTH")
 			for _, w := range views {
-				l.Add(w, units.Dash(w.Name), fmt.Sprint(w.Volumes), health.OfQuota(w.Logical, w.LogicalQuota), health.OfQuota(w.Physical, w.PhysicalQuota), ids.FormatSize(w.Deleted), w.VMQuota()[0], w.VMQuota()[1])
+				l.Add(w, row(w)...)
 			}
 			return l.End(nil)
 		}),
@@ -48,6 +52,28 @@ func Command(c *command.Cluster) *cobra.Command {
 	return cmd
 }
 
+// row returns a tenant's cells in `cairn tenant ls`.
+func row(w health.Tenant) []string {
+	count := func(n, quota uint64) string {
+		if quota == 0 {
+			return fmt.Sprint(n)
+		}
+		return fmt.Sprintf("%d of %d", n, quota)
+	}
+	stored, iops, bandwidth := "-", "-", "-"
+	if w.Stored != nil {
+		stored = health.OfQuota(*w.Stored, w.PhysicalQuota)
+	}
+	if w.MaxIOPS > 0 {
+		iops = fmt.Sprint(w.MaxIOPS)
+	}
+	if w.MaxBandwidth > 0 {
+		bandwidth = ids.FormatSize(w.MaxBandwidth) + "/s"
+	}
+	return []string{units.Dash(w.Name), count(w.Volumes, w.VolumeQuota), health.OfQuota(w.Logical, w.LogicalQuota), health.OfQuota(w.Physical, w.PhysicalQuota),
+		ids.FormatSize(w.Deleted), w.VMQuota()[0], w.VMQuota()[1], stored, count(w.Snapshots, w.SnapshotQuota), count(w.VMs, w.VMCountQuota), iops, bandwidth}
+}
+
 func tenantCreate(c *command.Cluster) *cobra.Command {
 	cmd := command.Alias("create", "cairn tenant set", tenantSet(c, true))
 	cmd.Short, cmd.Long = "Create a tenant, optionally with quotas; fails if the tenant exists", ""
@@ -58,22 +84,25 @@ func tenantCreate(c *command.Cluster) *cobra.Command {
 // tenantSet returns `cairn tenant set`. With mustBeNew, it needs no flag and refuses an existing
 // tenant.
 func tenantSet(c *command.Cluster, mustBeNew bool) *cobra.Command {
-	var logical, physical, memory uint64
+	var logical, physical, memory, volumes, snapshots, vms, iops, bandwidth uint64
 	var cpus uint32
 	var key string
 	cmd := &cobra.Command{
-		Use: "set NAME", Short: "Set a tenant's quotas and default encryption", Args: cobra.ExactArgs(1),
-		Long: "Set a tenant's quotas and default encryption. The tenant is created if it does not exist.\n" +
+		Use: "set NAME", Short: "Set a tenant's quotas, limits and encryption key", Args: cobra.ExactArgs(1),
+		Long: "Set a tenant's quotas, limits and encryption key. The tenant is created if it does not exist.\n" +
 			"\nOnce any tenant has a quota, volumes can be moved or cloned only to existing tenants. Creating a\n" +
 			"volume for an unknown tenant creates that tenant without a quota, and prints a warning.",
 		Example: "  cairn tenant set acme --logical 10T --physical 12T\n" +
 			"  cairn tenant set acme --physical 0   # remove the quota\n" +
 			"  cairn tenant set acme --cpus 64 --memory 256G\n" +
+			"  cairn tenant set acme --volumes 100 --snapshots 2000 --vms 20\n" +
+			"  cairn tenant set acme --iops 5000 --bandwidth 200M   # for each volume\n" +
 			"  cairn tenant set acme --encrypt      # encrypt new volumes; --encrypt= turns it off",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			given := func(flag string) bool { return command.FlagGiven(cmd, flag) }
-			if !mustBeNew && !slices.ContainsFunc([]string{"logical", "physical", "cpus", "memory", "encrypt"}, given) {
-				return command.Usagef("tenant set: nothing to change: give --logical, --physical, --cpus or --memory (0 for no quota), or --encrypt")
+			if !mustBeNew && !slices.ContainsFunc([]string{"logical", "physical", "cpus", "memory", "volumes", "snapshots", "vms", "iops", "bandwidth", "encrypt"}, given) {
+				return command.Usagef("tenant set: nothing to change: give --logical, --physical, --cpus, --memory, --volumes, --snapshots, " +
+					"--vms, --iops or --bandwidth (0 for no limit), or --encrypt")
 			}
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
 				if mustBeNew {
@@ -85,6 +114,8 @@ func tenantSet(c *command.Cluster, mustBeNew bool) *cobra.Command {
 				}
 				return s.Tenants().Set(ctx, admin.SetTenant{Name: args[0],
 					LogicalBytes: command.IfGiven(cmd, "logical", logical), PhysicalBytes: command.IfGiven(cmd, "physical", physical),
+					Volumes: command.IfGiven(cmd, "volumes", volumes), Snapshots: command.IfGiven(cmd, "snapshots", snapshots), VMs: command.IfGiven(cmd, "vms", vms),
+					MaxIOPS: command.IfGiven(cmd, "iops", iops), MaxBandwidth: command.IfGiven(cmd, "bandwidth", bandwidth),
 					CPUs: command.IfGiven(cmd, "cpus", cpus), MemoryBytes: command.IfGiven(cmd, "memory", memory), WrappedBy: command.IfGiven(cmd, "encrypt", key)})
 			})
 		},
@@ -94,6 +125,11 @@ func tenantSet(c *command.Cluster, mustBeNew bool) *cobra.Command {
 	command.EncryptFlag(cmd, &key, "encrypt the tenant's new volumes; the optional value names the [[key]] that wraps their keys")
 	cmd.Flags().Uint32Var(&cpus, "cpus", 0, "quota for the vCPUs of running and queued VMs; 0 for none")
 	units.SizeVar(cmd.Flags(), &memory, "memory", "", "quota for the memory of running and queued VMs; 0 for none")
+	cmd.Flags().Uint64Var(&volumes, "volumes", 0, "quota for the number of volumes, including deleted ones and those of VMs; 0 for none")
+	cmd.Flags().Uint64Var(&snapshots, "snapshots", 0, "quota for the number of snapshots of all its volumes; 0 for none")
+	cmd.Flags().Uint64Var(&vms, "vms", 0, "quota for the number of VMs, including stopped and deleted ones; 0 for none")
+	cmd.Flags().Uint64Var(&iops, "iops", 0, "IOPS limit for each of the tenant's volumes; 0 for none")
+	units.RateVar(cmd.Flags(), &bandwidth, "bandwidth", "", "throughput limit in bytes per second for each of the tenant's volumes; 0 for none")
 	return c.WithObject(cmd, func(ctx context.Context, s *admin.Session, args []string) (any, error) {
 		return findTenant(ctx, s, args[0])
 	})

@@ -31,7 +31,7 @@ The VM's name and addresses are free at once. "cairn vm undelete" brings it back
 		}),
 	}
 	units.SpanVar(cmd.Flags(), &keep, "keep", command.Keep, "period during which the VM can be undeleted, such as 12h or 7d")
-	cmd.Flags().BoolVar(&now, "now", false, "delete immediately and permanently")
+	cmd.Flags().BoolVar(&now, "now", false, "delete permanently: at once for an administrator, otherwise after the minimum undelete period")
 	return cmd
 }
 

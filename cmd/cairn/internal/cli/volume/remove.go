@@ -35,7 +35,7 @@ func volumeRemove(c *command.Cluster) *cobra.Command {
 		},
 	}
 	units.SpanVar(cmd.Flags(), &keep, "keep", command.Keep, "period during which the volume can be undeleted, such as 12h or 7d")
-	cmd.Flags().BoolVar(&now, "now", false, "delete immediately and permanently")
+	cmd.Flags().BoolVar(&now, "now", false, "delete permanently: at once for an administrator, otherwise after the minimum undelete period")
 	cmd.Flags().BoolVar(&force, "force", false, "delete even if a client is reading one of its snapshots, or it is attached on a lost host")
 	return cmd
 }

@@ -21,7 +21,7 @@ import (
 // Command returns `cairn volume`.
 func Command(c *command.Cluster) *cobra.Command {
 	return command.Group(&cobra.Command{Use: "volume", Aliases: []string{"vol"}, Short: "Manage volumes"},
-		volumeCreate(c), volumeList(c), volumeShow(c), volumeRename(c), volumeResize(c), volumeRemove(c), volumeUndelete(c), volumePurge(c), volumeUndoShrink(c), volumeSet(c), volumeTrust(c), volumeRecover(c),
+		volumeCreate(c), volumeList(c), volumeShow(c), volumeRename(c), volumeResize(c), volumeRemove(c), volumeUndelete(c), volumePurge(c), volumeRetention(c), volumeUndoShrink(c), volumeSet(c), volumeTrust(c), volumeRecover(c),
 		volumeAttach(c), volumeDetach(c), volumeStats(c), volumeImport(c), Export(c), Rollback(c), Clone(c), volumeFlatten(c), volumeRekey(c),
 		Diff(c), volumeMap(c))
 }

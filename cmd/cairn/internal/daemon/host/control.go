@@ -15,6 +15,7 @@ import (
 	"github.com/cairnstore/cairn/meta/access"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/nbd"
+	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -212,7 +213,8 @@ func (c *control) ShrinkVolume(ctx context.Context, r *pb.ShrinkVolumeRequest) (
 			return reply(err), nil
 		}
 	}
-	return reply(c.h.gw.Shrink(ctx, r.Volume, gateway.ShrinkRequest{Bytes: r.SizeBytes, DiscardTail: r.DiscardTail, KeepSeconds: r.KeepSeconds})), nil
+	byAdmin := access.RoleOf(keyring.Caller(ctx))&access.Admin != 0
+	return reply(c.h.gw.Shrink(ctx, r.Volume, gateway.ShrinkRequest{Bytes: r.SizeBytes, DiscardTail: r.DiscardTail, KeepSeconds: r.KeepSeconds, ByAdmin: byAdmin})), nil
 }
 
 // vm reads a VM's definition from the metadata.

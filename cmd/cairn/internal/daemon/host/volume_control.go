@@ -12,6 +12,8 @@ import (
 	"github.com/cairnstore/cairn/chunk/gateway"
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/meta/access"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -107,6 +109,9 @@ func (c *control) FlattenVolume(ctx context.Context, r *pb.VolumeRef) (*pb.HostR
 func (c *control) RotateVolumeKey(ctx context.Context, r *pb.RekeyRequest) (*pb.HostReply, error) {
 	switch {
 	case r.BeginOnly:
+		if err := c.useTenantKey(ctx, r); err != nil {
+			return reply(err), nil
+		}
 		return reply(c.h.gw.BeginRekey(ctx, r.Volume, r.WrappedBy)), nil
 	case r.FinishOnly:
 		return c.rekeyed(ctx, r.Volume, c.h.gw.FinishRekey(ctx, r.Volume)), nil
@@ -116,7 +121,32 @@ func (c *control) RotateVolumeKey(ctx context.Context, r *pb.RekeyRequest) (*pb.
 
 // RekeyVolume implements pb.HostControlServer.
 func (c *control) RekeyVolume(ctx context.Context, r *pb.RekeyRequest) (*pb.HostReply, error) {
+	if err := c.useTenantKey(ctx, r); err != nil {
+		return reply(err), nil
+	}
 	return c.rekeyed(ctx, r.Volume, c.h.gw.Rekey(ctx, r.Volume, r.WrappedBy)), nil
+}
+
+// useTenantKey restricts the rekey of a tenant's user to the tenant's key, before the host would reveal
+// whether it has another.
+func (c *control) useTenantKey(ctx context.Context, r *pb.RekeyRequest) error {
+	tenant := access.TenantOf(keyring.Caller(ctx))
+	if tenant == "" {
+		return nil
+	}
+	v, err := c.h.meta.Volume(ctx, r.Volume)
+	if err != nil {
+		return err
+	}
+	rep, err := c.h.meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}, ForTenant: tenant})
+	if err != nil {
+		return err
+	}
+	if len(rep.Tenants) != 1 { // the volume has just left the tenant
+		return state.NoVolume(r.Volume)
+	}
+	r.WrappedBy, err = state.KeyForRekey(rep.Tenants[0], v, r.WrappedBy, true)
+	return err
 }
 
 // rekeyed answers a call that has waited for a rekey.

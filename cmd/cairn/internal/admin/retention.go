@@ -1,0 +1,30 @@
+// This file shows and sets the cluster's minimum undelete period.
+
+package admin
+
+import (
+	"context"
+	"time"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// Retention is the JSON form of the minimum undelete period.
+type Retention struct {
+	MinimumSeconds int64 `json:"minimumSeconds"` // 0: none
+}
+
+// Retention returns the period for which only an administrator can destroy what was deleted.
+func (s VolumeService) Retention(ctx context.Context) (Retention, error) {
+	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}})
+	return Retention{rep.GetMinimumRetentionSeconds()}, err
+}
+
+// SetRetention sets that period for later deletions. 0 removes it.
+func (s VolumeService) SetRetention(ctx context.Context, minimum time.Duration) error {
+	return s.Do(ctx, &pb.Command{Op: &pb.Command_SetRetention{SetRetention: &pb.SetRetention{MinimumSeconds: units.Seconds(minimum)}}})
+}
+
+// keptLonger explains why something was not deleted as soon as was asked.
+const keptLonger = "; it is kept that long because of the cluster's minimum undelete period (`cairn volume retention`)"
