@@ -67,7 +67,7 @@ func (t *Term) Renew(req *pb.RenewRequest, now time.Duration) (*pb.RenewReply, e
 			rep.Wishes = t.relocations.hints(kv, held, rep.Maintain)
 		}
 		rep.Vms, rep.BatchCpuMillis = vmsToDo(kv, req.Host)
-		rep.Tasks = state.TasksOn(kv, req.Host)
+		rep.Tasks, rep.VmDisposals = state.TasksOn(kv, req.Host), state.VMDisposals(kv)
 		rep.QuantumMs = state.PlacementOf(kv).QuantumMs
 		rep.NotHere, doubts = judgeMachines(kv, req, doubts)
 	})

@@ -23,7 +23,7 @@ import (
 
 // Name is the user name in the event log for the leader's own actions. It is stored and compared,
 // so it must not change.
-const Name = "the metadata leader"
+const Name = state.LeaderName
 
 // State gives access to the cluster's state, as far as this node has applied it.
 type State interface {

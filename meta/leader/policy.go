@@ -22,8 +22,8 @@ const (
 	restPerRow, restPerLayer = 5 * time.Millisecond, 250 * time.Microsecond
 	maxRest                  = 5 * time.Minute
 
-	// maxQueuedRuns limits the runs that wait for a worker. One that has been queued for stuckAfter is
-	// probably waiting for something else, and does not count.
+	// maxQueuedRuns limits the runs of one tenant's policies, or of the cluster's, that wait for a worker.
+	// One that has been queued for stuckAfter is probably waiting for something else, and does not count.
 	maxQueuedRuns = 32
 	stuckAfter    = 5 * time.Minute
 	// stuckWaits is the number of attempts without progress after which a task gives way to the next.
@@ -200,22 +200,25 @@ func longestWaiting(a, b *pb.PolicyJob) int {
 // dueRuns returns the runs to start now, and whether more are due.
 func (w *policyView) dueRuns() (ops []*pb.SchedulePolicy, more bool) {
 	var due []protected
-	room := maxQueuedRuns
+	queued := map[string]int{} // by tenant; the cluster's policies count as one
 	for _, s := range w.subjects {
 		var last *pb.Task
 		if id := s.record.Run.Task; id != 0 {
 			last = state.TaskByID(w.kv, id)
 		}
 		if last.GetState() == pb.TaskState_TASK_STATE_QUEUED && time.Duration(w.now.Clock-s.record.Run.StartedClockNs) < stuckAfter {
-			room--
+			queued[s.policy.Tenant]++
 		}
 		if s.selected && policy.RunDue(s.policy, s.record, w.now) && (last == nil || w.stuck(last)) {
 			due = append(due, s)
 		}
 	}
 	slices.SortStableFunc(due, func(a, b protected) int { return longestWaiting(a.record.Run, b.record.Run) })
-	for _, s := range due[:max(0, min(room, len(due)))] {
-		ops = append(ops, w.planRun(s))
+	for _, s := range due {
+		if queued[s.policy.Tenant] < maxQueuedRuns {
+			queued[s.policy.Tenant]++
+			ops = append(ops, w.planRun(s))
+		}
 	}
 	return ops, len(ops) < len(due)
 }

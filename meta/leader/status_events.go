@@ -40,7 +40,7 @@ func (t *Term) Warn(now time.Duration) error {
 		}
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		for _, e := range state.Events(kv, t.reported.upTo, state.KeptEvents) {
+		for _, e := range state.Events(kv, t.reported.upTo, 0) {
 			t.reported.read(e)
 		}
 		news = t.reported.news(hosts)

@@ -34,6 +34,8 @@ type taskTracker struct {
 	// Only Tasks uses these. They keep a long queue from being decoded in every pass.
 	needs map[uint64]taskNeeds // queued tasks
 	hosts string               // the hosts in service and their keys, when needs was filled
+	turns map[string]uint64    // for each caller with due tasks, the value of turn when it last got a slot
+	turn  uint64
 }
 
 // taskSighting is the last time at which a heartbeat listed an attempt, or the leader found it.
@@ -126,25 +128,24 @@ func (t *Term) lostAttempts(kv state.KV, now time.Duration) (out []*pb.TaskAssig
 
 // taskHosts are the hosts that take tasks now.
 type taskHosts struct {
-	hosts []*pb.Host
-	free  map[string]int // slots, by name; only hosts that have some
+	hosts   []*pb.Host
+	free    map[string]int      // slots, by name; only hosts that have some
+	callers map[string][]string // of the tasks on each host
 }
 
 func (t *Term) taskHosts(kv state.KV, now time.Duration) taskHosts {
-	v := taskHosts{free: map[string]int{}}
+	v := taskHosts{free: map[string]int{}, callers: map[string][]string{}}
 	for _, h := range state.Hosts(kv) {
 		if b, up := t.host(h.Name, now); b == nil || !up || t.stopped(h.Name, b) || state.TakesNothing(h) {
 			continue
 		}
-		v.hosts = append(v.hosts, h)
-		if n := state.TasksPerHost - len(state.TasksOn(kv, h.Name)); n > 0 && state.HasFeature(h, state.FeatureTasks) {
+		v.hosts, v.callers[h.Name] = append(v.hosts, h), state.CallersOn(kv, h.Name)
+		if n := state.TasksPerHost - len(v.callers[h.Name]); n > 0 && state.HasFeature(h, state.FeatureTasks) {
 			v.free[h.Name] = n
 		}
 	}
 	return v
 }
-
-func (v taskHosts) hasSlot(host string) bool { return v.free[host] > 0 }
 
 // String describes what decides whether a host can run a task.
 func (v taskHosts) String() string {
@@ -155,7 +156,7 @@ func (v taskHosts) String() string {
 	return b.String()
 }
 
-// nextAttempts assigns due tasks, in the order of the queue, until no host has a free slot.
+// nextAttempts assigns due tasks, taking turns among callers, until no host has a free slot.
 func (t *Term) nextAttempts(kv state.KV, now time.Duration) (out []*pb.TaskAssignment) {
 	k, due := &t.tasks, state.DueTasks(kv, t.clusterTime(kv, now))
 	if len(due) == 0 {
@@ -168,34 +169,30 @@ func (t *Term) nextAttempts(kv state.KV, now time.Duration) (out []*pb.TaskAssig
 	}
 	maps.DeleteFunc(k.needs, func(_ uint64, n taskNeeds) bool { return now >= n.until })
 	taken := map[string]bool{} // locks that are held, or that this pass has given away
-	for _, id := range due {
-		if len(v.free) == 0 {
-			break
-		}
-		if n, known := k.needs[id]; known && n.lock != "" && (taken[n.lock] || state.LockHolder(kv, n.lock) != 0) {
+	k.serveFairly(due, v, func(d state.DueTask) bool {
+		if n, known := k.needs[d.ID]; known && n.lock != "" && (taken[n.lock] || state.LockHolder(kv, n.lock) != 0) {
 			taken[n.lock] = true
-			continue
-		} else if known && n.lock == "" && !slices.ContainsFunc(n.hosts, v.hasSlot) {
-			continue
+			return false
+		} else if known && n.lock == "" && !v.hasSlotOn(n.hosts, d.Caller) {
+			return false
 		}
-		task, n := state.TaskByID(kv, id), taskNeeds{until: now + taskRecheck}
+		task, n := state.TaskByID(kv, d.ID), taskNeeds{until: now + taskRecheck}
 		if n.lock = state.TaskBlocked(kv, task, taken); n.lock == "" {
 			n.hosts, _ = state.TaskHosts(kv, task, v.hosts) // TaskExplainer reports the error
 		}
 		host := v.choose(kv, task, n.hosts)
 		if host == "" {
-			k.needs[id] = n
-			continue
+			k.needs[d.ID] = n
+			return false
 		}
-		delete(k.needs, id)
-		if v.free[host]--; v.free[host] == 0 {
-			delete(v.free, host)
-		}
+		delete(k.needs, d.ID)
+		v.take(host, d.Caller)
 		for _, lock := range state.TaskLocks(task) {
 			taken[lock] = true
 		}
-		out = append(out, &pb.TaskAssignment{Task: &pb.TaskAttempt{Id: id, Attempt: task.Attempt}, Host: host})
-	}
+		out = append(out, &pb.TaskAssignment{Task: &pb.TaskAttempt{Id: d.ID, Attempt: task.Attempt}, Host: host})
+		return true
+	})
 	return out
 }
 
@@ -203,7 +200,7 @@ func (t *Term) nextAttempts(kv state.KV, now time.Duration) (out []*pb.TaskAssig
 // of the task's volume, or else to the least busy host, preferably one with a replica. Later attempts
 // take the hosts in turn, because the cause of a failure may be the host.
 func (v taskHosts) choose(kv state.KV, task *pb.Task, able []string) string {
-	able = slices.DeleteFunc(slices.Clone(able), func(host string) bool { return !v.hasSlot(host) })
+	able = slices.DeleteFunc(slices.Clone(able), func(host string) bool { return !v.hasSlot(host, state.TaskCaller(task)) })
 	if len(able) == 0 {
 		return ""
 	}
@@ -242,8 +239,10 @@ func (t *Term) TaskExplainer(now time.Duration) func(state.KV, *pb.Task) {
 			task.Reason = fmt.Sprintf("task %d is working on the same data, and must end first", state.LockHolder(kv, lock))
 		} else if able, err := state.TaskHosts(kv, task, v.hosts); err != nil {
 			task.Reason = err.Error()
-		} else if !slices.ContainsFunc(able, v.hasSlot) {
+		} else if !v.hasSlotOn(able, "") {
 			task.Reason = fmt.Sprintf("every host that can run it is already running %d tasks", state.TasksPerHost)
+		} else if !v.hasSlotOn(able, state.TaskCaller(task)) {
+			task.Reason = "every host that can run it keeps its last slot for the tasks of other users and tenants"
 		}
 	}
 }

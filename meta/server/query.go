@@ -295,7 +295,7 @@ func (t *term) answer(kv state.KV, req *pb.QueryRequest, rep *pb.QueryReply) (ro
 		if limit <= 0 || limit > maxEvents {
 			limit = maxEvents
 		}
-		rep.Events = state.Events(kv, q.Events.GetAfter(), limit)
+		rep.Events = state.LastEvents(kv, q.Events.GetAfter(), limit, int(q.Events.GetLast()))
 	default:
 		return nil, status.Errorf(status.Unsupported, "unknown or missing query: is the client newer than this service?")
 	}

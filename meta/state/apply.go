@@ -13,7 +13,7 @@ const (
 	MaxSessions   = 32_768            // beyond this, the least recently used session is evicted
 	MaxOwned      = 1024              // sessions per owner; the least recently used are evicted first
 	SessionAgeNs  = int64(3600) * 1e9 // an idle session expires after this
-	KeptEvents    = 10_000            // events kept
+	KeptEvents    = 10_000            // events kept of one caller (event_shares.go)
 	KeptRefusals  = 1_000             // events of refused commands, kept in addition
 	MaxVolumeSize = uint64(1) << 50   // 1 PiB
 	MaxIndices    = 4096              // indices in one Allocate
@@ -29,7 +29,7 @@ const (
 func Apply(kv KV, cmd *pb.Command) *pb.Result {
 	clock, now := clocks(kv, cmd)
 	expireSessions(kv, clock)
-	a := &apply{kv: kv, clock: clock, now: now, told: cmd.TimeUnixNs, who: cmd.Who, notAdmin: cmd.NotAdmin, byTenant: cmd.ByTenant}
+	a := &apply{kv: kv, clock: clock, now: now, told: cmd.TimeUnixNs, who: cmd.Who, cmd: cmd, notAdmin: cmd.NotAdmin, byTenant: cmd.ByTenant}
 	if op := cmd.GetHousekeeping(); op != nil {
 		res, err := a.housekeeping(op)
 		if err != nil {
@@ -79,6 +79,9 @@ type apply struct {
 	now   int64 // the cluster's wall-clock time, used for dates and deadlines
 	told  int64 // wall-clock time according to the nodes' own clocks
 	who   string
+	cmd   *pb.Command
+
+	onBehalfOf string // the tenant whose deadline Housekeeping is handling
 
 	notAdmin bool // the minimum undelete period applies to the caller
 	byTenant bool // the caller is a tenant's user or task

@@ -54,8 +54,14 @@ func (a *apply) log(e *pb.Event) { a.keep(e, false) }
 func (a *apply) keep(e *pb.Event, refused bool) {
 	seq := next(a.kv, "event")
 	e.Seq, e.TimeUnixNs, e.Who = seq, a.now, a.who
+	shared := FormatOf(a.kv) >= sharesFormat
+	if shared { // a refusal may quote a request of any size
+		e.What, e.Outcome = shortened(e.What), shortened(e.Outcome)
+	}
 	put(a.kv, key(tEvent, seq), e)
-	if FormatOf(a.kv) >= 6 {
+	if shared {
+		a.shareEvent(e, a.shareOf(e), refused)
+	} else if FormatOf(a.kv) >= 6 {
 		a.dropEvents(seq, refused)
 	} else if seq > KeptEvents {
 		a.kv.Delete(key(tEvent, seq-KeptEvents))
@@ -70,7 +76,7 @@ var refusalKey = key(tMeta, "refusals")
 // (8 bytes), so that scans can skip the deleted range.
 var doneKey = key(tMeta, "done")
 
-// dropEvents evicts the oldest events after a new one was added. Refusals evict only refusals;
+// dropEvents evicts the oldest events in state version 6. Refusals evict only refusals;
 // otherwise a user could erase the history by sending enough commands that are refused.
 func (a *apply) dropEvents(seq uint64, refused bool) {
 	refusals := slices.Clone(a.kv.Get(refusalKey))

@@ -80,6 +80,9 @@ func encode(m proto.Message) []byte {
 
 // put writes a message. For a volume it also updates the accounting and the indexes.
 func put(kv KV, k []byte, m proto.Message) {
+	if t, is := m.(*pb.Tenant); is {
+		identifyTenant(kv, t)
+	}
 	b := encode(m)
 	if v, is := m.(*pb.Volume); is && k[0] == tVolume {
 		old := VolumeByID(kv, v.Id)

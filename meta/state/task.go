@@ -22,8 +22,8 @@ const TaskFormat = 7
 // Limits of tasks.
 const (
 	MaxTasks       = 10_000 // that have not ended
-	MaxTenantTasks = 2000   // the same for one tenant
-	KeptTasks      = 1000   // ended tasks of users that are kept, and as many of policies
+	MaxTenantTasks = 2000   // the same for one tenant or user
+	KeptTasks      = 1000   // ended tasks that are kept of one caller (task_shares.go)
 
 	maxTaskArguments = 32 << 10
 	maxTaskVolumes   = 256 // in a scope; a task can own and mark as many
@@ -34,11 +34,11 @@ const (
 // for a policy's.
 //
 //	T id(8)             pb.Task
-//	I q class id(8)     cluster time from which the queued or waiting task may be assigned
-//	I h host 0 id(8)    the attempt that runs on the host
+//	I q class id(8)     cluster time from which the queued or waiting task may be assigned, TaskCaller
+//	I h host 0 id(8)    the attempt that runs on the host, TaskCaller
 //	I l lock            id of the task that has the lock
-//	I n tenant          number of the tenant's tasks that have not ended; of all tasks for ""
-//	I e class seq(8)    id of an ended task, in the order of ending
+//	I n caller          number of the caller's tasks that have not ended; of all tasks for ""
+//	I m vm 0 id(8)      empty: an unfinished task has the VM in its scope
 //	I v vm              id of the task that removed the VM while a host may have been running it
 const (
 	tTask      = 'T'
@@ -103,9 +103,9 @@ func classOf(t *pb.Task) string {
 func indexKey(t *pb.Task) (k, val []byte) {
 	switch t.GetState() {
 	case taskQueued, taskWaiting:
-		return key(tTaskIndex, "q", classOf(t), t.Id), put64(uint64(t.RetryClockNs))
+		return key(tTaskIndex, "q", classOf(t), t.Id), append(put64(uint64(t.RetryClockNs)), TaskCaller(t)...)
 	case taskRunning:
-		return key(tTaskIndex, "h", t.Host, "\x00", t.Id), put64(uint64(t.Attempt))
+		return key(tTaskIndex, "h", t.Host, "\x00", t.Id), append(put64(uint64(t.Attempt)), TaskCaller(t)...)
 	}
 	return nil, nil
 }
@@ -121,15 +121,23 @@ func (a *apply) storeTask(t *pb.Task) {
 	put(a.kv, key(tTask, t.Id), t)
 }
 
-func activeTasks(kv KV, tenant string) int { return int(u64(kv.Get(key(tTaskIndex, "n", tenant)))) }
+func activeTasks(kv KV, caller string) int { return int(u64(kv.Get(key(tTaskIndex, "n", caller)))) }
 
+// countTask adds a task to the unfinished ones (by is 1), or removes it from them (-1).
 func (a *apply) countTask(t *pb.Task, by int) {
-	for _, tenant := range slices.Compact([]string{"", t.Tenant}) {
-		if n := activeTasks(a.kv, tenant) + by; n > 0 {
-			a.kv.Set(key(tTaskIndex, "n", tenant), put64(uint64(n)))
+	for _, caller := range slices.Compact([]string{"", TaskCaller(t)}) {
+		if n := activeTasks(a.kv, caller) + by; n > 0 {
+			a.kv.Set(key(tTaskIndex, "n", caller), put64(uint64(n)))
 		} else {
-			a.kv.Delete(key(tTaskIndex, "n", tenant))
+			a.kv.Delete(key(tTaskIndex, "n", caller))
 		}
+	}
+	switch {
+	case t.Scope.GetVm() == "":
+	case by > 0:
+		a.kv.Set(vmTaskKey(t), []byte{})
+	default:
+		a.kv.Delete(vmTaskKey(t))
 	}
 }
 
@@ -217,7 +225,7 @@ func (a *apply) startTask(t *pb.Task) (*pb.Task, error) {
 	}
 	t = proto.CloneOf(t)
 	t.Scope = cmp.Or(t.Scope, &pb.TaskScope{})
-	t.Id, t.State, t.Who, t.CreatedUnixNs = a.nextTaskID(), taskQueued, a.who, a.now
+	t.Id, t.State, t.Who, t.CreatedUnixNs = nextID(a.kv, "task"), taskQueued, a.who, a.now
 	a.storeTask(t)
 	a.countTask(t, 1)
 	if t.Policy == "" { // policies would crowd out all other events
@@ -239,12 +247,11 @@ func (a *apply) checkTask(t *pb.Task) error {
 		return status.Errorf(status.TooBig, "a task can use at most %d volumes: split the work", maxTaskVolumes)
 	case max(len(s.GetKeys()), len(s.GetLocks())) > maxTaskNames || slices.ContainsFunc(slices.Concat(s.GetKeys(), s.GetLocks()), long):
 		return status.Errorf(status.Invalid, "a task can name at most %d keys and %[1]d locks, each of 1 to %d bytes", maxTaskNames, 4*maxNameBytes)
-	case activeTasks(a.kv, "") >= MaxTasks:
-		return status.Errorf(status.TooBig, "the cluster has reached the limit of %d unfinished tasks: wait for some, or cancel them with `cairn task cancel`", MaxTasks)
-	case t.Tenant != "" && activeTasks(a.kv, t.Tenant) >= MaxTenantTasks:
-		return status.Errorf(status.TooBig, "tenant %s has reached the limit of %d unfinished tasks: wait for some, or cancel them with `cairn task cancel`", t.Tenant, MaxTenantTasks)
 	case s.GetVm() != "" && VMByName(a.kv, s.Vm) == nil:
 		return NoVM(s.Vm)
+	}
+	if err := a.checkTaskRoom(t); err != nil {
+		return err
 	}
 	if t.Tenant != "" {
 		if err := (scope{a.kv, t.Tenant}).taskScope(s); err != nil {
@@ -260,18 +267,6 @@ func (a *apply) checkTask(t *pb.Task) error {
 		return nil
 	}
 	return MayUseRepository(a.kv, s.Repository, t.Tenant, TaskVolumes(a.kv, t)...)
-}
-
-// nextTaskID returns a new id. After a restore of the metadata it continues from the volume ids,
-// which have jumped over all ids that the original cluster can have used since the backup.
-func (a *apply) nextTaskID() uint64 {
-	counter := key(tMeta, "task")
-	if a.kv.Get(restoredKey) != nil {
-		for _, lost := range lostIDs(a.kv) {
-			a.kv.Set(counter, put64(max(u64(a.kv.Get(counter)), lost[1])))
-		}
-	}
-	return next(a.kv, "task")
 }
 
 func (a *apply) cancelTask(id uint64) (*pb.Result, error) {
@@ -317,7 +312,7 @@ func (a *apply) endTask(t *pb.Task, how pb.TaskState, reason string) {
 	a.policyTaskEnded(t)
 	switch {
 	case how == taskFailed:
-		a.log(&pb.Event{What: fmt.Sprintf("task %d failed: %s", t.Id, t.Summary), Outcome: reason})
+		a.taskEvent(t, &pb.Event{What: fmt.Sprintf("task %d failed: %s", t.Id, t.Summary), Outcome: reason})
 	case how == taskCancelled:
 		a.event("task %d cancelled: %s", t.Id, t.Summary)
 	case t.Policy == "":
@@ -331,25 +326,6 @@ func (a *apply) unlock(t *pb.Task) {
 			a.kv.Delete(key(tTaskIndex, "l", lock))
 		}
 	}
-}
-
-// keepEnded adds a task to the history of its class, and forgets the one that ended first. So the
-// many tasks of policies do not displace those of users.
-func (a *apply) keepEnded(t *pb.Task) {
-	seq := next(a.kv, "ended-tasks/"+classOf(t))
-	a.kv.Set(key(tTaskIndex, "e", classOf(t), seq), put64(t.Id))
-	if seq <= KeptTasks {
-		return
-	}
-	oldest := key(tTaskIndex, "e", classOf(t), seq-KeptTasks)
-	id := u64(a.kv.Get(oldest))
-	for _, vm := range TaskByID(a.kv, id).GetOwnedVms() {
-		if k := key(tTaskIndex, "v", vm); u64(a.kv.Get(k)) == id {
-			a.kv.Delete(k)
-		}
-	}
-	a.kv.Delete(key(tTask, id))
-	a.kv.Delete(oldest)
 }
 
 // onlyProgress reports whether two encoded rows of a task differ only in its progress.

@@ -68,12 +68,12 @@ func RunningTasks(kv KV) (out []*pb.Task) {
 	return out
 }
 
-// DueTasks returns the ids of the tasks that need a host at a cluster time: those of users first,
+// DueTasks returns the tasks that need a host at a cluster time: those of users first,
 // and each class in the order of creation.
-func DueTasks(kv KV, clock int64) (due []uint64) {
+func DueTasks(kv KV, clock int64) (due []DueTask) {
 	kv.Scan(key(tTaskIndex, "q"), nil, func(k, v []byte) bool {
 		if int64(u64(v)) <= clock {
-			due = append(due, u64(k[len(k)-8:]))
+			due = append(due, DueTask{u64(k[len(k)-8:]), string(v[8:])})
 		}
 		return true
 	})
@@ -188,7 +188,7 @@ func (a *apply) assignTasks(op *pb.AssignTasks) (*pb.Result, error) {
 		switch {
 		case t == nil || t.Attempt != as.Task.GetAttempt():
 		case as.Host == "" && t.State == taskRunning:
-			a.event("task %d is queued again: %s", t.Id, as.Reason)
+			a.taskEvent(t, &pb.Event{What: fmt.Sprintf("task %d is queued again: %s", t.Id, as.Reason)})
 			a.requeue(t, as.Reason, as.Crashed)
 		case as.Host != "" && (t.State == taskQueued || t.State == taskWaiting):
 			a.beginAttempt(t, as.Host)

@@ -56,6 +56,7 @@ func (a *apply) removeTenant(op *pb.RemoveTenant) (*pb.Result, error) {
 		return nil, err
 	}
 	a.purgeEarly(purgeable)
+	a.disown(t.Name)
 	a.kv.Delete(k)
 	a.event("tenant %s removed", t.Name)
 	return &pb.Result{}, nil

@@ -43,7 +43,7 @@ func Theirs(kv KV, tenant string, req *pb.QueryRequest, rep *pb.QueryReply, rows
 			return s.task(id)
 		}
 	case *pb.QueryRequest_Events:
-		rep.Events = s.events(q.Events.GetAfter(), int(q.Events.GetLimit()))
+		rep.Events = s.events(q.Events)
 	case *pb.QueryRequest_Networks:
 		rep.Networks = slices.DeleteFunc(rep.Networks, func(n *pb.Network) bool { return !slices.Contains(n.Tenants, tenant) })
 		for _, n := range rep.Networks {
@@ -55,26 +55,6 @@ func Theirs(kv KV, tenant string, req *pb.QueryRequest, rep *pb.QueryReply, rows
 		rep.Tenants = slices.DeleteFunc(rep.Tenants, func(t *pb.Tenant) bool { return t.Name != tenant })
 	}
 	return nil
-}
-
-// theirEvents is the most events in one reply.
-const theirEvents = 1000
-
-// events returns the events caused by the tenant's users. Other events would reveal other tenants'
-// objects.
-func (s scope) events(after uint64, limit int) (out []*pb.Event) {
-	if limit <= 0 || limit > theirEvents {
-		limit = theirEvents
-	}
-	for _, e := range Events(s.kv, after, 0) {
-		if strings.HasPrefix(e.Who, s.tenant+"/") && len(out) < limit {
-			if e.Outcome != "" { // the caller was already told the reason
-				e.Outcome = "refused"
-			}
-			out = append(out, e)
-		}
-	}
-	return out
 }
 
 // theirRow returns a row filtered for the tenant's users, or nil if they may not see it.

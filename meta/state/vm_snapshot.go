@@ -154,7 +154,7 @@ func (a *apply) makeRoomForSnapshot(vm *pb.VM, name string) error {
 // identify gives a VM its id, if it has none yet. That is not a change of its definition.
 func (a *apply) identify(vm *pb.VM) {
 	if vm.Id == 0 {
-		vm.Id = next(a.kv, "vm")
+		vm.Id = nextID(a.kv, "vm")
 		put(a.kv, key(tVM, vm.Name), vm)
 	}
 }

@@ -38,13 +38,14 @@ func DeletedVMs(kv KV) []*pb.DeletedVM {
 // keepDeletedVM completes the deletion of a VM whose row is gone. keepSeconds is valid.
 func (a *apply) keepDeletedVM(vm *pb.VM, keepSeconds int64) *pb.Result {
 	a.dropExpiredVMs()
+	next(a.kv, vmDisposals)
 	if keepSeconds == 0 {
 		a.dropVMRecords(vm.Id)
 		a.event("VM %s removed", vm.Name)
 		return &pb.Result{Vm: vm}
 	}
 	if vm.Id == 0 {
-		vm.Id = next(a.kv, "vm")
+		vm.Id = nextID(a.kv, "vm")
 	}
 	d := &pb.DeletedVM{Vm: definitionOf(vm), DeletedUnixNs: a.now, PurgeClockNs: a.clock + keepSeconds*1e9}
 	var foreign []string
@@ -121,7 +122,7 @@ func (a *apply) undeleteVM(op *pb.UndeleteVM) (*pb.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	res.Vm.Id, res.Vm.CreatedUnixNs = id, d.Vm.CreatedUnixNs
+	res.Vm.Id, res.Vm.CreatedUnixNs, res.Vm.TenantChanges = id, d.Vm.CreatedUnixNs, d.Vm.TenantChanges
 	put(a.kv, key(tVM, res.Vm.Name), res.Vm)
 	a.kv.Delete(key(tDeletedVM, id))
 	a.kv.Delete(diskTenantsKey(id))

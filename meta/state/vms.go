@@ -53,6 +53,7 @@ func (a *apply) putVM(op *pb.PutVM) (*pb.Result, error) {
 	if err := cmp.Or(a.ownVM(old, vm), a.checkVM(vm), a.checkTransports(vm), a.setHardware(old, vm), checkStep(vm), checkMotion(old, vm, false), a.legacyVMQuota(old, vm), a.setNICs(old, vm), a.setGuest(old, vm), a.checkRoom(old, vm)); err != nil {
 		return nil, err
 	}
+	a.recordOwner(old, vm)
 	a.storeVM(old, vm)
 	if old == nil || old.Desired != vm.Desired || old.Host != vm.Host {
 		a.event("VM %s: %s", vm.Name, desiredText(vm))

@@ -1,0 +1,196 @@
+// This file divides the event log among callers, and reads a tenant's part of it.
+
+package state
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// LeaderName is the author of the events that the cluster logs by itself.
+const LeaderName = "the metadata leader"
+
+// Refusals are a history of their own, so that a caller's mistakes do not displace what it has done.
+var (
+	doneEvents    = sharedList{name: "d", perCaller: KeptEvents, perTenant: 2_000, total: 50_000}
+	refusedEvents = sharedList{name: "r", perCaller: KeptRefusals, perTenant: 200, total: 5_000}
+)
+
+// shareEvent adds the event that was just logged to a share, and deletes the one that it displaces.
+func (a *apply) shareEvent(e *pb.Event, share string, refused bool) {
+	if !eventsAreShared(a.kv) {
+		a.shareEarlierEvents(e.Seq)
+	}
+	h := doneEvents
+	if refused {
+		h = refusedEvents
+	}
+	if old := h.add(a.kv, share, e.Seq); old != 0 {
+		a.kv.Delete(key(tEvent, old))
+	}
+}
+
+// eventsAreShared reports whether an event has been logged in sharesFormat.
+func eventsAreShared(kv KV) bool { return kv.Get(sharedEventsKey) != nil }
+
+var sharedEventsKey = key(tMeta, "shared-events")
+
+// shareEarlierEvents gives the events of earlier state versions to shares. It runs once. Only a
+// tenant's users can be recognized in them; all other events form one share.
+func (a *apply) shareEarlierEvents(before uint64) {
+	a.kv.Set(sharedEventsKey, []byte{1})
+	refused := map[uint64]bool{}
+	for b := range slices.Chunk(a.kv.Get(refusalKey), 8) {
+		refused[u64(b)] = true
+	}
+	a.kv.Delete(refusalKey)
+	a.kv.Delete(doneKey)
+	events := Events(a.kv, 0, 0)
+	removed := removedTenants(events)
+	for _, e := range events {
+		share := "earlier"
+		if tenant, _, is := strings.Cut(e.Who, "/"); is && e.Seq > removed[tenant] && a.kv.Get(key(tTenant, tenant)) != nil {
+			share = tenantShare(a.kv, tenant)
+		}
+		if e.Seq < before {
+			a.shareEvent(e, share, refused[e.Seq])
+		}
+	}
+}
+
+// shareOf returns the share of an event of the current command. What hosts and the leader do with a
+// tenant's volume or VM counts for the tenant, who can make them do it any number of times.
+func (a *apply) shareOf(e *pb.Event) string {
+	owner := a.cmd.GetOwner()
+	switch {
+	case a.task != nil:
+		return taskShare(a.kv, a.task)
+	case owner == "" && a.who == LeaderName && e.Noticed.GetAuditEnds() != nil:
+		return "audit"
+	case a.byMachine():
+		if tenant := cmp.Or(a.onBehalfOf, subjectTenant(a.kv, a.cmd)); tenant != "" {
+			return tenantShare(a.kv, tenant)
+		}
+	}
+	return callerShare(a.kv, owner, a.who)
+}
+
+// byMachine reports whether the current command comes from a host or the leader.
+func (a *apply) byMachine() bool {
+	if owner := a.cmd.GetOwner(); owner != "" {
+		return !IsPerson(owner)
+	}
+	return a.who == LeaderName
+}
+
+// subjectTenant returns the tenant of the volume or VM that a command names, or "".
+func subjectTenant(kv KV, cmd *pb.Command) string {
+	if cmd.GetOp() == nil {
+		return ""
+	}
+	m := cmd.ProtoReflect()
+	switch op := m.Get(m.WhichOneof(m.Descriptor().Oneofs().ByName("op"))).Message().Interface().(type) {
+	case interface{ GetVolume() string }:
+		return VolumeByName(kv, op.GetVolume()).GetTenant()
+	case interface{ GetVolumeId() uint64 }:
+		return VolumeByID(kv, op.GetVolumeId()).GetTenant()
+	case interface{ GetVm() string }:
+		return VMByName(kv, op.GetVm()).GetNeeds().GetTenant()
+	case *pb.PutVM:
+		return op.GetVm().GetNeeds().GetTenant()
+	}
+	return ""
+}
+
+// taskEvent logs an event about a task, in the task's share unless a user has caused it.
+func (a *apply) taskEvent(t *pb.Task, e *pb.Event) {
+	of := *a
+	if a.byMachine() {
+		of.task = t
+	}
+	of.log(e)
+}
+
+// LastEvents returns up to limit events with a sequence number above after. If last is not 0, it skips
+// all but the newest so many.
+func LastEvents(kv KV, after uint64, limit, last int) []*pb.Event {
+	newest := u64(kv.Get(key(tMeta, "event")))
+	if last == 0 || after >= newest {
+		return Events(kv, after, limit)
+	}
+	var seqs []uint64
+	for window := uint64(last); len(seqs) < last; window *= 4 { // the numbers have gaps
+		from := newest - min(window, newest-after)
+		seqs = nil
+		kv.Scan(key(tEvent), key(tEvent, from+1), func(k, _ []byte) bool {
+			seqs = append(seqs, u64(k[1:]))
+			return true
+		})
+		if from == after {
+			break
+		}
+	}
+	if len(seqs) > last {
+		after = seqs[len(seqs)-last-1]
+	} else if len(seqs) > 0 {
+		after = seqs[0] - 1
+	}
+	return Events(kv, after, limit)
+}
+
+// theirEvents is the most events in one reply.
+const theirEvents = 1000
+
+// events returns the events caused by the tenant's users. Other events would reveal other tenants'
+// objects.
+func (s scope) events(q *pb.Events) (out []*pb.Event) {
+	limit := int(q.GetLimit())
+	if limit <= 0 || limit > theirEvents {
+		limit = theirEvents
+	}
+	for _, seq := range slices.Backward(s.eventNumbers()) {
+		if seq <= q.GetAfter() || q.GetLast() > 0 && len(out) == int(q.GetLast()) {
+			break
+		}
+		if e := one[pb.Event](s.kv, key(tEvent, seq)); strings.HasPrefix(e.GetWho(), s.tenant+"/") {
+			if e.Outcome != "" { // the caller was already told the reason
+				e.Outcome = "refused"
+			}
+			out = append(out, e)
+		}
+	}
+	slices.Reverse(out)
+	return out[:min(len(out), limit)]
+}
+
+// eventNumbers returns the numbers of the events that may be the tenant's, in order.
+func (s scope) eventNumbers() (seqs []uint64) {
+	if eventsAreShared(s.kv) {
+		share := tenantShare(s.kv, s.tenant)
+		return slices.Sorted(slices.Values(append(doneEvents.entries(s.kv, share), refusedEvents.entries(s.kv, share)...)))
+	}
+	all := Events(s.kv, 0, 0)
+	removed := removedTenants(all)[s.tenant]
+	for _, e := range all {
+		if e.Seq > removed {
+			seqs = append(seqs, e.Seq)
+		}
+	}
+	return seqs
+}
+
+// removedTenants returns the number of the event at which a tenant of each name was last removed. It is
+// for events before sharesFormat, of which nothing else tells tenants of the same name apart. Every
+// version has logged a removal in these words, so all nodes get the same result.
+func removedTenants(events []*pb.Event) map[string]uint64 {
+	removed := map[string]uint64{}
+	for _, e := range events {
+		if w := strings.Fields(e.What); len(w) == 3 && w[0] == "tenant" && w[2] == "removed" {
+			removed[w[1]] = e.Seq
+		}
+	}
+	return removed
+}
