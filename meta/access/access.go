@@ -76,7 +76,7 @@ func RoleOf(p keyring.Peer) Role {
 var rights = map[string]Role{
 	"Meta/Node":       all,
 	"Meta/Join":       all, // also open to callers that are not yet in the key list
-	"Meta/ChangeKey":  all,
+	"Meta/ChangeKey":  all | users,
 	"Meta/Watch":      Host | see | Tenant, // a Tenant learns that something changed, but not what
 	"Meta/Renew":      Host,
 	"Meta/AddNode":    Admin,
@@ -86,7 +86,7 @@ var rights = map[string]Role{
 	"Meta/Elect":         Admin,
 	"Meta/FinishUpgrade": Admin,
 
-	"Meta/Do/open_session": Host | see | Tenant,
+	"Meta/Do/open_session": Host | users,
 	"Meta/Do/note":         Host | work,
 	"Meta/Do/init_cluster": Host | Admin,
 
@@ -119,7 +119,7 @@ var rights = map[string]Role{
 	"Meta/Do/resize_volume":   own,
 	"Meta/Do/delete_volume":   own,
 	"Meta/Do/undelete_volume": own,
-	"Meta/Do/force_detach":    own,
+	"Meta/Do/force_detach":    own | Attach,
 	"Meta/Do/undo_shrink":     own,
 	"Meta/Do/update_volume":   own,
 	"Meta/Do/set_replicas":    own,
@@ -175,9 +175,9 @@ var rights = map[string]Role{
 	"Meta/Do/lose_witnesses": Admin,
 	"Meta/Do/begin_epoch":    Host,
 
-	"Meta/Query/volume":          Host | see | Tenant,
+	"Meta/Query/volume":          Host | see | Tenant | Attach,
 	"Meta/Query/volumes":         Host | see | Tenant,
-	"Meta/Query/hosts":           Host | see | Tenant,
+	"Meta/Query/hosts":           Host | see | Tenant | Attach,
 	"Meta/Query/vm":              Host | see | Tenant,
 	"Meta/Query/vms":             Host | see | Tenant,
 	"Meta/Query/cluster":         Host | see,
@@ -191,12 +191,12 @@ var rights = map[string]Role{
 	"Meta/Query/waste":           Host | see,
 	"Meta/Query/layers_of":       Host | see,
 	"Meta/Query/place":           Host | see,
-	"Meta/Query/give":            Host | own, // a host can only check an assignment, not make one
+	"Meta/Query/give":            Host | own | Attach, // a host can only check an assignment, not make one
 
 	"HostControl/HostStatus":   Host | see | Tenant,
 	"HostControl/ShowVM":       see | Tenant,
 	"HostControl/InspectVM":    see | Tenant,
-	"HostControl/VolumeStats":  see | Tenant,
+	"HostControl/VolumeStats":  see | Tenant | Attach,
 	"HostControl/SlowRequests": see | Tenant,
 	"HostControl/ShowStore":    see,
 	"HostControl/NetReport":    see,
@@ -204,8 +204,8 @@ var rights = map[string]Role{
 
 	"HostControl/UnusedVolume":    Host | own,
 	"HostControl/HandOverVolume":  Host | work,
-	"HostControl/AttachVolume":    own,
-	"HostControl/DetachVolume":    own,
+	"HostControl/AttachVolume":    own | Attach,
+	"HostControl/DetachVolume":    own | Attach,
 	"HostControl/VolumeDevice":    work,
 	"HostControl/BorrowVolume":    own,
 	"HostControl/RefreshVolume":   own,
@@ -320,6 +320,9 @@ func Check(p keyring.Peer, method string, req any) error {
 			return nil // an empty request, which the handler rejects
 		}
 		return status.Errorf(status.Permission, "%s may not do this (%s): ask an administrator for a role that allows it", p.Name, name)
+	}
+	if role == Attach {
+		return checkAttachOnly(p, req)
 	}
 	if q, _ := req.(*pb.QueryRequest); q.GetPlace().GetCarryOut() && role&work == 0 {
 		return status.Errorf(status.Permission, "%s may view planned moves but not start them: ask an administrator for a role that allows it", p.Name)

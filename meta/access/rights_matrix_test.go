@@ -48,6 +48,7 @@ func TestRightsMatrixOfEveryRole(t *testing.T) {
 	}{
 		{"nobody", keyring.Peer{Key: key}},
 		{"metrics", keyring.Peer{Key: key, Name: "user/a", Role: "metrics"}},
+		{"attach", keyring.Peer{Key: key, Name: "user/a", Role: "attach"}},
 		{"viewer", keyring.Peer{Key: key, Name: "user/a", Role: "viewer"}},
 		{"tenant", keyring.Peer{Key: key, Name: "tenant/acme/a", Role: "tenant"}},
 		{"operator", keyring.Peer{Key: key, Name: "user/a", Role: "operator"}},

@@ -43,7 +43,8 @@ func (s *Server) Query(ctx context.Context, req *pb.QueryRequest) (*pb.QueryRepl
 		access.AliasesOf(s.cfg.Keys.Trust()).Hide(rep)
 	}
 	access.HideArguments(keyring.Caller(ctx), rep.Tasks...)
-	rep.Trust = access.ListFor(caller, keyring.Newer(s.cfg.Keys.Trust(), req.Trust))
+	access.HideHosts(keyring.Caller(ctx), rep)
+	rep.Trust = access.ListOf(keyring.Caller(ctx), keyring.Newer(s.cfg.Keys.Trust(), req.Trust))
 	return rep, nil
 }
 
@@ -75,6 +76,8 @@ func (s *Server) query(ctx context.Context, req *pb.QueryRequest) (*pb.QueryRepl
 			return rep, s.giveForTask(ctx, t, req.Task, q.Give)
 		}
 		return rep, s.give(ctx, tenant, t, q.Give, rep)
+	case *pb.QueryRequest_Credentials:
+		return rep, s.credentials(ctx, rep)
 	case *pb.QueryRequest_Repositories:
 		return rep, s.repositories(ctx, tenant, t, req, rep)
 	case *pb.QueryRequest_Cluster:
@@ -177,6 +180,7 @@ func (s *Server) parts(req *pb.QueryRequest, out pb.Meta_PartsServer) error {
 	if err := s.grantReads(out.Context(), t, req, head); err != nil {
 		return err
 	}
+	access.HideHosts(keyring.Caller(out.Context()), head)
 	b, err := proto.Marshal(head)
 	if err != nil {
 		return status.Errorf(status.Internal, "cannot encode the reply: %w", err)

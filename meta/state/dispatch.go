@@ -16,6 +16,9 @@ func (a *apply) do(cmd *pb.Command) (*pb.Result, error) {
 	if isPolicyCommand(cmd) && FormatOf(a.kv) >= policyFormat {
 		return a.doPolicy(cmd)
 	}
+	if isCredentialCommand(cmd) && FormatOf(a.kv) >= CredentialsFormat {
+		return a.doCredential(cmd)
+	}
 	if isWholeVMCommand(cmd) && FormatOf(a.kv) >= wholeVMFormat {
 		return a.doWholeVM(cmd)
 	}

@@ -44,6 +44,9 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 	if need := vmFormatOf(cmd); need > 0 {
 		return need
 	}
+	if needsCredentialsFormat(cmd) {
+		return CredentialsFormat
+	}
 	if isPolicyCommand(cmd) {
 		return policyFormat
 	}

@@ -1,0 +1,45 @@
+package access
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/cairnstore/cairn/netplane/keyring"
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+func TestAttachRoleIsLimitedToItsClients(t *testing.T) {
+	p := keyring.Peer{Name: "user/worker", Role: "attach"}
+	const earlier = "root@a#1-2"
+	mine, theirs := OwnedClient(earlier, p.Name), OwnedClient(earlier, "tenant/acme/worker")
+	for r, want := range map[*pb.AttachVolumeRequest]bool{
+		{Volume: "v", Client: mine}:                   true,
+		{Volume: "v", Client: earlier, AfterEpoch: 1}: true,
+		{Volume: "v@s"}:                               true,
+		{Volume: "v"}:                                 false,
+		{Volume: "v", Client: theirs, AfterEpoch: 1}:  false,
+		{Volume: "v", Client: mine, Takeover: true}:   false,
+		{Volume: "v", Client: mine, Force: true}:      false,
+		{Volume: "v", Client: mine, Armed: true}:      false,
+	} {
+		if err := Check(p, pb.HostControl_AttachVolume_FullMethodName, r); (err == nil) != want {
+			t.Errorf("attach %v: %v", r, err)
+		}
+	}
+	for client, want := range map[string]bool{mine: true, earlier: true, theirs: false, "": false} {
+		if err := MayDetach(p, &pb.Volume{Client: client}); (err == nil) != want {
+			t.Errorf("detach of client %q: %v", client, err)
+		}
+	}
+}
+
+func TestAttachRoleSeesNoOtherUser(t *testing.T) {
+	list := &pb.Trust{LocalRoles: map[string]string{"user/ann@a": ""}}
+	for _, name := range []string{"meta/m", "host/h", "user/worker", "user/ann", "tenant/acme/bob"} {
+		list.Keys = append(list.Keys, &pb.Identity{Name: name})
+	}
+	got := ListOf(keyring.Peer{Name: "user/worker", Role: "attach"}, list)
+	if !slices.EqualFunc(got.Keys, list.Keys[:3], func(a, b *pb.Identity) bool { return a.Name == b.Name }) || got.LocalRoles != nil {
+		t.Errorf("it sees %v", got)
+	}
+}
