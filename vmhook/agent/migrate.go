@@ -329,7 +329,7 @@ func (a *Agent) Explain(ctx context.Context, name string) error {
 	} else if !errors.Is(err, status.NotFound) {
 		return nil
 	}
-	said := cmp.Or(strings.Join(machine.LastLines(a.cfg.Dir, name, exitLines), "; "), "it left no message")
+	said := cmp.Or(strings.Join(machine.LastMessages(a.cfg.Dir, name, exitLines), "; "), "it left no message")
 	return status.Errorf(status.NotFound, "QEMU on the target has exited: %s", said)
 }
 
