@@ -59,7 +59,7 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 	if isRepositoryCommand(cmd) {
 		return repositoryFormat
 	}
-	if cmd.GetTrustVolume().GetFound() != nil {
+	if op := cmd.GetTrustVolume(); op.GetFound() != nil || op.GetAcceptHeader() {
 		return FoundFormat
 	}
 	if cmd.GetAttach().GetRecover() || len(cmd.GetHousekeeping().GetMarks()) > 0 || cmd.GetNote().GetNoticed() != nil {
@@ -96,9 +96,6 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 			return 6
 		}
 	case *pb.Command_TrustVolume:
-		if cmd.GetTrustVolume().AcceptHeader {
-			return keysFormat
-		}
 		if cmd.GetTrustVolume().Header != nil {
 			return 6
 		}

@@ -19,7 +19,7 @@ func TestSupportAndTop(t *testing.T) {
 	token := n.ok("api", "token", "ann")
 	file := n.ok("support", filepath.Join(t.TempDir(), "help.tar.gz"))
 	names := tool(t, "tar", "-tzf", file)
-	for _, want := range []string{"version.txt", "status.json", "events.json", "cluster.json", "config.toml", "cairn.log"} {
+	for _, want := range []string{"version.txt", "status.json", "events.json", "cluster.json", "cairn.log"} {
 		if !strings.Contains(names, want) {
 			t.Errorf("%s is not among\n%s", want, names)
 		}

@@ -27,7 +27,7 @@ func TestImportAndRestoreEncrypt(t *testing.T) {
 	n.ok("volume", "restore", repo, "v", "plain", "--no-encrypt")
 	n.fails("no host has an encryption key \"other\"", "volume", "restore", repo, "v", "x", "--encrypt=other")
 	n.ok("volume", "trust", "r", "--header")
-	n.fails("is not encrypted", "volume", "trust", "plain", "--header")
+	n.refuses("is not encrypted", "volume", "trust", "plain", "--header")
 	for name, key := range map[string]string{"v": "default", "r": "default", "same": "default", "plain": ""} {
 		if v := decodeJSON[health.Volume](t, n.ok("volume", "show", name, "-o", "json")); v.Key != key {
 			t.Errorf("%s is encrypted with %q, not %q", name, v.Key, key)
