@@ -4,6 +4,7 @@ package admin
 
 import (
 	"context"
+	"math"
 	"time"
 
 	"github.com/cairnstore/cairn/proto/pb"
@@ -27,6 +28,23 @@ func (s ClusterService) AllEvents(ctx context.Context, after uint64) (all []*pb.
 		}
 		after = list[len(list)-1].Seq
 	}
+}
+
+// LastEvents returns the newest n of the events with a sequence number greater than after, or all of
+// them if n is 0.
+func (s ClusterService) LastEvents(ctx context.Context, after, n uint64) ([]*pb.Event, error) {
+	n = min(n, math.MaxInt32)
+	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Events{Events: &pb.Events{After: after, Limit: EventsMax, Last: uint32(n)}}})
+	list := rep.GetEvents()
+	if len(list) == EventsMax {
+		var more []*pb.Event
+		more, err = s.AllEvents(ctx, list[len(list)-1].Seq)
+		list = append(list, more...)
+	}
+	if n > 0 { // an older service sends all
+		list = list[max(0, len(list)-int(n)):]
+	}
+	return list, err
 }
 
 // EachPage calls take for each page of a query's reply. It fails if the metadata service sends

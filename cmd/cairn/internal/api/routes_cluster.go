@@ -58,10 +58,7 @@ var clusterOps = []op{
 }
 
 func events(ctx context.Context, s *admin.Session, in eventsAfter) ([]admin.Event, error) {
-	list, err := s.Cluster().AllEvents(ctx, in.After)
-	if n := uint64(len(list)); in.Last > 0 && n > in.Last {
-		list = list[n-in.Last:]
-	}
+	list, err := s.Cluster().LastEvents(ctx, in.After, in.Last)
 	out := []admin.Event{}
 	for _, e := range list {
 		out = append(out, admin.ViewEvent(e))

@@ -29,12 +29,9 @@ func Events(c *command.Cluster) *cobra.Command {
 				})
 			}
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				list, err := s.Cluster().AllEvents(ctx, after)
+				list, err := s.Cluster().LastEvents(ctx, after, uint64(max(last, 0)))
 				if err != nil {
 					return err
-				}
-				if last > 0 {
-					list = list[max(0, len(list)-last):]
 				}
 				l := out.List("SEQ", "TIME", "USER", "EVENT", "OUTCOME")
 				for _, e := range list {
@@ -46,7 +43,7 @@ func Events(c *command.Cluster) *cobra.Command {
 		},
 	})
 	cmd.Flags().Uint64Var(&after, "after", 0, "sequence number after which to start")
-	cmd.Flags().IntVarP(&last, "last", "n", 0, "number of most recent events to show (default: all; the log keeps 10,000)")
+	cmd.Flags().IntVarP(&last, "last", "n", 0, "number of most recent events to show (default: all that the log keeps)")
 	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "print new events until Ctrl-C, one per line (also with -o json)")
 	return cmd
 }
