@@ -140,7 +140,7 @@ var rights = map[string]Role{
 	"Meta/Do/assemble_vm":        own,
 	"Meta/Do/undelete_vm":        own,
 	"Meta/Query/vm_snapshots":    Host | see | Tenant,
-	"Meta/Query/deleted_vms":     see | Tenant,
+	"Meta/Query/deleted_vms":     Host | see | Tenant,
 
 	"Meta/Do/create_task":  own, // depending on its kind (task.go)
 	"Meta/Do/cancel_task":  own,

@@ -305,7 +305,7 @@ func (c *control) ShowVM(ctx context.Context, r *pb.VMRef) (*pb.VMReply, error) 
 	}
 	s, err := c.h.vms.Show(ctx, r.Vm)
 	if err != nil {
-		return &pb.VMReply{Status: uint32(status.Of(err)), Detail: err.Error(), Name: r.Vm, LastLines: c.lastLines(ctx, r.Vm)}, nil
+		return &pb.VMReply{Status: uint32(status.Of(err)), Detail: err.Error(), Name: r.Vm, LastLines: c.crashOutput(ctx, r.Vm)}, nil
 	}
 	rep := &pb.VMReply{Name: r.Vm, State: s.State, Accel: s.Accel, Pid: int64(s.PID), Console: s.Console, Log: s.Log, Qmp: s.QMP, Why: s.Detail, SharedMemory: s.Shared, Migration: c.h.migrations.last(r.Vm), Addresses: c.h.vms.Addresses(ctx, r.Vm)}
 	rep.Transports = c.h.vms.Transports(ctx, r.Vm)
@@ -320,14 +320,6 @@ func (c *control) ShowVM(ctx context.Context, r *pb.VMRef) (*pb.VMReply, error) 
 		}
 	}
 	return rep, nil
-}
-
-// lastLines returns the end of a VM's output if the VM crashed on this host.
-func (c *control) lastLines(ctx context.Context, name string) []string {
-	if vm, err := c.vm(ctx, name); err != nil || vm.GetQueue().GetCrashedOn() != c.h.cfg.Name {
-		return nil
-	}
-	return c.h.vms.LastLines(name)
 }
 
 // HostStatus implements pb.HostControlServer.

@@ -23,6 +23,7 @@ import (
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/vmhook/guard"
+	"github.com/cairnstore/cairn/vmhook/platform"
 )
 
 // guardPriority is the real-time priority of the fencing agent's threads.
@@ -118,6 +119,9 @@ func (h *Host) vmsTrouble(now time.Duration) string {
 // startVM starts a VM only in the epoch in which it was assigned to this host. In a later epoch it
 // may already belong to another host.
 func (h *Host) startVM(ctx context.Context, vm *pb.VM) error {
+	if err := h.prepareVMDir(vm); err != nil {
+		return platform.Fault(err)
+	}
 	if h.guard == nil {
 		return h.vms.Start(ctx, vm)
 	}

@@ -83,8 +83,9 @@ type Host struct {
 	migrations          *migrations
 	worker              *supervisor
 	grpc                *grpc.Server
-	gone                chan struct{}   // signals that there is garbage to collect
-	hardwareChecks      hardwareChecks  // VMs with an earlier layout that need no update
+	gone                chan struct{}  // signals that there is garbage to collect
+	hardwareChecks      hardwareChecks // VMs with an earlier layout that need no update
+	vmDirs              vmDirs
 	adopted             chan struct{}   // closed when the VMs of the previous process have been adopted
 	cleanups            []func() error  // cleanup functions, which Close runs in reverse order
 	ctx                 context.Context // ends at Close; for background work that a VM's exit starts
@@ -371,6 +372,7 @@ func (h *Host) serveControl(ctx context.Context) error {
 	}
 	h.background(h.retryGate)
 	h.background(h.adopt)
+	h.background(h.keepVMDirs)
 	h.background(h.watchPlatform)
 	h.background(h.keeper.Run)
 	h.background(h.observeHardware)

@@ -55,8 +55,16 @@ func (c *control) ExecVM(ctx context.Context, r *pb.ExecVMRequest) (*pb.ExecVMRe
 
 // VMLog implements pb.HostControlServer.
 func (c *control) VMLog(r *pb.VMLogRequest, st grpc.ServerStreamingServer[pb.VMLogReply]) error {
+	ctx, done, err := c.h.asOwner(st.Context(), r.Vm)
+	if err != nil {
+		return st.Send(&pb.VMLogReply{Status: uint32(status.Of(err)), Detail: err.Error()})
+	}
+	defer done()
 	var sending error
-	err := c.h.vms.Log(st.Context(), r.Vm, machine.Log{QEMU: r.Qemu, Previous: r.Previous}, r.Follow, func(written time.Time, text []byte) error {
+	err = c.h.vms.Log(ctx, r.Vm, machine.Log{QEMU: r.Qemu, Previous: r.Previous}, r.Follow, func(written time.Time, text []byte) error {
+		if ctx.Err() != nil {
+			return status.Errorf(status.NotFound, "VM %s was removed or has another tenant now", r.Vm)
+		}
 		sending = st.Send(&pb.VMLogReply{WrittenUnixNs: written.UnixNano(), Data: text})
 		return sending
 	})
@@ -76,7 +84,12 @@ func (c *control) ReachVM(st grpc.BidiStreamingServer[pb.ReachVMRequest, pb.Reac
 		return err
 	}
 	who := access.Who(keyring.Caller(st.Context()), "an unauthenticated user")
-	conn, err := c.h.vms.Reach(st.Context(), r.Vm, r.Part, who)
+	var conn net.Conn
+	ctx, done, err := c.h.asOwner(st.Context(), r.Vm)
+	if err == nil {
+		defer done()
+		conn, err = c.h.vms.Reach(ctx, r.Vm, r.Part, who)
+	}
 	if err != nil {
 		return st.Send(&pb.ReachVMReply{Status: uint32(status.Of(err)), Detail: err.Error()})
 	}
@@ -86,7 +99,10 @@ func (c *control) ReachVM(st grpc.BidiStreamingServer[pb.ReachVMRequest, pb.Reac
 	gone := make(chan error, 2)
 	go func() { gone <- fromVM(st, conn) }()
 	go func() { gone <- toVM(conn, st) }()
-	err = <-gone
+	select {
+	case err = <-gone:
+	case <-ctx.Done():
+	}
 	return errors.Join(err, link.IgnoreClosed(conn.Close())) // closing ends one goroutine, and the end of the stream ends the other
 }
 

@@ -151,6 +151,7 @@ func (h *Host) fillHeartbeat(req *pb.RenewRequest) {
 func (h *Host) heard(rep *pb.RenewReply) {
 	h.keeper.Heard(rep)
 	h.worker.assign(rep.Tasks)
+	h.vmDirs.disposals.Store(rep.VmDisposals)
 }
 
 // serveVM serves a VM's disks on its own socket.

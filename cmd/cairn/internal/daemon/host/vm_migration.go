@@ -67,6 +67,11 @@ func (m migrator) prepare(ctx context.Context, vm, host string) (in agent.Incomi
 	if err != nil {
 		return in, err
 	}
+	_, done, err := m.h.asOwner(ctx, vm) // the log of an earlier tenant must not travel along
+	if err != nil {
+		return in, err
+	}
+	done()
 	ask.From = m.h.cfg.Name
 	for _, name := range ask.Vm.Disks {
 		v, err := m.h.gw.Volume(name)
@@ -307,6 +312,9 @@ func (c *control) receive(ctx context.Context, r *pb.ReceiveVMRequest) (in agent
 		return in, status.Errorf(status.Conflict, "VM %s is not migrating from host %s to host %s", vm.Name, r.From, c.h.cfg.Name)
 	}
 	layout, err := c.h.vms.Accept(ctx, r, c.h.cfg.Name)
+	if err == nil {
+		err = c.h.prepareVMDir(vm)
+	}
 	if err != nil {
 		return in, err
 	}
