@@ -262,6 +262,9 @@ var rights = map[string]Role{
 	"HostControl/UseRepository":   own,
 	"HostControl/SetUpRepository": Admin,
 
+	"Meta/Do/share_image":      work,
+	"Meta/Query/shared_images": see | Tenant,
+
 	"Meta/Do/put_policy":      own,
 	"Meta/Do/delete_policy":   own,
 	"Meta/Do/request_run":     own,

@@ -137,6 +137,10 @@ func (a *apply) doVolume(cmd *pb.Command) (*pb.Result, error) {
 		if FormatOf(a.kv) >= ownersFormat {
 			return a.updateSnapshot(op.UpdateSnapshot)
 		}
+	case *pb.Command_ShareImage:
+		if FormatOf(a.kv) >= sharingFormat {
+			return a.shareImage(op.ShareImage)
+		}
 	case *pb.Command_CloneVolume:
 		return a.cloneVolume(op.CloneVolume)
 	case *pb.Command_RollbackVolume:

@@ -105,6 +105,8 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 		}
 	case *pb.Command_SetRetention:
 		return retentionFormat
+	case *pb.Command_ShareImage:
+		return sharingFormat
 	case *pb.Command_AdoptKey:
 		return fingerprintFormat
 	case *pb.Command_ChargeChunks:

@@ -58,6 +58,7 @@ func (a *apply) removeTenant(op *pb.RemoveTenant) (*pb.Result, error) {
 	a.purgeEarly(purgeable)
 	a.disown(t.Name)
 	a.kv.Delete(k)
+	a.unshareWith(t.Name)
 	a.event("tenant %s removed", t.Name)
 	return &pb.Result{}, nil
 }
@@ -75,7 +76,7 @@ func (a *apply) giveTo(v *pb.Volume, tenant string) error {
 	if err := cmp.Or(a.checkTenant(tenant), a.checkTenantChange(v), a.checkUnused(v, tenant)); err != nil {
 		return err
 	}
-	v.Tenant = tenant
+	v.Tenant, v.SharedWith = tenant, nil
 	v.Parting = a.readsWithForeignKey(v)
 	if err := a.legacyQuota(tenant, c.logical, c.physical+a.toCopy(v)); err != nil {
 		return err
