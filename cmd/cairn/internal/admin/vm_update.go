@@ -25,7 +25,7 @@ import (
 var vmSetters = map[string]func(vm, to *pb.VM){
 	"cpus":            func(vm, to *pb.VM) { vm.Cpus = to.Cpus },
 	"memory":          func(vm, to *pb.VM) { vm.MemoryBytes = to.MemoryBytes },
-	"kernel":          func(vm, to *pb.VM) { vm.Kernel = to.Kernel },
+	"kernel":          func(vm, to *pb.VM) { vm.Kernel, vm.PublicBoot = to.Kernel, false }, // the state marks it again if it must,
 	"initrd":          func(vm, to *pb.VM) { vm.Initrd = to.Initrd },
 	"append":          func(vm, to *pb.VM) { vm.Append = to.Append },
 	"boot":            func(vm, to *pb.VM) { vm.Boot = nonEmpty(to.Boot) },
