@@ -68,12 +68,13 @@ PROGRAM ?= $(CAIRN)
 SHARE = $(DESTDIR)$(PREFIX)/share
 install: $(CAIRN)
 	install -D -m 755 $(PROGRAM) $(DESTDIR)$(PREFIX)/bin/cairn
-	install -d $(DESTDIR)$(PREFIX)/lib/systemd/system $(SHARE)/man/man1 $(SHARE)/doc/cairn \
+	install -d $(DESTDIR)$(PREFIX)/lib/systemd/system $(DESTDIR)$(PREFIX)/lib/sysusers.d $(SHARE)/man/man1 $(SHARE)/doc/cairn \
 	  $(SHARE)/bash-completion/completions $(SHARE)/zsh/site-functions $(SHARE)/fish/vendor_completions.d
 	@export CAIRN_DIR= CAIRN_META= XDG_DATA_HOME= HOME='~'; \
 	for u in $(notdir $(wildcard docs/samples/cairn*)); do \
 	  $(CAIRN) config sample $$u | sed '1d; s:/usr/bin/cairn:$(PREFIX)/bin/cairn:' >$(DESTDIR)$(PREFIX)/lib/systemd/system/$$u; \
 	done; \
+	$(CAIRN) config sample sysusers.conf | sed 1d >$(DESTDIR)$(PREFIX)/lib/sysusers.d/cairn.conf; \
 	$(CAIRN) manual $(SHARE)/man/man1; gzip -9nf $(SHARE)/man/man1/cairn*.1; \
 	$(CAIRN) completion bash >$(SHARE)/bash-completion/completions/cairn; \
 	$(CAIRN) completion zsh >$(SHARE)/zsh/site-functions/_cairn; \

@@ -8,5 +8,5 @@ import "embed"
 
 // Files holds the samples, by file name.
 //
-//go:embed *.toml *.service *.socket *.slice *.yml *.json *.sh
+//go:embed *.toml *.service *.socket *.slice *.yml *.json *.sh *.conf
 var Files embed.FS

@@ -21,7 +21,7 @@ import (
 // Command returns `cairn meta`.
 func Command(c *command.Cluster) *cobra.Command {
 	cmd := &cobra.Command{Use: "meta", Short: "Manage metadata nodes"}
-	var file string
+	var file, user string
 	run := &cobra.Command{
 		Use:     "run --config FILE",
 		Short:   "Run a metadata node",
@@ -43,7 +43,7 @@ func Command(c *command.Cluster) *cobra.Command {
 				log.Info("cannot set the timer slack; commands will use more CPU time", "err", err)
 			}
 			startup := command.Starting(log)
-			m, err := metanode.Start(cfg, log, api.Serve)
+			m, err := metanode.StartAs(user, cfg, log, api.Serve)
 			if err != nil {
 				return err
 			}
@@ -52,6 +52,7 @@ func Command(c *command.Cluster) *cobra.Command {
 		},
 	}
 	run.Flags().StringVar(&file, "config", "", "configuration file")
+	run.Flags().StringVar(&user, "user", "", "if started as root, give the node's directories to this user and the group USER-meta, and run as them")
 	command.Must(run.MarkFlagRequired("config"))
 	cmd.AddCommand(run, metaListCommand(c), metaJoinCommand(), metaAddCommand(c), metaRemoveCommand(c), metaTokenCommand(c), metaAuditCommand(c), metaBackupCommand(c), metaRestoreCommand())
 	return cmd

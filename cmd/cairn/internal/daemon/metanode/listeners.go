@@ -1,6 +1,7 @@
 package metanode
 
 import (
+	"log/slog"
 	"net"
 
 	"github.com/cairnstore/cairn/netplane/keyring"
@@ -9,9 +10,20 @@ import (
 
 // localListeners opens the sockets through which local users reach an API address.
 func (m *Node) localListeners(api string) (ls []net.Listener) {
-	for _, listen := range []func(string) (net.Listener, error){m.keys.ListenLocal, keyring.ListenOperators} {
+	if m.kept.sockets == nil {
+		return listenLocal(m.keys.Dir(), api, m.log)
+	}
+	for _, s := range m.kept.sockets[api] {
+		ls = append(ls, s.listen())
+	}
+	return ls
+}
+
+func listenLocal(keysDir, api string, log *slog.Logger) (ls []net.Listener) {
+	admins := func(api string) (net.Listener, error) { return keyring.ListenLocalFor(keysDir, api) }
+	for _, listen := range []func(string) (net.Listener, error){admins, keyring.ListenOperators} {
 		if l, err := listen(api); err != nil {
-			m.log.Warn("cannot open a local socket; local clients will need a credential", "err", err)
+			log.Warn("cannot open a local socket; local clients will need a credential", "err", err)
 		} else if l != nil {
 			ls = append(ls, l)
 		}

@@ -3,6 +3,7 @@
 package metanode
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -29,6 +30,7 @@ import (
 // restarted, which repairs that state.
 type Node struct {
 	Cfg      *config.MetaNode
+	kept     kept
 	keys     *keyring.Ring
 	audit    *audit.Log
 	log      *slog.Logger
@@ -61,8 +63,12 @@ func (m *Node) work() []*pb.Work {
 
 // Start starts a metadata node and its sidecars.
 func Start(cfg *config.MetaNode, log *slog.Logger, sidecars ...Sidecar) (*Node, error) {
-	m := &Node{Cfg: cfg, log: log, Done: make(chan struct{})}
-	err := server.CheckDir(ServerConfig(cfg)) // before anything is created in the directory
+	return start(cfg, kept{}, log, sidecars)
+}
+
+func start(cfg *config.MetaNode, k kept, log *slog.Logger, sidecars []Sidecar) (*Node, error) {
+	m := &Node{Cfg: cfg, kept: k, log: log, Done: make(chan struct{})}
+	err := cmp.Or(checkNoLinks(cfg), server.CheckDir(ServerConfig(cfg))) // before anything is created in the directory
 	if err != nil {
 		return nil, err
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strconv"
 
 	"golang.org/x/sys/unix"
 )
@@ -16,8 +17,12 @@ import (
 const timerSlack = "500000" // ns
 
 // CoarseTimers sets the timer slack of all existing threads. Later threads inherit it, as would
-// child processes. It needs root or CAP_SYS_NICE; a failure only costs CPU time.
+// child processes. It needs root or CAP_SYS_NICE, unless the unit has set the slack already. A
+// failure only costs CPU time.
 func CoarseTimers() error {
+	if ns, err := unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0); err == nil && strconv.Itoa(ns) == timerSlack {
+		return nil
+	}
 	set := map[string]bool{}
 	for n := -1; len(set) > n; { // repeat until no new thread has appeared with the old value
 		n = len(set)
