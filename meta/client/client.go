@@ -10,6 +10,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -29,6 +30,7 @@ import (
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/share"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -144,6 +146,7 @@ type walk struct {
 	turn  int       // index into order
 	inRow int       // nodes tried since the last pause
 	last  error     // from the last node that replied
+	busy  error     // a node has refused the request as beyond the caller's share
 	slow  string    // a node that timed out
 	led   time.Time // when a leader was last seen, or the walk began
 
@@ -192,7 +195,9 @@ func (w *walk) next(ctx context.Context) (string, error) {
 // answered records a node's reply (its kind and leader hint) or the call's error. It reports
 // whether the request is finished.
 func (w *walk) answered(addr string, err error, kind status.Kind, detail, leader string) bool {
-	if err != nil {
+	if text := cmp.Or(gstatus.Convert(err).Message(), detail); share.IsRefusal(text) {
+		kind, w.busy = status.Unavailable, status.New(status.Unavailable, text)
+	} else if err != nil {
 		kind, w.missed = status.Unavailable, true
 		if status.Of(err) == status.Timeout {
 			w.slow = addr
@@ -237,6 +242,9 @@ func (w *walk) gaveUp(cause error) error {
 			text += " while the metadata service was unavailable: " + w.last.Error()
 		}
 		return &status.Error{Kind: status.Unavailable, Text: text, Err: cause}
+	}
+	if w.busy != nil {
+		return &status.Error{Kind: status.Unavailable, Text: w.busy.Error(), Err: cause}
 	}
 	if w.last != nil {
 		return &status.Error{Kind: status.Unavailable, Text: "the metadata service is unavailable: " + w.last.Error(), Err: cause}

@@ -12,7 +12,9 @@ import (
 	gstatus "google.golang.org/grpc/status"
 
 	"github.com/cairnstore/cairn/netplane/keyring"
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/share"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -103,9 +105,23 @@ func (c *Client) DialHost(h *pb.Host) (*grpc.ClientConn, error) {
 		grpc.WithUnaryInterceptor(c.givingCall(h.Name)), grpc.WithStreamInterceptor(c.givingStream(h.Name)))
 }
 
+// A call that a host refuses as beyond the caller's share is tried again.
+const (
+	busyTries = 40
+	busyPause = 250 * time.Millisecond
+)
+
+func overShare(err error) bool { return err != nil && share.IsRefusal(err.Error()) }
+
 // AskHost makes one call over a connection from DialHost.
 func AskHost[Q any, R comparable](ctx context.Context, h *pb.Host, conn *grpc.ClientConn, call HostCall[Q, R], q Q) (R, error) {
 	r, err := call(pb.NewHostControlClient(conn), ctx, q)
+	for tries := 1; overShare(err); tries++ { // the call has had no effect
+		if tries == busyTries || linux.Sleep(ctx, busyPause) != nil {
+			return r, status.Errorf(status.Unavailable, "on host %s, %s", h.Name, gstatus.Convert(err).Message())
+		}
+		r, err = call(pb.NewHostControlClient(conn), ctx, q)
+	}
 	if err == nil && giveAgain(q, r) {
 		r, err = call(pb.NewHostControlClient(conn), ctx, q)
 	}
@@ -128,7 +144,7 @@ func AskHost[Q any, R comparable](ctx context.Context, h *pb.Host, conn *grpc.Cl
 
 // Unused returns status.Held if a client reads or writes a volume, or one of its snapshots, on the
 // given host, or on any host if host is "". A host that does not respond counts as having no
-// clients.
+// clients, but one that refuses the question as beyond the caller's share does not.
 func (c *Client) Unused(ctx context.Context, volume, host string) error {
 	hosts, err := c.Hosts(ctx)
 	if err != nil {
@@ -154,7 +170,7 @@ func (c *Client) Unused(ctx context.Context, volume, host string) error {
 		}()
 	}
 	for range asked {
-		if aerr := <-answers; status.Of(aerr) == status.Held {
+		if aerr := <-answers; status.Of(aerr) == status.Held || err == nil && overShare(aerr) {
 			err = aerr
 		}
 	}

@@ -18,7 +18,9 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
 	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/share"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -71,7 +73,7 @@ func (s *Server) Backup(req *pb.BackupRequest, out pb.Meta_BackupServer) error {
 }
 
 func (s *Server) backup(out pb.Meta_BackupServer) error {
-	leave, err := s.backups.enter(maxBackups)
+	leave, err := s.backups.Take(keyring.CallOwner(out.Context()), share.Limit{What: "metadata backups in progress", Total: maxBackups})
 	if err != nil {
 		return err
 	}

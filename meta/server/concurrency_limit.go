@@ -6,19 +6,13 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// Concurrency limits for long operations, each of which pins a read snapshot of the state.
-const (
-	maxBackups   = 2
-	maxLongReads = 256 // streamed replies
-)
-
 // concurrencyLimit counts operations in progress.
 type concurrencyLimit struct{ n atomic.Int32 }
 
 // enter starts an operation unless most are already in progress. On success the caller must call
 // leave.
-func (a *concurrencyLimit) enter(most int32) (leave func(), err error) {
-	if a.n.Add(1) > most {
+func (a *concurrencyLimit) enter(most int) (leave func(), err error) {
+	if int(a.n.Add(1)) > most {
 		a.n.Add(-1)
 		return nil, status.Errorf(status.Unavailable, "this metadata node is already serving %d such requests: retry", most)
 	}

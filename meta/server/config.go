@@ -66,7 +66,7 @@ type Config struct {
 	reply     int                               // maximum bytes of a reply
 	part      int                               // maximum bytes of one part of a streamed reply
 	streams   uint32                            // concurrent calls per connection
-	longReads int32                             // concurrent streamed replies
+	longReads int                               // concurrent streamed replies
 }
 
 func (cfg *Config) check() error {

@@ -20,6 +20,7 @@ import (
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/share"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -165,7 +166,7 @@ type streams struct {
 }
 
 // maxRaftConns limits the connections from all nodes together. At the limit, a new connection
-// evicts the one that has been idle longest, so that idle connections cannot lock nodes out.
+// evicts another, so that idle connections cannot lock nodes out.
 const maxRaftConns = 256
 
 func newStreams(l net.Listener, keys *keyring.Ring) *streams {
@@ -193,7 +194,7 @@ func (s *streams) Accept() (net.Conn, error) {
 		return nil, errors.Join(net.ErrClosed, c.Close())
 	}
 	if len(s.conns) >= maxRaftConns {
-		silent := slices.MinFunc(slices.Collect(maps.Values(s.conns)), func(a, b *accepted) int { return cmp.Compare(a.heard.Load(), b.heard.Load()) })
+		silent := leastNeeded(slices.Collect(maps.Values(s.conns)))
 		delete(s.conns, silent.Conn)
 		_ = silent.Conn.Close() // its peer dials again
 	}
@@ -203,18 +204,29 @@ func (s *streams) Accept() (net.Conn, error) {
 	return a, nil
 }
 
+// leastNeeded returns the connection that has been idle longest. Those that are not known to come
+// from a node go first, and among them those of the address that has the most.
+func leastNeeded(conns []*accepted) *accepted {
+	slices.SortFunc(conns, func(a, b *accepted) int { return cmp.Compare(a.heard.Load(), b.heard.Load()) })
+	unknown := slices.DeleteFunc(slices.Clone(conns), func(c *accepted) bool { return c.admitted.Load() })
+	if i := share.Victim(unknown, func(c *accepted) share.Owner { return share.Address(c.RemoteAddr().String()) }); i >= 0 {
+		return unknown[i]
+	}
+	return conns[0]
+}
+
 // accepted is an inbound connection that unregisters itself on Close. Raft reads without a deadline
 // and trusts any length, so accepted enforces a deadline and a size limit on each message.
 type accepted struct {
 	net.Conn
-	s     *streams
-	heard atomic.Uint64 // value of streams.heard at the last read
+	s        *streams
+	heard    atomic.Uint64 // value of streams.heard at the last read
+	admitted atomic.Bool   // the peer is a node of this cluster
 
 	// Owned by the reading goroutine. Another goroutine reads a snapshot, while the first one
 	// waits.
-	admitted bool
-	frame    frame
-	late     time.Time // deadline of the message in progress; zero if not set yet
+	frame frame
+	late  time.Time // deadline of the message in progress; zero if not set yet
 }
 
 // Read implements net.Conn.
@@ -244,7 +256,7 @@ func (c *accepted) Read(b []byte) (int, error) {
 
 // readAdmitted reads what follows the peer's greeting, once its lineage is admitted.
 func (c *accepted) readAdmitted(b []byte) (int, error) {
-	if c.admitted || len(b) == 0 {
+	if c.admitted.Load() || len(b) == 0 {
 		return c.Conn.Read(b)
 	}
 	n, err := io.ReadFull(c.Conn, b[:1])
@@ -259,9 +271,10 @@ func (c *accepted) readAdmitted(b []byte) (int, error) {
 	if err == nil {
 		err = c.s.admit(theirs)
 	}
-	if c.admitted = err == nil; err != nil {
+	if err != nil {
 		return 0, err
 	}
+	c.admitted.Store(true)
 	if n == 0 {
 		return c.Conn.Read(b)
 	}

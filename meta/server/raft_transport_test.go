@@ -120,3 +120,29 @@ func TestPipelineAcceptsRequestsWhoseResponsesAreNotTaken(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+type connFrom struct {
+	net.Conn
+	host byte
+}
+
+func (c connFrom) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10, 0, 0, c.host)} }
+
+// Connections that have not authenticated cannot evict a node's, however long that has been idle.
+func TestStrangersAreEvictedBeforeNodes(t *testing.T) {
+	var conns []*accepted
+	for i, host := range []byte{1, 2, 3, 3} {
+		conns = append(conns, &accepted{Conn: connFrom{host: host}})
+		conns[i].heard.Store(uint64(i))
+	}
+	conns[0].admitted.Store(true)
+	if got := leastNeeded(conns); got != conns[2] {
+		t.Errorf("connection %d is evicted", got.heard.Load())
+	}
+	for _, c := range conns {
+		c.admitted.Store(true)
+	}
+	if got := leastNeeded(conns); got != conns[0] {
+		t.Errorf("among nodes, connection %d is evicted", got.heard.Load())
+	}
+}

@@ -170,18 +170,3 @@ func TestTenantCannotChooseHost(t *testing.T) {
 		t.Errorf("its tenant sees it on %q: %v", v.GetHolderHost(), err)
 	}
 }
-
-// Only a limited number of long operations, such as backups, run at once.
-func TestConcurrencyLimit(t *testing.T) {
-	var a concurrencyLimit
-	one, err := a.enter(2)
-	two, err2 := a.enter(2)
-	if _, err := a.enter(2); !errors.Is(err, status.Unavailable) || err2 != nil {
-		t.Errorf("a third: %v, the second: %v", err, err2)
-	}
-	one()
-	if _, err3 := a.enter(2); err != nil || err3 != nil {
-		t.Errorf("after the first: %v", err3)
-	}
-	two()
-}

@@ -5,6 +5,7 @@ package state
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -132,6 +133,9 @@ func endSession(kv KV, name string) {
 // ownerAt is the offset of the owner in a session's value.
 const ownerAt = 16
 
+// tenantSessionsFormat is the state version from which the users of a tenant share MaxOwned.
+const tenantSessionsFormat = 7
+
 // own binds a session to the identity that opened it, and limits each identity to MaxOwned
 // sessions, so that one user cannot evict the sessions of others by opening many. To any other
 // identity the session appears expired.
@@ -152,8 +156,12 @@ func (a *apply) own(cmd *pb.Command) error {
 	}
 	var all []used
 	mine := key(tOwned, cmd.Owner, "\x00")
+	if parts := strings.SplitAfterN(cmd.Owner, "/", 3); len(parts) == 3 && parts[0] == "tenant/" && FormatOf(a.kv) >= tenantSessionsFormat {
+		mine = key(tOwned, parts[0], parts[1])
+	}
 	a.kv.Scan(mine, nil, func(k, _ []byte) bool {
-		all = append(all, used{name: string(k[len(mine):])})
+		_, name, _ := strings.Cut(string(k[1:]), "\x00")
+		all = append(all, used{name: name})
 		return true
 	})
 	if len(all) >= MaxOwned {

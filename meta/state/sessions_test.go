@@ -58,3 +58,35 @@ func TestSessionsAreBoundToOwner(t *testing.T) {
 		t.Errorf("after their time %d sessions are open, and %d have an owner", n, left)
 	}
 }
+
+// From version 7, a tenant cannot multiply its sessions by the number of its users.
+func TestTenantUsersShareSessions(t *testing.T) {
+	for format, want := range map[uint32]status.Kind{6: status.OK, 7: status.Expired} {
+		c := newCluster(t)
+		c.raw(&pb.Command{Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Format: format}}})
+		now := int64(1)
+		send := func(owner string, cmd *pb.Command) status.Kind {
+			now++
+			cmd.Owner, cmd.ClockNs, cmd.TimeUnixNs = owner, now, now
+			return status.Kind(c.raw(cmd).Status)
+		}
+		open := func(owner, session string) {
+			send(owner, &pb.Command{Session: session, Op: &pb.Command_OpenSession{OpenSession: &pb.OpenSession{}}})
+		}
+		use := func(owner, session string) status.Kind {
+			cmd := create(session)
+			cmd.Session, cmd.Seq = session, 1
+			return send(owner, cmd)
+		}
+		open("tenant/acme2/cy", "other")
+		for i := range MaxOwned + 1 {
+			open(fmt.Sprint("tenant/acme/u", i%2), fmt.Sprint("a", i))
+		}
+		if got := use("tenant/acme/u0", "a0"); got != want {
+			t.Errorf("version %d, the tenant's oldest session: %v, want %v", format, got, want)
+		}
+		if got := use("tenant/acme2/cy", "other"); got != status.OK {
+			t.Errorf("version %d, another tenant's session: %v", format, got)
+		}
+	}
+}

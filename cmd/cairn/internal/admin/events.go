@@ -5,8 +5,12 @@ package admin
 import (
 	"cmp"
 	"context"
+	"slices"
+	"sync"
+	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -28,27 +32,54 @@ func ViewEvent(e *pb.Event) Event {
 // new events, which are then read from the leader. No node is ahead of the leader, so the leader
 // has every event that a watch announces.
 func (s ClusterService) FollowEvents(ctx context.Context, after uint64, take func(Event) error) error {
-	return s.Meta.Watch(ctx, 0, func(rep *pb.WatchReply) error {
-		news := rep.Resync
-		for _, c := range rep.Changes {
-			e, is := c.What.(*pb.Change_Event)
-			news = news || is && e.Event > after
-		}
-		for news {
-			qctx, cancel := context.WithTimeout(ctx, shortWait)
-			list, err := s.Events(qctx, after)
-			cancel()
-			if err != nil {
-				return err
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer cancel()
+	news, ended := make(chan struct{}, 1), make(chan error, 1)
+	wg.Go(func() {
+		ended <- s.Meta.Watch(ctx, 0, func(rep *pb.WatchReply) error {
+			if len(news) == 0 && (rep.Resync || slices.ContainsFunc(rep.Changes, func(c *pb.Change) bool { return c.GetEvent() > 0 })) {
+				news <- struct{}{}
 			}
-			for _, e := range list {
-				after = e.Seq
-				if err := take(ViewEvent(e)); err != nil {
-					return err
-				}
-			}
-			news = len(list) == EventsMax
-		}
-		return nil
+			return nil
+		})
 	})
+	for {
+		select {
+		case err := <-ended:
+			return err
+		case <-news:
+		}
+		var err error
+		if after, err = s.takeEvents(ctx, after, take); err != nil {
+			return err
+		}
+		_ = linux.Sleep(ctx, followPause) // if ctx ends, so does the watch
+	}
+}
+
+// followPause bounds a follower's queries. They count towards its rate, although most of the events
+// that cause them may be other tenants'.
+const followPause = 250 * time.Millisecond
+
+// takeEvents calls take for each event after the given one, and returns the number of the last.
+func (s ClusterService) takeEvents(ctx context.Context, after uint64, take func(Event) error) (uint64, error) {
+	for {
+		qctx, cancel := context.WithTimeout(ctx, shortWait)
+		list, err := s.Events(qctx, after)
+		cancel()
+		if err != nil {
+			return after, err
+		}
+		for _, e := range list {
+			after = e.Seq
+			if err := take(ViewEvent(e)); err != nil {
+				return after, err
+			}
+		}
+		if len(list) < EventsMax {
+			return after, nil
+		}
+	}
 }

@@ -25,6 +25,7 @@ import (
 	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/share"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -32,13 +33,15 @@ import (
 const repositoryJobName = "cairn-repo"
 
 const (
-	maxRepositoryJobs  = 8                // processes at a time, including those that hang
-	repositoryJobQueue = 10 * time.Second // how long a call waits for one of them to end
+	repositoryJobQueue = 10 * time.Second // how long a call waits for another job to end
 	repositoryJobExit  = 2 * time.Second  // time for a job whose caller has gone to remove its pins
 )
 
-// repositoryJobs has an element for each job's process.
-var repositoryJobs = make(chan struct{}, maxRepositoryJobs)
+// repositoryJobs counts the jobs' processes, including those that hang.
+var (
+	repositoryJobs     share.Pool
+	repositoryJobLimit = share.Limit{What: "requests to repositories", Total: 8, Each: 2}
+)
 
 func init() {
 	if len(os.Args) == 0 || os.Args[0] != repositoryJobName {
@@ -106,21 +109,20 @@ func (h *Host) repositoryJob(ctx context.Context, allowed admin.RepoAccess, r *p
 func (h *Host) runRepositoryJob(input []byte, out repositoryStream) error {
 	ctx, cancel := context.WithCancel(out.Context())
 	defer cancel()
-	select {
-	case repositoryJobs <- struct{}{}:
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(repositoryJobQueue):
-		return status.Errorf(status.Unavailable, "host %s is busy with %d other requests to repositories, or a mount hangs: try again later", h.cfg.Name, maxRepositoryJobs)
+	queued, stop := context.WithTimeout(ctx, repositoryJobQueue)
+	defer stop()
+	release, err := repositoryJobs.Wait(queued, keyring.CallOwner(ctx), repositoryJobLimit)
+	if err != nil {
+		return status.Errorf(status.Unavailable, "host %s is busy, or a mount hangs: %w", h.cfg.Name, err)
 	}
 	output, to, err := os.Pipe()
 	if err != nil {
-		<-repositoryJobs
+		release()
 		return err
 	}
 	context.AfterFunc(ctx, func() { _ = output.Close() }) // it is only read
 	go func() {
-		defer func() { <-repositoryJobs }()
+		defer release()
 		var said bytes.Buffer
 		cmd := exec.CommandContext(ctx, "/proc/self/exe")
 		cmd.Args, cmd.Stdin, cmd.Stdout, cmd.Stderr = []string{repositoryJobName, h.cfg.Name}, bytes.NewReader(input), to, &said

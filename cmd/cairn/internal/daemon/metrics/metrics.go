@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"net"
 	"net/http"
 	"time"
 
@@ -16,6 +17,7 @@ import (
 	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
+	"github.com/cairnstore/cairn/proto/share"
 )
 
 // A daemon serves /metrics and /healthz at the address in its configuration. Values are read from
@@ -24,9 +26,28 @@ import (
 
 // Limits of the HTTP server.
 const (
-	maxScrapes = 4 // concurrent
 	maxHeader  = 16 << 10
+	scrapeWait = 10 * time.Second // a scrape that takes longer still counts until it ends
+	writeWait  = 30 * time.Second
 )
+
+var scrapeLimit = share.Limit{What: "concurrent scrapes", Total: 8, Each: 4}
+
+type connKey struct{}
+
+// shared limits each scraper to its share of concurrent scrapes.
+func shared(next http.Handler) http.Handler {
+	var scrapes share.Pool
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		release, err := scrapes.Take(keyring.ConnOwner(r.Context().Value(connKey{}).(net.Conn)), scrapeLimit)
+		if err != nil {
+			http.Error(w, err.Error(), http.StatusServiceUnavailable)
+			return
+		}
+		defer release()
+		next.ServeHTTP(w, r)
+	})
+}
 
 // Server is a running HTTP server.
 type Server struct{ srv *http.Server }
@@ -52,9 +73,10 @@ func Serve(addr string, c Collect, keys *keyring.Ring, log *slog.Logger) (*Serve
 	reg := prometheus.NewRegistry()
 	reg.MustRegister(c, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	mux := http.NewServeMux()
-	mux.Handle("GET /metrics", promhttp.HandlerFor(reg, promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes, Timeout: 10 * time.Second}))
+	mux.Handle("GET /metrics", http.TimeoutHandler(shared(promhttp.HandlerFor(reg, promhttp.HandlerOpts{})), scrapeWait, "collecting the metrics has timed out\n"))
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusOK) })
-	m := &Server{&http.Server{Handler: mux, ReadHeaderTimeout: 5 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: maxHeader}}
+	m := &Server{&http.Server{Handler: mux, ReadHeaderTimeout: 5 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: maxHeader,
+		WriteTimeout: writeWait, ConnContext: func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) }}}
 	go func() {
 		if err := m.srv.Serve(keys.Listener(l, access.MayScrape)); !errors.Is(err, http.ErrServerClosed) {
 			log.Error("the metrics server stopped", "err", err)
