@@ -3,24 +3,26 @@
 package api
 
 import (
-	"context"
+	"cmp"
 	"errors"
+	"maps"
 	"net/http"
-	"strings"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/cairnstore/cairn/meta/access"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/netplane/keyring"
+	"github.com/cairnstore/cairn/proto/share"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
 // Limits of the cache of callers' connections.
 const (
-	maxCallers = 128
-	idleAfter  = 5 * time.Minute
-	giveUp     = 4500 * time.Millisecond // how long to retry without a metadata leader
+	maxIdleCallers = 128 // the others are bounded by the limits on requests, streams and tasks
+	idleAfter      = 5 * time.Minute
+	giveUp         = 4500 * time.Millisecond // how long to retry without a metadata leader
 )
 
 // caller is an authenticated client with its own connection to the cluster. All its calls use its
@@ -33,10 +35,14 @@ type caller struct {
 // seesAll reports whether the caller may see the whole cluster.
 func (p *caller) seesAll() bool { return (&op{requires: seeCluster}).allowed(p.peer) == nil }
 
+func (p *caller) owner() share.Owner { return p.peer.Owner("") }
+
 // clusterConn is shared by all requests with the same credential.
 type clusterConn struct {
-	keys *keyring.Ring
-	meta *metaclient.Client
+	token  string
+	holder share.Owner
+	keys   *keyring.Ring
+	meta   *metaclient.Client
 
 	uses int // requests in progress
 	last time.Time
@@ -60,17 +66,6 @@ func newCallerCache(addrs []string, list *keyring.Ring) (*callerCache, error) {
 // errNoLogin is returned as 401, on which the console shows its login page.
 var errNoLogin = status.Errorf(status.Permission, "you are not logged in: log in, or send an API token (`cairn api token`) as a bearer token")
 
-// credentialOf returns the credential in a request, or "".
-func credentialOf(r *http.Request, cookie string) string {
-	if w, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer "); ok {
-		return strings.TrimSpace(w)
-	}
-	if c, err := r.Cookie(cookie); err == nil {
-		return c.Value
-	}
-	return ""
-}
-
 // acquire authenticates a credential and returns its caller, connecting if necessary. done must be
 // called when the request ends.
 func (p *callerCache) acquire(word string) (who *caller, done func(), err error) {
@@ -81,17 +76,20 @@ func (p *callerCache) acquire(word string) (who *caller, done func(), err error)
 	defer p.mu.Unlock()
 	who = &caller{clusterConn: p.by[word]}
 	if who.clusterConn == nil {
-		if who.clusterConn, err = newClusterConn(word); err != nil {
+		p.mu.Unlock() // parsing a key is slow, and anybody can ask for it
+		fresh, err := newClusterConn(word)
+		p.mu.Lock()
+		if err != nil {
 			return nil, nil, err
 		}
+		who.clusterConn = cmp.Or(p.by[word], fresh)
 	}
 	if who.peer = p.list.Holder(who.keys.Key()); access.RoleOf(who.peer) == 0 {
 		return nil, nil, errNoLogin
 	}
 	if p.by[word] == nil {
-		if err := p.evict(); err != nil {
-			return nil, nil, err
-		}
+		p.evict()
+		who.holder = who.owner()
 		who.meta = metaclient.New(metaclient.Config{Addrs: p.addrs, Who: "console", Keys: who.keys, GiveUp: giveUp})
 		p.by[word] = who.clusterConn
 	}
@@ -100,13 +98,25 @@ func (p *callerCache) acquire(word string) (who *caller, done func(), err error)
 			return nil, nil, err
 		}
 	}
+	return who, p.use(who), nil
+}
+
+// retain keeps a caller's connection open until done is called.
+func (p *callerCache) retain(who *caller) (done func()) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.use(who)
+}
+
+// use is retain with p.mu held.
+func (p *callerCache) use(who *caller) (done func()) {
 	who.uses++
-	return who, func() {
+	return func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		who.uses--
 		who.last = time.Now()
-	}, nil
+	}
 }
 
 func newClusterConn(word string) (*clusterConn, error) {
@@ -114,30 +124,27 @@ func newClusterConn(word string) (*clusterConn, error) {
 	if err != nil {
 		return nil, errors.Join(errNoLogin, err)
 	}
-	return &clusterConn{keys: keys}, nil
+	return &clusterConn{token: word, keys: keys}, nil
 }
 
-// evict closes idle connections, and also the least recently used one if the cache is full. p.mu
-// must be held.
-func (p *callerCache) evict() error {
-	oldest := ""
-	for w, who := range p.by {
+// evict closes the connections that have been idle for long. While too many remain idle, it closes
+// the least recently used one of the owner that has the most. p.mu must be held.
+func (p *callerCache) evict() {
+	var idle []*clusterConn
+	for _, c := range slices.SortedFunc(maps.Values(p.by), func(a, b *clusterConn) int { return a.last.Compare(b.last) }) {
 		switch {
-		case who.uses > 0:
-		case time.Since(who.last) > idleAfter:
-			p.drop(w)
-		case oldest == "" || who.last.Before(p.by[oldest].last):
-			oldest = w
+		case c.uses > 0:
+		case time.Since(c.last) > idleAfter:
+			p.drop(c.token)
+		default:
+			idle = append(idle, c)
 		}
 	}
-	if len(p.by) < maxCallers {
-		return nil
+	for len(idle) >= maxIdleCallers {
+		i := share.Victim(idle, func(c *clusterConn) share.Owner { return c.holder })
+		p.drop(idle[i].token)
+		idle = slices.Delete(idle, i, i+1)
 	}
-	if oldest == "" {
-		return status.Errorf(status.Unavailable, "%d users are using this node's console: use another metadata node", maxCallers)
-	}
-	p.drop(oldest)
-	return nil
 }
 
 func (p *callerCache) drop(word string) {
@@ -154,28 +161,19 @@ func (p *callerCache) close() error {
 	return p.closing
 }
 
-// authenticate returns a request's caller. On failure it writes the error response and returns nil.
-func (s *Server) authenticate(w http.ResponseWriter, r *http.Request) (*caller, func()) {
-	who, done, err := s.callers.acquire(credentialOf(r, s.cookie()))
-	if err == nil {
-		s.identified(r, who.peer)
-		return who, done
+// authenticate returns a request's caller. If there is none, it writes the error response and
+// returns nil.
+func (s *Server) authenticate(w http.ResponseWriter, r *http.Request) *caller {
+	v := visitOf(r)
+	if v.err == nil {
+		s.identified(r, v.who.peer)
+		return v.who
 	}
-	code, f := failure(err)
-	if errors.Is(err, errNoLogin) {
+	code, f := failure(v.err)
+	if errors.Is(v.err, errNoLogin) {
 		code = http.StatusUnauthorized
 		w.Header().Set("WWW-Authenticate", `Bearer realm="cairn"`)
 	}
 	writeJSON(w, code, f)
-	return nil, nil
-}
-
-// slot waits until fewer than maxAtOnce requests are in progress.
-func (s *Server) slot(ctx context.Context) (leave func(), err error) {
-	select {
-	case s.slots <- struct{}{}:
-		return func() { <-s.slots }, nil
-	case <-ctx.Done():
-		return nil, status.Errorf(status.Unavailable, "the limit of %d concurrent requests has been reached: retry", maxAtOnce)
-	}
+	return nil
 }

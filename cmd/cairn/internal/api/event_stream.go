@@ -8,10 +8,10 @@ import (
 	"net/http"
 	"strconv"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -22,7 +22,8 @@ import (
 //	: still here      keep-alive, at least every 15 seconds
 const (
 	keepAliveEvery = 15 * time.Second
-	writeWait      = 10 * time.Second // timeout for a slow reader
+	notifyPause    = 100 * time.Millisecond // changes of tasks in this time share one event
+	writeWait      = 10 * time.Second       // timeout for a slow reader
 )
 
 // stream writes server-sent events to one client.
@@ -47,21 +48,12 @@ func (st *stream) send(text string) error {
 	return st.out.SetWriteDeadline(time.Time{}) // otherwise HTTP/2 would close an idle stream
 }
 
-var streams atomic.Int32
-
 // changes streams live updates until the client disconnects.
 func (s *Server) changes(w http.ResponseWriter, r *http.Request) {
-	who, done := s.authenticate(w, r)
+	who := s.authenticate(w, r)
 	if who == nil {
 		return
 	}
-	defer done()
-	if streams.Add(1) > maxStreams {
-		streams.Add(-1)
-		writeError(w, status.Errorf(status.Unavailable, "this node already has %d event streams open: use another metadata node's console", maxStreams))
-		return
-	}
-	defer streams.Add(-1)
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	sess := session(who, func(string, ...any) {}, nil)
@@ -108,6 +100,7 @@ func (s *Server) changes(w http.ResponseWriter, r *http.Request) {
 			cancel()
 			return
 		}
+		_ = linux.Sleep(ctx, notifyPause) // the next select sees that ctx has ended
 	}
 }
 

@@ -80,11 +80,10 @@ const historySeconds = 3600 // default time range
 
 // history serves the read and write rates of a volume or of the whole cluster.
 func (s *Server) history(w http.ResponseWriter, r *http.Request) {
-	who, done := s.authenticate(w, r)
+	who := s.authenticate(w, r)
 	if who == nil {
 		return
 	}
-	defer done()
 	ctx, cancel := context.WithTimeout(r.Context(), readWait)
 	defer cancel()
 	volume, seconds := r.URL.Query().Get("volume"), int64(historySeconds)
@@ -113,11 +112,10 @@ func (s *Server) history(w http.ResponseWriter, r *http.Request) {
 
 // rebuilds serves the replica resyncs, store drains and store rebuilds that this node has observed.
 func (s *Server) rebuilds(w http.ResponseWriter, r *http.Request) {
-	who, done := s.authenticate(w, r)
+	who := s.authenticate(w, r)
 	if who == nil {
 		return
 	}
-	defer done()
 	if err := (&op{requires: seeCluster}).allowed(who.peer); err != nil {
 		writeError(w, err)
 		return

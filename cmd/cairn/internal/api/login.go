@@ -16,21 +16,26 @@ import (
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/share"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// loginAge is the lifetime of the login cookie. The credential in it may expire earlier.
-const loginAge = 7 * 24 * time.Hour
+// Browsers send a cookie to every port of a host. So the console also sends a secret that only its
+// own origin can read, and a session that was opened with a secret is valid only with it.
+const (
+	secretHeader = "Cairn-Session"
+	idleHeader   = "Cairn-Idle" // marks a request that does not keep the session alive
+)
 
 // Each one-time login queries the whole cluster. Concurrency is limited and a failed attempt is
 // delayed, so that unauthenticated clients cannot keep the cluster busy.
-const (
-	joinsAtOnce = 4
-	wrongWait   = time.Second
-)
+var joinLimit = share.Limit{What: "one-time logins in progress", Total: 16, Each: 2}
 
-// joinWait is the timeout of a one-time login.
-const joinWait = 10 * time.Second
+const (
+	wrongWait   = time.Second
+	joinWait    = 10 * time.Second // the timeout of a one-time login
+	loginWeight = 20               // the requests that a login counts as, because it writes to disk
+)
 
 // Login is the request to log in.
 type Login struct {
@@ -48,23 +53,40 @@ type Me struct {
 	Backups string          `json:"backups,omitempty"` // this node's backup repository
 }
 
-// cookie returns the name of the login cookie. It is specific to the cluster, because browsers do
-// not separate cookies by port.
-func (s *Server) cookie() string {
-	sum := sha256.Sum256([]byte(s.cfg.Cluster))
+func cookieName(of string) string {
+	sum := sha256.Sum256([]byte(of))
 	return "cairn-" + hex.EncodeToString(sum[:4])
+}
+
+// cookie returns the name of the session cookie. It is specific to the node, because browsers do
+// not separate cookies by port.
+func (s *Server) cookie() string { return cookieName(s.cfg.Cluster + "/" + s.cfg.ID) }
+
+// tokenCookie returns the name of the cookie in which earlier releases kept the token itself.
+// Scripts may still have it.
+func (s *Server) tokenCookie() string { return cookieName(s.cfg.Cluster) }
+
+// credentialOf returns the credential of a request, or "", and the session that holds it.
+func (s *Server) credentialOf(r *http.Request) (string, *loginSession) {
+	if token, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer "); ok {
+		return strings.TrimSpace(token), nil
+	}
+	secret := r.Header.Get(secretHeader)
+	if c, err := r.Cookie(s.cookie()); err == nil {
+		return s.sessions.find(c.Value, secret)
+	}
+	if c, err := r.Cookie(s.tokenCookie()); err == nil && secret == "" {
+		return c.Value, nil
+	}
+	return "", nil
 }
 
 func (s *Server) login(w http.ResponseWriter, r *http.Request, secure bool) {
 	var in Login
-	leave, err := s.slot(r.Context())
-	if err == nil {
-		defer leave()
-		err = decode(r, &in)
-	}
+	err := decode(r, &in)
 	key := strings.TrimSpace(in.Token)
 	if err == nil && !keyring.IsPortable(key) {
-		key, err = s.join(r.Context(), key)
+		key, err = s.join(r.Context(), share.Address(r.RemoteAddr), key)
 	}
 	if err != nil {
 		writeError(w, err)
@@ -77,26 +99,66 @@ func (s *Server) login(w http.ResponseWriter, r *http.Request, secure bool) {
 	}
 	defer done()
 	s.identified(r, who.peer)
-	s.setCookie(w, key, int(loginAge/time.Second), secure)
+	cookie, err := s.openSession(r, who)
+	if err != nil {
+		writeError(w, err)
+		return
+	}
+	s.setCookie(w, r, cookie, int(sessionMaxAge/time.Second), secure)
 	writeJSON(w, http.StatusOK, s.identityOf(who))
 }
 
-func (s *Server) logout(w http.ResponseWriter, r *http.Request, secure bool) {
-	if who, done, err := s.callers.acquire(credentialOf(r, s.cookie())); err == nil {
-		s.identified(r, who.peer)
-		done()
+// openSession starts a session in place of the one that the request has, and returns its cookie.
+func (s *Server) openSession(r *http.Request, who *caller) (string, error) {
+	if err := s.shares.rate.Wait(r.Context(), who.owner(), loginWeight); err != nil {
+		return "", err
 	}
-	s.setCookie(w, "", -1, secure)
+	if err := s.endSession(r); err != nil {
+		return "", err
+	}
+	return s.sessions.open(who.token, r.Header.Get(secretHeader), who.owner(), who.peer.Name)
+}
+
+// endSession ends the session of a request's cookie, also if the request has a bearer token.
+func (s *Server) endSession(r *http.Request) error {
+	c, err := r.Cookie(s.cookie())
+	if err != nil {
+		return nil
+	}
+	_, session := s.sessions.find(c.Value, r.Header.Get(secretHeader))
+	if session == nil {
+		return nil
+	}
+	if err := s.sessions.end(session); err != nil {
+		return status.Errorf(status.IO, "the session has ended, but would resume if this node restarted: repair the node's disk, or revoke the token (%w)", err)
+	}
+	return nil
+}
+
+func (s *Server) logout(w http.ResponseWriter, r *http.Request, secure bool) {
+	if who := visitOf(r).who; who != nil {
+		s.identified(r, who.peer)
+	}
+	s.setCookie(w, r, "", -1, secure)
+	if err := s.endSession(r); err != nil {
+		writeError(w, err)
+		return
+	}
 	writeJSON(w, http.StatusOK, struct{}{})
 }
 
-func (s *Server) setCookie(w http.ResponseWriter, value string, age int, secure bool) {
-	http.SetCookie(w, &http.Cookie{Name: s.cookie(), Value: value, Path: "/", MaxAge: age, HttpOnly: true, Secure: secure, SameSite: http.SameSiteStrictMode})
+func (s *Server) setCookie(w http.ResponseWriter, r *http.Request, value string, age int, secure bool) {
+	c := http.Cookie{Name: s.cookie(), Value: value, Path: "/", MaxAge: age, HttpOnly: true, Secure: secure, SameSite: http.SameSiteStrictMode}
+	http.SetCookie(w, &c)
+	if _, err := r.Cookie(s.tokenCookie()); err == nil {
+		c.Name, c.Value, c.MaxAge = s.tokenCookie(), "", -1
+		http.SetCookie(w, &c)
+	}
 }
 
 // join exchanges a one-time token for a credential. It presents the token only to this cluster's
 // nodes, whatever addresses the token contains.
-func (s *Server) join(ctx context.Context, token string) (string, error) {
+func (s *Server) join(ctx context.Context, from share.Owner, token string) (string, error) {
 	t, err := keyring.ReadOneTime(token)
 	if err != nil {
 		return "", err
@@ -106,12 +168,11 @@ func (s *Server) join(ctx context.Context, token string) (string, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, joinWait)
 	defer cancel()
-	select {
-	case s.joins <- struct{}{}:
-		defer func() { <-s.joins }()
-	case <-ctx.Done():
-		return "", status.Errorf(status.Unavailable, "too many logins are in progress: retry")
+	release, err := s.shares.joins.Wait(ctx, from, joinLimit)
+	if err != nil {
+		return "", err
 	}
+	defer release()
 	t.Doors = keyring.NewTicket(t.Name, s.meta.Nodes(ctx)).Doors
 	word, err := admin.JoinPortable(ctx, t)
 	if err != nil {
@@ -123,23 +184,11 @@ func (s *Server) join(ctx context.Context, token string) (string, error) {
 // me returns the caller's identity. With ?maybe=true, a caller who is not logged in gets an empty
 // identity instead of 401, which browsers would log as a page error.
 func (s *Server) me(w http.ResponseWriter, r *http.Request) {
-	if r.URL.Query().Get("maybe") == "true" {
-		who, done, err := s.callers.acquire(credentialOf(r, s.cookie()))
-		if errors.Is(err, errNoLogin) {
-			writeJSON(w, http.StatusOK, &Me{May: map[string]bool{}})
-			return
-		} else if err == nil {
-			defer done()
-			writeJSON(w, http.StatusOK, s.identityOf(who))
-			return
-		}
+	if r.URL.Query().Get("maybe") == "true" && errors.Is(visitOf(r).err, errNoLogin) {
+		writeJSON(w, http.StatusOK, &Me{May: map[string]bool{}})
+	} else if who := s.authenticate(w, r); who != nil {
+		writeJSON(w, http.StatusOK, s.identityOf(who))
 	}
-	who, done := s.authenticate(w, r)
-	if who == nil {
-		return
-	}
-	defer done()
-	writeJSON(w, http.StatusOK, s.identityOf(who))
 }
 
 func (s *Server) identityOf(who *caller) *Me {

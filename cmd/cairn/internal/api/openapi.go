@@ -39,7 +39,7 @@ var Document = sync.OnceValue(func() object {
 	login := answer("login", "Log in and set the session cookie", Me{})
 	login["requestBody"], login["security"] = d.body(reflect.TypeFor[Login]()), []any{}
 	add("POST", "/login", login)
-	add("POST", "/logout", answer("logout", "Log out and clear the session cookie", none{}))
+	add("POST", "/logout", answer("logout", "End the session and clear its cookie", none{}))
 	me := answer("me", "Show the caller's identity and permissions", Me{})
 	me["parameters"] = []any{object{"name": "maybe", "in": "query", "description": "return an empty role instead of 401 if the caller is not logged in", "schema": object{"type": "boolean"}}}
 	add("GET", "/me", me)

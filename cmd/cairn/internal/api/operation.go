@@ -104,17 +104,10 @@ func session(who *caller, say func(string, ...any), progress func(string, int64)
 
 // serveOp handles a request for an operation.
 func (s *Server) serveOp(w http.ResponseWriter, r *http.Request, o op) {
-	who, done := s.authenticate(w, r)
+	who := s.authenticate(w, r)
 	if who == nil {
 		return
 	}
-	defer done()
-	leave, err := s.slot(r.Context())
-	if err != nil {
-		writeError(w, err)
-		return
-	}
-	defer leave()
 	in := reflect.New(o.in).Interface()
 	if err := errors.Join(o.allowed(who.peer), parseRequest(r, in)); err != nil {
 		writeError(w, err)

@@ -76,11 +76,10 @@ var taskOps = []op{
 const tasksWait = 5 * time.Second
 
 func (s *Server) listTasks(w http.ResponseWriter, r *http.Request) {
-	who, done := s.authenticate(w, r)
+	who := s.authenticate(w, r)
 	if who == nil {
 		return
 	}
-	defer done()
 	ctx, cancel := context.WithTimeout(r.Context(), tasksWait)
 	defer cancel()
 	requests := s.tasks.visibleTo(who)
@@ -89,11 +88,10 @@ func (s *Server) listTasks(w http.ResponseWriter, r *http.Request) {
 }
 
 func (s *Server) showTask(w http.ResponseWriter, r *http.Request) {
-	who, done := s.authenticate(w, r)
+	who := s.authenticate(w, r)
 	if who == nil {
 		return
 	}
-	defer done()
 	id, err := strconv.ParseUint(r.PathValue("id"), 10, 64)
 	if err != nil {
 		writeError(w, status.Errorf(status.Invalid, "%q is not a valid task ID", r.PathValue("id")))

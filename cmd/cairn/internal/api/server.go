@@ -14,6 +14,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"path/filepath"
 	"sync"
 	"time"
 
@@ -29,35 +30,32 @@ import (
 
 // Limits on the resources that unauthenticated clients can tie up. The reference manual lists them.
 const (
-	maxConns     = 512
 	maxBody      = 64 << 10
 	maxHeader    = 16 << 10
 	headerWait   = 5 * time.Second  // to read a request's header
 	requestWait  = 15 * time.Second // to read the whole request
 	readerWait   = 90 * time.Second // to write the response, counted from the request
 	answerWait   = 20 * time.Second // for a task to finish, before the response is 202 with the task
-	maxAtOnce    = 64               // concurrent requests
-	maxStreams   = 256              // concurrent event streams
 	shutdownWait = time.Second
 )
 
 // Server is one metadata node's API and console.
 type Server struct {
-	cfg     *config.MetaNode
-	keys    *keyring.Ring
-	log     *slog.Logger
-	audit   *audit.Log         // nil: none
-	meta    *metaclient.Client // uses this node's own credential: for discovering the cluster, never on behalf of a caller
-	conns   *admin.ConnPool    // uses the same credential to poll hosts: for the charts, and for callers who may see the whole cluster
-	srv     *http.Server
-	callers *callerCache
-	tasks   *tasks
-	rates   *history.Log
-	slots   chan struct{} // semaphore for requests in progress
-	joins   chan struct{} // semaphore for one-time logins in progress
-	ctx     context.Context
-	stop    context.CancelFunc
-	wg      sync.WaitGroup
+	cfg      *config.MetaNode
+	keys     *keyring.Ring
+	log      *slog.Logger
+	audit    *audit.Log         // nil: none
+	meta     *metaclient.Client // uses this node's own credential: for discovering the cluster, never on behalf of a caller
+	conns    *admin.ConnPool    // uses the same credential to poll hosts: for the charts, and for callers who may see the whole cluster
+	srv      *http.Server
+	callers  *callerCache
+	tasks    *tasks
+	rates    *history.Log
+	sessions *sessionStore
+	shares   shares
+	ctx      context.Context
+	stop     context.CancelFunc
+	wg       sync.WaitGroup
 
 	terminals terminals
 	encrypted openRepo
@@ -93,22 +91,24 @@ func Serve(cfg *config.MetaNode, keys *keyring.Ring, log *slog.Logger) (io.Close
 
 // New creates a server without a listener. Use Handler to serve requests.
 func New(cfg *config.MetaNode, keys *keyring.Ring, log *slog.Logger) (*Server, error) {
-	s := &Server{cfg: cfg, keys: keys, log: log, tasks: newTasks(), rates: history.NewLog(), slots: make(chan struct{}, maxAtOnce), joins: make(chan struct{}, joinsAtOnce)}
+	s := &Server{cfg: cfg, keys: keys, log: log, tasks: newTasks(), rates: history.NewLog()}
+	s.sessions = openSessions(filepath.Join(cfg.Dir, sessionFile), cfg.SessionIdle, log)
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	s.meta = metaclient.New(metaclient.Config{Addrs: cfg.APIs(), Who: cfg.ID, Keys: keys})
 	s.conns = &admin.ConnPool{Meta: s.meta}
 	var err error
 	s.callers, err = newCallerCache(cfg.APIs(), keys)
 	s.srv = &http.Server{ReadHeaderTimeout: headerWait, ReadTimeout: requestWait, WriteTimeout: readerWait, IdleTimeout: time.Minute, MaxHeaderBytes: maxHeader,
-		BaseContext: func(net.Listener) context.Context { return s.ctx }, ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug)}
+		ConnContext: withConn, BaseContext: func(net.Listener) context.Context { return s.ctx }, ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug)}
 	return s, err
 }
 
 func (s *Server) serve(l net.Listener, secure bool, run func(net.Listener) error) {
 	s.srv.Handler = s.Handler(secure)
 	s.wg.Go(s.sampleActivity)
+	s.wg.Go(func() { s.sessions.run(s.ctx) })
 	s.wg.Go(func() {
-		if err := run(&limitListener{Listener: l, slots: make(chan struct{}, maxConns)}); !errors.Is(err, http.ErrServerClosed) {
+		if err := run(&sharedListener{Listener: l}); !errors.Is(err, http.ErrServerClosed) {
 			s.log.Error("the console has stopped", "err", err)
 		}
 	})
@@ -126,15 +126,15 @@ func (s *Server) Handler(secure bool) http.Handler {
 	mux.HandleFunc("GET "+prefix+"/me", s.me)
 	mux.HandleFunc("GET "+prefix+"/tasks", s.listTasks)
 	mux.HandleFunc("GET "+prefix+"/tasks/{id}", s.showTask)
-	mux.HandleFunc("GET "+prefix+"/changes", s.changes)
+	mux.HandleFunc(changesRoute, s.changes)
 	mux.HandleFunc("GET "+prefix+"/history", s.history)
 	mux.HandleFunc("GET "+prefix+"/rebuilds", s.rebuilds)
-	mux.HandleFunc("GET "+prefix+"/vms/{name}/reach/{part}", s.terminal)
+	mux.HandleFunc(consoleRoute, s.terminal)
 	mux.HandleFunc("POST "+prefix+"/typed/{id}", strict(nil, s.typed))
 	mux.HandleFunc("GET "+prefix+"/openapi.json", func(w http.ResponseWriter, _ *http.Request) { writeJSON(w, http.StatusOK, Document()) })
 	mux.HandleFunc(prefix+"/", func(w http.ResponseWriter, r *http.Request) { writeError(w, errNoRoute(r)) })
 	mux.Handle("/", console.Handler())
-	return s.audited(s.protect(mux))
+	return s.audited(s.protect(s.admit(mux)))
 }
 
 // Close closes all connections, cancels the running tasks and waits for them.
@@ -150,33 +150,4 @@ func (s *Server) Close() error {
 	s.tasks.wg.Wait()
 	s.conns.Close()
 	return errors.Join(err, s.callers.close(), s.meta.Close())
-}
-
-// limitListener accepts at most cap(slots) connections at a time. Others wait in the kernel's
-// backlog.
-type limitListener struct {
-	net.Listener
-	slots chan struct{}
-}
-
-// Accept implements net.Listener.
-func (b *limitListener) Accept() (net.Conn, error) {
-	b.slots <- struct{}{}
-	c, err := b.Listener.Accept()
-	if err != nil {
-		<-b.slots
-		return nil, err
-	}
-	return &limitConn{Conn: c, leave: sync.OnceFunc(func() { <-b.slots })}, nil
-}
-
-type limitConn struct {
-	net.Conn
-	leave func()
-}
-
-// Close implements net.Conn.
-func (c *limitConn) Close() error {
-	defer c.leave()
-	return c.Conn.Close()
 }

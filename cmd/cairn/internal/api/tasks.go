@@ -17,15 +17,18 @@ import (
 	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/meta/audit"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/share"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
 // Limits on tasks.
 const (
-	maxTasks = 500 // tasks kept; the oldest finished one is dropped first
+	maxTasks = 500 // tasks kept; whoever has the most loses its oldest finished one
 	maxLines = 100 // log lines per task
-	maxRuns  = 64  // concurrent tasks
 )
+
+// taskLimit bounds the running tasks. Twice its total is less than maxTasks.
+var taskLimit = share.Limit{What: "changing requests in progress", Total: 128, Each: 16}
 
 // firstRequestID is where this node's own task IDs begin, far above those of the cluster's tasks,
 // and below 2^53, up to which JavaScript's numbers are exact.
@@ -48,12 +51,14 @@ type Task struct {
 	// request that only this node runs.
 	Cluster *admin.TaskView `json:"cluster,omitempty"`
 
-	told   bool // the caller knows the ID
-	tenant string
-	out    any
-	err    error
-	end    chan struct{}
-	mu     *sync.Mutex // the mutex of the task list
+	told    bool // the caller knows the ID
+	tenant  string
+	owner   share.Owner
+	release func() // returns the task to its owner's share
+	out     any
+	err     error
+	end     chan struct{}
+	mu      *sync.Mutex // the mutex of the task list
 }
 
 // Progress is the progress of a task.
@@ -96,7 +101,7 @@ type tasks struct {
 	wg      sync.WaitGroup
 	mu      sync.Mutex // guards the fields below and the contents of all tasks
 	next    uint64
-	running int
+	running share.Pool
 	all     []*Task // oldest first
 	news    chan struct{}
 }
@@ -104,17 +109,17 @@ type tasks struct {
 func newTasks() *tasks { return &tasks{next: firstRequestID, news: make(chan struct{})} }
 
 // add registers a task as running.
-func (ts *tasks) add(t *Task) error {
+func (ts *tasks) add(t *Task) (err error) {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
-	if ts.running >= maxRuns {
-		return status.Errorf(status.Unavailable, "this node is already running the maximum of %d tasks: retry when one has finished", maxRuns)
+	if t.release, err = ts.running.Take(t.owner, taskLimit); err != nil {
+		return err
 	}
 	ts.next++
-	ts.running++
 	t.ID, t.State, t.Began, t.Log, t.end, t.mu = ts.next, "running", time.Now(), []string{}, make(chan struct{}), &ts.mu
 	if ts.all = append(ts.all, t); len(ts.all) > maxTasks {
-		i := slices.IndexFunc(ts.all, func(t *Task) bool { return t.State != "running" })
+		over := slices.DeleteFunc(slices.Clone(ts.all), func(t *Task) bool { return t.State == "running" })
+		i := slices.Index(ts.all, over[share.Victim(over, func(t *Task) share.Owner { return t.owner })])
 		ts.all = slices.Delete(ts.all, i, i+1)
 	}
 	ts.notify()
@@ -130,7 +135,7 @@ func (ts *tasks) notify() {
 func (ts *tasks) finish(t *Task, out any, err error) {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
-	ts.running--
+	t.release()
 	t.out, t.err, t.State, t.TookMs = out, err, "done", time.Since(t.Began).Milliseconds()
 	if err != nil {
 		t.State, t.Error = "failed", status.Plain(err)
@@ -201,7 +206,7 @@ func (t *Task) snapshot() Task {
 // runTask starts an operation as a task. It responds with the result, or with the running task
 // after answerWait.
 func (s *Server) runTask(w http.ResponseWriter, r *http.Request, who *caller, o op, in any) {
-	t := &Task{Who: access.Who(who.peer, "console"), What: o.summary, Command: o.commandLine(in), tenant: access.TenantOf(who.peer)}
+	t := &Task{Who: access.Who(who.peer, "console"), What: o.summary, Command: o.commandLine(in), tenant: access.TenantOf(who.peer), owner: who.owner()}
 	if r.URL.Query().Get("only") == "command" {
 		writeJSON(w, http.StatusOK, Line{t.Command})
 		return
@@ -210,17 +215,12 @@ func (s *Server) runTask(w http.ResponseWriter, r *http.Request, who *caller, o 
 		writeError(w, err)
 		return
 	}
-	again, done, err := s.callers.acquire(credentialOf(r, s.cookie())) // the task holds its own reference to the connection
-	if err != nil {
-		s.tasks.finish(t, nil, err)
-		writeError(w, err)
-		return
-	}
+	done := s.callers.retain(who) // the task may outlive the request
 	s.tasks.wg.Go(func() {
 		defer done()
 		ctx, cancel := context.WithTimeout(audit.KeepClient(s.ctx, r.Context()), taskWait)
 		defer cancel()
-		sess := session(again, t.say, t.progress)
+		sess := session(who, t.say, t.progress)
 		sess.TaskOptions = admin.TaskOptions{Keep: true, Started: t.link} // the cluster's tasks outlive this node
 		out, err := o.run(ctx, sess, in)
 		s.tasks.finish(t, out, err)

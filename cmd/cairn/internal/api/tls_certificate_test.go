@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"crypto/tls"
 	"log/slog"
-	"net"
-	"net/http"
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
@@ -39,30 +37,4 @@ func TestCertificate(t *testing.T) {
 			t.Errorf("%s: %v, %v", addr, conf, err)
 		}
 	}
-}
-
-// A closed connection frees its slot in the limited listener.
-func TestLimitListenerReleasesSlots(t *testing.T) {
-	inner, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	srv := &http.Server{Handler: http.NotFoundHandler()}
-	done := make(chan error, 1)
-	l := &limitListener{Listener: inner, slots: make(chan struct{}, 2)}
-	go func() { done <- srv.Serve(l) }()
-	for range 20 { // each must release its slot, or the third would block
-		c := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
-		res, err := c.Get("http://" + inner.Addr().String())
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := res.Body.Close(); err != nil {
-			t.Error(err)
-		}
-	}
-	if err := srv.Close(); err != nil {
-		t.Error(err)
-	}
-	<-done
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/base64"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -20,9 +19,6 @@ import (
 //	event: ready   data: the stream's ID
 //	data: …        the VM's output
 
-// maxTerminals limits the open consoles of a node.
-const maxTerminals = 32
-
 type terminal struct {
 	who  *caller
 	conn io.Writer
@@ -35,18 +31,15 @@ type terminals struct {
 }
 
 // add registers a console under a random ID, which only its caller learns.
-func (ts *terminals) add(t terminal) (string, error) {
+func (ts *terminals) add(t terminal) string {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
-	if len(ts.by) >= maxTerminals {
-		return "", status.Errorf(status.Unavailable, "this node already has the maximum of %d consoles open: use `cairn vm console`, which does not count against this limit", maxTerminals)
-	}
 	if ts.by == nil {
 		ts.by = map[string]terminal{}
 	}
 	id := rand.Text()
 	ts.by[id] = t
-	return id, nil
+	return id
 }
 
 func (ts *terminals) remove(id string) {
@@ -57,11 +50,10 @@ func (ts *terminals) remove(id string) {
 
 // terminal streams a VM's serial console or display until the client disconnects.
 func (s *Server) terminal(w http.ResponseWriter, r *http.Request) {
-	who, done := s.authenticate(w, r)
+	who := s.authenticate(w, r)
 	if who == nil {
 		return
 	}
-	defer done()
 	part := r.PathValue("part")
 	if part != "console" && part != "display" {
 		writeError(w, errNoRoute(r))
@@ -74,11 +66,7 @@ func (s *Server) terminal(w http.ResponseWriter, r *http.Request) {
 		writeError(w, err)
 		return
 	}
-	id, err := s.terminals.add(terminal{who, conn, &sync.Mutex{}})
-	if err != nil {
-		writeError(w, errors.Join(err, conn.Close()))
-		return
-	}
+	id := s.terminals.add(terminal{who, conn, &sync.Mutex{}})
 	defer s.terminals.remove(id)
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() }) // unblocks the read below
 	defer stop()
@@ -103,11 +91,10 @@ type Typed struct {
 }
 
 func (s *Server) typed(w http.ResponseWriter, r *http.Request) {
-	who, done := s.authenticate(w, r)
+	who := s.authenticate(w, r)
 	if who == nil {
 		return
 	}
-	defer done()
 	var in Typed
 	if err := decode(r, &in); err != nil {
 		writeError(w, err)

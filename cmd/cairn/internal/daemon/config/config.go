@@ -51,6 +51,9 @@ type MetaNode struct {
 	FirstKeys     string   `toml:"first_keys,omitempty"`      // from `cairn config new`; needed once, to found a cluster
 	Identity      string   `toml:"identity,omitempty"`        // directory of this node's key and key list (default: identity/ID next to dir)
 
+	HTTPSessionIdle string        `toml:"http_session_idle,omitempty"` // how long an unused session lasts
+	SessionIdle     time.Duration `toml:"-"`                           // the same; 0: the default
+
 	Audit
 
 	ReadFile func(path string) ([]byte, error) `toml:"-"` // reads HTTPCert, HTTPKey and HTTPPhrase; nil: the node opens them itself

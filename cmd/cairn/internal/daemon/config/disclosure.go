@@ -43,7 +43,7 @@ var metaNodeDisclosure = disclosure{
 	harmless: strings.Fields(`
 		id dir cluster api raft peer.id peer.api peer.raft timeout_ms join tiebreaker
 		log_format metrics join_token_file identity
-		http http_cert http_names
+		http http_cert http_names http_session_idle
 	`),
 	private: []string{"http_key", "http_backups", "http_passphrase"},
 	secret:  []string{"join_token", "first_keys"},

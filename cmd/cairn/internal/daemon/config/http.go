@@ -3,10 +3,15 @@ package config
 import "fmt"
 
 // checkHTTP validates the settings of the console and the HTTP API.
-func (c *MetaNode) checkHTTP() error {
+func (c *MetaNode) checkHTTP() (err error) {
+	if c.SessionIdle, err = spanOr("http_session_idle", c.HTTPSessionIdle, 0); err != nil {
+		return err
+	}
 	switch {
 	case (c.HTTPCert == "") != (c.HTTPKey == ""):
 		return fmt.Errorf("http_cert and http_key must be set together")
+	case c.HTTPSessionIdle != "" && c.SessionIdle == 0:
+		return fmt.Errorf("http_session_idle must be more than 0: with 7d, sessions never end through idleness")
 	case c.HTTPPhrase != "" && c.HTTPBackups == "":
 		return fmt.Errorf("http_passphrase needs http_backups: it is the file with that repository's passphrase")
 	case c.HTTP == "" && (c.HTTPCert != "" || len(c.HTTPNames) > 0 || c.HTTPBackups != ""):

@@ -8,6 +8,7 @@ import { join } from "node:path";
 import axe from "axe-core";
 import { cairn, dir, log, pidOf, withCluster } from "./rig.mjs";
 import { createVM } from "./vms.mjs";
+import { endSession } from "./session.mjs";
 
 const shots = process.argv[2];
 if (shots) mkdirSync(shots, { recursive: true });
@@ -168,6 +169,10 @@ async function main(browser, link) {
     for (const name of ["Detach", "Grow", "Remove", "Delete", "Back up", "Restore"]) assert(await phone.getByRole("button", { name, exact: true }).first().isDisabled(), `a viewer may ${name}`);
     assert.equal(await phone.evaluate(() => document.documentElement.scrollWidth > innerWidth), false, "the page is wider than a phone");
     if (shots) await look(phone, "7-phone-volume");
+
+    log("the cookie alone is no login, and logging out ends the session");
+    refusals.push(/ 401 /); // the page may ask once more
+    await endSession(page);
 
     assert.deepEqual(complaints.filter((c) => !refusals.some((r) => r.test(c))), []);
     log("no complaint in the browser's console");

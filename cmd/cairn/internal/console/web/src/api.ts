@@ -1,6 +1,8 @@
 // The way to the node that serves this page: requests, what is known and how old it is, and
 // live changes.
 import { useEffect, useState } from "preact/hooks";
+import { sessionHeaders } from "./credentials";
+import { readEvents } from "./sse";
 import type { Failure, Task } from "./types";
 
 const prefix = "/api/v1";
@@ -15,14 +17,14 @@ export class Refused extends Error {
 /** Called when the server no longer knows who asks. */
 export const session = { ended: () => {} };
 
-async function ask(method: string, path: string, body?: unknown): Promise<Response> {
+async function ask(method: string, path: string, body?: unknown, signal = AbortSignal.timeout(45_000)): Promise<Response> {
   let res: Response;
   try {
     res = await fetch(prefix + path, {
       method,
-      headers: body === undefined ? {} : { "Content-Type": "application/json" },
+      headers: { ...sessionHeaders(), ...(body === undefined ? {} : { "Content-Type": "application/json" }) },
       body: body === undefined ? undefined : JSON.stringify(body),
-      signal: AbortSignal.timeout(45_000),
+      signal,
     });
   } catch {
     throw new Refused(0, "This node is not responding. Every metadata node serves the same console, so try another one.");
@@ -40,6 +42,9 @@ async function ask(method: string, path: string, body?: unknown): Promise<Respon
 }
 
 export const get = async <T>(path: string): Promise<T> => (await ask("GET", path)).json();
+
+/** Opens a stream of server-sent events, which lasts until signal aborts it. */
+export const openStream = (path: string, signal: AbortSignal): Promise<Response> => ask("GET", path, undefined, signal);
 
 /** Done: the answer, or the task that goes on. */
 export interface Done<T> {
@@ -137,23 +142,34 @@ export const forget = () => entries.clear();
  * tabs together, so that a hidden one gives its own back.
  */
 export function follow(live: (yes: boolean) => void): () => void {
-  let source: EventSource | undefined;
+  let stop = new AbortController();
+  const listen = async (signal: AbortSignal) => {
+    while (!signal.aborted) {
+      try {
+        const res = await openStream("/changes", signal);
+        live(true);
+        await readEvents(res, refresh);
+      } catch {
+        // shown below
+      }
+      if (signal.aborted) return;
+      live(false);
+      await new Promise((rested) => setTimeout(rested, 3000));
+      refresh();
+    }
+  };
   const look = () => {
-    source?.close();
-    source = undefined;
+    stop.abort();
     if (document.hidden) return;
-    source = new EventSource(prefix + "/changes");
-    source.addEventListener("open", () => live(true));
-    source.addEventListener("error", () => live(false));
-    source.addEventListener("tasks", refresh);
-    source.addEventListener("happened", refresh);
+    stop = new AbortController();
+    void listen(stop.signal);
     refresh();
   };
   look();
   document.addEventListener("visibilitychange", look);
   const timer = setInterval(() => document.hidden || refresh(), 10_000);
   return () => {
-    source?.close();
+    stop.abort();
     document.removeEventListener("visibilitychange", look);
     clearInterval(timer);
   };

@@ -1,6 +1,7 @@
 // Bytes to and from a part of a VM, through its node's API.
-import { act } from "./api";
+import { act, openStream } from "./api";
 import { to } from "./route";
+import { readEvents, type ServerEvent } from "./sse";
 
 export interface Reached {
   send: (b: Uint8Array) => void;
@@ -17,11 +18,15 @@ const packed = (b: Uint8Array) => btoa(Array.from(b, (c) => String.fromCharCode(
 const unpacked = (s: string) => Uint8Array.from(atob(s), (c) => c.charCodeAt(0));
 
 export function reach(vm: string, part: "console" | "display", l: Listener): Reached {
-  const source = new EventSource(`/api/v1${to("vms", vm, "reach", part)}`);
+  const stop = new AbortController();
   let id = "";
   let waiting: number[] = []; // what is typed goes in order, one request after the other
   let sending = false;
-  const end = (why: string) => (source.close(), l.end(why));
+  const end = (why: string) => {
+    if (stop.signal.aborted) return;
+    stop.abort();
+    l.end(why);
+  };
   const flush = async () => {
     if (sending || waiting.length === 0 || !id) return;
     sending = true;
@@ -31,19 +36,25 @@ export function reach(vm: string, part: "console" | "display", l: Listener): Rea
     sending = false;
     void flush();
   };
-  source.addEventListener("ready", (m) => {
-    id = (m as MessageEvent<string>).data;
+  const take = (e: ServerEvent) => {
+    if (stop.signal.aborted) return;
+    if (e.type === "message") l.data(unpacked(e.data));
+    if (e.type === "end") end("The console was closed: the VM has stopped, or its host is not responding.");
+    if (e.type !== "ready") return;
+    id = e.data;
     l.ready?.();
     void flush();
-  });
-  source.addEventListener("message", (m) => l.data(unpacked(m.data)));
-  source.addEventListener("end", () => end("The console was closed: the VM has stopped, or its host is not responding."));
-  source.addEventListener("error", () => end(id ? "The connection to this node was lost." : "Cannot open the console. Check that the VM is running."));
+  };
+  const lost = () => end("The connection to this node was lost.");
+  openStream(to("vms", vm, "reach", part), stop.signal).then(
+    (res) => readEvents(res, take).then(lost, lost),
+    (e: Error) => end(`Cannot open the console: ${e.message}`),
+  );
   return {
     send: (b) => {
       waiting.push(...b);
       void flush();
     },
-    close: () => source.close(),
+    close: () => stop.abort(),
   };
 }
