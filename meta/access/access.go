@@ -403,9 +403,10 @@ func Owner(p keyring.Peer) string {
 
 // Unary is a gRPC interceptor that authorizes and rate-limits unary calls.
 func Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
-	if err := pace(ctx); err != nil {
-		return nil, err
-	}
+	return accountOf(ctx).unary(ctx, req, func() (any, error) { return authorized(ctx, req, info, next) })
+}
+
+func authorized(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	err := checkCall(ctx, info.FullMethod, req)
 	if err == nil {
 		return next(ctx, req)
@@ -421,26 +422,9 @@ func Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.U
 
 // Stream is a gRPC interceptor that rate-limits streams and authorizes them by their first message.
 func Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-	if err := pace(ss.Context()); err != nil {
-		return err
-	}
-	return next(srv, &checked{ServerStream: ss, method: info.FullMethod})
-}
-
-// rates are the calls per second that one identity may make to one daemon. Administrators and
-// metadata nodes have no limit, because they could stop the cluster anyway.
-var rates = map[Role]int{Tenant: 200, Viewer: 200, Metrics: 200, Attach: 5000, Operator: 5000, Host: 5000}
-
-// pace applies the caller's rate limit.
-func pace(ctx context.Context) error {
-	rate := rates[RoleOf(keyring.Caller(ctx))]
-	if rate == 0 {
-		return nil
-	}
-	if err := keyring.Pace(ctx, rate); err != nil {
-		return gstatus.Error(codes.Unavailable, err.Error())
-	}
-	return nil
+	return accountOf(ss.Context()).stream(ss, info.FullMethod, func(ss grpc.ServerStream) error {
+		return next(srv, &checked{ServerStream: ss, method: info.FullMethod})
+	})
 }
 
 type checked struct {

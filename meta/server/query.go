@@ -12,6 +12,7 @@ import (
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/share"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -149,7 +150,7 @@ func (s *Server) Parts(req *pb.QueryRequest, out pb.Meta_PartsServer) error {
 }
 
 func (s *Server) parts(req *pb.QueryRequest, out pb.Meta_PartsServer) error {
-	leave, err := s.longReads.enter(s.cfg.longReads)
+	leave, err := s.longReads.Take(keyring.CallOwner(out.Context()), share.Limit{What: "long listings in progress", Total: s.cfg.longReads, Each: longReadsEach})
 	if err != nil {
 		return err
 	}

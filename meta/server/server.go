@@ -67,25 +67,24 @@ type Server struct {
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 
-	raft          atomic.Pointer[raft.Raft] // nil until raft is started
-	trans         *transport                // set before raft
-	verify        verifier
-	lateness      lateness // peers that were slow to confirm leadership
-	flight        flight
-	disk          diskMeter
-	quorumLatency atomic.Int64 // write latency of the peers that a commit needs
-	slowestPeer   atomic.Int64 // the highest write latency of a peer
-	unreachable   unreachable
-	removed       atomic.Bool  // removed from the cluster (removal_check.go)
-	watches       atomic.Int64 // open Watch streams
-	votersChanged atomic.Int64 // CLOCK_BOOTTIME at which this leader last changed the voters
-	backups       share.Pool
-	longReads     concurrencyLimit
-	auditEnds     atomic.Pointer[pb.AuditEnds] // the last checkpoint recorded by this node
-	counters      counters
-	quorumFree    atomic.Uint64 // free bytes that at least a majority of the nodes has
-	kick          chan struct{} // wakes the VM queue
-	kickTasks     chan struct{} // wakes the assignment of tasks
+	raft               atomic.Pointer[raft.Raft] // nil until raft is started
+	trans              *transport                // set before raft
+	verify             verifier
+	lateness           lateness // peers that were slow to confirm leadership
+	flight             flight
+	disk               diskMeter
+	quorumLatency      atomic.Int64 // write latency of the peers that a commit needs
+	slowestPeer        atomic.Int64 // the highest write latency of a peer
+	unreachable        unreachable
+	removed            atomic.Bool  // removed from the cluster (removal_check.go)
+	watches            atomic.Int64 // open Watch streams
+	votersChanged      atomic.Int64 // CLOCK_BOOTTIME at which this leader last changed the voters
+	backups, longReads share.Pool
+	auditEnds          atomic.Pointer[pb.AuditEnds] // the last checkpoint recorded by this node
+	counters           counters
+	quorumFree         atomic.Uint64 // free bytes that at least a majority of the nodes has
+	kick               chan struct{} // wakes the VM queue
+	kickTasks          chan struct{} // wakes the assignment of tasks
 
 	mu     sync.Mutex // guards term, err, closed
 	term   *term
