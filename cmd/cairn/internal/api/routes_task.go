@@ -82,9 +82,9 @@ func (s *Server) listTasks(w http.ResponseWriter, r *http.Request) {
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), tasksWait)
 	defer cancel()
-	requests := s.tasks.visibleTo(who)
+	requests := s.tasks.visibleTo(ctx, who)
 	rows, _ := session(who, nil, nil).Tasks().List(ctx)
-	writeJSON(w, http.StatusOK, merged(requests, admin.RecentTasks(rows, maxTasks)))
+	writeJSON(w, http.StatusOK, merged(requests, recentOfEach(rows, maxTasks)))
 }
 
 func (s *Server) showTask(w http.ResponseWriter, r *http.Request) {
@@ -99,7 +99,7 @@ func (s *Server) showTask(w http.ResponseWriter, r *http.Request) {
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), readWait)
 	defer cancel()
-	requests := slices.DeleteFunc(s.tasks.visibleTo(who), func(t Task) bool { return t.ID != id })
+	requests := slices.DeleteFunc(s.tasks.visibleTo(ctx, who), func(t Task) bool { return t.ID != id })
 	var rows []*pb.Task
 	if id <= firstRequestID {
 		t, err := session(who, nil, nil).Tasks().Get(ctx, id)
@@ -114,6 +114,19 @@ func (s *Server) showTask(w http.ResponseWriter, r *http.Request) {
 	} else {
 		writeError(w, state.NoTask(id))
 	}
+}
+
+// recentOfEach returns the unfinished tasks, and for each tenant and user the n that ended last, by id.
+func recentOfEach(rows []*pb.Task, n int) (recent []*pb.Task) {
+	byCaller := map[string][]*pb.Task{}
+	for _, t := range rows {
+		byCaller[state.TaskCaller(t)] = append(byCaller[state.TaskCaller(t)], t)
+	}
+	for _, theirs := range byCaller {
+		recent = append(recent, admin.RecentTasks(theirs, n)...)
+	}
+	slices.SortFunc(recent, func(a, b *pb.Task) int { return cmp.Compare(a.Id, b.Id) })
+	return recent
 }
 
 // merged returns one list, newest first, of this node's requests and the cluster's tasks. A request

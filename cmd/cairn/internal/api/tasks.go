@@ -51,8 +51,8 @@ type Task struct {
 	// request that only this node runs.
 	Cluster *admin.TaskView `json:"cluster,omitempty"`
 
-	told    bool // the caller knows the ID
-	tenant  string
+	told    bool   // the caller knows the ID
+	tenant  string // see tenantID
 	owner   share.Owner
 	release func() // returns the task to its owner's share
 	out     any
@@ -171,9 +171,29 @@ func (t *Task) progress(what string, total int64) admin.Progress {
 
 // visibleTo returns the tasks that a caller may see, newest first. Tenant users see their tenant's
 // tasks, and callers with cluster-wide access see all.
-func (ts *tasks) visibleTo(who *caller) []Task {
-	tenant, all := access.TenantOf(who.peer), who.seesAll()
+func (ts *tasks) visibleTo(ctx context.Context, who *caller) []Task {
+	tenant, _ := who.tenantID(ctx) // without an answer, its users see none
+	all := who.seesAll()
 	return ts.list(func(t *Task) bool { return all || tenant != "" && t.tenant == tenant })
+}
+
+// tenantID identifies the caller's tenant, so that a later tenant of the same name does not see its
+// tasks. It is "" for other callers.
+func (who *caller) tenantID(ctx context.Context) (string, error) {
+	tenant := access.TenantOf(who.peer)
+	if tenant == "" {
+		return "", nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, readWait)
+	defer cancel()
+	rep, err := who.meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}})
+	if err != nil {
+		return "", err
+	}
+	if len(rep.Tenants) != 1 {
+		return "", status.Errorf(status.Permission, "tenant %s has been removed: ask an administrator for access", tenant)
+	}
+	return fmt.Sprintf("%s/%d", tenant, rep.Tenants[0].Id), nil
 }
 
 // list returns the tasks that wanted accepts, newest first.
@@ -206,12 +226,16 @@ func (t *Task) snapshot() Task {
 // runTask starts an operation as a task. It responds with the result, or with the running task
 // after answerWait.
 func (s *Server) runTask(w http.ResponseWriter, r *http.Request, who *caller, o op, in any) {
-	t := &Task{Who: access.Who(who.peer, "console"), What: o.summary, Command: o.commandLine(in), tenant: access.TenantOf(who.peer), owner: who.owner()}
+	t := &Task{Who: access.Who(who.peer, "console"), What: o.summary, Command: o.commandLine(in), owner: who.owner()}
 	if r.URL.Query().Get("only") == "command" {
 		writeJSON(w, http.StatusOK, Line{t.Command})
 		return
 	}
-	if err := s.tasks.add(t); err != nil {
+	var err error
+	if t.tenant, err = who.tenantID(r.Context()); err == nil {
+		err = s.tasks.add(t)
+	}
+	if err != nil {
 		writeError(w, err)
 		return
 	}
