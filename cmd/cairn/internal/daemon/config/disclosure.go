@@ -34,6 +34,7 @@ var hostDisclosure = disclosure{
 		qemu boot_dirs vm_uids vm_unfiltered require_vm_isolation bridges user_nics
 		shutdown_migrate_timeout shutdown_guest_timeout
 		network.topology network.node network.dscp
+		audit_retention audit_max_size audit_forward
 	`),
 	private: []string{"key.wrap", "key.unwrap", "nbd_tcp.key"},
 	secret:  []string{"join_token", "first_keys"},
@@ -42,7 +43,7 @@ var hostDisclosure = disclosure{
 var metaNodeDisclosure = disclosure{
 	harmless: strings.Fields(`
 		id dir cluster api raft peer.id peer.api peer.raft timeout_ms join tiebreaker
-		log_format metrics join_token_file identity
+		log_format metrics join_token_file identity audit_retention audit_max_size audit_forward
 		http http_cert http_names http_session_idle
 	`),
 	private: []string{"http_key", "http_backups", "http_passphrase"},
