@@ -79,7 +79,7 @@ install: $(CAIRN)
 	$(CAIRN) completion bash >$(SHARE)/bash-completion/completions/cairn; \
 	$(CAIRN) completion zsh >$(SHARE)/zsh/site-functions/_cairn; \
 	$(CAIRN) completion fish >$(SHARE)/fish/vendor_completions.d/cairn.fish
-	find README.md CONTRIBUTING.md LICENSE docs -type f ! -name '*.go' | xargs -I{} install -D -m 644 {} $(abspath $(SHARE))/doc/cairn/{}
+	find README.md CONTRIBUTING.md SECURITY.md LICENSE docs -type f ! -name '*.go' | xargs -I{} install -D -m 644 {} $(abspath $(SHARE))/doc/cairn/{}
 	install -m 644 LICENSE $(SHARE)/doc/cairn/copyright
 
 # Tools are installed separately, so that their modules do not become dependencies of cairn.
