@@ -63,7 +63,7 @@ type Server struct {
 
 // Serve starts the server that a node's configuration describes. If it has no HTTP address, nothing
 // is served.
-func Serve(cfg *config.MetaNode, keys *keyring.Ring, log *slog.Logger) (io.Closer, error) {
+func Serve(cfg *config.MetaNode, keys *keyring.Ring, auditLog *audit.Log, log *slog.Logger) (io.Closer, error) {
 	if cfg.HTTP == "" {
 		return io.NopCloser(nil), nil
 	}
@@ -79,6 +79,7 @@ func Serve(cfg *config.MetaNode, keys *keyring.Ring, log *slog.Logger) (io.Close
 	if err != nil {
 		return nil, errors.Join(err, l.Close())
 	}
+	s.audit = auditLog
 	s.serve(l, conf != nil, func(l net.Listener) error {
 		if conf == nil {
 			return s.srv.Serve(l)

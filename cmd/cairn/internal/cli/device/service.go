@@ -15,6 +15,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/device"
+	"github.com/cairnstore/cairn/meta/audit"
 	"github.com/cairnstore/cairn/nbd/kernel"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -113,7 +114,7 @@ func (d *deviceService) list(ctx context.Context) (out []deviceView, err error) 
 }
 
 func deviceServe(d *deviceService) *cobra.Command {
-	var mode, groupName, format string
+	var mode, groupName, format, forward string
 	var whileUsed bool
 	cmd := &cobra.Command{
 		Use:   "serve",
@@ -123,7 +124,10 @@ survive a restart of the service, and programs that reconnect can continue.`,
 		Example: "  cairn device serve --group kvm",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
-			cfg := device.Config{Who: command.Who(), Dir: d.folder, Log: command.Log(format), WhileUsed: whileUsed}
+			cfg := device.Config{Who: command.Who(), Dir: d.folder, Log: command.Log(format), WhileUsed: whileUsed, AuditForward: forward}
+			if err := audit.CheckForward(forward); err != nil {
+				return command.Usagef("--audit-forward: %w", err)
+			}
 			m, err := strconv.ParseUint(mode, 8, 32)
 			if err != nil || m == 0 || m > 0o777 {
 				return command.Usagef("--mode %s is not a valid file mode, such as 0660", mode)
@@ -147,6 +151,7 @@ survive a restart of the service, and programs that reconnect can continue.`,
 			return device.Run(cmd.Context(), cfg, command.Starting(cfg.Log).Ready)
 		},
 	}
+	cmd.Flags().StringVar(&forward, "audit-forward", "", "also send the audit log to journal, syslog, or the URL of a syslog server")
 	cmd.Flags().StringVar(&mode, "mode", "0660", "file mode of the NBD socket")
 	cmd.Flags().StringVar(&groupName, "group", "", "group whose members may open volumes")
 	cmd.Flags().BoolVar(&whileUsed, "while-used", false, "exit when no volume has been attached for 10 seconds")

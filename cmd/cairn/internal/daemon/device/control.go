@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	nbdserver "github.com/cairnstore/cairn/nbd/server"
+	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -32,7 +33,7 @@ func Run(ctx context.Context, cfg Config, ready func()) error {
 	if err != nil {
 		return errors.Join(err, s.Close())
 	}
-	srv := grpc.NewServer()
+	srv := grpc.NewServer(grpc.Creds((*keyring.Ring)(nil).Credentials("")), grpc.UnaryInterceptor(s.audit.Unary))
 	pb.RegisterDeviceControlServer(srv, &control{s: s})
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -41,7 +42,7 @@ func Run(ctx context.Context, cfg Config, ready func()) error {
 	}
 	defer context.AfterFunc(ctx, srv.Stop)()
 	ready()
-	return errors.Join(srv.Serve(l), s.Close())
+	return errors.Join(srv.Serve(keyring.AsLocal(l)), s.Close())
 }
 
 // unusedFor is how long a service that was started on demand keeps running without a volume.

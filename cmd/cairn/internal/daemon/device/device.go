@@ -27,6 +27,7 @@ import (
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/meta/access"
+	"github.com/cairnstore/cairn/meta/audit"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/nbd/client"
@@ -47,6 +48,8 @@ type Config struct {
 	Log  *slog.Logger
 	// WhileUsed makes the service exit when no volume has been attached for a while.
 	WhileUsed bool
+	// AuditForward is audit.Settings.Forward for the service's audit log.
+	AuditForward string
 }
 
 // NBDSocket returns the socket on which clients open volumes.
@@ -59,6 +62,7 @@ func ControlSocket(dir string) string { return filepath.Join(dir, "control.sock"
 type Service struct {
 	cfg    Config
 	nbd    *nbdserver.Server
+	audit  *audit.Log
 	ctx    context.Context
 	cancel context.CancelFunc
 
@@ -112,8 +116,12 @@ func New(cfg Config) (*Service, error) {
 		s.saved.Client = access.OwnedClient(s.saved.Client, owner)
 	}
 	s.saved.Boot = boot
+	settings := audit.Settings{MaxBytes: audit.MinMaxBytes, Forward: cfg.AuditForward} // the directory is usually in memory
+	if s.audit, err = audit.OpenWith(audit.Config{Path: filepath.Join(cfg.Dir, audit.File), Settings: settings, Log: cfg.Log}); err != nil {
+		return nil, err
+	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	s.nbd = nbdserver.New(nbdserver.Config{Exports: exports{s}, Log: cfg.Log})
+	s.nbd = nbdserver.New(nbdserver.Config{Exports: exports{s}, Opened: s.audit.OpenedExport, Log: cfg.Log})
 	l, err := nbdserver.Inherited("nbd")
 	if l == nil && err == nil {
 		l, err = nbdserver.ListenUnix(nbdserver.Socket{Path: NBDSocket(cfg.Dir), Mode: cfg.Mode, GID: cfg.GID})
@@ -376,7 +384,7 @@ func (s *Service) Close() error {
 	defer cancel()
 	err := s.nbd.Close(ctx)
 	s.cancel()
-	return err
+	return errors.Join(err, s.audit.Close())
 }
 
 // closeWait is how long Close waits for requests in flight.

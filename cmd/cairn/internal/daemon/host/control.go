@@ -332,7 +332,7 @@ func (c *control) HostStatus(ctx context.Context, r *pb.HostStatusRequest) (*pb.
 	rep.Version, rep.ShuttingDown = build.Version(), c.h.shutdown.begun.Load()
 	rep.Machines, rep.MachineReports = c.h.machineReports()
 	rep.KnowsMachines = rep.MachineReports != nil
-	rep.DiskProblems = c.h.diskProblems()
+	rep.DiskProblems, rep.AuditTroubles = c.h.diskProblems(), c.h.audit.Troubles()
 	rep.Keys, rep.Retries = c.h.keyFiles.troubles(), c.h.failedWork()
 	for _, t := range c.h.services.Troubles() {
 		rep.Keys = append(rep.Keys, &pb.KeyTrouble{Name: t.Key, Why: t.Why, SinceUnixNs: t.Since.UnixNano()})

@@ -49,7 +49,7 @@ type Node struct {
 
 // Sidecar starts a sidecar, such as the HTTP API, that runs with a node's key for as long as the
 // node runs.
-type Sidecar func(cfg *config.MetaNode, keys *keyring.Ring, log *slog.Logger) (io.Closer, error)
+type Sidecar func(cfg *config.MetaNode, keys *keyring.Ring, auditLog *audit.Log, log *slog.Logger) (io.Closer, error)
 
 // Worker is a sidecar that reports rebuilds and backups.
 type Worker interface{ Work() []*pb.Work }
@@ -81,7 +81,7 @@ func start(cfg *config.MetaNode, k kept, log *slog.Logger, sidecars []Sidecar) (
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return nil, err
 	}
-	if m.audit, err = audit.Open(filepath.Join(cfg.Dir, "audit.log"), log); err != nil {
+	if m.audit, err = cfg.OpenAudit(filepath.Join(cfg.Dir, audit.File), m.keys, log); err != nil {
 		return nil, err
 	}
 	m.keys.OnRefused(m.audit.Refused)
@@ -106,7 +106,7 @@ func start(cfg *config.MetaNode, k kept, log *slog.Logger, sidecars []Sidecar) (
 	m.wg.Go(func() { m.watchMembers(ctx) })
 	go m.watch()
 	for _, serve := range sidecars {
-		c, err := serve(cfg, m.keys, log)
+		c, err := serve(cfg, m.keys, m.audit, log)
 		if err != nil {
 			return nil, errors.Join(err, m.Close())
 		}

@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
+	"github.com/cairnstore/cairn/meta/audit"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/proto/status"
@@ -71,7 +72,9 @@ func StartAs(name string, cfg *config.MetaNode, log *slog.Logger, sidecars ...Si
 	if err != nil {
 		return nil, fmt.Errorf("cannot run the metadata node as user %s: %w", name, err)
 	}
-	return start(cfg, k, log, append(slices.Clip(sidecars), func(*config.MetaNode, *keyring.Ring, *slog.Logger) (io.Closer, error) { return k.helper, nil }))
+	return start(cfg, k, log, append(slices.Clip(sidecars), func(*config.MetaNode, *keyring.Ring, *audit.Log, *slog.Logger) (io.Closer, error) {
+		return k.helper, nil
+	}))
 }
 
 // become does what only root can, and then switches to the account. A failure is never a reason to
