@@ -45,6 +45,7 @@ type Config struct {
 	Lease        time.Duration     // 0: 8 s; must be the same on every node; only tests change it
 	Fatal        func(error)       // if set, called once when the node fails; Done is closed too
 	Log          *slog.Logger      // nil: slog.Default
+	RunsAsRoot   string            // why the node has not dropped the privileges of root, for status replies
 	Program      string            // the build's commit, for status replies
 	Work         func() []*pb.Work // work in progress, for status replies; may be nil
 

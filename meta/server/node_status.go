@@ -41,6 +41,7 @@ func (s *Server) node() *pb.NodeReply {
 		rep.FormatInUse = used
 	}
 	rep.Version, rep.AuditTroubles = s.cfg.Version, s.cfg.Audit.Troubles()
+	rep.RunsAsRoot = s.cfg.RunsAsRoot
 	if s.cfg.Work != nil {
 		rep.Work = s.cfg.Work()
 	}

@@ -150,6 +150,7 @@ func (m *Node) open() (*server.Server, error) {
 	sc := ServerConfig(m.Cfg)
 	sc.RaftListener, sc.APIListener, sc.Placer, sc.Log, sc.Keys, sc.Audit = raftL, apiL, driver.New(), m.log, m.keys, m.audit
 	sc.Work, sc.MembersFile = m.work, filepath.Join(m.keys.Dir(), membersFile)
+	sc.RunsAsRoot = m.kept.root
 	move := m.Cfg.Move()
 	sc.Local, sc.Search = append(m.localListeners(m.Cfg.API), m.formerListeners(move.Former)...), move.Nodes
 	srv, err := server.New(sc)

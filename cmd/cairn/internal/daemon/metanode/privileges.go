@@ -21,6 +21,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/meta/audit"
+	"github.com/cairnstore/cairn/meta/server"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/proto/status"
@@ -59,6 +60,11 @@ func StartAs(name string, cfg *config.MetaNode, log *slog.Logger, sidecars ...Si
 	}
 	if c, err := keyring.DialLocal(context.Background(), cfg.API); err == nil {
 		return nil, errors.Join(status.Errorf(status.Held, "a metadata node already listens on %s: stop it first", cfg.API), c.Close())
+	}
+	if _, err := os.Stat(cfg.Dir); errors.Is(err, os.ErrNotExist) { // it may have to be mounted or put back, not created
+		if err := server.CheckDir(ServerConfig(cfg)); err != nil {
+			return nil, err
+		}
 	}
 	a, err := findAccount(name)
 	if err == nil {
