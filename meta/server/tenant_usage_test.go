@@ -51,6 +51,9 @@ func TestQuotaCountsSnapshotData(t *testing.T) {
 		if err := s.measureLive(nil, linux.SinceBoot()); err != nil {
 			t.Fatal(err)
 		}
+		if rep, err := c.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}}); err != nil || rep.Tenants[0].GetStoredBytes() != x.live {
+			t.Errorf("%d bytes live: the tenant is listed as %v: %v", x.live, rep.GetTenants(), err)
+		}
 		res, err := c.Do(ctx, &pb.Command{Op: &pb.Command_Allocate{Allocate: &pb.Allocate{VolumeId: v.Id, Epoch: v.Epoch, Revision: v.Revision, Indices: []uint32{uint32(index)}}}})
 		if status.Of(err) != x.want {
 			t.Errorf("%d bytes live: a chunk: %v", x.live, err)

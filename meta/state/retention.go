@@ -91,6 +91,16 @@ func (a *apply) checkMayForget(v *pb.Volume) error {
 		"until %s: wait, or ask an administrator to make it final", v.Name, stamp(v.TailKeptUnixNs))
 }
 
+// checkMayCutAgain refuses a rollback that would make a shrink final at once. Otherwise a shrink, a
+// snapshot, the undo and a rollback would destroy data that is older than the snapshot.
+func (a *apply) checkMayCutAgain(v *pb.Volume, l *pb.Layer) error {
+	if a.minimumNs() == 0 || l.SizeBytes >= v.SizeBytes {
+		return nil
+	}
+	return status.Errorf(status.Permission, "snapshot %s of volume %s was taken while the volume was shrunk, and a rollback would discard the rest "+
+		"without the cluster's minimum undelete period: clone the snapshot, or ask an administrator to roll back", l.Name, v.Name)
+}
+
 // A program that deletes a clone permanently and then its snapshot or its parent must succeed although
 // the clone is kept. The snapshot or parent therefore gives up its name at once, and goes after the clone.
 

@@ -159,3 +159,15 @@ func TestTemporaryVolumesAreNotRetained(t *testing.T) {
 	c.ok(byOperator(sentBy(attempt, removeVolume("scratch", 0))))
 	c.keptUntil(scratch, 0)
 }
+
+func TestRollbackDoesNotMakeAShrinkFinal(t *testing.T) {
+	c := newCluster(t)
+	c.raise(Format)
+	v := c.filled("v", 4)
+	c.ok(byOperator(shrink(v, 64<<20, true, 0)))
+	c.snap("v", "small")
+	c.ok(detachOf(v))
+	c.ok(byOperator(undoShrink("v", false)))
+	c.rejected(byOperator(rollback("v", "small")), status.Permission, "minimum undelete period")
+	c.ok(rollback("v", "small"))
+}

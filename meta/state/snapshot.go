@@ -123,6 +123,8 @@ func (a *apply) nameSnapshots(op *pb.NameSnapshots) (*pb.Result, error) {
 			return nil, status.Errorf(status.Conflict, "the snapshot of volume %s at layer %d was aborted: take it again", v.Name, c.Layer)
 		case slices.ContainsFunc(res.Volumes, func(o *pb.Volume) bool { return o.Id == v.Id }):
 			return nil, status.Errorf(status.Invalid, "volume %s is listed twice", v.Name)
+		case c.SizeBytes > MaxVolumeSize && FormatOf(a.kv) >= limitsFormat: // the size of a clone would make its tenant's sum wrap around
+			return nil, checkSize(c.SizeBytes)
 		}
 		if err := a.checkShare(v, OwnerOf(&pb.Layer{Name: op.Name, Owner: owner}), len(v.Layers)); err != nil {
 			return nil, err

@@ -63,21 +63,19 @@ func (a *apply) checkRekey(v *pb.Volume, wrappedBy string) error {
 	return err
 }
 
-// checkKeyOfNewcomer refuses a volume that is new to a tenant, unless it has that tenant's key.
-func checkKeyOfNewcomer(t *pb.Tenant, v *pb.Volume) error {
-	if t.GetWrappedBy() == "" || slices.Equal(ownKeys(v), []string{t.WrappedBy}) {
+// checkKeys refuses a key that is neither that of the volume's tenant nor one that the volume or one of
+// its snapshots had before. old is nil for a new volume, for which an operator may name any key. A volume
+// that is moved to the tenant arrives with its key, and the command that moves it starts a rekey.
+func checkKeys(t *pb.Tenant, old, v *pb.Volume, byTenant bool) error {
+	switch {
+	case t.GetWrappedBy() == "" || old == nil && v.WrappedBy != "" && !byTenant:
 		return nil
+	case old == nil && v.WrappedBy == "":
+		return foreignKey(t)
 	}
-	return status.Errorf(status.Conflict, "volume %s cannot belong to tenant %s, because it is not encrypted with that tenant's key: run "+
-		"`cairn volume rekey %[1]s --encrypt=%[3]s` first (after `cairn volume set %[1]s --tenant=`, if its present tenant has a key)", v.Name, t.Name, t.WrappedBy)
-}
-
-// checkKeysKept refuses a key that is neither the tenant's nor one that the volume or one of its
-// snapshots had before.
-func checkKeysKept(t *pb.Tenant, old, v *pb.Volume) error {
 	for _, k := range ownKeys(v) {
 		had := slices.Contains(ownKeys(old), k) || slices.ContainsFunc(old.GetLayers(), func(l *pb.Layer) bool { return slices.Contains(l.Keys, k) })
-		if t.GetWrappedBy() != "" && k != t.WrappedBy && !had {
+		if k != t.WrappedBy && !had {
 			return foreignKey(t)
 		}
 	}

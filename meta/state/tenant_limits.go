@@ -109,10 +109,7 @@ func checkVolumeLimits(before, after KV, v *pb.Volume, byTenant bool) error {
 		return nil
 	}
 	old := VolumeByID(before, v.Id)
-	if old.GetTenant() == v.Tenant {
-		return checkKeysKept(t, old, v)
-	}
-	if err := checkKeyOfNewcomer(t, v); err != nil && (old != nil || byTenant || v.WrappedBy == "") { // otherwise an operator has named the key
+	if err := checkKeys(t, old, v, byTenant); err != nil || old.GetTenant() == v.Tenant {
 		return err
 	}
 	return checkStorage(t, 0, (&apply{kv: after}).toCopy(v))

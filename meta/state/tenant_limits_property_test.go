@@ -5,6 +5,7 @@ package state
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"testing"
 
@@ -35,8 +36,9 @@ const (
 type limitsModel struct {
 	*cluster
 	now      int64
-	limited  map[uint64]bool // the volumes that must have ownIOPS
-	accepted map[string]int  // by command, over all sequences
+	limited  map[uint64]bool   // the volumes that must have ownIOPS
+	gifts    map[uint64]string // the volumes that the tenant can be given, and the keys that they keep until a rekey
+	accepted map[string]int    // by command, over all sequences
 }
 
 func newLimitsCluster(t *testing.T) *cluster {
@@ -149,7 +151,8 @@ func (m *limitsModel) attached(name string, f func(v *pb.Volume)) {
 func (m *limitsModel) cut(t *rapid.T, name string) *pb.NameSnapshots {
 	v := m.ok(at(attach(name, "host-1", true), m.now)).Volume
 	m.send(prepare(v, v.Top).GetPrepareSnapshot())
-	return &pb.NameSnapshots{Name: pick(t, "r", "s", "t", "u"), Owner: pick(t, "", "", OwnerClone, OwnerBackup), Cuts: []*pb.Cut{{VolumeId: v.Id, Layer: v.Top, SizeBytes: v.SizeBytes}}}
+	return &pb.NameSnapshots{Name: pick(t, "r", "s", "t", "u"), Owner: pick(t, "", "", OwnerClone, OwnerBackup), Cuts: []*pb.Cut{{VolumeId: v.Id, Layer: v.Top,
+		SizeBytes: pick(t, v.SizeBytes, v.SizeBytes, v.SizeBytes, 8*mib, math.MaxUint64-4095)}}}
 }
 
 type drawOp func(t *rapid.T) protoreflect.ProtoMessage
@@ -306,14 +309,15 @@ func (m *limitsModel) check(t *rapid.T) {
 		if v.Tenant != "acme" {
 			return
 		}
-		volumes, logical = volumes+1, logical+v.SizeBytes
+		volumes, logical = volumes+1, logical+min(v.SizeBytes, limitLogical+1)
 		physical += (uint64(len(Chunks(m.kv, v.Id))) - runset.Count(v.EmptyRuns)) * v.ChunkBytes * uint64(v.Replicas)
 		for _, l := range v.Layers {
 			if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT {
 				snapshots++
 			}
 		}
-		if v.WrappedBy != "acme" || len(v.OtherKeys) > 0 {
+		came, given := m.gifts[v.Id]
+		if !given && v.WrappedBy == "" || slices.ContainsFunc(ownKeys(v), func(k string) bool { return k != "acme" && k != came }) {
 			t.Fatalf("volume %s has key %q and %v", v.Name, v.WrappedBy, v.OtherKeys)
 		}
 		most := uint64(limitIOPS)
@@ -344,8 +348,12 @@ func (m *limitsModel) check(t *rapid.T) {
 
 func TestTenantLimitsHoldAfterAnyCommands(t *testing.T) {
 	start, accepted := newLimitsCluster(t), map[string]int{}
+	gifts := map[uint64]string{}
+	for _, v := range Volumes(start.kv)[1:] {
+		gifts[v.Id] = v.WrappedBy
+	}
 	rapid.Check(t, func(rt *rapid.T) {
-		m := &limitsModel{&cluster{t, start.kv.Clone(), start.seq}, 1, map[uint64]bool{start.volume("acme.a").Id: true}, accepted}
+		m := &limitsModel{&cluster{t, start.kv.Clone(), start.seq}, 1, map[uint64]bool{start.volume("acme.a").Id: true}, gifts, accepted}
 		for range 3 {
 			rt.Repeat(m.actions())
 		}

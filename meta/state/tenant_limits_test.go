@@ -45,8 +45,6 @@ func TestTenantGetsItsKeyAndOneAnswerForOthers(t *testing.T) {
 	}
 	c.ok(encrypted("chosen", "keyless", "globex")) // by an administrator
 	c.rejected(beginRekey(c.volume("acme.v"), "globex"), status.Permission, "only with key acme")
-	c.rejected(commandOf(&pb.UpdateVolume{Volume: "gift", Tenant: new("globex")}), status.Conflict, "cairn volume rekey gift --encrypt=globex")
-	c.ok(commandOf(&pb.UpdateVolume{Volume: "giftglobex", Tenant: new("globex")}))
 }
 
 // Volumes from before the tenant had a key keep working, and what is made from them gets the new key.

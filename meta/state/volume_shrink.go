@@ -151,6 +151,9 @@ func (a *apply) cutAgain(v *pb.Volume, l *pb.Layer) error {
 				"truncated range: delete snapshot %s before you roll back to %s", l.Name, v.Name, o.Name, o.Name, l.Name)
 		}
 	}
+	if err := a.checkMayCutAgain(v, l); err != nil {
+		return err
+	}
 	v.ShrunkFrom, v.UndoUnixNs = max(v.SizeBytes, l.SizeBytes), max(a.now, 1)
 	a.kv.Set(key(tDue, uint64(v.UndoUnixNs), v.Id), []byte{})
 	return nil

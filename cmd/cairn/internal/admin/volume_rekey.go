@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"fmt"
 
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
@@ -10,14 +11,36 @@ import (
 )
 
 // Rekey makes a volume's gateway rotate its encryption key. key names the key that wraps the new
-// one; if it is empty, the current wrapping key is used.
+// one; if it is empty, the tenant's key is used, or else the current wrapping key.
 func (s VolumeService) Rekey(ctx context.Context, name, key string) error {
 	v, err := s.Meta.Volume(ctx, name)
 	if err != nil {
 		return err
 	}
-	return s.Tasks().Run(ctx, TaskSpec{Kind: "rekey", Arguments: rekeyArgs{v.Id, key}, Summary: "rekey volume " + v.Name,
-		Scope: &pb.TaskScope{WriteVolumes: []uint64{v.Id}}, Join: true}, nil)
+	return s.Tasks().Run(ctx, rekeyTask(v, key), nil)
+}
+
+func rekeyTask(v *pb.Volume, key string) TaskSpec {
+	return TaskSpec{Kind: "rekey", Arguments: rekeyArgs{v.Id, key}, Summary: "rekey volume " + v.Name,
+		Scope: &pb.TaskScope{WriteVolumes: []uint64{v.Id}}, Join: true}
+}
+
+// startTenantRekey starts a task that gives a volume its tenant's key, unless it has that key.
+func (s VolumeService) startTenantRekey(ctx context.Context, v *pb.Volume) error {
+	tenant, err := s.Tenants().named(ctx, v.Tenant)
+	if err != nil || tenant.GetWrappedBy() == "" || tenant.WrappedBy == v.WrappedBy {
+		return err
+	}
+	t, err := s.Tasks().Start(ctx, rekeyTask(v, ""))
+	switch status.Of(err) {
+	case status.OK:
+		s.Say("task %d is encrypting volume %s with key %s of its tenant", t.Id, v.Name, tenant.WrappedBy)
+	case status.Unsupported:
+		s.Say("warning: volume %s does not have its tenant's key: run `cairn volume rekey %[1]s`", v.Name)
+	default:
+		return fmt.Errorf("volume %s belongs to tenant %s, but does not have its key: %w; run `cairn volume rekey %[1]s`", v.Name, v.Tenant, err)
+	}
+	return nil
 }
 
 // rekeyArgs are the arguments of a rekey task.

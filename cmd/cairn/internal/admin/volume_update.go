@@ -87,7 +87,11 @@ func (s VolumeService) Update(ctx context.Context, r UpdateVolume) error {
 		}
 		op.Qos = r.QoS.applyTo(state.OwnQos(v))
 	}
-	return s.Do(ctx, &pb.Command{Op: &pb.Command_UpdateVolume{UpdateVolume: op}})
+	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_UpdateVolume{UpdateVolume: op}})
+	if err != nil || r.Tenant == nil || s.run != nil { // a task creates its volumes with the right key
+		return err
+	}
+	return s.startTenantRekey(ctx, res.Volume)
 }
 
 // warnMissingTags reports each of the named tags that a volume does not have.
