@@ -171,3 +171,11 @@ func TestRollbackDoesNotMakeAShrinkFinal(t *testing.T) {
 	c.rejected(byOperator(rollback("v", "small")), status.Permission, "minimum undelete period")
 	c.ok(rollback("v", "small"))
 }
+
+func TestMinimumRetentionInStateVersion7(t *testing.T) {
+	kv := NewMem()
+	kv.Set([]byte("mretention"), fromHex(t, "0000000000015180"))
+	if got := MinimumRetention(kv); got != 86400 {
+		t.Errorf("the stored day is read as %d seconds", got)
+	}
+}
