@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -53,10 +54,19 @@ func TestConsoleOutputReachesOnlyItsOwner(t *testing.T) {
 		t.Errorf("a guest's control character is printed: %q", out)
 	}
 
+	follower := exec.CommandContext(t.Context(), bin(t), "--dir", n.dir, "vm", "logs", "web", "--follow")
+	followed, err := follower.StdoutPipe()
+	n.must(errors.Join(err, follower.Start()))
+	_, err = followed.Read(make([]byte, 1))
+	n.must(err)
+	ended := make(chan error, 1)
+	go func() { ended <- follower.Wait() }()
 	vm := get()
 	vm.Needs.Tenant = "globex"
 	_, err = meta.Do(t.Context(), &pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: vm, Revision: vm.Revision}}})
-	if n.must(err); says() {
+	n.must(err)
+	until(t, "the reader of the earlier tenant's log is disconnected", func() bool { return len(ended) > 0 })
+	if says() {
 		t.Error("a running VM takes its log to another tenant")
 	}
 	n.ok("vm", "stop", "web", "--force")
@@ -71,7 +81,10 @@ func TestConsoleOutputReachesOnlyItsOwner(t *testing.T) {
 			return run(t, "env", append([]string{"HOME=" + home, "XDG_CONFIG_HOME=", bin(t)}, args...)...)
 		}
 		as("login", n.ok("user", "add", role, "--role", role))
-		until(t, "the host knows the "+role, func() bool { return as("vm", "logs", "web").status == 0 || !sees })
+		until(t, "the host knows the "+role, func() bool {
+			r := as("vm", "logs", "web")
+			return sees && r.status == 0 || !sees && strings.Contains(r.err, "may not do this")
+		})
 		if shown := decodeJSON[admin.VM](t, as("vm", "show", "web", "-o", "json").out); shown.State != "crashed" || strings.Contains(fmt.Sprint(shown), "secret") != sees {
 			t.Errorf("the %s sees %+v", role, shown)
 		}
