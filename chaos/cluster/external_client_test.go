@@ -40,7 +40,7 @@ func newExternalClient(t *testing.T, c *Cluster) *externalClient {
 		}
 	})
 	o := &externalClient{t, c, dir}
-	token, err := c.Cairn(t.Context(), "user", "add", filepath.Base(dir), "--role", "operator")
+	token, err := c.Cairn(t.Context(), "user", "add", filepath.Base(dir), "--role", "attach")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -223,8 +223,8 @@ func TestLongExternalClientSurvivesGatewayHang(t *testing.T) {
 	linearizable(t, l)
 }
 
-// A volume that is open on one machine can be taken only with --force, and the machine that lost it
-// can no longer write.
+// A volume that is open on one machine can be taken only with --force, which needs more than the role
+// attach, and the machine that lost it can no longer write.
 func TestExternalClientAttachIsExclusive(t *testing.T) {
 	c := startCluster(t)
 	if err := c.CreateVolume(t.Context(), volumeName, volumeBytes, 3); err != nil {
@@ -248,7 +248,10 @@ func TestExternalClientAttachIsExclusive(t *testing.T) {
 	if out, err := two.command("device", "attach", volumeName, "--socket", "--service", two.dir).CombinedOutput(); err == nil || !strings.Contains(string(out), filepath.Base(one.dir)) && !strings.Contains(string(out), "attached by") {
 		t.Errorf("another machine attaches it: %v, %s", err, out)
 	}
+	two.mayNotTake(volumeName)
+	two.setRole("operator")
 	second := two.attach(volumeName, "--force")
+	two.setRole("attach") // its connections are closed, and it continues with the new role
 	if err := write(second, 2); err != nil {
 		t.Fatal(err)
 	}
@@ -260,6 +263,30 @@ func TestExternalClientAttachIsExclusive(t *testing.T) {
 	}
 	if at := one.look(); at.State != "lost" {
 		t.Errorf("the machine that has lost it says %+v", at)
+	}
+	gateway := two.look().Host
+	if err := errors.Join(c.Hold(gateway), c.Kill(gateway)); err != nil {
+		t.Fatal(err)
+	}
+	one.mayNotTake(volumeName)
+	two.ok("device", "detach", volumeName, "--force", "--service", two.dir)
+	if v, err := c.ShowVolume(t.Context(), volumeName); err != nil || v.Holder != "" {
+		t.Errorf("after its own client has detached it, it is on %q, %v", v.Holder, err)
+	}
+}
+
+func (o *externalClient) setRole(role string) {
+	o.t.Helper()
+	if _, err := o.c.Cairn(o.t.Context(), "user", "set", filepath.Base(o.dir), "--role", role); err != nil {
+		o.t.Fatal(err)
+	}
+}
+
+func (o *externalClient) mayNotTake(volume string) {
+	o.t.Helper()
+	out, err := o.command("device", "attach", volume, "--force", "--socket", "--service", o.dir).CombinedOutput()
+	if err == nil || !strings.Contains(string(out), "only volumes that it has attached itself") {
+		o.t.Errorf("the role attach takes another user's volume: %v, %s", err, out)
 	}
 }
 

@@ -187,7 +187,7 @@ func newExternalClient(t *testing.T) *kernelRig {
 	}
 	r.sh(portsEnv + "=" + strings.Join(led, ",") + " " + aroundEnv + "=" + r.around + " guest.test -test.run TestForwardInGuest -test.timeout 0 > /run/forward.log 2>&1 &")
 	r.await("the ports", "[ -e /run/forwards ]")
-	token, err := c.Cairn(ctx, "user", "add", "guest", "--role", "operator")
+	token, err := c.Cairn(ctx, "user", "add", "guest", "--role", "attach")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -6,11 +6,13 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
 	gstatus "google.golang.org/grpc/status"
 
+	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -44,6 +46,8 @@ func (c *Client) Watch(ctx context.Context, after uint64, fn func(*pb.WatchReply
 			continue
 		case err != nil:
 			return err
+		case c.keys.ShutOut() && !strings.HasPrefix(c.keys.Name(), keyring.AnyHost) && !strings.HasPrefix(c.keys.Name(), keyring.AnyMeta): // a machine may be readmitted
+			return errShutOut(c.keys.Name())
 		case heard:
 			pause, vain = watchPause, 0
 		default:
