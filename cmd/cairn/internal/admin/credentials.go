@@ -74,9 +74,26 @@ func (s UserService) Pending(ctx context.Context) ([]User, error) {
 	return users, err
 }
 
+// changeUser changes a user's entries in the trust list, and waits until the hosts enforce that. A
+// caller who changes their own entries may no longer be allowed to ask.
+func (s UserService) changeUser(ctx context.Context, listed string, cmd *pb.Command) error {
+	own := s.Meta.KeyName() == listed
+	if err := s.Do(ctx, cmd); err != nil || own {
+		return err
+	}
+	t, _, err := s.Security().Trust(ctx)
+	if err == nil {
+		err = s.Security().awaitTrust(ctx, t.GetNumber())
+	}
+	if err != nil {
+		s.Say("the change is made, but the hosts may not have received it yet: %s", status.Plain(err))
+	}
+	return nil
+}
+
 // SetRole changes the role of all of a user's credentials and login tokens.
 func (s UserService) SetRole(ctx context.Context, name, role string) error {
-	return s.Do(ctx, &pb.Command{Op: &pb.Command_SetRole{SetRole: &pb.SetRole{Name: PersonName(name), Role: role}}})
+	return s.changeUser(ctx, PersonName(name), &pb.Command{Op: &pb.Command_SetRole{SetRole: &pb.SetRole{Name: PersonName(name), Role: role}}})
 }
 
 // Revoke revokes the credential or login token with the given id, and the tokens that its user has
@@ -102,7 +119,7 @@ func (s UserService) Revoke(ctx context.Context, id string) error {
 }
 
 func (s UserService) revoke(ctx context.Context, id *pb.Identity, all []*pb.Credential) error {
-	if err := s.Do(ctx, &pb.Command{Op: &pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{Key: id.Key}}}); err != nil {
+	if err := s.changeUser(ctx, id.Name, &pb.Command{Op: &pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{Key: id.Key}}}); err != nil {
 		return needsFinish(err, "revoking a single credential")
 	}
 	var tokens []string

@@ -176,7 +176,7 @@ func userName(listed string) (name string, is bool) {
 
 // Remove permanently revokes all credentials of a name.
 func (s UserService) Remove(ctx context.Context, name string) error {
-	return s.Do(ctx, &pb.Command{Op: &pb.Command_ChangeTrust{ChangeTrust: &pb.ChangeTrust{Remove: []string{name}}}})
+	return s.changeUser(ctx, name, &pb.Command{Op: &pb.Command_ChangeTrust{ChangeTrust: &pb.ChangeTrust{Remove: []string{name}}}})
 }
 
 // KeyTime is the default lifetime of a user's credential.
