@@ -106,7 +106,7 @@ func (c *cluster) audit() {
 		if want == nil {
 			want = &pb.Tenant{Name: t.Name}
 		}
-		want.Id, want.LogicalQuotaBytes, want.PhysicalQuotaBytes = t.Id, t.LogicalQuotaBytes, t.PhysicalQuotaBytes
+		want.Id, want.WrappedBy, want.LogicalQuotaBytes, want.PhysicalQuotaBytes = t.Id, t.WrappedBy, t.LogicalQuotaBytes, t.PhysicalQuotaBytes
 		if !proto.Equal(t, want) {
 			c.t.Fatalf("tenant %q counts %v, a recount gives %v", t.Name, t, want)
 		}

@@ -93,7 +93,7 @@ func checkSharedImages(t *testing.T, n *localCluster, bob func(...string) result
 func checkTenantIsNotMisled(t *testing.T, bob func(...string) result, ok func(...string) string) {
 	for _, line := range []string{"net show", "route ls", "meta ls", "store ls", "store show 00", "key ls", "host show h1", "host witnesses", "host drain h1", "upgrade --dry-run"} {
 		r := bob(strings.Fields(line)...)
-		if r.status != exitFailed || r.out != "" || strings.Count(r.err, "\n") != 1 || !strings.Contains(r.err, "administrator") {
+		if r.status != exitFailed || r.out != "" || strings.Contains(r.err, "\n") || !strings.Contains(r.err, "administrator") {
 			t.Errorf("cairn %s: status %d: %s %s", line, r.status, r.out, r.err)
 		}
 	}
