@@ -53,7 +53,7 @@ func (l *Log) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, ne
 		}
 	}
 	rep, err := next(ctx, req)
-	c.ended(req, rep, err)
+	c.resolved().ended(req, rep, err)
 	return rep, err
 }
 
@@ -66,7 +66,7 @@ func (l *Log) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo,
 	s := &stream{ServerStream: ss, call: l.newCall(ss.Context(), info.FullMethod)}
 	err := next(srv, s)
 	if first := s.first.Load(); first != nil {
-		s.call.ended(first, nil, err)
+		s.call.resolved().ended(first, nil, err)
 	} else if isUser(s.call.who) || status.Of(err) == status.Permission {
 		s.call.record(Attempt, nil, Outcome(err))
 	}
@@ -84,11 +84,11 @@ func (s *stream) RecvMsg(m any) error {
 	if err := s.ServerStream.RecvMsg(m); err != nil || s.first.Load() != nil {
 		return err
 	}
-	if !s.call.isRead(m) {
-		if err := s.call.admit(m); err != nil {
+	if c := s.call.resolved(); !c.isRead(m) {
+		if err := c.admit(m); err != nil {
 			return err
 		}
-		s.call.record(Change, m, Started)
+		c.record(Change, m, Started)
 	}
 	s.first.Store(m)
 	return nil
@@ -115,6 +115,14 @@ func (l *Log) newCall(ctx context.Context, method string) *call {
 		return e
 	})
 	return c
+}
+
+// resolved looks an unknown caller up again, because its key may have entered the list meanwhile.
+func (c *call) resolved() *call {
+	if c.who.Name != "" || c.who.Anybody {
+		return c
+	}
+	return c.l.newCall(c.ctx, c.method)
 }
 
 // admit waits for the caller's turn, or logs and returns the refusal.

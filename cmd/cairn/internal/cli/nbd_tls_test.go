@@ -170,4 +170,6 @@ func TestNBDOverTLS(t *testing.T) {
 			m.start("host-1")
 		}
 	}
+	wantAudited(t, in("host-1/audit.log"), "nbd/db-host|127.*|NBD open|export=db|done", "nbd/auditor|127.*|NBD open read-only|export=db|done",
+		"nbd/db-host|127.*|NBD open|export=mail|this client may not")
 }
