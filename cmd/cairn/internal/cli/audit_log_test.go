@@ -12,7 +12,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
@@ -117,7 +116,8 @@ func TestAuditLogCoversEveryEntryPoint(t *testing.T) {
 	for _, file := range []string{node, host} {
 		n.must(os.Mkdir(file+".9", 0o700)) // a file that cannot be read
 	}
-	n.signal(syscall.SIGKILL, "meta-1", "host-1")
+	n.kill()
+	n = startUp(t, n.dir)
 	until(t, "cairn status reports both logs", func() bool {
 		out := n.cairn("status").out
 		return strings.Contains(out, "audit log of metadata node meta-1") && strings.Contains(out, "audit log of host host-1")

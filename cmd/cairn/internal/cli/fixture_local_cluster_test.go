@@ -170,6 +170,9 @@ func (n *localCluster) signal(sig syscall.Signal, names ...string) {
 	n.t.Helper()
 	for _, name := range names {
 		pid, err := local.ReadPid(filepath.Join(n.dir, "run", name+".pid"))
+		if err == nil && pid == 0 { // which would signal the test's own process group
+			n.t.Fatalf("%s has no process of its own", name)
+		}
 		if err == nil {
 			err = syscall.Kill(pid, sig)
 		}
