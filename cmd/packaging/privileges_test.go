@@ -38,6 +38,14 @@ func TestMetadataNodeIsUnprivileged(t *testing.T) {
 	}
 	m.run("cairn meta token; runuser -u cairn -- cairn volume ls | grep '^v '; ! runuser -u cairn -- cairn meta token")
 
+	// The API writes a VM's seed, although the node cannot open the host's NBD socket.
+	m.run(`cairn image import base data; token=$(cairn api token ann --role operator)
+		body='{"name":"web","image":"base","userData":"#cloud-config"}'
+		exec 3<>/dev/tcp/127.0.0.1/7103
+		printf '%s\r\n' 'POST /api/v1/vms HTTP/1.0' 'Host: 127.0.0.1' "Authorization: Bearer $token" 'Content-Type: application/json' "Content-Length: ${#body}" '' >&3
+		printf %s "$body" >&3; cat <&3
+		cairn volume export web-seed - | grep -ac '#cloud-config'`)
+
 	// Root's offline commands leave files that the node can use.
 	m.run(`cairn volume detach v; cairn meta backup saved; systemctl stop cairn-host.socket cairn-host cairn-guard cairn-meta
 		mv /var/lib/cairn/meta /var/lib/cairn/meta.old; cairn meta restore saved --config /etc/cairn/meta.toml

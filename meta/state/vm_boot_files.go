@@ -14,7 +14,7 @@ func (a *apply) setPublicBoot(old, vm *pb.VM) {
 	case vm.Kernel+vm.Initrd == "":
 		vm.PublicBoot = false
 	case vm.Kernel == old.GetKernel() && vm.Initrd == old.GetInitrd():
-		vm.PublicBoot = old.GetPublicBoot()
+		vm.PublicBoot = old.GetPublicBoot() && (vm.PublicBoot || !a.byAdmin()) // an administrator may confirm them
 	default:
 		keepsFile := vm.Kernel == old.GetKernel() || vm.Initrd != "" && vm.Initrd == old.GetInitrd()
 		vm.PublicBoot = vm.PublicBoot || !a.byAdmin() || keepsFile && old.GetPublicBoot()

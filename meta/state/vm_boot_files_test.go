@@ -20,6 +20,9 @@ func TestPublicBootMarksFilesThatNoAdministratorChose(t *testing.T) {
 		{0, true, "/old", "/i", false, true},
 		{0, true, "/old", "/i", false, true}, // the caller cannot clear the mark
 		{0, false, "/k", "/i", false, true},  // the initrd is still the operator's
+		{0, false, "/k", "/i", true, true},   // an administrator changes another setting
+		{0, false, "/k", "/i", false, false}, // and confirms the files
+		{0, true, "/k", "/j", false, true},
 		{0, false, "/admin", "", false, false},
 		{0, false, "/snapshot", "", true, true},
 		{0, true, "", "", true, false},
