@@ -185,6 +185,7 @@ export interface Golden {
   created: string;
   from: string;
   name: string;
+  sharedWith?: string[];
   sizeBytes: number;
 }
 
@@ -212,7 +213,9 @@ export interface Host {
   stores: Store[];
   up: boolean;
   vmsNotIsolated?: string;
+  vmsRefused?: boolean;
   vmsTrouble?: string;
+  vmsUnlimited?: string;
 }
 
 export interface HostCopy {
@@ -244,7 +247,9 @@ export interface HostDetail {
   up: boolean;
   vms: string[];
   vmsNotIsolated?: string;
+  vmsRefused?: boolean;
   vmsTrouble?: string;
+  vmsUnlimited?: string;
 }
 
 export interface HostPlatform {
@@ -362,6 +367,7 @@ export interface MetaNode {
   name: string;
   program: string;
   role: string;
+  runsAsRoot?: string;
   state: string;
   stateHash: string;
   stateVersionInUse: number;
@@ -843,18 +849,32 @@ export interface TaskView {
 }
 
 export interface Tenant {
+  bytesPerSecondMax: number;
   cpuQuota: number;
   deletedBytes: number;
+  encryptedWith?: string;
+  iopsMax: number;
   logicalBytes: number;
   logicalQuotaBytes: number;
   memoryQuotaBytes: number;
   name: string;
   physicalBytes: number;
   physicalQuotaBytes: number;
+  snapshotQuota: number;
+  snapshots: number;
+  storedBytes?: number;
+  vmQuota: number;
+  vms: number;
+  volumeQuota: number;
   volumes: number;
 }
 
 export interface User {
+  created: string;
+  createdBy: string;
+  id: string;
+  kind: string;
+  lastUsed: string;
   name: string;
   role: string;
   until: string;
