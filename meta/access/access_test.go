@@ -7,6 +7,7 @@ import (
 
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/share"
 )
 
 // names returns the table key of every RPC, command and query.
@@ -118,9 +119,13 @@ func TestWhoNamesCallerForEventLog(t *testing.T) {
 
 // Every role that could not stop the cluster anyway has a rate limit, including roles added later.
 func TestRateLimitExemptsOnlyAdminsAndNodes(t *testing.T) {
-	for role := Host; role <= Node; role <<= 1 {
-		if free := role == Admin || role == Node; free != (rates[role] == 0) {
-			t.Errorf("role %b may make %d calls a second", role, rates[role])
+	peers := []keyring.Peer{{}, {Name: "host/h"}, {Name: "meta/m"}, {Name: "tenant/acme/bob", Role: "admin"}}
+	for role := range ByName {
+		peers = append(peers, keyring.Peer{Name: "user/ann", Role: role}, keyring.Peer{Name: "local/ann", Role: role})
+	}
+	for _, p := range peers {
+		if class := p.Owner("").Class; (RoleOf(p)&Admin != 0) != (class == share.Admin) {
+			t.Errorf("%s with role %q has class %d", p.Name, p.Role, class)
 		}
 	}
 }

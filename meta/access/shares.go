@@ -5,6 +5,7 @@ package access
 import (
 	"context"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -12,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/netplane/keyring"
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/share"
 	"github.com/cairnstore/cairn/proto/status"
@@ -47,24 +49,26 @@ func (a account) unary(ctx context.Context, req any, call func() (any, error)) (
 	if shares == nil || owner.Class == share.Admin {
 		return call()
 	}
-	_, command := req.(*pb.Command)
-	_, join := req.(*pb.JoinRequest)
-	weight := 1
-	if command || join {
+	rate, weight := &shares.Rate, 1
+	switch req.(type) {
+	case *pb.Command, *pb.JoinRequest:
 		weight = commandWeight
+	case *pb.NodeRequest: // a client abandons a call that waits its turn, unless the node answers this quickly
+		rate = &shares.Probes
 	}
 	release, err := shares.Calls.Take(owner, callLimit)
 	if err != nil {
 		return busy(req, err)
 	}
 	defer release()
-	if err := shares.Rate.Wait(ctx, owner, weight); err != nil {
+	if err := rate.Wait(ctx, owner, weight); err != nil {
+		pauseRetry(ctx)
 		return busy(req, err)
 	}
 	if owner.Class != share.Ordinary {
 		return call()
 	}
-	if command {
+	if _, is := req.(*pb.Command); is {
 		release, err := shares.Commands.Wait(ctx, owner, commandLimit)
 		if err != nil {
 			return busy(req, err)
@@ -72,8 +76,18 @@ func (a account) unary(ctx context.Context, req any, call func() (any, error)) (
 		defer release()
 	}
 	reply, err := call()
-	shares.Rate.Charge(owner, sizeOf(reply)/bytesPerCall)
+	rate.Charge(owner, sizeOf(reply)/bytesPerCall)
 	return reply, err
+}
+
+// pauseRetry delays the refusal of a call that exceeds its rate. Clients of every release retry such
+// a call at once, and their retries would cost more than the calls that the rate allows.
+func pauseRetry(ctx context.Context) {
+	pause := time.Second
+	if deadline, has := ctx.Deadline(); has {
+		pause = min(pause, time.Until(deadline)*2/3)
+	}
+	_ = linux.Sleep(ctx, pause) // ends early if the caller has gone
 }
 
 // busy returns the response to a call beyond its caller's share.
@@ -98,7 +112,9 @@ func (a account) stream(ss grpc.ServerStream, method string, call func(grpc.Serv
 	release, err := shares.Streams.Take(owner, streamLimit)
 	if err == nil {
 		defer release()
-		err = shares.Rate.Wait(ctx, owner, 1)
+		if err = shares.Rate.Wait(ctx, owner, 1); err != nil {
+			pauseRetry(ctx)
+		}
 	}
 	if err != nil {
 		return gstatus.Error(codes.Unavailable, err.Error())

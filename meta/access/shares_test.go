@@ -85,6 +85,24 @@ func TestLargeRepliesCountMore(t *testing.T) {
 	})
 }
 
+func TestRetriesBeyondTheRateArePaused(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var shares keyring.Shares
+		ann, began := callerOf(&shares, "tenant/acme/ann"), time.Now()
+		shares.Rate.Charge(ann.owner, 1<<20)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		nothing := func() (any, error) { return nil, nil }
+		if _, err := ann.unary(ctx, &pb.NodeRequest{}, nothing); err != nil || time.Since(began) > 0 {
+			t.Errorf("a probe of the node, after %v: %v", time.Since(began), err)
+		}
+		_, err := ann.unary(ctx, &pb.QueryRequest{}, nothing)
+		if err == nil || !share.IsRefusal(err.Error()) || ctx.Err() != nil || time.Since(began) < time.Second/2 {
+			t.Errorf("after %v of virtual time: %v", time.Since(began), err)
+		}
+	})
+}
+
 type idleStream struct{ grpc.ServerStream }
 
 func (idleStream) Context() context.Context { return context.Background() }

@@ -196,8 +196,10 @@ func (w *walk) next(ctx context.Context) (string, error) {
 // whether the request is finished.
 func (w *walk) answered(addr string, err error, kind status.Kind, detail, leader string) bool {
 	if text := cmp.Or(gstatus.Convert(err).Message(), detail); share.IsRefusal(text) {
-		kind, w.busy = status.Unavailable, status.New(status.Unavailable, text)
-	} else if err != nil {
+		w.busy = status.New(status.Unavailable, text)
+		return false // the node may well be the leader
+	}
+	if err != nil {
 		kind, w.missed = status.Unavailable, true
 		if status.Of(err) == status.Timeout {
 			w.slow = addr

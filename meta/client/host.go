@@ -107,7 +107,7 @@ func (c *Client) DialHost(h *pb.Host) (*grpc.ClientConn, error) {
 
 // A call that a host refuses as beyond the caller's share is tried again.
 const (
-	busyTries = 40
+	busyTries = 20
 	busyPause = 250 * time.Millisecond
 )
 
@@ -117,10 +117,13 @@ func overShare(err error) bool { return err != nil && share.IsRefusal(err.Error(
 func AskHost[Q any, R comparable](ctx context.Context, h *pb.Host, conn *grpc.ClientConn, call HostCall[Q, R], q Q) (R, error) {
 	r, err := call(pb.NewHostControlClient(conn), ctx, q)
 	for tries := 1; overShare(err); tries++ { // the call has had no effect
+		refusal := status.Errorf(status.Unavailable, "on host %s, %s", h.Name, gstatus.Convert(err).Message())
 		if tries == busyTries || linux.Sleep(ctx, busyPause) != nil {
-			return r, status.Errorf(status.Unavailable, "on host %s, %s", h.Name, gstatus.Convert(err).Message())
+			return r, refusal
 		}
-		r, err = call(pb.NewHostControlClient(conn), ctx, q)
+		if r, err = call(pb.NewHostControlClient(conn), ctx, q); err != nil && ctx.Err() != nil {
+			return r, refusal
+		}
 	}
 	if err == nil && giveAgain(q, r) {
 		r, err = call(pb.NewHostControlClient(conn), ctx, q)

@@ -14,8 +14,8 @@ import (
 
 // Shares is what the callers of one daemon use of it. Package access sets the limits.
 type Shares struct {
-	Rate, Notifications      share.Pacer
-	Calls, Streams, Commands share.Pool
+	Rate, Probes, Notifications share.Pacer
+	Calls, Streams, Commands    share.Pool
 }
 
 // Owner returns whose share a peer at addr uses. The users of a tenant count together, and a peer

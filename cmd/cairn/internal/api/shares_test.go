@@ -2,6 +2,7 @@ package api_test
 
 import (
 	"bufio"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -11,8 +12,11 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
+
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/api"
+	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -135,7 +139,43 @@ func TestCallersKeepToTheirShares(t *testing.T) {
 		wantRefusal(t, c.hold(t, "127.0.0.4", request("GET /volumes", bob)), "tenant acme already has its share of open requests (128)")
 		othersAreServed(t)
 	})
+	t.Run("gRPC streams", func(t *testing.T) { testWatchShares(t, c) })
 	t.Run("sessions", func(t *testing.T) { testSessions(t, c) })
+}
+
+func testWatchShares(t *testing.T, c *cluster) {
+	trust, nodes, err := c.admin.Security().Trust(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	connect := func(user string) (watch func() error) {
+		keys, err := keyring.OfPortable(c.token(t, user, "tenant"))
+		if err == nil {
+			err = keys.Update(trust)
+		}
+		conn, err2 := grpc.NewClient("passthrough:///"+nodes[0].Addr, grpc.WithTransportCredentials(keys.Credentials(keyring.AnyMeta)))
+		if err := errors.Join(err, err2); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = conn.Close() }) // ends the watches
+		return func() error {
+			stream, err := pb.NewMetaClient(conn).Watch(t.Context(), &pb.WatchRequest{})
+			if err == nil {
+				_, err = stream.Recv()
+			}
+			return err
+		}
+	}
+	cy, di, ann := connect("globex/cy"), connect("globex/di"), connect("acme/ann")
+	for i := 0; i <= 512 && err == nil; i++ {
+		err = []func() error{cy, di}[i%2]()
+	}
+	if err == nil || !strings.Contains(err.Error(), "tenant globex already has its share of open streams (512)") {
+		t.Errorf("the last watch of two users of one tenant: %v", err)
+	}
+	if err := ann(); err != nil {
+		t.Errorf("another tenant: %v", err)
+	}
 }
 
 // loginAs logs in with a cookie jar, and returns the cookie as a header.

@@ -74,16 +74,19 @@ func TestScrapeAuthorization(t *testing.T) {
 }
 
 func TestScrapesAreBounded(t *testing.T) {
-	in, out := make(chan struct{}, 2*maxScrapes), make(chan struct{})
-	keys := serve(t, func(func(prometheus.Metric)) { in <- struct{}{}; <-out }, &pb.Identity{Name: "user/p", Role: "metrics"})["user/p"]
+	in, out := make(chan struct{}, scrapeLimit.Total), make(chan struct{})
+	users := serve(t, func(func(prometheus.Metric)) { in <- struct{}{}; <-out }, &pb.Identity{Name: "user/p", Role: "metrics"}, &pb.Identity{Name: "user/q", Role: "viewer"})
+	keys := users["user/p"]
 	var wg sync.WaitGroup
-	for range maxScrapes {
+	for range scrapeLimit.Each {
 		wg.Go(func() { scrape(keys, "") })
 		<-in
 	}
 	if got := scrape(keys, ""); got != http.StatusServiceUnavailable || len(in) > 0 {
 		t.Errorf("one more scrape: status %d", got)
 	}
+	wg.Go(func() { scrape(users["user/q"], "") })
+	<-in // another user has a share of its own
 	close(out)
 	wg.Wait()
 	if got := scrape(keys, strings.Repeat("x", 2*maxHeader)); got == http.StatusOK || len(in) > 0 {

@@ -1,0 +1,72 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"net"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	gstatus "google.golang.org/grpc/status"
+
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/share"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+func errOverShare() error {
+	_, err := new(share.Pool).Take(share.Owner{}, share.Limit{What: "calls"})
+	return gstatus.Error(codes.Unavailable, err.Error())
+}
+
+type busyNode struct{ pb.UnimplementedMetaServer }
+
+func (busyNode) Query(context.Context, *pb.QueryRequest) (*pb.QueryReply, error) {
+	return nil, errOverShare()
+}
+
+func TestRefusalByShareIsNotReportedAsOutage(t *testing.T) {
+	c := dial(t, serve(t, busyNode{}))
+	c.cfg.GiveUp = 200 * time.Millisecond
+	if _, err := c.Hosts(t.Context()); !errors.Is(err, status.Unavailable) || !strings.HasPrefix(err.Error(), "the limit of 0 calls") {
+		t.Error(err)
+	}
+}
+
+// oneHost is a metadata node that knows one host.
+type oneHost struct {
+	pb.UnimplementedMetaServer
+	addr string
+}
+
+func (b oneHost) Query(context.Context, *pb.QueryRequest) (*pb.QueryReply, error) {
+	return &pb.QueryReply{Hosts: []*pb.HostState{{Up: true, Host: &pb.Host{Name: "h1", ControlAddr: b.addr}}}}, nil
+}
+
+// A host that refuses to say whether a volume is in use may well have clients.
+func TestRefusalByShareDoesNotMeanUnused(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	calls := make(chan struct{}, 1)
+	host := grpc.NewServer(grpc.UnknownServiceHandler(func(any, grpc.ServerStream) error {
+		select {
+		case calls <- struct{}{}:
+		default: // the client has retried
+			cancel()
+		}
+		return errOverShare()
+	}))
+	go func() { _ = host.Serve(l) }() // ends with Stop
+	defer host.Stop()
+	c := dial(t, serve(t, oneHost{addr: l.Addr().String()}))
+	if err := c.Unused(ctx, "v", ""); err == nil || !share.IsRefusal(err.Error()) {
+		t.Errorf("the volume counts as unused: %v", err)
+	}
+}
