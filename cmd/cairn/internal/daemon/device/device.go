@@ -433,6 +433,12 @@ func (s *Service) cluster(ctx context.Context) string {
 	for _, n := range s.cfg.Meta.Nodes(ctx) { // the nodes that respond within a second
 		of = cmp.Or(of, n.Cluster)
 	}
+	if of == "" { // tenant users and the role attach may not ask the nodes about themselves
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		rep, _ := s.cfg.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Hosts{Hosts: true}}) // the next call tries again
+		of = rep.GetClusterId()
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.clusterName = of
