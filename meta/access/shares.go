@@ -29,7 +29,8 @@ var (
 
 // What expensive calls count towards an ordinary caller's rate.
 const (
-	commandWeight = 4       // every metadata node writes it to disk
+	callWeight    = 2       // a query makes the leader confirm its term with the other nodes
+	commandWeight = 8       // every metadata node writes it to disk
 	bytesPerCall  = 8 << 10 // each this many bytes of a reply count as another call
 )
 
@@ -49,12 +50,12 @@ func (a account) unary(ctx context.Context, req any, call func() (any, error)) (
 	if shares == nil || owner.Class == share.Admin {
 		return call()
 	}
-	rate, weight := &shares.Rate, 1
+	rate, weight := &shares.Rate, callWeight
 	switch req.(type) {
 	case *pb.Command, *pb.JoinRequest:
 		weight = commandWeight
 	case *pb.NodeRequest: // a client abandons a call that waits its turn, unless the node answers this quickly
-		rate = &shares.Probes
+		rate, weight = &shares.Probes, 1
 	}
 	release, err := shares.Calls.Take(owner, callLimit)
 	if err != nil {
@@ -139,7 +140,7 @@ func (m *metered) SendMsg(msg any) error {
 	} else if err == nil {
 		// Changes that arrive meanwhile share the next reply. They have a rate of their own,
 		// because other callers cause them.
-		_ = m.shares.Notifications.Wait(m.Context(), m.owner, 1) // a refusal only means no pause
+		_ = m.shares.Notifications.Wait(m.Context(), m.owner, callWeight) // a refusal only means no pause
 	}
 	return err
 }
