@@ -234,7 +234,7 @@ var rights = map[string]Role{
 	"HostControl/ReachVM":         own,
 	"HostControl/ExecVM":          own,
 	"HostControl/ResumeVM":        own,
-	"HostControl/CancelMigration": own,
+	"HostControl/CancelMigration": work,
 	"HostControl/LookNow":         Host | work,
 	"HostControl/ScrubStore":      work,
 	"HostControl/FormatStore":     Admin,

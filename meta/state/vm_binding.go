@@ -92,7 +92,7 @@ func (a *apply) bind(op *pb.BindVM, handed bool) (*pb.Result, error) {
 	if !bound(vm) || vm.GetQueue().GetStep() == StepStarting { // a new QEMU process has the configured resources
 		vm.MachineCpus, vm.MachineMemoryBytes = 0, 0
 	}
-	if err := cmp.Or(checkStep(vm), a.bindHardware(old, vm, op.Observed)); err != nil {
+	if err := cmp.Or(a.checkTenantMove(old, vm), checkStep(vm), a.bindHardware(old, vm, op.Observed)); err != nil {
 		return nil, err
 	}
 	if err := checkMotion(old, vm, handed); err != nil {

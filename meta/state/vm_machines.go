@@ -46,6 +46,15 @@ func CheckNotMoving(vm *pb.VM) error {
 	return status.Errorf(status.Conflict, "VM %s is moving to another host: retry when `cairn vm show %[1]s` says that it has arrived", vm.Name)
 }
 
+// checkTenantMove leaves a tenant only one change to a VM that is moving: to stop it. Any other would
+// end the move, or make its next step lose the compare-and-set.
+func (a *apply) checkTenantMove(old, vm *pb.VM) error {
+	if !a.byTenant || vm.Desired == "stopped" || FormatOf(a.kv) < machinesFormat {
+		return nil
+	}
+	return CheckNotMoving(old)
+}
+
 // HasVMQuota reports whether a VM's tenant has a vCPU or memory quota.
 func HasVMQuota(kv KV, vm *pb.VM) bool {
 	t := one[pb.Tenant](kv, key(tTenant, vm.GetNeeds().GetTenant()))

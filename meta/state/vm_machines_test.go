@@ -53,6 +53,23 @@ func TestVMQuotaCountsTheRunningMachine(t *testing.T) {
 	wantKind(t, c.to(webVM, "host-1"), status.OK, "")
 }
 
+func TestTenantCanOnlyStopAMovingVM(t *testing.T) {
+	for _, step := range []string{StepEvicting, StepMigrating} {
+		c := newQuotaCluster(t)
+		wantKind(t, c.to(webVM, "host-1"), status.OK, "")
+		bind := func(host, desired string, q *pb.VMQueue) *pb.Command {
+			return bindVM(&pb.BindVM{Vm: webVM, Revision: c.web().Revision, Host: host, Desired: desired, Queue: q})
+		}
+		c.ok(bind("host-1", "running", &pb.VMQueue{Step: step, NextHost: "host-2"}))
+		paused := c.web()
+		paused.Desired = "paused"
+		for _, cmd := range []*pb.Command{bind("host-1", "running", nil), bind("host-1", "paused", nil), putVM(c.web(), false), putVM(paused, false)} {
+			wantKind(t, c.do(byTenant(cmd)), status.Conflict, "is moving to another host")
+		}
+		c.ok(byTenant(bind("", "stopped", nil)))
+	}
+}
+
 // Nodes of the second release apply the same log, so its rules hold until the upgrade is finished.
 func TestMachinesAreCountedFromVersion7(t *testing.T) {
 	c := newYard(t, 1)

@@ -51,7 +51,7 @@ func (a *apply) putVM(op *pb.PutVM) (*pb.Result, error) {
 	}
 	a.setOverhead(old, vm)
 	a.setPublicBoot(old, vm)
-	if err := cmp.Or(a.ownVM(old, vm), a.checkVM(vm), a.checkTransports(vm), a.setHardware(old, vm), checkStep(vm), checkMotion(old, vm, false), a.legacyVMQuota(old, vm), a.setNICs(old, vm), a.setGuest(old, vm), a.checkRoom(old, vm)); err != nil {
+	if err := cmp.Or(a.ownVM(old, vm), a.checkTenantMove(old, vm), a.checkVM(vm), a.checkTransports(vm), a.setHardware(old, vm), checkStep(vm), checkMotion(old, vm, false), a.legacyVMQuota(old, vm), a.setNICs(old, vm), a.setGuest(old, vm), a.checkRoom(old, vm)); err != nil {
 		return nil, err
 	}
 	a.recordOwner(old, vm)
