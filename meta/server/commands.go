@@ -104,9 +104,13 @@ func (s *Server) do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 		return nil, err
 	}
 	last := changesKeyList(cmd) && s.endsCaller(keyring.Caller(ctx), cmd)
+	from := s.hostOfMachine(cmd)
 	res, err := s.stampAndCommit(cmd)
 	if err != nil || res.Status != 0 {
 		return res, err
+	}
+	if from != "" && !state.HasMachine(res.Vm, from) { // a machine that is left there no longer counts against any quota
+		go s.notifyHost(from)
 	}
 	switch cmd.Op.(type) {
 	case *pb.Command_BindVm, *pb.Command_PutVm, *pb.Command_DeleteVm, *pb.Command_SetPlacement, *pb.Command_RegisterHost:
@@ -120,6 +124,20 @@ func (s *Server) do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 		}
 	}
 	return res, s.finish(ctx, t, cmd, p, res)
+}
+
+// hostOfMachine returns the host that runs the VM which a command binds or redefines, or "".
+func (s *Server) hostOfMachine(cmd *pb.Command) (host string) {
+	name := cmd.GetBindVm().GetVm() + cmd.GetPutVm().GetVm().GetName()
+	if name == "" {
+		return ""
+	}
+	_ = s.fsm.read(func(kv state.KV) { // if the state cannot be read, the commit fails too
+		if vm := state.VMByName(kv, name); state.HasMachine(vm, vm.GetHost()) {
+			host = vm.Host
+		}
+	})
+	return host
 }
 
 // stampAndCommit stamps a command with this node's time and commits it to the log.

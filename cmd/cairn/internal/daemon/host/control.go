@@ -246,6 +246,7 @@ func (c *control) StartVM(ctx context.Context, r *pb.VMRef) (*pb.HostReply, erro
 		return reply(err), nil
 	}
 	err = c.h.startNow(ctx, vm)
+	c.h.gw.RenewNow() // the reply ends the machine if its VM was stopped during the start
 	rep := reply(err)
 	rep.HostFault = platform.IsFault(err)
 	return rep, nil
