@@ -5,6 +5,7 @@ package admin
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -28,14 +29,16 @@ func (s VMService) startAnywhere(ctx context.Context, vm *pb.VM, noWait bool) er
 		rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_PlaceVm{PlaceVm: ask}})
 		// After a failure, only a short wait is worthwhile. The queue then tries the same hosts again.
 		if k := status.Of(err); !noWait && (k == status.Unavailable || k == status.NoSpace && len(failed) == 0) {
-			if err := s.setDesired(ctx, vm.Name, "running", "", &pb.VMQueue{Step: state.StepQueued, Reason: err.Error()}); err != nil {
-				return err
-			}
-			s.Say("%v", err)
-			return s.waitStart(ctx, vm.Name)
+			return s.startByQueue(ctx, vm.Name, err.Error())
 		}
 		if err != nil {
 			return giveUp(err)
+		}
+		if slices.Contains(ask.ExceptHosts, rep.PlaceHost) { // a tenant's user cannot exclude hosts, but the queue does
+			if noWait {
+				return giveUp(nil)
+			}
+			return s.startByQueue(ctx, vm.Name, "the scheduler tries the other hosts")
 		}
 		if err = s.startOn(ctx, vm, rep.PlaceHost); state.IsOverVMQuota(err) {
 			return err
@@ -63,4 +66,13 @@ func (s VMService) startAnywhere(ctx context.Context, vm *pb.VM, noWait bool) er
 		}
 	}
 	return status.Errorf(status.Conflict, "VM %s could not be placed after %d attempts because of concurrent changes: retry", ask.Vm, maxConflictRetries)
+}
+
+// startByQueue queues a VM, and waits a while for its start.
+func (s VMService) startByQueue(ctx context.Context, name, why string) error {
+	if err := s.setDesired(ctx, name, "running", "", &pb.VMQueue{Step: state.StepQueued, Reason: why}); err != nil {
+		return err
+	}
+	s.Say("%s", why)
+	return s.waitStart(ctx, name)
 }

@@ -15,19 +15,36 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// quotaTenant is a user of a tenant with two VMs of 48 MiB and a quota of 64 MiB. The disks are
-// empty, so nothing boots.
-type quotaTenant struct {
+// vmUser is a user who has logged in to a cluster.
+type vmUser struct {
 	*localCluster
+	home string
 	meta *metaclient.Client // with the user's credential
 }
 
-func (u quotaTenant) as(args ...string) result {
-	return run(u.t, "env", append([]string{"HOME=" + filepath.Dir(u.dir), "XDG_CONFIG_HOME=", bin(u.t)}, args...)...)
+func (c *localCluster) newVMUser(name string, flags ...string) vmUser {
+	c.t.Helper()
+	u := vmUser{localCluster: c, home: c.t.TempDir()}
+	u.want("", "login", c.ok(append([]string{"user", "add", name}, flags...)...))
+	layout, err := local.Open(c.dir)
+	c.must(err)
+	logins, err := filepath.Glob(filepath.Join(u.home, ".config", "cairn", "logins", "*", "login.json"))
+	if err != nil || len(logins) != 1 {
+		c.t.Fatal(logins, err)
+	}
+	keys, err := keyring.Open(filepath.Dir(logins[0]))
+	c.must(err)
+	u.meta = metaclient.New(metaclient.Config{Addrs: layout.MetaAddrs(), Keys: keys})
+	c.t.Cleanup(func() { _ = u.meta.Close() })
+	return u
+}
+
+func (u vmUser) as(args ...string) result {
+	return run(u.t, "env", append([]string{"HOME=" + u.home, "XDG_CONFIG_HOME=", bin(u.t)}, args...)...)
 }
 
 // want requires a command of the user to succeed or, if says is not empty, to fail with just that message.
-func (u quotaTenant) want(says string, args ...string) {
+func (u vmUser) want(says string, args ...string) {
 	u.t.Helper()
 	if r := u.as(args...); (r.status == 0) != (says == "") || !strings.Contains(r.err, says) || says != "" && strings.Contains(strings.TrimSpace(r.err), "\n") {
 		u.t.Fatalf("%v: status %d: %s", args, r.status, r.err)
@@ -35,7 +52,7 @@ func (u quotaTenant) want(says string, args ...string) {
 }
 
 // start starts acme.a, and returns a function that reports whether that process has ended.
-func (u quotaTenant) start() (ended func() bool) {
+func (u vmUser) start() (ended func() bool) {
 	u.t.Helper()
 	u.want("", "vm", "start", "acme.a")
 	pid := int(u.awaitVM("acme.a", func(vm admin.VM) bool { return vm.Pid > 0 }).Pid)
@@ -43,7 +60,7 @@ func (u quotaTenant) start() (ended func() bool) {
 }
 
 // bind changes the desired state of acme.a in the metadata alone.
-func (u quotaTenant) bind(desired string) (host string) {
+func (u vmUser) bind(desired string) (host string) {
 	u.t.Helper()
 	vm, err := u.meta.Query(u.t.Context(), &pb.QueryRequest{Q: &pb.QueryRequest_Vm{Vm: "acme.a"}})
 	u.must(err)
@@ -54,28 +71,19 @@ func (u quotaTenant) bind(desired string) (host string) {
 	return place.PlaceHost
 }
 
+// The tenant has two VMs of 48 MiB and a quota of 64 MiB. The disks are empty, so nothing boots.
 func TestTenantRunsNoMachineThatIsNotCounted(t *testing.T) {
 	t.Parallel()
 	needQEMU(t)
-	u := quotaTenant{localCluster: startUp(t, dir(t), "--hosts", "1", "--meta-nodes", "1")}
-	u.ok("tenant", "set", "acme", "--memory", "64M")
-	u.want("", "login", u.ok("user", "add", "bob", "--tenant", "acme"))
+	c := startUp(t, dir(t), "--hosts", "1", "--meta-nodes", "1")
+	c.ok("tenant", "set", "acme", "--memory", "64M")
+	u := c.newVMUser("bob", "--tenant", "acme")
 	for _, name := range []string{"acme.a", "acme.b"} {
 		u.want("", "volume", "create", name, "--size", "4M", "--replicas", "1")
 		u.want("", "vm", "create", name, "--volume", name, "--memory", "48M")
 		t.Cleanup(func() { u.cairn("vm", "stop", name, "--force") })
 	}
-	layout, err := local.Open(u.dir)
-	u.must(err)
-	logins, err := filepath.Glob(filepath.Join(filepath.Dir(u.dir), ".config", "cairn", "logins", "*", "login.json"))
-	if err != nil || len(logins) != 1 {
-		t.Fatal(logins, err)
-	}
-	keys, err := keyring.Open(filepath.Dir(logins[0]))
-	u.must(err)
-	u.meta = metaclient.New(metaclient.Config{Addrs: layout.MetaAddrs(), Keys: keys})
-	defer u.meta.Close()
-
+	var err error
 	host := u.bind("stopped")
 	until(t, "the host knows the new user", func() bool {
 		err = metaclient.TellHost(t.Context(), u.meta, host, pb.HostControlClient.StartVM, &pb.VMRef{Vm: "acme.a"})
