@@ -42,6 +42,8 @@ type NIC struct {
 	BootFile string `json:"bootFile,omitempty"` // for network boot
 
 	// The fields below are set for a running VM. The counters start when the tap device is created.
+	ModelInUse string `json:"modelInUse,omitempty"` // virtio or e1000e, if that differs from the model of the next start
+
 	Tap     string `json:"tap,omitempty"`
 	RxBytes uint64 `json:"rxBytes,omitempty"` // received by the guest
 	TxBytes uint64 `json:"txBytes,omitempty"`
@@ -61,6 +63,9 @@ func nicViews(vm *pb.VM, running []*pb.NICState) (out []NIC) {
 		for _, r := range running {
 			if r.GetNic().GetName() == n.Name {
 				w.Tap, w.RxBytes, w.TxBytes, w.Forged, w.Closed, w.Limited = r.Tap, r.RxBytes, r.TxBytes, r.Forged, r.Closed, r.Limited
+				if r.Nic.Model != n.Model {
+					w.ModelInUse = cmp.Or(r.Nic.Model, state.ModelVirtio)
+				}
 			}
 		}
 		out = append(out, w)
@@ -78,7 +83,9 @@ func (w NIC) String() string {
 		at += fmt.Sprintf(", VLAN %d", w.VLAN)
 	}
 	text := fmt.Sprintf("%s %s, %s", w.MAC, at, units.Dash(strings.Join(w.Addrs, " ")))
-	if w.Model != "" {
+	if w.ModelInUse != "" {
+		text += fmt.Sprintf("; %s, from the next start %s", w.ModelInUse, cmp.Or(w.Model, state.ModelVirtio))
+	} else if w.Model != "" {
 		text += "; " + w.Model
 	}
 	if w.BootFile != "" {

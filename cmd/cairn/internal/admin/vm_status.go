@@ -40,6 +40,7 @@ type VM struct {
 	Last    []string `json:"lastLines,omitempty"` // after a crash: the last lines of its console, then of QEMU
 
 	Hardware        *VMHardware       `json:"hardware,omitempty"`
+	Roles           map[string]string `json:"roles,omitempty"`           // by volume, for those that are no ordinary disks: cdrom, seed, firmware or tpm
 	Transports      map[string]string `json:"transports,omitempty"`      // by volume, for the disks that are defined not to use NBD: vhost-user
 	TransportsInUse map[string]string `json:"transportsInUse,omitempty"` // by volume, while it runs: nbd or vhost-user
 	StaleSeed       bool              `json:"staleSeed,omitempty"`       // its cloud-init seed is renewed at its next start
@@ -83,7 +84,7 @@ func (s VMService) View(ctx context.Context, vm *pb.VM) VM {
 	w := VM{Name: vm.Name, State: "stopped", Desired: vm.Desired, Host: vm.Host, CPUs: vm.Cpus, Memory: vm.MemoryBytes, Display: vm.Display, Transports: vm.Transports,
 		Disks: append([]string{vm.Volume}, vm.Disks...), Step: vm.GetQueue().GetStep(), Reason: vm.GetQueue().GetReason(),
 		Class: class(vm), Tenant: vm.GetNeeds().GetTenant(), Restart: cmp.Or(vm.GetNeeds().GetRestart(), state.RestartAlways), Priority: vm.GetNeeds().GetPriority(), Revision: vm.Revision}
-	w.VMGuest, w.StaleSeed = guestView(vm), vm.StaleSeed != nil
+	w.VMGuest, w.StaleSeed, w.Roles = guestView(vm), vm.StaleSeed != nil, vm.Roles
 	if w.Step == state.StepQueued {
 		w.State = "pending"
 	}
