@@ -62,6 +62,16 @@ export async function createVM({ page, dialog, button, submit, place, title, loo
   await title("web");
   assert.deepEqual(json("image", "ls").map((i) => i.clones), [["web"]]);
 
+  log("the VM's own volumes cannot be detached, and neither they nor the image can be added as disks");
+  await page.getByText("(UEFI variables)").waitFor();
+  assert.equal(await button("Detach").count(), 0);
+  cairn("volume", "create", "spare", "--size", "4M");
+  await button("Add a disk").click();
+  await dialog.locator("option[value=spare]").waitFor({ state: "attached" });
+  assert.equal(await dialog.locator("option[value=base], option[value^=web]").count(), 0);
+  await dialog.getByRole("button", { name: "Cancel" }).click();
+  cairn("volume", "rm", "spare");
+
   log("add a NIC and remove the first");
   await button("Add a NIC").click();
   await dialog.getByLabel("Allowed inbound traffic").fill("tcp:22, tcp:443");

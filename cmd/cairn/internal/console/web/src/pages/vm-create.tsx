@@ -4,7 +4,7 @@ import { Action, sizeOf, type Field, type Values } from "../action";
 import { useKnown } from "../api";
 import { bytes } from "../format";
 import { go, to } from "../route";
-import type { Golden, VMNetwork, Volume } from "../types";
+import type { Golden, VM, VMNetwork, Volume } from "../types";
 
 type Choice = [string, string];
 
@@ -57,17 +57,26 @@ function requestFor(v: Values): Record<string, unknown> {
   };
 }
 
+/** The volumes that can become a VM's disk: no images, and none that is attached or belongs to a VM. */
+export function useFreeVolumes(): Volume[] | undefined {
+  const volumes = useKnown<Volume[]>("/volumes?limit=500").data;
+  const images = useKnown<Golden[]>("/images").data;
+  const vms = useKnown<VM[]>("/vms").data;
+  if (!volumes || !images || !vms) return undefined;
+  const taken = new Set([...images.map((i) => i.name), ...vms.flatMap((vm) => vm.disks)]);
+  return volumes.filter((v) => !v.attachedOn && !taken.has(v.name));
+}
+
 /** The button and its dialog. `image` preselects an image. */
 export function CreateVM({ image }: { image?: string }): JSX.Element {
   const images = useKnown<Golden[]>("/images").data;
-  const volumes = useKnown<Volume[]>("/volumes?limit=500").data;
+  const free = useFreeVolumes();
   const networks = useKnown<VMNetwork[]>("/networks").data;
-  const free = (volumes ?? []).filter((v) => !v.attachedOn && !images?.some((i) => i.name === v.name));
   const sources = [
     ...(images ?? []).map((i): Choice => [imagePrefix + i.name, `Image ${i.name} (${bytes(i.sizeBytes)})`]),
-    ...free.map((v): Choice => [volumePrefix + v.name, `Volume ${v.name} (${bytes(v.sizeBytes)})`]),
+    ...(free ?? []).map((v): Choice => [volumePrefix + v.name, `Volume ${v.name} (${bytes(v.sizeBytes)})`]),
   ];
-  const nothing = sources.length ? undefined : "There is no image or detached volume to boot from: import an image first";
+  const nothing = sources.length ? undefined : "There is no image or unused volume to boot from: import an image first";
   return (
     <Action
       may="createVM"
@@ -75,7 +84,7 @@ export function CreateVM({ image }: { image?: string }): JSX.Element {
       title="Create a VM"
       text="A VM from an image gets a clone of it as its first disk."
       fields={fieldsFor(sources, image ? imagePrefix + image : (sources[0]?.[0] ?? ""), networks ?? [])}
-      disabled={images && volumes && networks ? nothing : "Loading…"}
+      disabled={images && free && networks ? nothing : "Loading…"}
       path={() => "/vms"}
       body={requestFor}
       done={(_, v) => go(to("vms", v.name))}

@@ -5,10 +5,10 @@ import { bytes } from "../format";
 import { go, to } from "../route";
 import { Screen } from "../screen";
 import { Terminal } from "../terminal";
-import type { VM, Volume } from "../types";
+import type { VM } from "../types";
 import { Age, Command, Facts, HostLink, Section, Sentence, State, Table, usePaged, VMLink, VolumeLink } from "../ui";
 import { Who } from "../who";
-import { CreateVM } from "./vm-create";
+import { CreateVM, useFreeVolumes } from "./vm-create";
 import { NICs } from "./vm-nics";
 
 export function VMs() {
@@ -47,8 +47,7 @@ export function VMs() {
 }
 
 function AddDisk({ vm }: { vm: string }) {
-  const volumes = useKnown<Volume[]>("/volumes?limit=500");
-  const free = (volumes.data ?? []).filter((v) => !v.attachedOn);
+  const free = useFreeVolumes() ?? [];
   return (
     <Action
       may="addDisk"
@@ -56,12 +55,14 @@ function AddDisk({ vm }: { vm: string }) {
       title={`Add a disk to ${vm}`}
       text="A running guest sees the disk immediately."
       fields={[{ name: "volume", label: "Volume", kind: "choice", value: free[0]?.name ?? "", choices: free.map((v) => [v.name, `${v.name} (${bytes(v.sizeBytes)})`]) }]}
-      disabled={free.length ? undefined : "There is no detached volume; create one first"}
+      disabled={free.length ? undefined : "There is no unused volume; create one first"}
       path={() => to("vms", vm, "disks")}
       body={(v) => ({ volume: v.volume })}
     />
   );
 }
+
+const roleNames: Record<string, string> = { cdrom: "disc", seed: "cloud-init seed", firmware: "UEFI variables", tpm: "TPM" };
 
 export function VMPage({ name }: { name: string }) {
   const me = useContext(Who);
@@ -85,6 +86,8 @@ export function VMPage({ name }: { name: string }) {
             <Action may="rebootVM" button="Reboot" title={`Reboot ${name}`} text="The guest shuts down and boots again on the same host." path={() => at("reboot")} />
             <Action may="migrateVM" button="Migrate" title={`Migrate ${name} to another host`} text="The VM keeps running during live migration, apart from a brief pause." path={() => at("migrate")} />
           </>
+        ) : v.desired !== "stopped" ? (
+          <Action may="stopVM" button="Cancel the start" title={`Cancel the start of ${name}`} text="The VM stops waiting for a host." path={() => at("stop")} body={() => ({})} />
         ) : (
           <>
             <Action may="startVM" button="Start" title={`Start ${name}`} text="The scheduler chooses the host." path={() => at("start")} />
@@ -99,7 +102,7 @@ export function VMPage({ name }: { name: string }) {
       )}
       <Facts
         of={[
-          ["Host", v.host ? <HostLink name={v.host} /> : "none (stopped)"],
+          ["Host", v.host ? <HostLink name={v.host} /> : "none"],
           ["vCPUs", v.cpus],
           ["Memory", bytes(v.memoryBytes)],
           [
@@ -108,7 +111,8 @@ export function VMPage({ name }: { name: string }) {
               {v.disks.map((d, n) => (
                 <span class="disk">
                   <VolumeLink name={d} />
-                  {n > 0 && <Action may="removeDisk" button="Detach" title={`Detach ${d} from ${name}`} text="The guest must release the disk first. The volume is kept." method="DELETE" path={() => at("disks", d)} />}
+                  {v.roles?.[d] && ` (${roleNames[v.roles[d]]})`}
+                  {n > 0 && !v.roles?.[d] && <Action may="removeDisk" button="Detach" title={`Detach ${d} from ${name}`} text="The guest must release the disk first. The volume is kept." method="DELETE" path={() => at("disks", d)} />}
                 </span>
               ))}
               <AddDisk vm={name} />
