@@ -413,6 +413,7 @@ export interface NIC {
   limited?: number;
   mac: string;
   model?: string;
+  modelInUse?: string;
   mtu?: number;
   name: string;
   network?: string;
@@ -908,6 +909,7 @@ export interface VM {
   reason?: string;
   restart: string;
   revision: number;
+  roles?: Record<string, string>;
   sataDisks?: string[];
   staleSeed?: boolean;
   state: string;
