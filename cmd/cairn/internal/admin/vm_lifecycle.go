@@ -98,11 +98,11 @@ func (s VMService) waitStart(ctx context.Context, name string) error {
 		}
 		switch q := vm.GetQueue(); {
 		case len(q.GetFailedStarts()) > 0 && vm.Desired == "stopped":
-			return status.Errorf(status.Conflict, "VM %s was not started: %s", name, q.Reason)
+			return status.Errorf(status.Conflict, "VM %s was not started: %s", name, reasonOf(vm))
 		case vm.Desired == "stopped":
 			return status.Errorf(status.Conflict, "VM %s was stopped while it waited for a host: %s", name, units.Dash(q.GetReason()))
 		case q.GetStep() == "":
-			s.Say("on %s: %s", vm.Host, q.GetReason())
+			s.Say("on %s: %s", vm.Host, cmp.Or(q.GetReason(), "it has enough free resources"))
 			return nil
 		}
 	}

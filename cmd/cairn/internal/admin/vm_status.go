@@ -76,13 +76,19 @@ func class(vm *pb.VM) string {
 	return "service"
 }
 
+// reasonOf returns why a VM is where it is. A tenant's users get no reason from the leader, but do get
+// the failed starts.
+func reasonOf(vm *pb.VM) string {
+	return cmp.Or(vm.GetQueue().GetReason(), state.DescribeFailedStarts(vm.GetQueue().GetFailedStarts()))
+}
+
 // viewWait is the timeout for a host to report a VM's state.
 const viewWait = 5 * time.Second
 
 // View returns a VM's current state. A session waits only once for an unresponsive host.
 func (s VMService) View(ctx context.Context, vm *pb.VM) VM {
 	w := VM{Name: vm.Name, State: "stopped", Desired: vm.Desired, Host: vm.Host, CPUs: vm.Cpus, Memory: vm.MemoryBytes, Display: vm.Display, Transports: vm.Transports,
-		Disks: append([]string{vm.Volume}, vm.Disks...), Step: vm.GetQueue().GetStep(), Reason: vm.GetQueue().GetReason(),
+		Disks: append([]string{vm.Volume}, vm.Disks...), Step: vm.GetQueue().GetStep(), Reason: reasonOf(vm),
 		Class: class(vm), Tenant: vm.GetNeeds().GetTenant(), Restart: cmp.Or(vm.GetNeeds().GetRestart(), state.RestartAlways), Priority: vm.GetNeeds().GetPriority(), Revision: vm.Revision}
 	w.VMGuest, w.StaleSeed, w.Roles = guestView(vm), vm.StaleSeed != nil, vm.Roles
 	if w.Step == state.StepQueued {

@@ -32,13 +32,23 @@ func TestTenantVMBetweenHosts(t *testing.T) {
 
 	rep, err := ann.meta.Query(t.Context(), &pb.QueryRequest{Q: &pb.QueryRequest_PlaceVm{PlaceVm: &pb.PlaceVM{Vm: name}}})
 	c.must(err)
-	obstacle := filepath.Join(c.dir, rep.PlaceHost, "vm", name) // the VM's directory
-	c.must(errors.Join(os.MkdirAll(filepath.Dir(obstacle), 0o755), os.WriteFile(obstacle, nil, 0o600)))
+	vmDir := func(host string) string { return filepath.Join(c.dir, host, "vm", name) }
+	for _, host := range []string{"host-1", "host-2"} { // a file in its place fails the start
+		c.must(errors.Join(os.MkdirAll(filepath.Dir(vmDir(host)), 0o755), os.WriteFile(vmDir(host), nil, 0o600)))
+	}
+	r := bob.as("vm", "start", name)
+	_, final, _ := strings.Cut(r.err, "was not started")
+	for _, text := range []string{final, bob.as("vm", "show", name).out} {
+		if strings.Count(text, "could not start it") != 2 {
+			t.Errorf("the tenant is not told both hosts' errors: %s\n%+v", text, r)
+		}
+	}
+	c.must(os.Remove(vmDir(map[string]string{"host-1": "host-2", "host-2": "host-1"}[rep.PlaceHost])))
 	if r := bob.as("vm", "start", name); r.status != 0 || !strings.Contains(r.err, "could not start it") {
 		t.Fatalf("the tenant's start: %+v", r)
 	}
 	host := c.awaitVM(name, func(vm admin.VM) bool { return vm.Pid > 0 && vm.Step == "" }).Host
-	c.must(os.Remove(obstacle))
+	c.must(os.Remove(vmDir(rep.PlaceHost)))
 
 	until(t, "the guest is busy", func() bool { return c.ok("vm", "logs", name) != "" })
 	slow := make(chan result, 1)
