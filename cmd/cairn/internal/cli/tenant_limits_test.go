@@ -13,9 +13,9 @@ import (
 // The limits of a tenant and the minimum undelete period bind a real user of a new cluster.
 func TestTenantUserMeetsLimitsAndRetention(t *testing.T) {
 	t.Parallel()
-	u := quotaTenant{localCluster: startUp(t, dir(t), "--hosts", "1", "--meta-nodes", "1")}
-	u.ok("tenant", "set", "acme", "--encrypt", "--volumes", "4", "--snapshots", "1", "--vms", "1", "--iops", "5000", "--bandwidth", "200M")
-	u.want("", "login", u.ok("user", "add", "bob", "--tenant", "acme"))
+	c := startUp(t, dir(t), "--hosts", "1", "--meta-nodes", "1")
+	c.ok("tenant", "set", "acme", "--encrypt", "--volumes", "4", "--snapshots", "1", "--vms", "1", "--iops", "5000", "--bandwidth", "200M")
+	u := c.loggedIn("bob", "--tenant", "acme")
 	image := filepath.Join(filepath.Dir(u.dir), "source")
 	if err := os.WriteFile(image, []byte(strings.Repeat("data", 1<<18)), 0o600); err != nil {
 		t.Fatal(err)

@@ -15,16 +15,16 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// vmUser is a user who has logged in to a cluster.
-type vmUser struct {
+// quotaTenant is a user who has logged in to a cluster, normally one of a tenant with quotas.
+type quotaTenant struct {
 	*localCluster
 	home string
 	meta *metaclient.Client // with the user's credential
 }
 
-func (c *localCluster) newVMUser(name string, flags ...string) vmUser {
+func (c *localCluster) loggedIn(name string, flags ...string) quotaTenant {
 	c.t.Helper()
-	u := vmUser{localCluster: c, home: c.t.TempDir()}
+	u := quotaTenant{localCluster: c, home: c.t.TempDir()}
 	u.want("", "login", c.ok(append([]string{"user", "add", name}, flags...)...))
 	layout, err := local.Open(c.dir)
 	c.must(err)
@@ -39,12 +39,12 @@ func (c *localCluster) newVMUser(name string, flags ...string) vmUser {
 	return u
 }
 
-func (u vmUser) as(args ...string) result {
+func (u quotaTenant) as(args ...string) result {
 	return run(u.t, "env", append([]string{"HOME=" + u.home, "XDG_CONFIG_HOME=", bin(u.t)}, args...)...)
 }
 
 // want requires a command of the user to succeed or, if says is not empty, to fail with just that message.
-func (u vmUser) want(says string, args ...string) {
+func (u quotaTenant) want(says string, args ...string) {
 	u.t.Helper()
 	if r := u.as(args...); (r.status == 0) != (says == "") || !strings.Contains(r.err, says) || says != "" && strings.Contains(strings.TrimSpace(r.err), "\n") {
 		u.t.Fatalf("%v: status %d: %s", args, r.status, r.err)
@@ -52,7 +52,7 @@ func (u vmUser) want(says string, args ...string) {
 }
 
 // start starts acme.a, and returns a function that reports whether that process has ended.
-func (u vmUser) start() (ended func() bool) {
+func (u quotaTenant) start() (ended func() bool) {
 	u.t.Helper()
 	u.want("", "vm", "start", "acme.a")
 	pid := int(u.awaitVM("acme.a", func(vm admin.VM) bool { return vm.Pid > 0 }).Pid)
@@ -60,7 +60,7 @@ func (u vmUser) start() (ended func() bool) {
 }
 
 // bind changes the desired state of acme.a in the metadata alone.
-func (u vmUser) bind(desired string) (host string) {
+func (u quotaTenant) bind(desired string) (host string) {
 	u.t.Helper()
 	vm, err := u.meta.Query(u.t.Context(), &pb.QueryRequest{Q: &pb.QueryRequest_Vm{Vm: "acme.a"}})
 	u.must(err)
@@ -77,7 +77,7 @@ func TestTenantRunsNoMachineThatIsNotCounted(t *testing.T) {
 	needQEMU(t)
 	c := startUp(t, dir(t), "--hosts", "1", "--meta-nodes", "1")
 	c.ok("tenant", "set", "acme", "--memory", "64M")
-	u := c.newVMUser("bob", "--tenant", "acme")
+	u := c.loggedIn("bob", "--tenant", "acme")
 	for _, name := range []string{"acme.a", "acme.b"} {
 		u.want("", "volume", "create", name, "--size", "4M", "--replicas", "1")
 		u.want("", "vm", "create", name, "--volume", name, "--memory", "48M")

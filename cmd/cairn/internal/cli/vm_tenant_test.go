@@ -23,7 +23,7 @@ func TestTenantVMBetweenHosts(t *testing.T) {
 	const name = "acme.a"
 	c := startUp(t, dir(t), "--hosts", "2", "--meta-nodes", "1")
 	c.ok("tenant", "set", "acme", "--memory", "1G")
-	bob, ann := c.newVMUser("bob", "--tenant", "acme"), c.newVMUser("ann", "--role", "operator")
+	bob, ann := c.loggedIn("bob", "--tenant", "acme"), c.loggedIn("ann", "--role", "operator")
 	image := filepath.Join(t.TempDir(), "busy.raw")
 	c.must(guest.Busy.WriteImage(image))
 	bob.want("", "volume", "import", name, image, "--format", "raw", "--replicas", "2")
