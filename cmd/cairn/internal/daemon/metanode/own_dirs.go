@@ -47,8 +47,9 @@ func (a account) adopt(cfg *config.MetaNode) error {
 	case cfg.HTTPBackups == "":
 	case !strings.HasPrefix(cfg.HTTPBackups, "s3://"):
 		return errors.New("http_backups is a directory, which the node shares with root's commands (an s3:// or a registered repository needs no root)")
-	case os.Getenv("AWS_PROFILE")+os.Getenv("AWS_DEFAULT_PROFILE") != "":
-		return errors.New("AWS_PROFILE takes the credentials for http_backups from root's files (AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY need no root)")
+	case os.Getenv("AWS_PROFILE")+os.Getenv("AWS_DEFAULT_PROFILE")+os.Getenv("AWS_SHARED_CREDENTIALS_FILE") != "":
+		return errors.New("AWS_PROFILE or AWS_SHARED_CREDENTIALS_FILE takes the credentials for http_backups from root's files " +
+			"(AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY need no root)")
 	}
 	shared := absolute(filepath.Dir(config.IdentityDir(cfg.Dir, cfg.ID))) // also holds the host's identity
 	for _, dir := range ownDirs(cfg) {

@@ -101,7 +101,7 @@ func TestRootFollowsNoLinkInTheNodesDirectory(t *testing.T) {
 		t.Error("the move was written through a link")
 	}
 	for _, path := range []string{cfg.Dir + "/move.json.new", cfg.Dir + "/state/dir/file", top + "/cert"} {
-		if b, err := readOutside(path, ownDirs(cfg)); err == nil {
+		if b, err := testAccount.readFor(path); err == nil {
 			t.Errorf("the helper read %q through %s", b, path)
 		}
 	}
@@ -110,8 +110,36 @@ func TestRootFollowsNoLinkInTheNodesDirectory(t *testing.T) {
 		t.Errorf("a hard link: %v", err)
 	}
 	wantOwner(t, other, account{}, 0o600)
-	if b, err := readOutside(other, ownDirs(cfg)); err != nil || string(b) != "other/file" {
+	if b, err := testAccount.readFor(cfg.Dir + "/hard"); err == nil {
+		t.Errorf("the helper read %q through a hard link", b)
+	}
+	succeed(t, os.Remove(cfg.Dir+"/hard"))
+	if b, err := testAccount.readFor(other); err != nil || string(b) != "other/file" {
 		t.Errorf("the file outside holds %q: %v", b, err)
+	}
+}
+
+// An administrator may have given the directory of the console's key to the node's user.
+func TestHelperFollowsNoLinkInAnyDirectoryOfTheUser(t *testing.T) {
+	top, _ := rootNode(t)
+	tls := top + "/tls"
+	succeed(t, os.Mkdir(tls, 0o700), os.Chown(tls, testAccount.uid, 0), os.WriteFile(tls+"/cert", []byte("cert"), 0o600),
+		os.Symlink(top+"/identity/h/key.pem", tls+"/key"))
+	if b, err := testAccount.readFor(tls + "/key"); err == nil {
+		t.Errorf("the helper read %q", b)
+	}
+	if b, err := testAccount.readFor(tls + "/cert"); err != nil || string(b) != "cert" {
+		t.Errorf("a file of root's in that directory holds %q: %v", b, err)
+	}
+}
+
+// The default profile needs no AWS_PROFILE.
+func TestNodeStaysRootForAFileOfS3Credentials(t *testing.T) {
+	top, cfg := rootNode(t)
+	cfg.HTTPBackups = "s3://bucket"
+	t.Setenv("AWS_SHARED_CREDENTIALS_FILE", top+"/other/file")
+	if err := testAccount.adopt(cfg); err == nil || !strings.Contains(err.Error(), "AWS_SHARED_CREDENTIALS_FILE") {
+		t.Errorf("got %v", err)
 	}
 }
 

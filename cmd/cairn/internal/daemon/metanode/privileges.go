@@ -97,7 +97,7 @@ func (a account) become(cfg *config.MetaNode, log *slog.Logger) (k kept, err err
 			k.sockets[api] = append(k.sockets[api], keepSocket(l))
 		}
 	}
-	if k.helper, err = startRootHelper(cfg); err != nil {
+	if k.helper, err = a.startRootHelper(cfg); err != nil {
 		return k, err
 	}
 	if cfg.KeysDir() == cfg.IdentityDir() {

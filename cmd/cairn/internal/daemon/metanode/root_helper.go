@@ -14,15 +14,18 @@ import (
 	"os/exec"
 	"os/signal"
 	"slices"
+	"strconv"
 	"sync"
 	"syscall"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/proto/systemd"
 )
 
 // helperName is the argv[0] that tells the re-executed binary to be the helper. Its arguments are
-// the three files and the node's directories.
+// the three files, and the node's user and group.
 const helperName = "cairn-meta-helper"
 
 // The requests. The first three are the positions of their files among the arguments.
@@ -40,15 +43,19 @@ type helperReply struct {
 }
 
 func init() {
-	if len(os.Args) > 1+askShutdown && os.Args[0] == helperName {
+	if len(os.Args) == 2+askShutdown && os.Args[0] == helperName {
+		var node account
+		if _, err := fmt.Sscanf(os.Args[1+askShutdown], "%d:%d", &node.uid, &node.gid); err != nil {
+			os.Exit(2)
+		}
 		signal.Ignore(syscall.SIGTERM, syscall.SIGINT) // the node needs it while it stops
-		serveAsRoot(os.Stdin, os.Stdout, os.Args[1:1+askShutdown], os.Args[1+askShutdown:])
+		serveAsRoot(os.Stdin, os.Stdout, os.Args[1:1+askShutdown], node)
 		os.Exit(0)
 	}
 }
 
 // serveAsRoot replies to requests until the node closes its end.
-func serveAsRoot(in io.Reader, out io.Writer, files, nodeDirs []string) {
+func serveAsRoot(in io.Reader, out io.Writer, files []string, node account) {
 	replies := gob.NewEncoder(out)
 	for request := make([]byte, 1); ; {
 		_, err := io.ReadFull(in, request)
@@ -57,7 +64,7 @@ func serveAsRoot(in io.Reader, out io.Writer, files, nodeDirs []string) {
 		}
 		var r helperReply
 		if request[0] < askShutdown {
-			r.File, err = readOutside(files[request[0]], nodeDirs)
+			r.File, err = node.readFor(files[request[0]])
 		} else {
 			r.Shutdown, err = systemd.ShuttingDown()
 		}
@@ -70,23 +77,33 @@ func serveAsRoot(in io.Reader, out io.Writer, files, nodeDirs []string) {
 	}
 }
 
-// readOutside reads a file, unless the way to it leads through a directory in which the node could
-// have replaced it with a link.
-func readOutside(path string, nodeDirs []string) ([]byte, error) {
-	inside := false
-	err := eachStep(absolute(path), func(_ string, st fs.FileInfo) {
-		inside = inside || slices.ContainsFunc(nodeDirs, func(dir string) bool {
-			own, err := os.Stat(dir)
-			return err != nil || os.SameFile(st, own)
-		})
-	})
-	if err == nil && inside {
-		err = fmt.Errorf("%s is in the node's directory, but the node cannot read it: restart the node, or keep the file elsewhere", path)
-	}
-	if err != nil {
+// readFor reads a file on behalf of the account. If the account can write to a directory on the way,
+// it may have put a link to another file there, so no link is followed.
+func (a account) readFor(path string) (_ []byte, err error) {
+	path, exposed := absolute(path), false
+	if err := eachStep(path, func(_ string, st fs.FileInfo) { exposed = exposed || a.canChange(st) }); err != nil {
 		return nil, err
 	}
-	return os.ReadFile(path)
+	if !exposed {
+		return os.ReadFile(path)
+	}
+	fd, err := unix.Open(path, unix.O_PATH|unix.O_CLOEXEC, 0) // the unit does not allow openat2
+	if err != nil {
+		return nil, &fs.PathError{Op: "open", Path: path, Err: err}
+	}
+	defer func() { err = errors.Join(err, unix.Close(fd)) }()
+	var st unix.Stat_t
+	opened := "/proc/self/fd/" + strconv.Itoa(fd)
+	statErr := unix.Fstat(fd, &st)
+	if name, err := os.Readlink(opened); err != nil || statErr != nil || name != path || st.Mode&unix.S_IFMT != unix.S_IFREG || st.Nlink != 1 {
+		return nil, fmt.Errorf("%s is a link or is reached through one, and the node's user can write to a directory on the way: keep the file in a directory of root's", path)
+	}
+	return os.ReadFile(opened)
+}
+
+// canChange reports whether st is a directory in which the account can create entries.
+func (a account) canChange(st fs.FileInfo) bool {
+	return st.IsDir() && (owner(st).uid == a.uid || owner(st).gid == a.gid || st.Mode()&0o002 != 0)
 }
 
 // rootHelper is the node's end of the helper.
@@ -99,9 +116,10 @@ type rootHelper struct {
 	replies  *gob.Decoder
 }
 
-func startRootHelper(cfg *config.MetaNode) (*rootHelper, error) {
+func (a account) startRootHelper(cfg *config.MetaNode) (*rootHelper, error) {
 	h := &rootHelper{files: []string{askCert: cfg.HTTPCert, askKey: cfg.HTTPKey, askPassphrase: cfg.HTTPPhrase}}
-	h.cmd = &exec.Cmd{Path: "/proc/self/exe", Args: slices.Concat([]string{helperName}, h.files, ownDirs(cfg)), Env: []string{"GOMAXPROCS=1"}, Stderr: os.Stderr}
+	args := slices.Concat([]string{helperName}, h.files, []string{fmt.Sprintf("%d:%d", a.uid, a.gid)})
+	h.cmd = &exec.Cmd{Path: "/proc/self/exe", Args: args, Env: []string{"GOMAXPROCS=1"}, Stderr: os.Stderr}
 	requests, inErr := h.cmd.StdinPipe()
 	replies, outErr := h.cmd.StdoutPipe()
 	if err := errors.Join(inErr, outErr); err != nil {
