@@ -22,7 +22,7 @@ type KeyUse struct {
 // noteKeys lists every key that a volume, its snapshots and its origins need.
 func (w *Volume) noteKeys(v *pb.Volume) {
 	w.Key, w.Rekeying, w.PartlyPlain, w.KeysUnverified = v.WrappedBy, v.Rekeying, v.PartlyPlain, v.KeysUnverified
-	w.Keys, w.PlainSnapshots = nil, nil
+	w.Keys, w.PlainSnapshots, w.HeaderAuthenticated = nil, nil, len(v.KeyCheck) > 0
 	w.tailNotRekeyed, w.wasPlain = v.TailNotRekeyed, v.WasPlain
 	use := func(name string) *KeyUse {
 		i := slices.IndexFunc(w.Keys, func(k KeyUse) bool { return k.Name == name })
@@ -84,7 +84,10 @@ func (w *Volume) encryptionText() string {
 	if w.KeysUnverified {
 		parts = append(parts, "these names are not verified yet: do not retire any key")
 	}
-	return strings.Join(parts, "; ")
+	if w.HeaderAuthenticated {
+		return strings.Join(append(parts, "header authenticated"), "; ")
+	}
+	return strings.Join(append(parts, "header not authenticated yet"), "; ")
 }
 
 func (k *KeyUse) users() string {

@@ -15,7 +15,8 @@ func TestShowAndStatusNameEveryKey(t *testing.T) {
 		v            *pb.Volume
 		show, status string
 	}{
-		{&pb.Volume{WrappedBy: "new"}, "with a data key wrapped by key new", ""},
+		{&pb.Volume{WrappedBy: "new"}, "with a data key wrapped by key new; header not authenticated yet", ""},
+		{&pb.Volume{WrappedBy: "new", KeyCheck: []byte{1}}, "key new; header authenticated", ""},
 		{&pb.Volume{WrappedBy: "new", Layers: []*pb.Layer{snapshot("s", "old")}}, "also needs key old (for snapshots: s)", "key old is not on h"},
 		{&pb.Volume{WrappedBy: "new", OriginKeys: []string{"old"}}, "also needs key old (for its origin)", "key old is not on h"},
 		{&pb.Volume{WrappedBy: "new", OtherKeys: []string{"old"}, Rekeying: true}, "also needs key old (until its rekey is complete)", "rekey of volume v is not complete"},

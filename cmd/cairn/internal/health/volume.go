@@ -90,6 +90,8 @@ type Volume struct {
 	PartlyPlain    bool     `json:"partlyUnencrypted,omitempty"`    // has blocks that were written before it was encrypted
 	PlainSnapshots []string `json:"unencryptedSnapshots,omitempty"` // of an encrypted volume
 
+	HeaderAuthenticated bool `json:"headerAuthenticated,omitempty"` // hosts refuse an encryption header that a store has changed
+
 	counts state.SnapshotCounts
 	layers int
 
