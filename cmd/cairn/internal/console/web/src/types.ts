@@ -985,6 +985,7 @@ export interface Volume {
   encryptedWith?: string;
   epoch: number;
   failureDomain: string;
+  headerAuthenticated?: boolean;
   health?: string;
   healthReason?: string;
   id: number;
