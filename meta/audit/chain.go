@@ -198,6 +198,12 @@ func (c *chain) maintain(rotate bool) {
 // rotate renames each file to the next number, oldest first. An interruption leaves a gap in the
 // numbers, which does no harm.
 func (c *chain) rotate() error {
+	if c.f == nil { // a write has failed, and may have left a partial line
+		if err := c.open(); err != nil {
+			return err
+		}
+	}
+	_ = c.f.Sync() // nothing repairs an older file after a power failure; if this fails, rotating still bounds the size
 	files, err := listFiles(c.path)
 	if err != nil {
 		return err
@@ -237,6 +243,9 @@ func (c *chain) prune() error {
 			return err
 		}
 		end, _ := begin(line)
+		if end.IsZero() { // the line is damaged
+			end = f.info.ModTime().UTC()
+		}
 		if cfg.now().Sub(end) <= cfg.Retention {
 			if total <= space {
 				break

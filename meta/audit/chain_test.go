@@ -138,3 +138,32 @@ func TestContinuesReleasedLog(t *testing.T) {
 	}
 	l.wantTrouble("")
 }
+
+// A file whose last write has failed halfway is repaired before it is rotated.
+func TestRotationAfterWriteFailure(t *testing.T) {
+	l := newTestLog(t, Settings{})
+	l.Add(Entry{Of: "first"})
+	if _, err := l.main.f.WriteString(`{"time":"20`); errors.Join(err, l.main.f.Close()) != nil {
+		t.Fatal(err)
+	}
+	l.Add(Entry{Of: "second"})
+	l.pass(6 * day)
+	if !l.has(".1", "first") {
+		t.Error("the first line is gone")
+	}
+}
+
+// A file whose last line is damaged is not taken for an old one.
+func TestDamagedFileIsKept(t *testing.T) {
+	l := newTestLog(t, Settings{})
+	old, now := l.cfg.Path+".1", l.cfg.now()
+	if err := errors.Join(os.WriteFile(old, []byte("\x00\x00\n"), 0o600), os.Chtimes(old, now, now)); err != nil {
+		t.Fatal(err)
+	}
+	for _, kept := range []bool{true, false} {
+		l.pass(60 * day)
+		if _, err := os.Stat(old); (err == nil) != kept {
+			t.Errorf("kept: %v, want %v", err, kept)
+		}
+	}
+}

@@ -1,6 +1,7 @@
 package audit
 
 import (
+	"bufio"
 	"errors"
 	"io"
 	"net"
@@ -24,6 +25,33 @@ func TestForwardToSyslog(t *testing.T) {
 		head, line, _ := strings.Cut(strings.TrimSpace(string(b[:n])), "]: ")
 		if errors.Join(err, server.Close()) != nil || !strings.HasPrefix(head, "<86>") || !strings.Contains(head, forwardTag) || hash([]byte(line)) != l.End() {
 			t.Errorf("%s: %q, %v", network, b[:n], err)
+		}
+	}
+}
+
+// Over TCP, each line ends with a newline.
+func TestForwardOverTCP(t *testing.T) {
+	server, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer server.Close()
+	l := newTestLog(t, Settings{Forward: "tcp://" + server.Addr().String()})
+	var want []string
+	for _, of := range []string{"name=a\nb", "name=100%d"} {
+		l.Add(Entry{Of: of})
+		want = append(want, l.End())
+	}
+	c, err := server.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	in := bufio.NewScanner(c)
+	for _, sum := range want {
+		in.Scan()
+		if head, line, _ := strings.Cut(in.Text(), "]: "); !strings.HasPrefix(head, "<86>") || hash([]byte(line)) != sum {
+			t.Errorf("%q, %v", in.Text(), in.Err())
 		}
 	}
 }
