@@ -73,6 +73,7 @@ func TestLogKeepsDenialsAndSkipsRoutineCalls(t *testing.T) {
 		{query, &pb.QueryRequest{}, &pb.QueryReply{}, 0},
 		{query, &pb.QueryRequest{}, &pb.QueryReply{Status: uint32(status.Permission), Detail: "no"}, 1},
 		{do, &pb.Command{}, &pb.Result{Status: uint32(status.Unavailable), Detail: "not the leader"}, 0},
+		{"/cairn.v1.Meta/AddNode", &pb.AddNodeRequest{}, &pb.Result{Status: uint32(status.Unavailable), Detail: "it stays a learner"}, 1},
 		{"/cairn.v1.HostControl/AttachVolume", &pb.AttachVolumeRequest{}, &pb.AttachVolumeReply{Status: uint32(status.Unavailable), Detail: "no leader"}, 1},
 	} {
 		before := lines(t, file)
@@ -115,7 +116,16 @@ func TestEntriesNameTheirObjects(t *testing.T) {
 		"remove_store store=01020304":         &pb.Command{Op: &pb.Command_RemoveStore{RemoveStore: &pb.RemoveStore{Store: []byte{1, 2, 3, 4, 5}}}},
 		"volume volume=v":                     &pb.QueryRequest{Q: &pb.QueryRequest_Volume{Volume: "v"}},
 		"give volume=v":                       &pb.QueryRequest{Q: &pb.QueryRequest_Give{Give: &pb.GiveVolume{Volume: "v"}}},
-		"hosts ":                              &pb.QueryRequest{Q: &pb.QueryRequest_Hosts{Hosts: true}},
+		"cancel_task id=7":                    &pb.Command{Op: &pb.Command_CancelTask{CancelTask: &pb.CancelTask{Id: 7}}},
+		"revoke_key key=010203040506":         &pb.Command{Op: &pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{Key: []byte{1, 2, 3, 4, 5, 6, 7}}}},
+		"share_image tenants=acme volume=v":   &pb.Command{Op: &pb.Command_ShareImage{ShareImage: &pb.ShareImage{Volume: "v", Tenants: []string{"acme"}}}},
+		"put_policy name=p":                   &pb.Command{Op: &pb.Command_PutPolicy{PutPolicy: &pb.PutPolicy{Policy: &pb.ProtectionPolicy{Name: "p"}}}},
+		" operation=remove repository=nas":    &pb.RepositoryCall{Repository: "nas", Operation: "remove", Arguments: []byte("secret")},
+		"put_repository name=nas": &pb.Command{Op: &pb.Command_PutRepository{PutRepository: &pb.PutRepository{
+			Repository: &pb.Repository{Name: "nas", Url: "s3://secret", Secrets: &pb.RepositorySecrets{Sealed: []byte("secret")}}}}},
+		"create_task kind=backup read_volumes=7 repository=nas summary=back up v": &pb.Command{Op: &pb.Command_CreateTask{CreateTask: &pb.CreateTask{
+			Task: &pb.Task{Kind: "backup", Summary: "back up v", Arguments: []byte("secret"), Scope: &pb.TaskScope{ReadVolumes: []uint64{7}, Repository: "nas"}}}}},
+		"hosts ": &pb.QueryRequest{Q: &pb.QueryRequest_Hosts{Hosts: true}},
 	} {
 		if what, of := about(req); what+" "+of != want {
 			t.Errorf("%q and %q, want %q", what, of, want)

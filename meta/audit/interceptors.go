@@ -4,6 +4,7 @@ package audit
 
 import (
 	"context"
+	"errors"
 	"net"
 	"path"
 	"strings"
@@ -66,7 +67,7 @@ func (l *Log) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo,
 	s := &stream{ServerStream: ss, call: l.newCall(ss.Context(), info.FullMethod)}
 	err := next(srv, s)
 	if first := s.first.Load(); first != nil {
-		s.call.resolved().ended(first, nil, err)
+		s.call.resolved().ended(first, nil, s.result(err))
 	} else if isUser(s.call.who) || status.Of(err) == status.Permission {
 		s.call.record(Attempt, nil, Outcome(err))
 	}
@@ -75,8 +76,40 @@ func (l *Log) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo,
 
 type stream struct {
 	grpc.ServerStream
-	call  *call
-	first atomic.Value // its first message, once that was admitted
+	call    *call
+	first   atomic.Value          // its first message, once that was admitted
+	failure atomic.Pointer[error] // the last one that a reply has reported
+}
+
+// closedByCaller is the outcome of a stream whose caller has left first, as many do once they have
+// their answer.
+const closedByCaller = "closed by the caller"
+
+// result returns the outcome of a stream whose handler has returned err.
+func (s *stream) result(err error) error {
+	switch failure := s.failure.Load(); {
+	case status.Of(err) == status.Permission:
+	case failure != nil:
+		return *failure
+	case err != nil && errors.Is(context.Cause(s.Context()), context.Canceled):
+		return errors.New(closedByCaller)
+	}
+	return err
+}
+
+// reply is a message that can report a failure.
+type reply interface {
+	GetStatus() uint32
+	GetDetail() string
+}
+
+// SendMsg implements grpc.ServerStream.
+func (s *stream) SendMsg(m any) error {
+	if r, ok := m.(reply); ok && r.GetStatus() != 0 {
+		failure := status.New(status.Kind(r.GetStatus()), r.GetDetail())
+		s.failure.Store(&failure)
+	}
+	return s.ServerStream.SendMsg(m)
 }
 
 // RecvMsg implements grpc.ServerStream.
@@ -130,6 +163,9 @@ func (c *call) admit(req any) error {
 	if c.who.Is("local") && c.who.Role == "admin" { // it can change the files anyway
 		return nil
 	}
+	if cmd, _ := req.(*pb.Command); cmd.GetOpenSession() != nil { // it gets no line
+		return nil
+	}
 	err := c.l.Admit(c.ctx, c.caller())
 	if err == nil {
 		return nil
@@ -141,10 +177,7 @@ func (c *call) admit(req any) error {
 // ended logs the outcome of the call, unless it is routine.
 func (c *call) ended(req, rep any, err error) {
 	kind, outcome := status.Of(err), Outcome(err)
-	if said, ok := rep.(interface {
-		GetStatus() uint32
-		GetDetail() string
-	}); ok && err == nil && said.GetStatus() != 0 {
+	if said, ok := rep.(reply); ok && err == nil && said.GetStatus() != 0 {
 		kind, outcome = status.Kind(said.GetStatus()), said.GetDetail()
 	}
 	service, name := path.Split(c.method)
@@ -152,7 +185,7 @@ func (c *call) ended(req, rep any, err error) {
 	switch {
 	case kind == status.Permission: // every denial is logged
 		c.record(Attempt, req, outcome)
-	case kind == status.Unavailable && strings.HasSuffix(service, "Meta/"): // the caller retries on another node, which logs it
+	case kind == status.Unavailable && strings.HasSuffix(service, "Meta/") && !inSteps[name]: // the caller retries on another node, which logs it
 	case cmd.GetOpenSession() != nil, quiet[name] && !isUser(c.who):
 	case c.isRead(req):
 		c.record(Read, req, outcome)
@@ -162,6 +195,9 @@ func (c *call) ended(req, rep any, err error) {
 		c.record(Change, req, outcome)
 	}
 }
+
+// inSteps lists the calls of the metadata service that can fail with Unavailable after a first change.
+var inSteps = map[string]bool{"AddNode": true, "RemoveNode": true}
 
 // hadNoEffect lists the errors with which a metadata command is rejected as a whole.
 var hadNoEffect = map[status.Kind]bool{status.Invalid: true, status.NotFound: true, status.Exists: true, status.NoSpace: true, status.TooBig: true, status.Unsupported: true}

@@ -2,6 +2,7 @@ package audit
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -16,9 +17,14 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-type fakeStream struct{ grpc.ServerStream }
+type fakeStream struct {
+	grpc.ServerStream
+	ctx context.Context
+}
 
-func (fakeStream) Context() context.Context { return context.Background() }
+func (s fakeStream) Context() context.Context { return s.ctx }
+
+func (fakeStream) SendMsg(any) error { return nil }
 
 func (fakeStream) RecvMsg(m any) error {
 	m.(*pb.VMRef).Vm = "web"
@@ -28,7 +34,7 @@ func (fakeStream) RecvMsg(m any) error {
 // A console has a line while it is open, and another afterwards.
 func TestStreamIsLoggedAtItsStart(t *testing.T) {
 	l := newTestLog(t, Settings{})
-	err := l.Stream(nil, fakeStream{}, &grpc.StreamServerInfo{FullMethod: pb.HostControl_ReachVM_FullMethodName}, func(_ any, s grpc.ServerStream) error {
+	err := l.Stream(nil, fakeStream{ctx: t.Context()}, &grpc.StreamServerInfo{FullMethod: pb.HostControl_ReachVM_FullMethodName}, func(_ any, s grpc.ServerStream) error {
 		for range 2 {
 			if err := s.RecvMsg(&pb.VMRef{}); err != nil {
 				return err
@@ -41,6 +47,29 @@ func TestStreamIsLoggedAtItsStart(t *testing.T) {
 	})
 	if got := l.entries(""); err != nil || len(got) != 2 || got[1].Outcome != Done || got[1].Of != "vm=web" {
 		t.Errorf("%+v, %v", got, err)
+	}
+}
+
+// A stream's outcome is the failure in its reply, and not an error that the caller's leaving has caused.
+func TestOutcomeOfAStream(t *testing.T) {
+	l := newTestLog(t, Settings{})
+	ctx, hangUp := context.WithCancel(t.Context())
+	defer hangUp()
+	for i, c := range []struct {
+		want   string
+		handle func(grpc.ServerStream) error
+	}{
+		{"there is no such VM", func(s grpc.ServerStream) error {
+			return s.SendMsg(&pb.ReachVMReply{Status: uint32(status.NotFound), Detail: "there is no such VM"})
+		}},
+		{closedByCaller, func(grpc.ServerStream) error { hangUp(); return os.ErrClosed }},
+	} {
+		_ = l.Stream(nil, fakeStream{ctx: ctx}, &grpc.StreamServerInfo{FullMethod: pb.HostControl_ReachVM_FullMethodName}, func(_ any, s grpc.ServerStream) error {
+			return errors.Join(s.RecvMsg(&pb.VMRef{}), c.handle(s))
+		})
+		if got := l.entries("")[2*i+1].Outcome; got != c.want {
+			t.Errorf("%q, want %q", got, c.want)
+		}
 	}
 }
 

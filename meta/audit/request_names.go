@@ -42,6 +42,14 @@ var named = map[protoreflect.Name]bool{
 	"volume": true, "volume_id": true, "snapshot": true, "name": true, "names": true, "host": true, "hosts": true, "store": true,
 	"vm": true, "disk": true, "nic": true, "network": true, "tenant": true, "to": true, "from": true,
 	"like": true, "cuts": true, "changes": true, "add": true, "remove": true, "role": true, "mode": true,
+	"repository": true, "policy": true, "operation": true, "tenants": true,
+}
+
+// namedIn lists further such fields, whose names mean something else in other messages.
+var namedIn = map[protoreflect.FullName]bool{
+	"cairn.v1.CreateTask.task": true, "cairn.v1.Task.kind": true, "cairn.v1.Task.summary": true, "cairn.v1.Task.scope": true,
+	"cairn.v1.TaskScope.read_volumes": true, "cairn.v1.TaskScope.write_volumes": true, "cairn.v1.CancelTask.id": true,
+	"cairn.v1.RevokeKey.key": true, "cairn.v1.PermitKeyRequest.key": true, "cairn.v1.RevokeToken.secret_sha256": true,
 }
 
 func collect(r protoreflect.Message, names *[]string) {
@@ -49,15 +57,19 @@ func collect(r protoreflect.Message, names *[]string) {
 		switch f.Kind() {
 		case protoreflect.MessageKind:
 			collect(v.Message(), names)
-		case protoreflect.BytesKind: // a store id, abbreviated as commands print it
-			*names = append(*names, fmt.Sprintf("%s=%.4x", f.Name(), v.Bytes()))
+		case protoreflect.BytesKind: // a store's id, a public key or a hash, abbreviated as commands print it
+			size := 4
+			if f.Name() == "key" {
+				size = 6
+			}
+			*names = append(*names, fmt.Sprintf("%s=%.*x", f.Name(), size, v.Bytes()))
 		default:
 			*names = append(*names, string(f.Name())+"="+clip(v.String(), nameBytes)) // so that one value cannot displace the others
 		}
 	}
 	r.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		switch {
-		case !named[f.Name()] || f.IsMap() || f.Kind() == protoreflect.BoolKind:
+		case !named[f.Name()] && !namedIn[f.FullName()] || f.IsMap() || f.Kind() == protoreflect.BoolKind:
 		case f.IsList():
 			for i := range v.List().Len() {
 				one(f, v.List().Get(i))
