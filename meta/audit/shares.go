@@ -39,8 +39,8 @@ const (
 	maxAsks      = 16    // kinds of request that are counted separately beyond a share
 )
 
-// A user beyond its share of changes may start one every slowEvery. A call that has waited for
-// slowWait is refused.
+// A user beyond its share of changes may start one every slowEvery on average (see Log.burst). A call
+// that has waited for slowWait is refused.
 const (
 	slowEvery = 500 * time.Millisecond
 	slowWait  = 10 * time.Second
@@ -60,7 +60,7 @@ type share struct {
 	name    string
 	used    [classes]float64 // bytes
 	at      time.Time        // when used was last reduced
-	nextAt  time.Time        // when a slowed caller may start its next change
+	nextAt  time.Time        // when a slowed caller would start its next change if it had no burst
 	repeats map[repeated]int // lines since the last flush, and how often each came again
 	beyond  [classes]map[string]int
 }
@@ -122,6 +122,10 @@ func (g *ledger) exhausted(s *share, c Class) bool { return s.used[c] >= float64
 // record writes a read or an attempt, unless it repeats a recent one or exceeds the share.
 func (g *ledger) record(c Class, e Entry) {
 	s, key := g.share(e), repeated{e, c}
+	if c == Read { // a script that polls has a new connection or process each time
+		key.From, key.Client = withoutPort(e.From), withoutPort(e.Client)
+		key.Process, _, _ = strings.Cut(e.Process, " pid=")
+	}
 	if _, seen := s.repeats[key]; seen {
 		s.repeats[key]++
 		return
@@ -133,6 +137,13 @@ func (g *ledger) record(c Class, e Entry) {
 		s.repeats[key] = 0
 		g.recent++
 	}
+}
+
+func withoutPort(addr string) string {
+	if a, err := netip.ParseAddrPort(addr); err == nil {
+		return a.Addr().String()
+	}
+	return addr
 }
 
 // spend writes an entry if the share allows it, and otherwise counts it.
@@ -236,6 +247,11 @@ func (l *Log) Admit(ctx context.Context, by Entry) error {
 	}
 }
 
+// burst returns how many changes a user beyond its share may make at once, so that a program that has
+// used the share up over weeks is not held up by every batch. Lines of the greatest size then fill an
+// eighth of the excess log.
+func (l *Log) burst() int64 { return l.excess.space / 8 / (4 << 10) }
+
 // turn returns how long a caller must wait before it asks again, or 0 if it may make a change now.
 // A waiting call reserves nothing, so one that gives up costs no turn.
 func (l *Log) turn(by Entry) time.Duration {
@@ -245,11 +261,12 @@ func (l *Log) turn(by Entry) time.Duration {
 	if !l.known.exhausted(s, Change) {
 		return 0
 	}
-	if wait := s.nextAt.Sub(s.at); wait > 0 {
+	ahead := max(0, s.nextAt.Sub(s.at))
+	if wait := ahead - time.Duration(l.burst())*slowEvery; wait > 0 {
 		return wait
 	}
-	s.nextAt = s.at.Add(slowEvery)
-	l.troubles.set("slowed "+s.name, troubleShown, fmt.Sprintf("%s has used up its share of %s, and its changes are being slowed down", s.name, l.cfg.Path),
+	s.nextAt = s.at.Add(ahead + slowEvery)
+	l.troubles.set("slowed "+s.name, troubleShown, fmt.Sprintf("%s has used up its share of %s, and is limited to one change every %v on average", s.name, l.cfg.Path, slowEvery),
 		"look at its lines in "+l.excess.path+"; if they are legitimate, raise audit_max_size")
 	return 0
 }

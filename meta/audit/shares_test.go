@@ -69,6 +69,20 @@ func TestRepeatsAreCounted(t *testing.T) {
 	}
 }
 
+// A script that polls has a new connection or process each time.
+func TestPollingIsCounted(t *testing.T) {
+	l := newTestLog(t, Settings{})
+	for i := range 100 {
+		l.Record(Read, Entry{Who: "user/ann", From: fmt.Sprint("192.0.2.7:", i), Client: fmt.Sprint("[2001:db8::1]:", i)})
+		l.Record(Read, Entry{Who: "local/root", Process: fmt.Sprint("uid=0 pid=", i)})
+	}
+	l.Record(Read, Entry{Who: "user/ann", From: "192.0.2.8:1", Client: "[2001:db8::1]:1"})
+	l.pass(flushEvery)
+	if got := l.entries(""); len(got) != 5 || got[0].From != "192.0.2.7:0" || got[3].Repeats != 99 || got[4].Repeats != 99 || !l.has("", "From:192.0.2.7 ") {
+		t.Errorf("%d lines: %+v", len(got), got[:min(len(got), 5)])
+	}
+}
+
 // Changes beyond the share are written to the excess log. A user is then slowed down, and a host or
 // another user is not.
 func TestChangesBeyondTheShare(t *testing.T) {
@@ -83,6 +97,11 @@ func TestChangesBeyondTheShare(t *testing.T) {
 	}
 	if main, excess := len(l.entries("")), len(l.entries(excessFile)); main+excess != flood+1 || excess == 0 {
 		t.Errorf("%d lines and %d in the excess log", main, excess)
+	}
+	for range l.burst() { // as when a controller creates many volumes at once
+		if err := l.Admit(gone, bob); err != nil {
+			t.Errorf("a change of the first burst: %v", err)
+		}
 	}
 	for range 2 {
 		if err := l.Admit(gone, bob); err != nil {
@@ -133,4 +152,21 @@ func TestStrangersHaveSharesByAddress(t *testing.T) {
 	}
 	l.pass(time.Hour)
 	l.wantTrouble("")
+}
+
+// An NBD client that does not get its turn is disconnected, and adds no line to the excess log.
+func TestSlowedNBDClientIsDisconnected(t *testing.T) {
+	l := newTestLog(t, Settings{MaxBytes: smallLog})
+	e := Entry{Who: "nbd/anonymous"}
+	for i := range 100 {
+		l.Add(bulky(e.Who, i))
+	}
+	s := l.known.share(e)
+	s.nextAt = s.at.Add(time.Hour)
+	client, server := net.Pipe()
+	defer client.Close()
+	l.OpenedExport(server, nil, "db", false, nil)
+	if err := server.SetDeadline(time.Time{}); err == nil || l.has(excessFile, "NBD open") || !l.has("", "has used up its share") {
+		t.Errorf("the connection is open (%v), or its line is in the wrong log", err)
+	}
 }

@@ -208,17 +208,24 @@ func (c *conn) allowed(name string) Access {
 
 // list names the exports this client may open.
 func (c *conn) list() []string {
+	if f := c.s.cfg.Listed; f != nil {
+		f(c.accepted(), c.who.Names)
+	}
 	return slices.DeleteFunc(slices.Clone(c.s.cfg.Exports.List()), func(name string) bool { return c.allowed(name) == AccessNone })
+}
+
+// accepted returns the connection without its TLS layer.
+func (c *conn) accepted() net.Conn {
+	if tc, ok := c.nc.(*tls.Conn); ok {
+		return tc.NetConn()
+	}
+	return c.nc
 }
 
 // report calls Config.Opened.
 func (c *conn) report(export string, readOnly bool, err error) {
-	nc := c.nc
-	if tc, ok := nc.(*tls.Conn); ok {
-		nc = tc.NetConn()
-	}
 	if f := c.s.cfg.Opened; f != nil {
-		f(nc, c.who.Names, export, readOnly, err)
+		f(c.accepted(), c.who.Names, export, readOnly, err)
 	}
 }
 

@@ -53,6 +53,8 @@ type Config struct {
 	// Opened, if set, is called before a client learns that it may use an export, or
 	// why not. nc is its connection, and names are those in its certificate. Only that client waits.
 	Opened func(nc net.Conn, names []string, export string, readOnly bool, err error)
+	// Listed, if set, is likewise called before a client gets the list of exports.
+	Listed func(nc net.Conn, names []string)
 
 	MaxRequests int           // requests in flight per connection (default 1024)
 	MaxBytes    int           // their data (default 64 MiB, at least nbd.MaxPayload)

@@ -99,17 +99,20 @@ func TestAuditLogCoversEveryEntryPoint(t *testing.T) {
 		c, err := nbdclient.Dial(t.Context(), uri, nil)
 		n.must(err)
 		n.must(c.Close())
+		_, err = nbdclient.List(t.Context(), uri, nil)
+		n.must(err)
 	}
 	opened := fmt.Sprintf("nbd/uid-%d||uid=%[1]d pid=%d||NBD open|export=db|done", os.Getuid(), os.Getpid())
+	listed := `nbd/uid-\d+||` + process + "||NBD list||done"
 	open(n.ok("volume", "attach", "db", "--host", "host-1"))
-	wantAudited(t, host, "user/ann|"+peer+"||"+client+"|AttachVolume|.*db.*|done", opened)
+	wantAudited(t, host, "user/ann|"+peer+"||"+client+"|AttachVolume|.*db.*|done", opened, listed)
 	n.ok("volume", "detach", "db")
 
 	service := n.beside("device")
 	defer n.killCommand(n.startCommand("device", "serve", "--service", service))
 	until(t, "the device service runs", func() bool { _, err := os.Stat(filepath.Join(service, "control.sock")); return err == nil })
 	open(n.ok("device", "attach", "db", "--socket", "--service", service))
-	wantAudited(t, filepath.Join(service, audit.File), `local/\w+||`+process+"||AttachDevice|volume=db|done", opened)
+	wantAudited(t, filepath.Join(service, audit.File), `local/\w+||`+process+"||AttachDevice|volume=db|done", opened, listed)
 	wantAudited(t, host, `\w+/[^/]+|`+peer+"|||NBD open|export=db|done")
 
 	n.checkFloodKeepsAuditLines(node, ask)

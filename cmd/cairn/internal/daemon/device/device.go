@@ -121,7 +121,7 @@ func New(cfg Config) (*Service, error) {
 		return nil, err
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	s.nbd = nbdserver.New(nbdserver.Config{Exports: exports{s}, Opened: s.audit.OpenedExport, Log: cfg.Log})
+	s.nbd = nbdserver.New(nbdserver.Config{Exports: exports{s}, Opened: s.audit.OpenedExport, Listed: s.audit.ListedExports, Log: cfg.Log})
 	l, err := nbdserver.Inherited("nbd")
 	if l == nil && err == nil {
 		l, err = nbdserver.ListenUnix(nbdserver.Socket{Path: NBDSocket(cfg.Dir), Mode: cfg.Mode, GID: cfg.GID})
