@@ -86,7 +86,7 @@ func (a *apply) do(cmd *pb.Command) (*pb.Result, error) {
 	return a.doVolume(cmd)
 }
 
-// doVolume calls the handler of a command that changes volumes or snapshots.
+// doVolume calls the handler of a command that changes volumes.
 func (a *apply) doVolume(cmd *pb.Command) (*pb.Result, error) {
 	switch op := cmd.Op.(type) {
 	case *pb.Command_CreateVolume:
@@ -127,6 +127,31 @@ func (a *apply) doVolume(cmd *pb.Command) (*pb.Result, error) {
 		return a.recoverVolume(op.RecoverVolume)
 	case *pb.Command_TrustVolume:
 		return a.trustVolume(op.TrustVolume)
+	case *pb.Command_ChargeChunks:
+		return a.chargeChunks(op.ChargeChunks)
+	case *pb.Command_MoveChunks:
+		return a.moveChunks(op.MoveChunks)
+	case *pb.Command_SetReplicas:
+		return a.setReplicas(op.SetReplicas)
+	case *pb.Command_BeginRekey:
+		if FormatOf(a.kv) >= keysFormat { // before that version it is unknown, as it is to an older node
+			return a.beginRekey(op.BeginRekey)
+		}
+	case *pb.Command_RecordKeys:
+		if FormatOf(a.kv) >= keysFormat {
+			return a.recordKeys(op.RecordKeys)
+		}
+	case *pb.Command_HandOver:
+		return a.handOver(op.HandOver)
+	case *pb.Command_LendVolume:
+		return a.lendVolume(op.LendVolume)
+	}
+	return a.doSnapshot(cmd)
+}
+
+// doSnapshot calls the handler of a command that changes snapshots, layers or clones.
+func (a *apply) doSnapshot(cmd *pb.Command) (*pb.Result, error) {
+	switch op := cmd.Op.(type) {
 	case *pb.Command_PrepareSnapshot:
 		return a.prepareSnapshot(op.PrepareSnapshot)
 	case *pb.Command_NameSnapshots:
@@ -149,26 +174,8 @@ func (a *apply) doVolume(cmd *pb.Command) (*pb.Result, error) {
 		return a.flattenVolume(op.FlattenVolume)
 	case *pb.Command_PruneLayer:
 		return a.pruneLayer(op.PruneLayer)
-	case *pb.Command_ChargeChunks:
-		return a.chargeChunks(op.ChargeChunks)
 	case *pb.Command_KeepLayer:
 		return a.keepLayer(op.KeepLayer)
-	case *pb.Command_MoveChunks:
-		return a.moveChunks(op.MoveChunks)
-	case *pb.Command_SetReplicas:
-		return a.setReplicas(op.SetReplicas)
-	case *pb.Command_BeginRekey:
-		if FormatOf(a.kv) >= keysFormat { // before that version it is unknown, as it is to an older node
-			return a.beginRekey(op.BeginRekey)
-		}
-	case *pb.Command_RecordKeys:
-		if FormatOf(a.kv) >= keysFormat {
-			return a.recordKeys(op.RecordKeys)
-		}
-	case *pb.Command_HandOver:
-		return a.handOver(op.HandOver)
-	case *pb.Command_LendVolume:
-		return a.lendVolume(op.LendVolume)
 	}
 	return nil, status.Errorf(status.Unsupported, "%w: is the client newer than this service?", errNoOp)
 }

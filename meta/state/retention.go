@@ -7,8 +7,10 @@ package state
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -51,13 +53,20 @@ func (a *apply) minimumNs() int64 {
 }
 
 // volumePurgeTime returns when a volume that is deleted now is purged, if the caller asks for keep.
-// The minimum does not apply to a volume that was never handed to a user. A parent outlasts its clones.
+// The minimum does not apply to a volume that is empty, or was never handed to a user. A parent outlasts
+// its clones.
 func (a *apply) volumePurgeTime(v *pb.Volume, keep int64, discard bool) int64 {
 	unused := v.WriterHost == "" && (v.Unfinished || discard && a.now-v.CreatedUnixNs < discardWithinNs)
-	if v.Owner == "" && !unused {
+	if v.Owner == "" && !unused && (v.Origin != nil || a.mayHaveData(v)) {
 		keep = max(keep, a.minimumNs())
 	}
 	return max(a.now+keep, a.afterClones(v), 1)
+}
+
+// mayHaveData reports whether a volume has chunks other than its encryption header. After a restore of
+// the metadata, the stores may have chunks that the map lacks.
+func (a *apply) mayHaveData(v *pb.Volume) bool {
+	return v.RestoredUnixNs > 0 || v.ChunkCount > 1 || v.ChunkCount == 1 && (v.WrappedBy == "" || ChunkAt(a.kv, v.Id, uint32(ids.HeaderChunk)) == nil)
 }
 
 // vmKeepSeconds is volumePurgeTime for a VM.
@@ -70,7 +79,7 @@ func (a *apply) vmKeepSeconds(vm *pb.VM, op *pb.DeleteVM) int64 {
 
 // isProtected reports whether the minimum keeps the caller from having a deleted volume purged early.
 func (a *apply) isProtected(v *pb.Volume) bool {
-	return v.ChunkCount > 0 && a.minimumNs() > 0 && a.now < v.DeletedUnixNs+a.minimumNs()
+	return a.minimumNs() > 0 && a.now < v.DeletedUnixNs+a.minimumNs() && a.mayHaveData(v)
 }
 
 // protectTail returns for how long a shrink can be undone, if the caller asks for keep.
@@ -135,15 +144,33 @@ func (a *apply) awaitClones(v *pb.Volume, due []byte) bool {
 	return true
 }
 
-// leaveToClones frees a snapshot's name, and has it deleted with its last clone. Released CSI drivers
-// ignore snapshots with names of this form.
+// leaveToClones frees a snapshot's name, and has it deleted with its last clone. Released drivers refuse
+// to delete a volume with snapshots: the CSI driver unless their names begin with "csi-base-", and the
+// Cinder driver unless they begin with "clone-".
 func (a *apply) leaveToClones(v *pb.Volume, l *pb.Layer) {
-	name := fmt.Sprintf("csi-base-%040x", l.Id)
-	for n := uint64(l.Id); snapshot(v, name) != nil && snapshot(v, name) != l; name = fmt.Sprintf("csi-base-%040x", n) {
+	form := "clone-base-%d"
+	if strings.HasPrefix(l.Name, "csi-") {
+		form = "csi-base-%040x"
+	}
+	name := fmt.Sprintf(form, l.Id)
+	for n := uint64(l.Id); snapshot(v, name) != nil && snapshot(v, name) != l; name = fmt.Sprintf(form, n) {
 		n += 1 << 32
 	}
 	a.event("snapshot %s of %s deleted: its data stays as %s until its deleted clones are purged", l.Name, v.Name, name)
 	l.Name, l.Owner = name, OwnerClone
+}
+
+// leaveCloneBase is dropCloneBase for a clone that the minimum keeps. The CSI driver derives the
+// snapshot's name from the clone's, and would give the next clone of that name this snapshot's old data.
+func (a *apply) leaveCloneBase(o *pb.Origin) {
+	v := VolumeByID(a.kv, o.GetVolumeId())
+	if v == nil || v.RestoredUnixNs > 0 {
+		return
+	}
+	if l := layer(v, o.Layer); l != nil && OwnerOf(l) == OwnerClone && len(l.Holds) == 0 && a.onlyKeptClones(v, l) {
+		a.leaveToClones(v, l)
+		put(a.kv, key(tVolume, v.Id), v)
+	}
 }
 
 // checkParentLives refuses to undelete a clone whose parent is deleted.

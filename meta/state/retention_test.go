@@ -1,8 +1,10 @@
 package state
 
 import (
+	"strings"
 	"testing"
 
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -47,7 +49,7 @@ func TestMinimumRetentionBindsAllButAdministrators(t *testing.T) {
 	c.keptUntil(1, 0)
 	c.rejected(commandOf(&pb.SetRetention{MinimumSeconds: -1}), status.Invalid)
 	c.ok(commandOf(&pb.SetRetention{}))
-	c.ok(create("w"))
+	c.ok(detachOf(c.filled("w", 1)))
 	c.ok(byOperator(removeVolume("w", 0)))
 	c.keptUntil(2, 0)
 }
@@ -57,7 +59,7 @@ func TestUpgradedClusterHasNoMinimumRetention(t *testing.T) {
 	c.raise(6)
 	c.rejected(commandOf(&pb.SetRetention{MinimumSeconds: 60}), status.Unsupported)
 	c.raise(Format)
-	c.ok(create("v"))
+	c.ok(detachOf(c.filled("v", 1)))
 	c.ok(byOperator(removeVolume("v", 0)))
 	c.keptUntil(1, 0)
 }
@@ -68,9 +70,10 @@ func TestKeptCloneDoesNotHoldUpItsParent(t *testing.T) {
 	c.ok(cloneOf("v", "s", "w"))
 	c.ok(byOperator(removeVolume("w", 0)))
 	c.ok(byOperator(deleteSnap("v", "s")))
-	if v := c.volume("v"); snapshot(v, "s") != nil || CountSnapshots(v).Clones != 1 || !cloneName.MatchString(layer(v, 0).Name) {
+	if v := c.volume("v"); snapshot(v, "s") != nil || CountSnapshots(v).Clones != 1 || layer(v, 0).Name != "clone-base-0" { // which Cinder's driver ignores
 		t.Fatalf("the parent has %v", v.Layers)
 	}
+	c.rejected(deleteSnap("v", "clone-base-0"), status.Held, "cairn volume purge id:2")
 	c.ok(removeVolume("v", 0)) // not even an administrator destroys the clone unawares
 	c.rejected(commandOf(&pb.PurgeVolume{Volume: "v"}), status.Held, "cairn volume purge id:2")
 	c.rejected(undelete("w", ""), status.Held, "cairn volume undelete id:1")
@@ -83,6 +86,53 @@ func TestKeptCloneDoesNotHoldUpItsParent(t *testing.T) {
 	c.keptUntil(1, 0)
 	c.keptUntil(2, 0)
 	c.audit()
+}
+
+// The CSI driver names the snapshot for a clone after the clone, and uses one that exists already.
+func TestKeptCloneFreesTheNameOfItsOwnSnapshot(t *testing.T) {
+	c := newCluster(t)
+	c.raise(Format)
+	c.filled("v", 1)
+	base := "csi-base-" + strings.Repeat("a", 40)
+	c.snap("v", base)
+	c.ok(cloneOf("v", base, "w"))
+	c.ok(byOperator(removeVolume("w", 0)))
+	if v := c.volume("v"); snapshot(v, base) != nil || !cloneName.MatchString(layer(v, 0).Name) {
+		t.Fatalf("the parent has %v", v.Layers)
+	}
+	c.tick(oneDay)
+	if n := CountSnapshots(c.volume("v")); n.Clones != 0 {
+		t.Errorf("after the purge, the parent has %+v", n)
+	}
+	c.audit()
+}
+
+// A volume of a wrong size, or the empty one that Cinder replaces with an import, frees its quota at once.
+func TestMinimumRetentionKeepsOnlyVolumesWithData(t *testing.T) {
+	header := uint32(ids.HeaderChunk)
+	for name, x := range map[string]struct {
+		chunks   []uint32
+		restored int64
+		kept     bool
+	}{
+		"empty":           {},
+		"header":          {chunks: []uint32{header}},
+		"data":            {chunks: []uint32{0}, kept: true},
+		"header and data": {chunks: []uint32{0, header}, kept: true},
+		"restored":        {restored: 1, kept: true},
+	} {
+		c := newCluster(t)
+		c.raise(Format)
+		v := c.ok(create("v")).Volume
+		v.WrappedBy, v.ChunkCount, v.RestoredUnixNs = defaultKey, uint64(len(x.chunks)), x.restored
+		put(c.kv, key(tVolume, v.Id), v)
+		for _, index := range x.chunks {
+			put(c.kv, key(tChunk, v.Id, index), &pb.Chunk{Index: index, Id: 1})
+		}
+		if res := c.ok(byOperator(removeVolume("v", 0))); (VolumeByID(c.kv, v.Id) != nil) != x.kept {
+			t.Errorf("%s: the deletion gives %v", name, res)
+		}
+	}
 }
 
 func TestParentIsPurgedAfterItsPostponedClone(t *testing.T) {
@@ -139,10 +189,21 @@ func TestMinimumRetentionKeepsDiscardedTail(t *testing.T) {
 	c.ok(byOperator(undoShrink("v", true)))
 }
 
+// imported creates a volume and writes to it as a command does, and returns its id.
+func (c *cluster) imported(create *pb.Command) uint64 {
+	c.t.Helper()
+	borrow := attach(c.ok(create).Volume.Name, "host-1", false)
+	borrow.GetAttach().Borrow, borrow.GetAttach().Task = true, create.Task
+	v := c.ok(borrow).Volume
+	c.ok(allocate(v, v.Epoch, 0))
+	c.ok(detachOf(v))
+	return v.Id
+}
+
 func TestTemporaryVolumesAreNotRetained(t *testing.T) {
 	c := newTaskCluster(t)
 	part := func(name string) uint64 {
-		return c.ok(commandOf(&pb.CreateVolume{Name: name, SizeBytes: 1 << 20, Tags: map[string]string{PartOfTag: "disk"}})).Volume.Id
+		return c.imported(commandOf(&pb.CreateVolume{Name: name, SizeBytes: 1 << 20, Replicas: 3, Tags: map[string]string{PartOfTag: "disk"}}))
 	}
 	failed, done := part("failed.part"), part("disk.part")
 	c.ok(byOperator(removeVolume("failed.part", 0)))
@@ -151,11 +212,11 @@ func TestTemporaryVolumesAreNotRetained(t *testing.T) {
 	if !c.ok(byOperator(removeVolume("disk", 0))).Volume.Prolonged {
 		t.Errorf("the finished import %d is not kept", done)
 	}
-	fresh := c.ok(create("fresh")).Volume.Id
+	fresh := c.imported(create("fresh"))
 	c.ok(byOperator(commandOf(&pb.DeleteVolume{Volume: "fresh", Discard: true})))
 	c.keptUntil(fresh, 0)
 	attempt := c.runTask(&pb.TaskScope{Creates: true})
-	scratch := c.ok(byOperator(sentBy(attempt, create("scratch")))).Volume.Id
+	scratch := c.imported(byOperator(sentBy(attempt, create("scratch"))))
 	c.ok(byOperator(sentBy(attempt, removeVolume("scratch", 0))))
 	c.keptUntil(scratch, 0)
 }

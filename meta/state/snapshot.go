@@ -183,7 +183,7 @@ func (a *apply) deleteSnapshot(op *pb.DeleteSnapshot) (*pb.Result, error) {
 		return nil, err
 	}
 	names := a.clonesOf(v, l)
-	if len(names) > 0 && !a.onlyKeptClones(v, l) {
+	if len(names) > 0 && (OwnerOf(l) == OwnerClone || !a.onlyKeptClones(v, l)) { // the former is left to its clones already
 		return nil, status.Errorf(status.Held, "snapshot %s of volume %s has clones that read from it: %s: flatten or remove them first", op.Name, v.Name, listed(names))
 	}
 	if err := CheckNotHeld(v, l); err != nil {

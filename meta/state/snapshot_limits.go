@@ -111,7 +111,7 @@ func (a *apply) checkShare(v *pb.Volume, owner string, layers int) error {
 		return status.Errorf(status.TooBig, "volume %s has reached the limit of %d snapshots: delete some with `cairn snapshot rm`", v.Name, MaxSnapshots)
 	case owner == OwnerClone && n.Clones >= MaxCloneSnapshots:
 		return status.Errorf(status.TooBig, "volume %s has reached the limit of %d clones that each have their own snapshot: "+
-			"flatten or remove some, or clone one snapshot repeatedly", v.Name, MaxCloneSnapshots)
+			"flatten or remove some (deleted ones count until they are purged), or clone one snapshot repeatedly", v.Name, MaxCloneSnapshots)
 	}
 	return a.checkLayerRoom(v, layers, owner != "" && owner != OwnerClone)
 }

@@ -76,6 +76,11 @@ func NeedsFormat(cmd *pb.Command) uint32 {
 	if cmd.GetUpdateSnapshot() != nil || len(cmd.GetNameSnapshots().GetHolds()) > 0 {
 		return ownersFormat
 	}
+	return formatOfKind(cmd)
+}
+
+// formatOfKind is the part of NeedsFormat that goes by the kind of command.
+func formatOfKind(cmd *pb.Command) uint32 {
 	switch cmd.Op.(type) {
 	case *pb.Command_BeginRekey, *pb.Command_RecordKeys:
 		return keysFormat

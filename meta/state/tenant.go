@@ -142,7 +142,8 @@ func checkStorage(t *pb.Tenant, moreLogical, morePhysical uint64) error {
 			"or shrink volumes, or raise the quota with `cairn tenant set`", tenant, ids.FormatSize(t.LogicalBytes+moreLogical), ids.FormatSize(q), ids.FormatSize(t.DeletedBytes))
 	}
 	if q := t.PhysicalQuotaBytes; q > 0 && morePhysical > 0 && t.PhysicalBytes+morePhysical > q {
-		return status.Errorf(status.NoSpace, "tenant %s would use %s including replicas, over its quota of %s: remove volumes, or raise the quota with `cairn tenant set`", tenant, ids.FormatSize(t.PhysicalBytes+morePhysical), ids.FormatSize(q))
+		return status.Errorf(status.NoSpace, "tenant %s would use %s including replicas, over its quota of %s (deleted volumes count until "+
+			"they are purged): remove volumes, or raise the quota with `cairn tenant set`", tenant, ids.FormatSize(t.PhysicalBytes+morePhysical), ids.FormatSize(q))
 	}
 	return nil
 }

@@ -111,17 +111,7 @@ const oversizeFormat = 7
 // create creates a volume for each name. It creates either all of them or none.
 func (a *apply) create(op *pb.CreateVolume, names []string) ([]*pb.Volume, error) {
 	n := uint64(len(names))
-	seen := make(map[string]bool, n)
-	for _, name := range names {
-		switch {
-		case !validName(name):
-			return nil, badName("volume", name)
-		case seen[name]:
-			return nil, status.Errorf(status.Invalid, "volume %s is listed twice", name)
-		}
-		seen[name] = true
-	}
-	if err := checkSize(op.SizeBytes); err != nil {
+	if err := cmp.Or(checkNewNames(names), checkSize(op.SizeBytes)); err != nil {
 		return nil, err
 	}
 	wrappedBy, err := a.keyForNew(op.Tenant, op.WrappedBy)
@@ -189,6 +179,20 @@ func (a *apply) create(op *pb.CreateVolume, names []string) ([]*pb.Volume, error
 		made = append(made, v)
 	}
 	return made, nil
+}
+
+func checkNewNames(names []string) error {
+	seen := make(map[string]bool, len(names))
+	for _, name := range names {
+		switch {
+		case !validName(name):
+			return badName("volume", name)
+		case seen[name]:
+			return status.Errorf(status.Invalid, "volume %s is listed twice", name)
+		}
+		seen[name] = true
+	}
+	return nil
 }
 
 func (a *apply) renameVolume(op *pb.RenameVolume) (*pb.Result, error) {

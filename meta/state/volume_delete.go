@@ -95,6 +95,9 @@ func (a *apply) deleteVolume(op *pb.DeleteVolume) (*pb.Result, error) {
 	v.DeletedUnixNs, v.PurgeUnixNs = max(a.now, 1), a.volumePurgeTime(v, keep, op.Discard)
 	v.Prolonged = v.PurgeUnixNs > max(a.now+keep, 1)
 	put(a.kv, key(tVolume, v.Id), v)
+	if v.Prolonged {
+		a.leaveCloneBase(v.Origin)
+	}
 	if keep > 0 || v.Prolonged {
 		a.kv.Set(key(tDue, uint64(v.PurgeUnixNs), v.Id), []byte{})
 		a.event("volume %s removed: it can be undeleted until %s as id:%d", v.Name, stamp(v.PurgeUnixNs), v.Id)
