@@ -140,3 +140,29 @@ func (k *kubernetes) interruptedClone(t *testing.T) {
 		t.Errorf("the same request returned volumes %s and %s", first, second)
 	}
 }
+
+// repeatedClone checks that a clone has its source's present data, although the minimum undelete period
+// keeps an earlier clone of the same name. The kept clones must not hold up the source's deletion.
+func (k *kubernetes) repeatedClone(t *testing.T) {
+	source := k.claim(t, "source", nil, nil)
+	from := &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Volume{Volume: &csi.VolumeContentSource_VolumeSource{VolumeId: source}}}
+	remove := func(id string) {
+		if _, err := csi.NewControllerClient(k.conn).DeleteVolume(t.Context(), &csi.DeleteVolumeRequest{VolumeId: id}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	first := k.claim(t, "again", nil, from)
+	remove(first)
+	second := k.claim(t, "again", nil, from)
+	var v health.Volume
+	if err := json.Unmarshal(k.cairn(t, "volume", "show", "id:"+source, "-o", "json"), &v); err != nil {
+		t.Fatal(err)
+	}
+	if len(v.Snapshots) != 2 {
+		t.Errorf("two clones that were made at different times have the snapshots %v", v.Snapshots)
+	}
+	remove(second)
+	remove(source)
+	k.cairn(t, "volume", "undelete", "id:"+source)
+	k.cairn(t, "volume", "undelete", "id:"+first)
+}

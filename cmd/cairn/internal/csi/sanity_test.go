@@ -43,7 +43,8 @@ func TestSanityOfController(t *testing.T) {
 	})
 	serve(t, dir, filepath.Join(dir, "control.sock"), "device", "serve", "--service", dir, "--dir", c.Dir())
 	socket := filepath.Join(dir, "csi.sock")
-	serve(t, dir, socket, "csi", "--controller", "--node", "here", "--service", dir, "--endpoint", "unix://"+socket, "--dir", c.Dir())
+	logInAsOperator(t, c, dir)
+	serve(t, dir, socket, "csi", "--controller", "--node", "here", "--service", dir, "--endpoint", "unix://"+socket)
 
 	cfg := sanity.NewTestConfig()
 	cfg.TargetPath, cfg.StagingPath = filepath.Join(dir, "target"), filepath.Join(dir, "staging")
@@ -60,6 +61,26 @@ func TestSanityOfController(t *testing.T) {
 	t.Run("class of a clone", k.cloneUsesOwnClass)
 	t.Run("interrupted clone", k.interruptedClone)
 	t.Run("handle of a deleted volume", k.deletedHandle)
+	t.Run("clone under the name of a deleted one", k.repeatedClone)
+}
+
+// commandAt returns a command of the user whose home directory is dir.
+func commandAt(t *testing.T, dir string, args ...string) *exec.Cmd {
+	cmd := exec.Command(testenv.Binary(t), args...)
+	cmd.Env = append(os.Environ(), "HOME="+dir, "XDG_CONFIG_HOME=")
+	return cmd
+}
+
+// logInAsOperator gives the controller the role that the manual does, which the minimum undelete period binds.
+func logInAsOperator(t *testing.T, c *cluster.Cluster, dir string) {
+	t.Helper()
+	token, err := c.Cairn(t.Context(), "user", "add", "kubernetes", "--role", "operator")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if out, err := commandAt(t, dir, "login", strings.TrimSpace(token)).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
 }
 
 // serve runs cairn until the test ends, and returns once it listens on socket.
@@ -69,7 +90,7 @@ func serve(t *testing.T, dir, socket string, args ...string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.Command(testenv.Binary(t), args...)
+	cmd := commandAt(t, dir, args...)
 	cmd.Stdout, cmd.Stderr = log, log
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
