@@ -88,8 +88,28 @@ func (g *Gateway) Show(ctx context.Context, name string) (*Volume, error) {
 	return v, err
 }
 
+// CheckView refuses the name VOLUME@SNAPSHOT if the view of that name shows another volume. A view
+// keeps its name when its volume is renamed, and the old name may since belong to another tenant.
+func (g *Gateway) CheckView(ctx context.Context, name string) error {
+	g.mu.Lock()
+	v := g.shown[name]
+	g.mu.Unlock()
+	if v == nil || v.State() == volume.Ended {
+		return nil
+	}
+	base, _ := ids.ParseName(name)
+	rep, err := g.cfg.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volume{Volume: base}})
+	if err == nil && (len(rep.Volumes) != 1 || rep.Volumes[0].Id != uint64(v.id)) {
+		return status.Errorf(status.Conflict, "a snapshot of an earlier volume named %s is still attached as %s: detach it with `cairn volume detach %[2]s`", base, name)
+	}
+	return err
+}
+
 // show opens a view for loan l or, if l is nil, to keep it.
 func (g *Gateway) show(ctx context.Context, name string, l *Loan) (*Volume, error) {
+	if err := g.CheckView(ctx, name); err != nil {
+		return nil, err
+	}
 	g.mu.Lock()
 	v, n, closed := g.shown[name], len(g.shown), g.closed
 	there := v != nil && v.State() != volume.Ended

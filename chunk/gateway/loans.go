@@ -119,6 +119,13 @@ func (g *Gateway) Lent(l *Loan) bool {
 	return g.volumes[l.name] == l.Volume || g.shown[l.name] == l.Volume
 }
 
+// Kept reports whether a loan's volume is also attached for a VM or a client.
+func (g *Gateway) Kept(l *Loan) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return l.kept
+}
+
 // reserve blocks attaches of v on this host while v is being released. They wait until free is
 // called, and then start over. reserve returns nil if the volume is still needed.
 func (g *Gateway) reserve(v *Volume, loans bool) (free func()) {

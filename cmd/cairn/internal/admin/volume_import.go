@@ -184,7 +184,7 @@ func (s VolumeService) fillVolume(ctx context.Context, op *pb.CreateVolume, f fu
 		return s.finishFilling(ctx, id, op.Name, name)
 	case errors.Is(err, errReplaced):
 		return err
-	case tagged && (ctx.Err() != nil || k == status.Unavailable || k == status.Timeout):
+	case tagged && (ctx.Err() != nil || k == status.Unavailable || k == status.Timeout || k == status.Held):
 		return fmt.Errorf("%w; the partial data is kept in volume %s: run the same command to resume; %s", err, op.Name, discardHint(op.Name))
 	}
 	return errors.Join(fullPool(name, op.Tenant, err), s.discardVolume(byID(id)))

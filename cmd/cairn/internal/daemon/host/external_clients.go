@@ -109,6 +109,9 @@ func (o *externalClients) authorize(who keyring.Peer, r *pb.AttachVolumeRequest)
 		if err := o.h.checkTenant(ctx, tenant, r); err != nil {
 			return err
 		}
+		if err := o.h.gw.CheckView(ctx, r.Volume); err != nil {
+			return err
+		}
 	}
 	if ids.IsSnapshot(r.Volume) || r.Ticket != "" {
 		return nil

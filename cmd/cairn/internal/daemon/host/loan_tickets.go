@@ -59,6 +59,9 @@ func (o *externalClients) redeem(c *externalConn, who keyring.Peer, r *pb.Attach
 	if t == nil || t.caller != who.Name || t.volume != r.Volume {
 		return nil, status.Errorf(status.Permission, "you have not borrowed volume %.130q from this host, or have returned it: run the command again", r.Volume)
 	}
+	if t.access == nbdserver.AccessFull && o.h.gw.Kept(t.loan) {
+		return nil, status.Errorf(status.Held, "volume %s is attached for a VM or a client, so a command cannot write to it: detach it with `cairn volume detach %[1]s`", t.volume)
+	}
 	stop := context.AfterFunc(t.ctx, func() { _ = c.NetConn().Close() }) // it may be closed already
 	go func() {
 		<-c.ended

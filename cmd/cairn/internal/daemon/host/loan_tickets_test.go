@@ -3,6 +3,7 @@ package host
 import (
 	"bytes"
 	"errors"
+	"slices"
 	"testing"
 	"time"
 
@@ -114,6 +115,9 @@ func TestTicketOpensOneVolumeForOneCallerWhileItIsBorrowed(t *testing.T) {
 	}
 	bob.open(h, "acme.bob", ticket, status.Permission)
 
+	checkTicketIsNoSecondWriter(t, root, bob)
+	checkViewOfRenamedVolume(t, root, bob)
+
 	h, ticket, _ = ann.borrow("acme.bob", false)
 	dev = ann.open(h, "acme.bob", ticket, status.OK)
 	if _, err := dev.WriteAt(got, 0); err == nil {
@@ -129,4 +133,54 @@ func TestTicketOpensOneVolumeForOneCallerWhileItIsBorrowed(t *testing.T) {
 		_, err := dev.ReadAt(got, 0)
 		return err != nil
 	})
+}
+
+func checkTicketIsNoSecondWriter(t *testing.T, root *admin.Session, bob borrower) {
+	if _, _, err := root.Volumes().AttachOn(t.Context(), "acme.ann", "", false, false); err != nil {
+		t.Fatal(err)
+	}
+	for write, want := range map[bool]status.Kind{true: status.Held, false: status.OK} {
+		h, ticket, end := bob.borrow("acme.ann", write)
+		bob.open(h, "acme.ann", ticket, want)
+		end()
+	}
+}
+
+// A snapshot of zeta's volume stays attached while the volume is renamed and acme gets its name.
+func checkViewOfRenamedVolume(t *testing.T, root *admin.Session, bob borrower) {
+	ctx := t.Context()
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	create := func(tenant string) {
+		_, err := root.Volumes().Create(ctx, admin.CreateVolume{Name: "db", SizeBytes: 1 << 20, Replicas: 2, Tenant: tenant})
+		must(err)
+		_, err = root.Snapshots().CreateOwned(ctx, "s", []string{"db"}, "")
+		must(err)
+	}
+	attach := func(host string) error {
+		_, err := client.OnHost(ctx, root.Meta, host, pb.HostControlClient.AttachVolume, &pb.AttachVolumeRequest{Volume: "db@s"})
+		return err
+	}
+	hosts, err := root.Meta.Hosts(ctx)
+	must(err)
+	aliases, err := bob.meta.Hosts(ctx)
+	must(err)
+	h := hosts[0].Host
+	alias := aliases[slices.IndexFunc(aliases, func(a *pb.HostState) bool { return a.Host.ControlAddr == h.ControlAddr })].Host
+	create("zeta")
+	must(attach(h.Name))
+	must(root.Do(ctx, &pb.Command{Op: &pb.Command_RenameVolume{RenameVolume: &pb.RenameVolume{Volume: "db", Name: "zeta.db"}}}))
+	create("acme")
+
+	bob.open(alias, "db@s", "", status.Conflict)
+	if err := attach(h.Name); status.Of(err) != status.Conflict {
+		t.Errorf("attaching the new volume's snapshot: %v", err)
+	}
+	must(root.Volumes().Detach(ctx, "db@s", false))
+	must(attach(h.Name))
+	bob.open(alias, "db@s", "", status.OK)
 }
