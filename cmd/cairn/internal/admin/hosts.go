@@ -30,9 +30,6 @@ type HostCopy struct {
 
 // Show returns a host with its attached volumes, VMs and replicas.
 func (s HostService) Show(ctx context.Context, name string) (*HostDetail, error) {
-	if s.Meta.ForTenant() { // the host would seem to have no stores and no capacity
-		return nil, status.Errorf(status.Permission, "tenant users cannot see the details of hosts: ask a cluster administrator")
-	}
 	h, err := s.Meta.Host(ctx, name)
 	if err != nil {
 		return nil, err

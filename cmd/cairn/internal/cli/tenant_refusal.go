@@ -3,6 +3,7 @@
 package cli
 
 import (
+	"os"
 	"slices"
 	"strings"
 
@@ -15,7 +16,7 @@ import (
 // notForTenants lists those commands, by group. The cluster enforces the rights itself, but it does
 // so partly by hiding things, and a command would conclude that they are missing or unreachable.
 var notForTenants = map[string][]string{
-	"host":    {"add", "ban", "drain", "maintenance", "resume", "rm", "show", "token", "witnesses"},
+	"host":    {"add", "ban", "drain", "maintenance", "resume", "rm", "token", "witnesses"},
 	"key":     {"adopt", "ls"},
 	"meta":    {"add", "backup", "ls", "remove", "token"},
 	"net":     {"show"},
@@ -34,11 +35,19 @@ func refuseTenants(c *command.Cluster, root *cobra.Command) {
 			return
 		}
 		cmd.RunE = func(cmd *cobra.Command, args []string) error {
-			probe := *c // Login may select a cluster
-			if l, err := probe.Login(); err == nil && l.Tenant() != "" {
+			if group == "store" && (verb == "verify" || verb == "grow") && isFile(args[0]) { // needs no cluster
+				return run(cmd, args)
+			}
+			probe := *c // SavedLogin may select a cluster
+			if l, err := probe.SavedLogin(); err == nil && l.Tenant() != "" {
 				return status.Errorf(status.Permission, "tenant users cannot run `%s`, which concerns the cluster's machines: ask a cluster administrator", cmd.CommandPath())
 			}
 			return run(cmd, args)
 		}
 	})
+}
+
+func isFile(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
 }

@@ -91,7 +91,7 @@ func checkSharedImages(t *testing.T, n *localCluster, bob func(...string) result
 
 // What is hidden from a tenant is not reported as missing, silent or outdated.
 func checkTenantIsNotMisled(t *testing.T, bob func(...string) result, ok func(...string) string) {
-	for _, line := range []string{"net show", "route ls", "meta ls", "store ls", "store show 00", "key ls", "host show h1", "host witnesses", "host drain h1", "upgrade --dry-run"} {
+	for _, line := range []string{"net show", "route ls", "meta ls", "store ls", "store show 00", "key ls", "host witnesses", "host drain h1", "upgrade --dry-run"} {
 		r := bob(strings.Fields(line)...)
 		if r.status != exitFailed || r.out != "" || strings.Contains(r.err, "\n") || !strings.Contains(r.err, "administrator") {
 			t.Errorf("cairn %s: status %d: %s %s", line, r.status, r.out, r.err)
@@ -99,6 +99,14 @@ func checkTenantIsNotMisled(t *testing.T, bob func(...string) result, ok func(..
 	}
 	if out := ok("host", "ls"); strings.Contains(out, "0 B") {
 		t.Errorf("cairn host ls: %s", out)
+	}
+	if out := ok("host", "show", "h1"); !strings.Contains(out, "acme.in") || strings.Contains(out, "0 B") {
+		t.Errorf("cairn host show: %s", out)
+	}
+	file := filepath.Join(t.TempDir(), "store")
+	randomFile(t, file)
+	if r := bob("store", "verify", file); !strings.Contains(r.err, "holds no cairn store") {
+		t.Errorf("a local file is not examined: %s", r.err)
 	}
 	if out := ok("volume", "xml", "acme.v"); !strings.Contains(out, "nbd.sock") {
 		t.Errorf("cairn volume xml: %s", out)

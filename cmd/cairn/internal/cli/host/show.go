@@ -41,12 +41,21 @@ func hostListCommand(c *command.Cluster) *cobra.Command {
 	})
 }
 
-func hostRows(d *admin.HostDetail) [][]string {
+// machineRows describes the machine of a host.
+func machineRows(d *admin.HostDetail) [][]string {
 	rows := [][]string{{"host", d.Name}, {"state", health.Seen(d.Host)}, {"labels", units.Dash(health.FormatTags(d.Labels))},
 		{"addresses", fmt.Sprintf("data %s, control %s", d.Data, d.Control)}, {"VM capacity", fmt.Sprintf("%d CPUs, %s", d.CPUs, ids.FormatSize(d.Memory))}}
 	rows = append(rows, d.Platform.Rows()...)
 	for _, st := range d.Stores {
 		rows = append(rows, []string{"store " + st.ID[:8], fmt.Sprintf("%s: %s used of %s; %s", st.State, ids.FormatSize(st.Used), ids.FormatSize(st.Capacity), st.Label())})
+	}
+	return rows
+}
+
+func hostRows(d *admin.HostDetail, forTenant bool) [][]string {
+	rows := machineRows(d)
+	if forTenant { // the rest is hidden from them
+		rows = [][]string{{"host", d.Name}, {"state", health.Seen(d.Host)}, {"addresses", "control " + d.Control}}
 	}
 	rows = append(rows, []string{"attached", units.Dash(strings.Join(d.Volumes, " "))}, []string{"VMs", units.Dash(strings.Join(d.VMs, " "))})
 	for _, w := range d.Departures {
@@ -77,7 +86,7 @@ func hostShowCommand(c *command.Cluster) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return out.Show(d, nil, hostRows(d))
+			return out.Show(d, nil, hostRows(d, s.Meta.ForTenant()))
 		}),
 	})
 	cmd.Flags().BoolVar(&lost, "if-lost", false, "show how many replicas each volume would have left if this host failed now")
