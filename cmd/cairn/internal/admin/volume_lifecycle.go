@@ -183,7 +183,7 @@ func (s VolumeService) Remove(ctx context.Context, name string, keep time.Durati
 	if err == nil && (keep > 0 || res.Volume.Prolonged) {
 		why := ""
 		if res.Volume.Prolonged {
-			why = keptLonger
+			why = keptLonger + ", and uses space and quota unless an administrator purges it"
 		}
 		s.Say("volume %s has been removed; you can restore it with `cairn volume undelete id:%d` until %s%s", name, res.Volume.Id, units.Time(res.Volume.PurgeUnixNs), why)
 	}
