@@ -14,7 +14,7 @@ import (
 
 const (
 	turnMax  = 256 // commands per turn
-	theQueue = "the queue"
+	theQueue = state.QueueName
 )
 
 // Queue runs one scheduling turn for the waiting VMs. A bind that lost a race is planned again in

@@ -10,25 +10,37 @@ import (
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
-// LeaderName is the author of the events that the cluster logs by itself.
-const LeaderName = "the metadata leader"
+// The authors of the events that the cluster logs by itself.
+const (
+	LeaderName = "the metadata leader"
+	QueueName  = "the queue" // the leader, when it places VMs and chunks
+)
 
 // Refusals are a history of their own, so that a caller's mistakes do not displace what it has done.
 var (
-	doneEvents    = sharedList{name: "d", perCaller: KeptEvents, perTenant: 2_000, total: 50_000}
-	refusedEvents = sharedList{name: "r", perCaller: KeptRefusals, perTenant: 200, total: 5_000}
+	doneEvents = sharedHistory{
+		tenants: sharedList{name: "D", each: 2_000, total: 100_000},
+		others:  sharedList{name: "d", each: KeptEvents, total: 50_000},
+	}
+	refusedEvents = sharedHistory{
+		tenants: sharedList{name: "R", each: 200, total: 10_000},
+		others:  sharedList{name: "r", each: KeptRefusals, total: 5_000},
+	}
 )
+
+func eventList(share string, refused bool) sharedList {
+	if refused {
+		return refusedEvents.listOf(share)
+	}
+	return doneEvents.listOf(share)
+}
 
 // shareEvent adds the event that was just logged to a share, and deletes the one that it displaces.
 func (a *apply) shareEvent(e *pb.Event, share string, refused bool) {
 	if !eventsAreShared(a.kv) {
 		a.shareEarlierEvents(e.Seq)
 	}
-	h := doneEvents
-	if refused {
-		h = refusedEvents
-	}
-	if old := h.add(a.kv, share, e.Seq); old != 0 {
+	if old := eventList(share, refused).add(a.kv, share, e.Seq); old != 0 {
 		a.kv.Delete(key(tEvent, old))
 	}
 }
@@ -39,7 +51,8 @@ func eventsAreShared(kv KV) bool { return kv.Get(sharedEventsKey) != nil }
 var sharedEventsKey = key(tMeta, "shared-events")
 
 // shareEarlierEvents gives the events of earlier state versions to shares. It runs once. Only a
-// tenant's users can be recognized in them; all other events form one share.
+// tenant's users can be recognized in them. All other events form one share, together with those for
+// which a tenant's share has no room, so that none is lost.
 func (a *apply) shareEarlierEvents(before uint64) {
 	a.kv.Set(sharedEventsKey, []byte{1})
 	refused := map[uint64]bool{}
@@ -50,13 +63,23 @@ func (a *apply) shareEarlierEvents(before uint64) {
 	a.kv.Delete(doneKey)
 	events := Events(a.kv, 0, 0)
 	removed := removedTenants(events)
-	for _, e := range events {
-		share := "earlier"
+	type queue struct {
+		share   string
+		refused bool
+	}
+	taken, shares := map[queue]uint64{}, make([]string, len(events))
+	for i, e := range slices.Backward(events) {
+		shares[i] = "earlier"
 		if tenant, _, is := strings.Cut(e.Who, "/"); is && e.Seq > removed[tenant] && a.kv.Get(key(tTenant, tenant)) != nil {
-			share = tenantShare(a.kv, tenant)
+			q := queue{tenantShare(a.kv, tenant), refused[e.Seq]}
+			if taken[q]++; taken[q] <= eventList(q.share, q.refused).each {
+				shares[i] = q.share
+			}
 		}
+	}
+	for i, e := range events {
 		if e.Seq < before {
-			a.shareEvent(e, share, refused[e.Seq])
+			a.shareEvent(e, shares[i], refused[e.Seq])
 		}
 	}
 }
@@ -83,7 +106,7 @@ func (a *apply) byMachine() bool {
 	if owner := a.cmd.GetOwner(); owner != "" {
 		return !IsPerson(owner)
 	}
-	return a.who == LeaderName
+	return a.who == LeaderName || a.who == QueueName
 }
 
 // subjectTenant returns the tenant of the volume or VM that a command names, or "".
@@ -101,8 +124,28 @@ func subjectTenant(kv KV, cmd *pb.Command) string {
 		return VMByName(kv, op.GetVm()).GetNeeds().GetTenant()
 	case *pb.PutVM:
 		return op.GetVm().GetNeeds().GetTenant()
+	case *pb.Note:
+		if rest, is := strings.CutPrefix(op.What, volumeNotePrefix); is {
+			name, _, _ := strings.Cut(rest, ": ")
+			name, _, _ = strings.Cut(name, "@")
+			return VolumeByName(kv, name).GetTenant()
+		}
 	}
 	return ""
+}
+
+const volumeNotePrefix = "volume "
+
+// VolumeNote returns a host's note about a volume or snapshot. It counts for the volume's tenant.
+func VolumeNote(volume, text string) *pb.Note {
+	return &pb.Note{What: volumeNotePrefix + volume + ": " + text}
+}
+
+// eventFor is event for something that a tenant, unless it is "", can make the leader do.
+func (a *apply) eventFor(tenant, format string, args ...any) {
+	of := *a
+	of.onBehalfOf = tenant
+	of.event(format, args...)
 }
 
 // taskEvent logs an event about a task, in the task's share unless a user has caused it.
@@ -170,7 +213,7 @@ func (s scope) events(q *pb.Events) (out []*pb.Event) {
 func (s scope) eventNumbers() (seqs []uint64) {
 	if eventsAreShared(s.kv) {
 		share := tenantShare(s.kv, s.tenant)
-		return slices.Sorted(slices.Values(append(doneEvents.entries(s.kv, share), refusedEvents.entries(s.kv, share)...)))
+		return slices.Sorted(slices.Values(append(doneEvents.tenants.entries(s.kv, share), refusedEvents.tenants.entries(s.kv, share)...)))
 	}
 	all := Events(s.kv, 0, 0)
 	removed := removedTenants(all)[s.tenant]

@@ -219,7 +219,7 @@ func (a *apply) revokeExpiredKeys() {
 		if overdue(id, a.now) {
 			id.RemovedUnixNs, changed = a.now, true
 			a.forgetRevoked(t, id.Name)
-			a.event("the credential of %s has expired", id.Name)
+			a.eventFor(tenantOfUser(id.Name), "the credential of %s has expired", id.Name)
 		}
 	}
 	if changed {

@@ -94,7 +94,7 @@ func (a *apply) checkReplicas(v *pb.Volume, n uint32) error {
 // keepReplicas sets a volume's replica count. It raises the revision, so that an allocation placed
 // for the old count is placed again.
 func (a *apply) keepReplicas(v *pb.Volume, n, wanted uint32) {
-	a.event("volume %s: replica count set to %d (was %d)", v.Name, n, v.Replicas)
+	a.eventFor(v.Tenant, "volume %s: replica count set to %d (was %d)", v.Name, n, v.Replicas)
 	if v.Replicas, v.ReplicasWanted = n, wanted; n >= wanted {
 		v.ReplicasWanted = 0
 	}

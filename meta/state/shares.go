@@ -22,10 +22,19 @@ const sharesFormat = 7
 
 // sharedList is a list of numbers with a queue for each share.
 type sharedList struct {
-	name      string // one byte
-	perCaller uint64
-	perTenant uint64
-	total     uint64 // when it is reached, the largest share gives way
+	name  string // one byte
+	each  uint64 // the limit of one share
+	total uint64 // when it is reached, the largest share gives way
+}
+
+// sharedHistory keeps tenants in a list of their own, so that they displace nobody else even when it is full.
+type sharedHistory struct{ tenants, others sharedList }
+
+func (h sharedHistory) listOf(share string) sharedList {
+	if strings.HasPrefix(share, TenantKind) {
+		return h.tenants
+	}
+	return h.others
 }
 
 func (h sharedList) size(kv KV) uint64 { return u64(kv.Get(key(tHistory, h.name, "t"))) }
@@ -44,13 +53,9 @@ func (h sharedList) entryKey(share string, position uint64) []byte {
 
 // add appends an entry to a share, and returns the entry that it displaces, or 0.
 func (h sharedList) add(kv KV, share string, entry uint64) (displaced uint64) {
-	limit := h.perCaller
-	if strings.HasPrefix(share, TenantKind) {
-		limit = h.perTenant
-	}
 	first, end := h.span(kv, share)
 	kv.Set(h.entryKey(share, end), put64(entry))
-	if end-first >= limit {
+	if end-first >= h.each {
 		return h.advance(kv, share, 1, 1)
 	}
 	h.advance(kv, share, 0, 1)
@@ -103,11 +108,18 @@ func tenantShare(kv KV, tenant string) string {
 	return fmt.Sprintf("%s%s/%d", TenantKind, tenant, one[pb.Tenant](kv, key(tTenant, tenant)).GetId())
 }
 
+// tenantOfUser returns the tenant of a name in the key list, or "".
+func tenantOfUser(name string) (tenant string) {
+	if rest, is := strings.CutPrefix(name, TenantKind); is {
+		tenant, _, _ = strings.Cut(rest, "/")
+	}
+	return tenant
+}
+
 // callerShare returns the share of a caller with a name in the key list. Callers without one are told
 // apart by who: the leader, root on a metadata node, and everybody in a cluster without authentication.
 func callerShare(kv KV, name, who string) string {
-	if rest, is := strings.CutPrefix(name, TenantKind); is {
-		tenant, _, _ := strings.Cut(rest, "/")
+	if tenant := tenantOfUser(name); tenant != "" {
 		return tenantShare(kv, tenant)
 	}
 	if name == "" {

@@ -33,23 +33,22 @@ func creationOfTenant(name string) *pb.Command {
 	return &pb.Command{Op: &pb.Command_SetTenant{SetTenant: &pb.SetTenant{Tenant: name}}}
 }
 
+func (h sharedHistory) size(kv KV) uint64 { return h.tenants.size(kv) + h.others.size(kv) }
+
 // smallHistories shrinks the histories for one test, which must not be parallel.
 func smallHistories(t *testing.T) {
-	for _, h := range []*sharedList{&doneEvents, &refusedEvents, &endedTasks} {
+	for _, h := range []*sharedHistory{&doneEvents, &refusedEvents, &endedTasks} {
 		was := *h
-		h.perCaller, h.perTenant, h.total = 40, 10, 200
+		h.others.each, h.others.total, h.tenants.each, h.tenants.total = 40, 200, 10, 50
 		t.Cleanup(func() { *h = was })
 	}
 }
 
 func TestHistoryDisplacesOnlyTheCallerOrTheLargestShare(t *testing.T) {
-	kv, h, random := NewMem(), sharedList{name: "x", perCaller: 8, perTenant: 3, total: 20}, rand.New(rand.NewPCG(1, 2))
+	kv, h, random := NewMem(), sharedList{name: "x", each: 8, total: 20}, rand.New(rand.NewPCG(1, 2))
 	model, size := map[string][]uint64{}, 0
 	for entry := uint64(1); entry < 2000; entry++ {
-		share, limit := fmt.Sprint("user/", random.IntN(1+int(entry)/60)), 8
-		if random.IntN(3) == 0 {
-			share, limit = "tenant/a/1", 3
-		}
+		share := fmt.Sprint("user/", random.IntN(1+int(entry)/60))
 		model[share] = append(model[share], entry)
 		largest, from := 0, ""
 		displaced := h.add(kv, share, entry)
@@ -58,7 +57,7 @@ func TestHistoryDisplacesOnlyTheCallerOrTheLargestShare(t *testing.T) {
 				from = name
 			}
 		}
-		full := len(model[share]) > limit
+		full := len(model[share]) > 8
 		if full && from != share || !full && size == 20 && len(model[from]) != largest || !full && size < 20 && displaced != 0 {
 			t.Fatalf("entry %d of %s displaces %d of %v", entry, share, displaced, model)
 		}
@@ -121,6 +120,72 @@ func TestNoCallerDisplacesAnothersEvents(t *testing.T) {
 	theirs := scope{c.kv, "globex"}
 	if first := theirs.events(&pb.Events{Limit: 1}); len(first) != 1 || first[0].What != "kept" || len(theirs.events(&pb.Events{After: first[0].Seq})) != 1 {
 		t.Errorf("a tenant's first page: %v", first)
+	}
+}
+
+// eventsSaying counts the events that contain a text.
+func (c *cluster) eventsSaying(text string) int {
+	return len(slices.DeleteFunc(Events(c.kv, 0, 0), func(e *pb.Event) bool { return !strings.Contains(e.What, text) }))
+}
+
+// The log of a cluster that has run for long enough is always full.
+func TestTenantDisplacesNothingFromAFullLog(t *testing.T) {
+	smallHistories(t)
+	c := newTaskCluster(t)
+	c.ok(creationOfTenant("acme"))
+	for i := range 240 {
+		c.as(fmt.Sprint("host/host-", i%6), noteOf("kept"))
+	}
+	before := c.eventsSaying("kept")
+	for range 20 {
+		c.as("tenant/acme/ann", noteOf("flood"))
+	}
+	if after := c.eventsSaying("kept"); after != before || before > 200 {
+		t.Errorf("%d of %d events are left", after, before)
+	}
+}
+
+func TestWhatATenantMakesTheClusterDoCountsForTheTenant(t *testing.T) {
+	c := newTaskCluster(t)
+	c.ok(creationOfTenant("acme"))
+	volume := create("acme.v")
+	volume.GetCreateVolume().Tenant = "acme"
+	c.ok(volume)
+	c.vmOf("acme.a", 1, &pb.VMNeeds{Tenant: "acme"})
+	put(c.kv, trustKey, &pb.Trust{Keys: []*pb.Identity{{Name: "tenant/acme/ann", UntilUnixNs: -1}}})
+	counts := func(what string, cause func()) {
+		share := tenantShare(c.kv, "acme")
+		before := len(doneEvents.tenants.entries(c.kv, share))
+		if cause(); len(doneEvents.tenants.entries(c.kv, share)) != before+1 {
+			t.Errorf("%s does not count for the tenant: %v", what, LastEvents(c.kv, 0, 0, 1))
+		}
+	}
+	counts("the placement of a VM", func() {
+		vm := VMByName(c.kv, "acme.a")
+		(&apply{kv: c.kv, who: QueueName, cmd: &pb.Command{Op: &pb.Command_BindVm{BindVm: &pb.BindVM{Vm: vm.Name}}}}).event("placed")
+	})
+	for _, name := range []string{"acme.v", "acme.v@s"} {
+		counts("an I/O error of "+name, func() {
+			c.as("host/host-1", &pb.Command{Op: &pb.Command_Note{Note: VolumeNote(name, "a client request failed: no space")}})
+		})
+	}
+	counts("a token's expiry", func() {
+		c.raw(&pb.Command{Who: LeaderName, Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{CloseKeys: true}}})
+	})
+}
+
+func TestUpgradeKeepsEventsBeyondATenantsShare(t *testing.T) {
+	smallHistories(t)
+	c := newCluster(t)
+	c.raise(6)
+	c.ok(creationOfTenant("acme"))
+	for i := range 15 {
+		c.as("tenant/acme/ann", noteOf(fmt.Sprint("kept ", i)))
+	}
+	c.raise(Format)
+	theirs := scope{c.kv, "acme"}.events(nil)
+	if n := c.eventsSaying("kept"); n != 15 || len(theirs) != 10 || theirs[0].What != "kept 5" {
+		t.Errorf("%d events are left, and the tenant sees %v", n, theirs)
 	}
 }
 

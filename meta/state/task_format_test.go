@@ -13,16 +13,7 @@ import (
 // VM and a snapshot. Task 2 waits with the lock on v, which the queued task 3 needs, and task 4 was
 // cancelled.
 func TestTasksOfStateVersion7(t *testing.T) {
-	text, err := os.ReadFile("testdata/tasks-state7.txt")
-	if err != nil {
-		t.Fatal(err)
-	}
-	c := &cluster{t: t, kv: NewMem()}
-	for line := range strings.Lines(string(text)) {
-		k, v, _ := strings.Cut(strings.TrimSpace(line), "=")
-		c.kv.Set(fromHex(t, k), fromHex(t, v))
-	}
-	c.raw(&pb.Command{Session: "s", Op: &pb.Command_OpenSession{OpenSession: &pb.OpenSession{}}})
+	c := clusterFrom(t, "testdata/tasks-state7.txt")
 	if on, due := TasksOn(c.kv, "host-2"), DueTasks(c.kv, 0); len(on) != 1 || on[0].Id != 1 || len(due) != 1 || activeTasks(c.kv, "") != 3 {
 		t.Fatalf("running: %v; due: %v", on, due)
 	}
@@ -35,6 +26,21 @@ func TestTasksOfStateVersion7(t *testing.T) {
 	if vs := Volumes(c.kv); len(vs) != 1 || snapshot(vs[0], "tasks") != nil || len(VMs(c.kv)) != 0 || c.ok(newTaskOf(nil)).Task.Id != 5 {
 		t.Errorf("the cancelled task has left %v and %v", vs, VMs(c.kv))
 	}
+}
+
+// clusterFrom loads a state from lines of the form key=value, both in hex.
+func clusterFrom(t *testing.T, file string) *cluster {
+	text, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := &cluster{t: t, kv: NewMem()}
+	for line := range strings.Lines(string(text)) {
+		k, v, _ := strings.Cut(strings.TrimSpace(line), "=")
+		c.kv.Set(fromHex(t, k), fromHex(t, v))
+	}
+	c.raw(&pb.Command{Session: "s", Op: &pb.Command_OpenSession{OpenSession: &pb.OpenSession{}}})
+	return c
 }
 
 func fromHex(t *testing.T, s string) []byte {

@@ -13,7 +13,10 @@ import (
 // busy callers together cannot fill it either.
 const reservedTasks, fewTasks = 1000, 10
 
-var endedTasks = sharedList{name: "t", perCaller: KeptTasks, perTenant: KeptTasks, total: 10 * KeptTasks}
+var endedTasks = sharedHistory{
+	tenants: sharedList{name: "T", each: KeptTasks, total: 10 * KeptTasks},
+	others:  sharedList{name: "t", each: KeptTasks, total: 10 * KeptTasks},
+}
 
 // TaskCaller returns the tenant or the user that a task counts for. It is "" for the cluster's own
 // tasks and those of root on a metadata node, which only the cluster's limits apply to.
@@ -56,7 +59,8 @@ type DueTask struct {
 // keepEnded adds a task to its caller's history, and forgets the one that it displaces. A tenant's
 // policies have a share of their own, so that their many tasks do not displace those of its users.
 func (a *apply) keepEnded(t *pb.Task) {
-	id := endedTasks.add(a.kv, taskShare(a.kv, t)+"/"+classOf(t), t.Id)
+	share := taskShare(a.kv, t) + "/" + classOf(t)
+	id := endedTasks.listOf(share).add(a.kv, share, t.Id)
 	if id == 0 {
 		return
 	}

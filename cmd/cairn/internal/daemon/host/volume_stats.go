@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/volume"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -91,9 +92,9 @@ func (h *Host) reportIOErrors(ctx context.Context) {
 		for _, v := range h.gw.Volumes() {
 			x, l := h.exportStats(v.Name()), last[v.Name()]
 			if x.Errors > 0 && x.ErrorAt != l.at && time.Since(l.told) > errorEventInterval {
-				what := fmt.Sprintf("volume %s: a client request failed: %v", v.Name(), x.Error)
-				if _, err := h.meta.Do(ctx, &pb.Command{Op: &pb.Command_Note{Note: &pb.Note{What: what}}}); err != nil {
-					h.log.Warn("cannot write to the event log; will retry", "what", what, "err", err)
+				note := state.VolumeNote(v.Name(), fmt.Sprintf("a client request failed: %v", x.Error))
+				if _, err := h.meta.Do(ctx, &pb.Command{Op: &pb.Command_Note{Note: note}}); err != nil {
+					h.log.Warn("cannot write to the event log; will retry", "what", note.What, "err", err)
 					x.ErrorAt, failed = l.at, 0 // retry in the next iteration
 				} else {
 					l.told = time.Now()
