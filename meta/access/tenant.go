@@ -34,7 +34,7 @@ func ListFor(tenant string, t *pb.Trust) *pb.Trust {
 	t.LocalRoles = nil
 	t.Keys = slices.DeleteFunc(t.Keys, func(id *pb.Identity) bool {
 		machine := strings.HasPrefix(id.Name, keyring.AnyMeta) || strings.HasPrefix(id.Name, keyring.AnyHost)
-		return !machine && !strings.HasPrefix(id.Name, tenantKind+tenant+"/")
+		return !machine && (id.RemovedUnixNs != 0 || !strings.HasPrefix(id.Name, tenantKind+tenant+"/")) // a revoked key may be of an earlier tenant of this name
 	})
 	for _, id := range t.Keys {
 		if name, is := strings.CutPrefix(id.Name, keyring.AnyHost); is {

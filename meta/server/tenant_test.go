@@ -253,6 +253,7 @@ func TestTenantKeyListHidesOtherUsers(t *testing.T) {
 	for _, n := range []string{"meta/m", "host/h", "user/ann", "tenant/acme/bob", "tenant/acme2/eve", "tenant/other/al"} {
 		full.Keys = append(full.Keys, &pb.Identity{Name: n})
 	}
+	full.Keys = append(full.Keys, &pb.Identity{Name: "tenant/acme/of-an-earlier-acme", RemovedUnixNs: 1})
 	var names []string
 	for _, id := range access.ListFor("acme", proto.CloneOf(full)).Keys {
 		names = append(names, id.Name)
