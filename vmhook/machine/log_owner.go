@@ -61,11 +61,13 @@ func Claim(dir, name string, o Owner, create bool) (discarded bool, err error) {
 	if known && was == o {
 		return false, nil
 	}
-	running, err := isRunning(dir, name)
+	running, since, err := runningSince(dir, name)
 	if err != nil {
 		return false, err
 	}
-	if running && known && was.CreatedUnixNs != o.CreatedUnixNs {
+	// After a rollback, an earlier release may have started this VM without replacing the owner.
+	itsOwn := was.CreatedUnixNs == o.CreatedUnixNs || was.CreatedUnixNs < o.CreatedUnixNs && since.UnixNano() > o.CreatedUnixNs
+	if running && known && !itsOwn {
 		return false, status.Errorf(status.Exists, "an earlier VM named %s still runs on this host, which is about to stop it: retry", name)
 	}
 	var keepFrom time.Time
@@ -82,16 +84,18 @@ func Claim(dir, name string, o Owner, create bool) (discarded bool, err error) {
 	return keepFrom.IsZero(), err
 }
 
-func isRunning(dir, name string) (bool, error) {
+// runningSince reports whether a machine runs, and when it started.
+func runningSince(dir, name string) (running bool, since time.Time, err error) {
 	rec, err := loadRecord(dir, name)
 	if errors.Is(err, status.NotFound) {
-		return false, nil
+		return false, since, nil
 	}
 	if err != nil {
-		return false, err
+		return false, since, err
 	}
+	const tick = 10 * time.Millisecond // USER_HZ is 100 on every architecture
 	pid, err := rec.livePID(filesOf(dir, name))
-	return pid != 0, err
+	return pid != 0, time.Now().Add(time.Duration(rec.Start)*tick - linux.SinceBoot()), err
 }
 
 // discardLogs removes a machine's logs, but empties those that a running QEMU has open. Unless keepFrom

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -52,6 +53,40 @@ func TestLogsStayOnlyWithTheirOwner(t *testing.T) {
 		writeLogs(t, f)
 		if discarded, err := Claim(dir, "a", c.claim, false); discarded || err != nil || len(LastLines(dir, "a", 1)) != 2 {
 			t.Errorf("%s: a repeated claim discards logs: %v", what, err)
+		}
+	}
+}
+
+func TestClaimOfARunningMachine(t *testing.T) {
+	boot, err := linux.BootID()
+	start, serr := startTicks(os.Getpid()) // this process stands in for QEMU
+	if err := errors.Join(err, serr); err != nil {
+		t.Fatal(err)
+	}
+	before, after := time.Now().Add(-24*time.Hour).UnixNano(), time.Now().Add(24*time.Hour).UnixNano()
+	for what, c := range map[string]struct {
+		recorded, created int64 // 0: no owner is recorded
+		want              status.Kind
+		left              string
+	}{
+		"started by an earlier release":               {0, before, status.OK, "secret"},
+		"started by an earlier release in a rollback": {before - 1, before, status.OK, ""},
+		"of a VM that has been replaced":              {before, after, status.Exists, "secret"},
+		"of a VM that restored metadata lacks":        {before, before - 1, status.Exists, "secret"},
+	} {
+		dir := t.TempDir()
+		f := filesOf(dir, "a")
+		if c.recorded != 0 {
+			_, err = Claim(dir, "a", Owner{CreatedUnixNs: c.recorded}, true)
+		}
+		writeLogs(t, f)
+		rec := record{Version: recordVersion, Spec: Spec{Name: "a"}, PID: os.Getpid(), Start: start, BootID: boot}
+		if err := errors.Join(err, rec.save(f)); err != nil {
+			t.Fatal(err)
+		}
+		_, err := Claim(dir, "a", Owner{CreatedUnixNs: c.created}, false)
+		if left, rerr := os.ReadFile(f.consoleLog); status.Of(err) != c.want || rerr != nil || string(left) != c.left {
+			t.Errorf("a machine %s: %v; its log has %q, %v", what, err, left, rerr)
 		}
 	}
 }
