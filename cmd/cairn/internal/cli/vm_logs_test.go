@@ -90,6 +90,12 @@ func TestConsoleOutputReachesOnlyItsOwner(t *testing.T) {
 		}
 	}
 
+	n.checkLogsOfRemovedVMs(says)
+}
+
+// checkLogsOfRemovedVMs needs the stopped VM web. says reports whether its log has the guest's line.
+func (n *localCluster) checkLogsOfRemovedVMs(says func() bool) {
+	t := n.t
 	n.ok("vm", "rm", "web")
 	if n.ok("vm", "undelete", "web"); !says() {
 		t.Error("an undeleted VM has lost its log")

@@ -163,5 +163,8 @@ func (h *Host) sweepVMDir(ctx context.Context, name string, deleted *[]*pb.Delet
 	if slices.ContainsFunc(*deleted, named) {
 		return nil
 	}
+	if _, err := h.currentVM(ctx, name); !errors.Is(err, status.NotFound) { // it may have been undeleted since the first query
+		return err
+	}
 	return machine.RemoveDir(h.vmDir(), name)
 }
