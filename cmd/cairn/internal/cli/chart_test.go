@@ -7,15 +7,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
 )
 
 func TestChartFollowsItsVolumeAndNotTheName(t *testing.T) {
 	t.Parallel()
 	n := startUp(t, dir(t), "--hosts", "1", "--meta-nodes", "1")
-	layout, err := local.Open(n.dir)
-	n.must(err)
 	n.ok("volume", "create", "db", "--size", "4M", "--replicas", "1")
 	id := decodeJSON[struct{ ID uint64 }](t, n.ok("volume", "show", "db", "-o", "json")).ID
 	n.interrupt()
@@ -24,7 +21,7 @@ func TestChartFollowsItsVolumeAndNotTheName(t *testing.T) {
 		saved.Take(float64(time.Now().Unix()+(i-3)*history.FineStep), map[string]history.Counts{history.Key(id): {ReadOps: uint64(i)}})
 	}
 	n.must(saved.Save(file))
-	n.must(os.WriteFile(filepath.Join(layout.Meta[0].Dir, "history.gz"), file.Bytes(), 0o600))
+	n.must(os.WriteFile(filepath.Join(n.dir, "meta-1", "history.gz"), file.Bytes(), 0o600))
 
 	n = startUp(t, n.dir)
 	n.ok("volume", "rename", "db", "old")
