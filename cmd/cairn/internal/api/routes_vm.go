@@ -85,7 +85,7 @@ var vmOps = []op{
 			return none{}, s.VMs().RemoveDisk(ctx, in.Name, in.Volume)
 		}),
 	insertDisc, ejectDisc,
-	mutate(http.MethodPost, "/vms/{name}/migrate", "migrateVM", "Migrate a running VM to another host", bindVM,
+	mutate(http.MethodPost, "/vms/{name}/migrate", "migrateVM", "Migrate a running VM to another host", append([]rpc{hostRPC("LookNow")}, bindVM...),
 		func(in moveVM) []string {
 			words := appendIf(appendIf([]string{"vm", "migrate", in.Name}, in.To != "", "--to", in.To), in.Cold, "--cold")
 			return appendIf(words, in.Bandwidth > 0, "--bandwidth", strconv.FormatUint(in.Bandwidth, 10))

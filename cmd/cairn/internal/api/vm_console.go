@@ -59,6 +59,10 @@ func (s *Server) terminal(w http.ResponseWriter, r *http.Request) {
 		writeError(w, errNoRoute(r))
 		return
 	}
+	if err := (&op{requires: []rpc{hostRPC("ReachVM")}}).allowed(who.peer); err != nil {
+		writeError(w, err)
+		return
+	}
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	conn, err := session(who, func(string, ...any) {}, nil).VMs().Connect(ctx, r.PathValue("name"), part)

@@ -81,7 +81,7 @@ Get started:
 	command.Walk(root, readDecimal)
 	addConfirmations(root)
 	resolveIDs(c, root)
-	refuseTenants(c, root)
+	guardMachineCommands(c, root)
 	addUsageErrors(root)
 	addCompletion(c, root)
 	return root
