@@ -195,9 +195,9 @@ func (w *walk) next(ctx context.Context) (string, error) {
 // answered records a node's reply (its kind and leader hint) or the call's error. It reports
 // whether the request is finished.
 func (w *walk) answered(addr string, err error, kind status.Kind, detail, leader string) bool {
-	if text := cmp.Or(gstatus.Convert(err).Message(), detail); share.IsRefusal(text) {
-		w.busy = status.New(status.Unavailable, text)
-		return false // the node may well be the leader
+	if text := cmp.Or(gstatus.Convert(err).Message(), detail); share.IsRefusal(text) && (err != nil || kind == status.Unavailable) {
+		w.busy, w.led = status.New(status.Unavailable, text), time.Now() // the node may well be the leader
+		return false
 	}
 	if err != nil {
 		kind, w.missed = status.Unavailable, true

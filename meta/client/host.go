@@ -181,17 +181,22 @@ func (c *Client) Unused(ctx context.Context, volume, host string) error {
 }
 
 // whileAlive makes a call that may take long, and gives it up if the host fails a probe. A quick call
-// needs no probe, whose cost grows with the number of the host's volumes.
+// needs no probe, whose cost grows with the number of the host's volumes. A host that refuses the
+// probe as beyond the caller's share is alive, and is probably delaying the call for the same reason.
 func whileAlive(ctx context.Context, call, probe func(context.Context) error) error {
-	ctx, giveUp := context.WithCancel(ctx)
-	defer giveUp()
+	ctx, giveUp := context.WithCancelCause(ctx)
+	defer giveUp(nil)
 	slow := time.AfterFunc(probeAfter, func() {
 		alive, cancel := context.WithTimeout(ctx, downWait)
 		defer cancel()
-		if probe(alive) != nil {
-			giveUp()
+		if err := probe(alive); err != nil {
+			giveUp(err)
 		}
 	})
 	defer slow.Stop()
-	return call(ctx)
+	err := call(ctx)
+	if cause := context.Cause(ctx); err != nil && status.Of(err) != status.Held && overShare(cause) {
+		return cause
+	}
+	return err
 }

@@ -30,8 +30,10 @@ func (busyNode) Query(context.Context, *pb.QueryRequest) (*pb.QueryReply, error)
 
 func TestRefusalByShareIsNotReportedAsOutage(t *testing.T) {
 	c := dial(t, serve(t, busyNode{}))
-	c.cfg.GiveUp = 200 * time.Millisecond
-	if _, err := c.Hosts(t.Context()); !errors.Is(err, status.Unavailable) || !strings.HasPrefix(err.Error(), "the limit of 0 calls") {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	c.cfg.GiveUp = 200 * time.Millisecond // only for a cluster without a leader
+	if _, err := c.Hosts(ctx); ctx.Err() == nil || !errors.Is(err, status.Unavailable) || !strings.HasPrefix(err.Error(), "the limit of 0 calls") {
 		t.Error(err)
 	}
 }
@@ -68,5 +70,16 @@ func TestRefusalByShareDoesNotMeanUnused(t *testing.T) {
 	c := dial(t, serve(t, oneHost{addr: l.Addr().String()}))
 	if err := c.Unused(ctx, "v", ""); err == nil || !share.IsRefusal(err.Error()) {
 		t.Errorf("the volume counts as unused: %v", err)
+	}
+}
+
+// A host that delays a call for its caller's rate refuses the probe, which has less time.
+func TestRefusedProbeDoesNotMeanHung(t *testing.T) {
+	err := whileAlive(t.Context(), func(ctx context.Context) error {
+		<-ctx.Done()
+		return ctx.Err()
+	}, func(context.Context) error { return errOverShare() })
+	if !overShare(err) {
+		t.Errorf("the host counts as silent: %v", err)
 	}
 }

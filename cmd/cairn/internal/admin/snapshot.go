@@ -388,9 +388,8 @@ func (s SnapshotService) closeSnapshot(ctx context.Context, name string, force b
 	for _, h := range hosts {
 		if h.Up {
 			_, err := metaclient.CallHost(ctx, s.Meta, h.Host, pb.HostControlClient.DetachVolume, &pb.DetachVolumeRequest{Volume: name, Force: force})
-			switch status.Of(err) {
-			case status.NotFound, status.Unavailable: // a host that is down serves no views
-			default:
+			down := status.Of(err) == status.Unavailable && !overShare(err) // such a host serves no views
+			if !down && status.Of(err) != status.NotFound {
 				errs = append(errs, err)
 			}
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/share"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -181,7 +182,7 @@ func (s HostService) Lost(ctx context.Context, host, volume string, force bool) 
 		_, err = metaclient.CallHost(probe, s.Meta, h.Host, pb.HostControlClient.VolumeStats, &pb.VolumeRef{Volume: volume})
 		cancel()
 		switch k := status.Of(err); {
-		case ctx.Err() != nil:
+		case ctx.Err() != nil, overShare(err):
 			return false, err
 		case k != status.Unavailable && k != status.Timeout:
 			return false, nil
@@ -197,9 +198,13 @@ func (s HostService) Lost(ctx context.Context, host, volume string, force bool) 
 	}
 }
 
+// overShare reports whether a call was refused as beyond the caller's share. Such an error has the
+// kind Unavailable, but comes from a host that is alive.
+func overShare(err error) bool { return err != nil && share.IsRefusal(err.Error()) }
+
 // hintIfHolderDown adds a remedy to the error of a call that only v's holder can serve.
 func hintIfHolderDown(err error, v *pb.Volume, asked string) error {
-	if asked != v.HolderHost || status.Of(err) != status.Unavailable {
+	if asked != v.HolderHost || status.Of(err) != status.Unavailable || overShare(err) {
 		return err
 	}
 	return fmt.Errorf("%w; if that host is lost, run `cairn volume detach %s` first", err, v.Name)
