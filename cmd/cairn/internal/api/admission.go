@@ -28,6 +28,7 @@ var (
 const (
 	changesRoute = "GET " + prefix + "/changes"
 	consoleRoute = "GET " + prefix + "/vms/{name}/reach/{part}"
+	logoutRoute  = "POST " + prefix + "/logout"
 
 	bytesPerRequest = 8 << 10                // each this many bytes of a response count as another request
 	refusalPause    = 250 * time.Millisecond // after a refusal, before its connection is read again
@@ -36,9 +37,13 @@ const (
 
 // shares is what the callers use of the server.
 type shares struct {
-	rate                                    share.Pacer
-	open, running, changes, consoles, joins share.Pool
+	rate                     share.Pacer
+	changes, consoles, joins share.Pool
+	// Clients without a login have totals of their own, because one of them may have many addresses.
+	authenticated, anonymous requestPools
 }
+
+type requestPools struct{ open, running share.Pool }
 
 // visit is the result of authenticating a request.
 type visit struct {
@@ -46,6 +51,7 @@ type visit struct {
 	err     error
 	session *loginSession // nil: the request has none
 	owner   share.Owner
+	yield   func() // stops counting an ordinary request as running; nil for other requests
 }
 
 type visitKey struct{}
@@ -84,6 +90,8 @@ func (s *Server) admit(mux *http.ServeMux) http.Handler {
 			err = s.admitStream(w, r, mux, &s.shares.changes, changesLimit)
 		case v.who != nil && route == consoleRoute:
 			err = s.admitStream(w, r, mux, &s.shares.consoles, consoleLimit)
+		case v.session != nil && route == logoutRoute && r.URL.RawQuery == "": // succeeds, so once per session; its thief must not prevent it
+			mux.ServeHTTP(w, r)
 		default:
 			err = s.admitRequest(w, r, mux)
 		}
@@ -98,8 +106,12 @@ func (s *Server) admit(mux *http.ServeMux) http.Handler {
 
 // admitRequest serves an ordinary request, or returns why it is refused.
 func (s *Server) admitRequest(w http.ResponseWriter, r *http.Request, next http.Handler) error {
-	owner := visitOf(r).owner
-	release, err := s.shares.open.Take(owner, openLimit)
+	v := visitOf(r)
+	owner, pools := v.owner, &s.shares.authenticated
+	if v.who == nil {
+		pools = &s.shares.anonymous
+	}
+	release, err := pools.open.Take(owner, openLimit)
 	if err != nil {
 		return err
 	}
@@ -111,11 +123,10 @@ func (s *Server) admitRequest(w http.ResponseWriter, r *http.Request, next http.
 	if err := s.shares.rate.Wait(ctx, owner, 1); err != nil {
 		return err
 	}
-	leave, err := s.shares.running.Wait(ctx, owner, runningLimit)
-	if err != nil {
+	if v.yield, err = pools.running.Wait(ctx, owner, runningLimit); err != nil {
 		return err
 	}
-	defer leave()
+	defer v.yield()
 	counted := &countingWriter{ResponseWriter: w}
 	next.ServeHTTP(counted, r)
 	s.shares.rate.Charge(owner, counted.bytes/bytesPerRequest)

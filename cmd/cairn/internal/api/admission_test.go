@@ -1,6 +1,7 @@
 package api
 
 import (
+	"context"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
@@ -85,9 +86,11 @@ func TestTokenCookieOfEarlierRelease(t *testing.T) {
 
 func TestTasksAreSharedAmongOwners(t *testing.T) {
 	ts, acme := newTasks(), share.Owner{Name: "tenant acme"}
+	noWait, cancel := context.WithCancel(t.Context())
+	cancel()
 	add := func(owner share.Owner, finish bool) (*Task, error) {
 		task := &Task{owner: owner}
-		err := ts.add(task)
+		err := ts.add(noWait, task)
 		if err == nil && finish {
 			ts.finish(task, nil, nil)
 		}

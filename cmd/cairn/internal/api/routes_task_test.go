@@ -15,7 +15,7 @@ func TestRequestsAndClusterTasksAreOneList(t *testing.T) {
 	ts := newTasks()
 	request := func(command string) *Task {
 		r := &Task{Command: command}
-		if err := ts.add(r); err != nil {
+		if err := ts.add(t.Context(), r); err != nil {
 			t.Fatal(err)
 		}
 		return r

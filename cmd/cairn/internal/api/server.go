@@ -123,7 +123,7 @@ func (s *Server) Handler(secure bool) http.Handler {
 		mux.HandleFunc(o.method+" "+prefix+o.path, strict(o.parameters(), func(w http.ResponseWriter, r *http.Request) { s.serveOp(w, r, o) }))
 	}
 	mux.HandleFunc("POST "+prefix+"/login", strict(nil, func(w http.ResponseWriter, r *http.Request) { s.login(w, r, secure) }))
-	mux.HandleFunc("POST "+prefix+"/logout", strict(nil, func(w http.ResponseWriter, r *http.Request) { s.logout(w, r, secure) }))
+	mux.HandleFunc(logoutRoute, strict(nil, func(w http.ResponseWriter, r *http.Request) { s.logout(w, r, secure) }))
 	mux.HandleFunc("GET "+prefix+"/me", s.me)
 	mux.HandleFunc("GET "+prefix+"/tasks", s.listTasks)
 	mux.HandleFunc("GET "+prefix+"/tasks/{id}", s.showTask)

@@ -108,13 +108,15 @@ type tasks struct {
 
 func newTasks() *tasks { return &tasks{next: firstRequestID, news: make(chan struct{})} }
 
-// add registers a task as running.
-func (ts *tasks) add(t *Task) (err error) {
-	ts.mu.Lock()
-	defer ts.mu.Unlock()
-	if t.release, err = ts.running.Take(t.owner, taskLimit); err != nil {
+// add registers a task as running, once its owner's share allows it.
+func (ts *tasks) add(ctx context.Context, t *Task) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, answerWait)
+	defer cancel()
+	if t.release, err = ts.running.Wait(ctx, t.owner, taskLimit); err != nil {
 		return err
 	}
+	ts.mu.Lock()
+	defer ts.mu.Unlock()
 	ts.next++
 	t.ID, t.State, t.Began, t.Log, t.end, t.mu = ts.next, "running", time.Now(), []string{}, make(chan struct{}), &ts.mu
 	if ts.all = append(ts.all, t); len(ts.all) > maxTasks {
@@ -233,7 +235,8 @@ func (s *Server) runTask(w http.ResponseWriter, r *http.Request, who *caller, o 
 	}
 	var err error
 	if t.tenant, err = who.tenantID(r.Context()); err == nil {
-		err = s.tasks.add(t)
+		visitOf(r).yield() // tasks have their own limit, and slow ones must not block the owner's other requests
+		err = s.tasks.add(r.Context(), t)
 	}
 	if err != nil {
 		writeError(w, err)

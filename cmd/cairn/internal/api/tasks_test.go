@@ -11,7 +11,7 @@ import (
 // out does not change afterwards.
 func TestTaskProgress(t *testing.T) {
 	ts, task := newTasks(), &Task{}
-	if err := ts.add(task); err != nil {
+	if err := ts.add(t.Context(), task); err != nil {
 		t.Fatal(err)
 	}
 	p := task.progress("copying", 4000).(*Progress)
