@@ -8,6 +8,7 @@ import { join } from "node:path";
 import axe from "axe-core";
 import { cairn, dir, log, pidOf, withCluster } from "./rig.mjs";
 import { createVM } from "./vms.mjs";
+import { useVM } from "./reach.mjs";
 import { endSession } from "./session.mjs";
 
 const shots = process.argv[2];
@@ -156,6 +157,7 @@ async function main(browser, link) {
     has("copy", "0x11");
 
     await createVM({ page, dialog, button, submit, place, title, look: (name) => look(page, name) });
+    await useVM(page);
 
     log("a viewer, on a phone, may look and not touch");
     const phone = await person({ width: 390, height: 844 });
