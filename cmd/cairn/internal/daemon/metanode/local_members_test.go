@@ -5,6 +5,7 @@ import (
 	"io"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -20,7 +21,9 @@ func TestFormerMembersLoseTheirKeys(t *testing.T) {
 		{keyring.LocalName("stays"), "local", "operator", false},
 		{keyring.LocalName("left"), "local", "viewer", true},
 		{keyring.LocalName("left"), "", "operator", true}, // from an earlier release
-		{keyring.LocalName("left"), "", "admin", false},
+		{keyring.LocalName("boss"), "", "admin", false},
+		{keyring.LocalName("boss"), "", "operator", false},
+		{keyring.LocalName("root"), "", "operator", false},
 		{keyring.LocalName("left"), "login", "operator", false},
 		{keyring.LocalName("deleted"), "local", "operator", true},
 		{keyring.LocalName("deleted"), "", "operator", false},
@@ -33,11 +36,33 @@ func TestFormerMembersLoseTheirKeys(t *testing.T) {
 			want = append(want, id)
 		}
 	}
+	list.Keys = append(list.Keys, &pb.Identity{Name: keyring.LocalName("service"), Role: "operator", UntilUnixNs: time.Now().AddDate(10, 0, 0).UnixNano()})
 	got, err := formerMembers(list, func(user string) (membership, error) {
-		return map[string]membership{"left": notMember, "deleted": noAccount}[user], map[string]error{"unknown": io.EOF}[user]
+		return map[string]membership{"left": notMember, "boss": notMember, "root": notMember, "service": notMember, "deleted": noAccount}[user], map[string]error{"unknown": io.EOF}[user]
 	})
 	if !slices.Equal(got, want) || !errors.Is(err, io.EOF) {
 		t.Errorf("revokes %v, want %v: %v", got, want, err)
+	}
+}
+
+func TestOutageOfDirectoryRevokesNothing(t *testing.T) {
+	missing, start := missingAccounts{}, time.Now()
+	for i, c := range []struct {
+		after      time.Duration
+		says, want membership
+		listed     bool
+	}{
+		{0, noAccount, member, true},
+		{outageLasts - 1, noAccount, member, true},
+		{outageLasts, member, member, true},
+		{2 * outageLasts, noAccount, member, true}, // another outage
+		{2 * outageLasts, noAccount, noAccount, false},
+		{3 * outageLasts, noAccount, noAccount, true},
+		{3 * outageLasts, notMember, notMember, true},
+	} {
+		if got := missing.excuse("ann", c.says, start.Add(c.after), func() bool { return c.listed }); got != c.want {
+			t.Errorf("step %d: %v, want %v", i, got, c.want)
+		}
 	}
 }
 
