@@ -4,9 +4,26 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
 )
+
+// A credential that is narrowed to a weaker role must not gain a right.
+func TestWeakerRolesHaveNoOtherRights(t *testing.T) {
+	for strong, s := range ByName {
+		for weak, w := range ByName {
+			for call, roles := range rights {
+				if state.Includes(strong, weak) && roles&w != 0 && roles&s == 0 {
+					t.Errorf("%s may call %s, but %s may not", weak, call, strong)
+				}
+			}
+		}
+		if !state.Includes("admin", strong) {
+			t.Errorf("the state machine does not know the role %s", strong)
+		}
+	}
+}
 
 func TestAttachRoleIsLimitedToItsClients(t *testing.T) {
 	p := keyring.Peer{Name: "user/worker", Role: "attach"}

@@ -80,6 +80,22 @@ func TestClusterRequiresAuthentication(t *testing.T) {
 	}
 }
 
+// The CSI controller takes the cluster's name from the metadata nodes' configuration. A CSI node
+// with the role attach must learn the same one, also if the hosts have another.
+func TestAttachRoleLearnsNodesClusterName(t *testing.T) {
+	keys := rings(t, keyring.Require, "meta/meta-1", "meta/meta-2", "meta/meta-3", "user/ann", "user/worker")
+	tr := newTrio(t, func(i int, c *Config) { c.Keys, c.Cluster = keys[keyring.AnyMeta+c.ID], "of-nodes" })
+	ctx, ann := tr.ctx(), tr.as(keys["user/ann"])
+	tr.raised()
+	must(t, ctx, ann, &pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{ClusterId: "of-hosts"}}})
+	must(t, ctx, ann, &pb.Command{Op: &pb.Command_SetRole{SetRole: &pb.SetRole{Name: "user/worker", Role: "attach"}}})
+	for name, want := range map[string]string{"user/ann": "of-hosts", "user/worker": ann.Nodes(ctx)[0].Cluster} {
+		if rep, err := tr.as(keys[name]).Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Hosts{Hosts: true}}); err != nil || rep.ClusterId != want {
+			t.Errorf("%s learns the name %q, want %q: %v", name, rep.GetClusterId(), want, err)
+		}
+	}
+}
+
 // A join with an unknown token writes nothing to the log.
 func TestJoinWithUnknownTokenWritesNothing(t *testing.T) {
 	keys := rings(t, keyring.Require, "meta/meta-1", "meta/meta-2", "meta/meta-3", "user/ann")

@@ -31,8 +31,8 @@ func (s *Server) authorizeCredential(ctx context.Context, cmd *pb.Command) error
 			if state.FormatOf(kv) >= state.CredentialsFormat {
 				cmd.Op = &pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{Key: s.cfg.Keys.ListedKey(p), KeepTokens: true}}
 			}
-		case *pb.Command_RevokeKey: // a name from an earlier release may also have stronger keys
-			if id := state.ValidKey(s.cfg.Keys.Trust(), op.RevokeKey.GetKey()); id == nil || id.Name != p.Name || id.Role != p.Role {
+		case *pb.Command_RevokeKey: // a narrowed key cannot revoke its name's stronger ones
+			if id := state.ValidKey(s.cfg.Keys.Trust(), op.RevokeKey.GetKey()); id == nil || id.Name != p.Name || !state.Includes(p.Role, id.Role) {
 				bad = state.NoKey(state.KeyID(op.RevokeKey.GetKey()))
 			}
 		case *pb.Command_ForceDetach:
@@ -51,6 +51,16 @@ func (s *Server) mayChangeKey(p keyring.Peer, op *pb.KeyChange) error {
 		return nil
 	}
 	return s.checkFormat(&pb.Command{Op: &pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{}}})
+}
+
+// reduceForAttach adapts a reply to a caller with the role Attach. Such a caller may not ask a node
+// about itself, so the reply has the cluster's name as in that answer: the ids of CSI nodes contain
+// it, and hosts may be configured with another.
+func (s *Server) reduceForAttach(p keyring.Peer, rep *pb.QueryReply) {
+	access.HideHosts(p, rep)
+	if access.RoleOf(p) == access.Attach {
+		rep.ClusterId = cmp.Or(s.cfg.Cluster, rep.ClusterId)
+	}
 }
 
 // changesKeyList reports whether a client's command creates a new version of the key list.

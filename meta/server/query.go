@@ -44,7 +44,7 @@ func (s *Server) Query(ctx context.Context, req *pb.QueryRequest) (*pb.QueryRepl
 		access.AliasesOf(s.cfg.Keys.Trust()).Hide(rep)
 	}
 	access.HideArguments(keyring.Caller(ctx), rep.Tasks...)
-	access.HideHosts(keyring.Caller(ctx), rep)
+	s.reduceForAttach(keyring.Caller(ctx), rep)
 	rep.Trust = access.ListOf(keyring.Caller(ctx), keyring.Newer(s.cfg.Keys.Trust(), req.Trust))
 	return rep, nil
 }
@@ -181,7 +181,7 @@ func (s *Server) parts(req *pb.QueryRequest, out pb.Meta_PartsServer) error {
 	if err := s.grantReads(out.Context(), t, req, head); err != nil {
 		return err
 	}
-	access.HideHosts(keyring.Caller(out.Context()), head)
+	s.reduceForAttach(keyring.Caller(out.Context()), head)
 	b, err := proto.Marshal(head)
 	if err != nil {
 		return status.Errorf(status.Internal, "cannot encode the reply: %w", err)

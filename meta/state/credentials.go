@@ -1,4 +1,4 @@
-// This file implements the commands for users' credentials: roles, the revocation of single keys,
+// This file implements the commands for users' credentials: the revocation of single keys,
 // the tokens that users create themselves, and the times of last use.
 
 package state
@@ -6,7 +6,6 @@ package state
 import (
 	"bytes"
 	"encoding/hex"
-	"maps"
 	"slices"
 	"strings"
 
@@ -25,13 +24,9 @@ const (
 	LoginKey = "login" // from `cairn login`
 	TokenKey = "token" // an API token
 	LocalKey = "local" // of a member of the group cairn on a metadata node
+
+	NarrowedKey = "narrowed" // an API token or login that was given a weaker role than its name's
 )
-
-// AttachRole is the role of external clients that only attach volumes.
-const AttachRole = "attach"
-
-// userRoles are the roles of users outside tenants. Package meta/access defines their rights.
-var userRoles = []string{"admin", AttachRole, "metrics", "operator", "viewer"}
 
 const (
 	// MaxOwnTokens limits the tokens that a user has created, counting revoked ones until they
@@ -88,70 +83,6 @@ func NoKey(id string) error {
 	return status.Errorf(status.NotFound, "there is no credential %s: `cairn user ls` lists them", id)
 }
 
-// keyRoles returns the roles of a user's valid keys.
-func keyRoles(t *pb.Trust, name string, now int64) map[string]bool {
-	roles := map[string]bool{}
-	for _, id := range t.GetKeys() {
-		if id.Name == name && id.RemovedUnixNs == 0 && !overdue(id, now) {
-			roles[id.Role] = true
-		}
-	}
-	return roles
-}
-
-// rolesOf returns the roles of a user's valid keys and login tokens.
-func (a *apply) rolesOf(name string) []string {
-	roles := keyRoles(TrustOf(a.kv), name, a.now)
-	for _, t := range Tokens(a.kv) {
-		if t.Name == name && t.UntilUnixNs >= a.now {
-			roles[t.Role] = true
-		}
-	}
-	return slices.Sorted(maps.Keys(roles))
-}
-
-// checkOneRole refuses a login token with a role that its user does not have. Changing the role
-// instead would let a forgotten --role demote an administrator.
-func (a *apply) checkOneRole(op *pb.MakeToken) error {
-	if FormatOf(a.kv) < CredentialsFormat || !strings.HasPrefix(op.Name, UserKind) {
-		return nil
-	}
-	roles, name := a.rolesOf(op.Name), UserName(op.Name)
-	if len(roles) == 0 || slices.Contains(roles, op.Role) { // several: from an earlier release, which `cairn status` reports
-		return nil
-	}
-	return status.Errorf(status.Exists, "user %s already has the role %s, and a name has one role: use --role %s or another name, or first run `cairn user set %s --role %s`",
-		name, strings.Join(roles, " and "), roles[0], name, op.Role)
-}
-
-func (a *apply) setRole(t *pb.Trust, op *pb.SetRole) (*pb.Result, error) {
-	_, local := t.LocalRoles[op.Name]
-	switch name := UserName(op.Name); {
-	case !strings.HasPrefix(op.Name, UserKind):
-		return nil, status.Errorf(status.Invalid, "the role of %s cannot be changed: tenant users and machines have fixed roles", name)
-	case !slices.Contains(userRoles, op.Role):
-		return nil, status.Errorf(status.Invalid, "there is no role %q: valid roles are %s", op.Role, strings.Join(userRoles, ", "))
-	case len(a.rolesOf(op.Name)) == 0 && !local:
-		return nil, status.Errorf(status.NotFound, "there is no user %s: `cairn user ls` lists them", name)
-	}
-	for _, id := range t.Keys {
-		if id.Name == op.Name { // also rotated keys, whose connections may be open
-			id.Role = op.Role
-		}
-	}
-	for _, token := range Tokens(a.kv) {
-		if token.Name == op.Name {
-			token.Role = op.Role
-			put(a.kv, key(tToken, token.SecretSha256), token)
-		}
-	}
-	a.setLocalRole(t, op.Name, op.Role)
-	t.Number++
-	put(a.kv, trustKey, t)
-	a.event("%s now has the role %s", op.Name, op.Role)
-	return &pb.Result{}, nil
-}
-
 // setLocalRole records the role, or "" for none, of a name that a member of the group cairn could
 // have: USER@MACHINE. Otherwise the member would get a new operator's key with the next command.
 func (a *apply) setLocalRole(t *pb.Trust, name, role string) {
@@ -162,6 +93,12 @@ func (a *apply) setLocalRole(t *pb.Trust, name, role string) {
 		t.LocalRoles = map[string]string{}
 	}
 	t.LocalRoles[name] = role
+}
+
+// mayBeLocal reports whether a key is, or as one of an earlier release may be, that of a member of
+// the group cairn.
+func mayBeLocal(id *pb.Identity) bool {
+	return id.Kind == LocalKey || id.Kind == "" && id.Role == "operator" && strings.Contains(id.Name, "@")
 }
 
 // wasLocal reports whether a name has had a key as a member of the group cairn. A member who has
@@ -180,12 +117,15 @@ func (a *apply) describeJoining(t *pb.Trust, who *pb.Identity, vouched bool) err
 			return LocalRemoved(who.Name)
 		}
 	}
-	if roles := keyRoles(t, who.Name, a.now); !vouched && len(roles) > 0 && !roles[who.Role] { // the token is from an earlier release or a restored backup
+	if role := keyRole(t, who.Name, a.now); !vouched && role != "" && !Includes(role, who.Role) { // the token is from an earlier release
 		return status.Errorf(status.Permission, "the token is for the role %s, which %s does not have: ask an administrator for a new one", who.Role, UserName(who.Name))
 	}
-	if vouched {
+	switch {
+	case vouched:
 		who.Kind = LocalKey
-	} else if who.Kind != TokenKey {
+	case a.isNarrowed(t, who):
+		who.Kind = NarrowedKey
+	case who.Kind != TokenKey:
 		who.Kind = LoginKey
 	}
 	who.CreatedUnixNs = a.now
@@ -199,11 +139,21 @@ func LocalRemoved(listed string) error {
 	return status.Errorf(status.Permission, "%s was removed from this cluster, so the group cairn gives no access: an administrator can undo that with `cairn user set %s --role operator`", name, name)
 }
 
+// voidLoginTokens revokes the users' login tokens in a restored backup. Since then they may have been
+// used or revoked, or their users removed.
+func (a *apply) voidLoginTokens() {
+	for _, t := range Tokens(a.kv) {
+		if IsPerson(t.Name) && FormatOf(a.kv) >= CredentialsFormat {
+			a.kv.Delete(key(tToken, t.SecretSha256))
+		}
+	}
+}
+
 // dropRevoked removes long-revoked tokens and local keys from the list. Users create these
 // themselves, and could otherwise fill it.
 func (a *apply) dropRevoked(t *pb.Trust) {
 	t.Keys = slices.DeleteFunc(t.Keys, func(id *pb.Identity) bool {
-		return (id.Kind == TokenKey || id.Kind == LocalKey) && id.RemovedUnixNs != 0 && a.now-id.RemovedUnixNs > revokedKeptNs
+		return id.Kind != "" && id.Kind != LoginKey && id.RemovedUnixNs != 0 && a.now-id.RemovedUnixNs > revokedKeptNs
 	})
 }
 
@@ -225,7 +175,10 @@ func (a *apply) describeOwnToken(t *pb.Trust, id *pb.Identity, op *pb.KeyChange)
 	if until := a.now + min(op.ValidSeconds, century)*1e9; op.ValidSeconds > 0 && (id.UntilUnixNs == 0 || until < id.UntilUnixNs) {
 		id.UntilUnixNs = until
 	}
-	id.Kind, id.CreatedUnixNs, id.Parent = TokenKey, a.now, op.By
+	if id.Kind != NarrowedKey {
+		id.Kind = TokenKey
+	}
+	id.CreatedUnixNs, id.Parent = a.now, op.By
 	return nil
 }
 
@@ -236,7 +189,8 @@ func (a *apply) replaceParent(t *pb.Trust, id *pb.Identity) (changed bool) {
 	if old == nil {
 		return false
 	}
-	id.Kind, id.Parent = old.Kind, old.Parent
+	id.Kind, old.Kind = old.Kind, id.Kind
+	id.Parent, old.Parent = old.Parent, id.Key // so the old key counts as a revoked token, which limits rotations
 	old.RemovedUnixNs, old.Replaced = max(1, a.now), true
 	reparent(t, old.Key, id.Key)
 	return true
@@ -255,7 +209,7 @@ func (a *apply) revokeKey(t *pb.Trust, op *pb.RevokeKey) (*pb.Result, error) {
 	if id == nil {
 		return nil, NoKey(KeyID(op.Key))
 	}
-	keep := op.KeepTokens && id.Kind != LocalKey // tokens must not outlive the membership of the group
+	keep := op.KeepTokens && !mayBeLocal(id) // tokens must not outlive the membership of the group
 	if keep && len(id.Parent) > 0 {
 		reparent(t, id.Key, id.Parent)
 	}

@@ -2,6 +2,7 @@ package state
 
 import (
 	"slices"
+	"strconv"
 	"testing"
 
 	"github.com/cairnstore/cairn/proto/pb"
@@ -91,16 +92,13 @@ func TestNameHasOneRole(t *testing.T) {
 	p.login("user/bob", "admin", "bob")
 	p.want(0, p.token("user/ann", "desk", "script", 0))
 	p.want(0, p.invite("user/ann", "admin", "laptop"))
-	p.want(status.Exists, p.invite("user/ann", "viewer", "weak"))
 	stale := one[pb.JoinToken](p.kv, key(tToken, sumOf("laptop")))
 
 	p.want(0, p.run(roleChange("user/ann", "viewer")))
 	p.want(0, p.join("user/ann", "laptop", false))
-	for label, role := range map[string]string{"desk": "viewer", "script": "viewer", "laptop": "viewer", "bob": "admin"} {
-		if got := p.key(label).GetRole(); got != role {
-			t.Errorf("key %s has the role %q, want %s", label, got, role)
-		}
-	}
+	p.wantRoles(map[string]string{"desk": "viewer", "script": "viewer", "laptop": "viewer", "bob": "admin"})
+	p.want(status.Exists, p.invite("user/ann", "operator", "strong"))
+	p.want(status.Exists, p.invite("user/ann", AttachRole, "other"))
 	stale.SecretSha256 = sumOf("restored") // a metadata backup brings tokens back, but not the key list
 	put(p.kv, key(tToken, stale.SecretSha256), stale)
 	p.want(status.Permission, p.join("user/ann", "restored", false))
@@ -108,6 +106,103 @@ func TestNameHasOneRole(t *testing.T) {
 	p.want(status.NotFound, p.run(roleChange("user/cem", "viewer")))
 	p.want(status.Invalid, p.run(roleChange("user/ann", "tenant")))
 	p.want(status.Invalid, p.run(roleChange("tenant/acme/bob", "admin")))
+}
+
+func (p *people) wantRoles(roles map[string]string) {
+	p.t.Helper()
+	for label, role := range roles {
+		if got := p.key(label).GetRole(); got != role {
+			p.t.Errorf("key %s has the role %q, want %q", label, got, role)
+		}
+	}
+}
+
+func TestNarrowedKeysNeverGainRights(t *testing.T) {
+	const ann = "user/ann"
+	p := newPeople(t, CredentialsFormat-1)
+	p.login(ann, "admin", "desk")
+	p.login(ann, "viewer", "old")
+	p.raise(Format)
+	for _, role := range []string{"operator", "viewer", AttachRole} {
+		p.login(ann, role, role)
+	}
+	p.want(0, p.token(ann, "viewer", "child", 0))
+	p.want(0, p.invite(ann, "viewer", "unused"))
+	p.want(0, p.invite(ann, "metrics", "later"))
+	for _, role := range []string{"admin", "viewer", "admin"} {
+		p.want(0, p.run(roleChange(ann, role)))
+	}
+	p.want(status.Permission, p.join(ann, "unused", false))
+	p.want(0, p.join(ann, "later", false))
+	narrowed := map[string]string{"old": "viewer", "operator": "viewer", "viewer": "viewer", "child": "viewer", "later": "metrics", AttachRole: ""}
+	p.wantRoles(narrowed)
+	p.wantRoles(map[string]string{"desk": "admin"})
+
+	p.want(0, p.run(revocation("desk", false))) // they neither define the name's role, nor follow it
+	p.want(0, p.run(roleChange(ann, "admin")))
+	p.login(ann, "operator", "new")
+	p.wantRoles(narrowed)
+}
+
+// A task records only its creator's name.
+func TestTaskOfNarrowedKeyIsNoAdministrators(t *testing.T) {
+	p := newPeople(t, Format)
+	check := func(want bool) {
+		t.Helper()
+		if a := (&apply{kv: p.kv, now: p.now * 1e9, task: &pb.Task{Creator: "user/ann"}}); a.byAdmin() != want {
+			t.Errorf("the task is an administrator's: %t", !want)
+		}
+	}
+	p.login("user/ann", "admin", "desk")
+	p.login("user/ann", "viewer", "dashboard")
+	check(true)
+	p.login("user/ann", "operator", "ci")
+	check(false)
+	p.want(0, p.run(revocation("ci", false)))
+	check(false)
+	p.now += revokedKeptNs/1e9 + 1
+	check(true)
+}
+
+func TestRotationsOfUsersAreBounded(t *testing.T) {
+	p := newPeople(t, Format)
+	p.login("user/ann", "viewer", "0")
+	rotate := func(i int) status.Kind {
+		next := strconv.Itoa(i + 1)
+		if kind := p.token("user/ann", strconv.Itoa(i), next, 0); kind != 0 {
+			return kind
+		}
+		return p.change(&pb.KeyChange{Name: "user/ann", By: sumOf(next), Keep: sumOf(next)})
+	}
+	for i := range MaxOwnTokens {
+		p.want(0, rotate(i))
+	}
+	p.want(status.TooBig, rotate(MaxOwnTokens))
+	p.now += revokedKeptNs/1e9 + 1
+	p.want(0, rotate(MaxOwnTokens))
+	if n := len(TrustOf(p.kv).Keys); n != 2 {
+		t.Errorf("the list has %d keys", n)
+	}
+}
+
+func TestTokensEndWithMembersOldKey(t *testing.T) {
+	p := newPeople(t, CredentialsFormat-1)
+	p.want(0, p.join("user/ann@node", "old", true))
+	p.raise(Format)
+	p.want(0, p.token("user/ann@node", "old", "script", 0))
+	p.want(0, p.run(revocation("old", true)))
+	p.wantValid(false, "script")
+}
+
+// A user who logged in and was removed after a backup cannot use the same token again.
+func TestRestoreRevokesLoginTokens(t *testing.T) {
+	for format, want := range map[uint32]status.Kind{CredentialsFormat - 1: 0, Format: status.Permission} {
+		p := newPeople(t, format)
+		p.want(0, p.invite("user/ann", "admin", "desk"))
+		p.kv.Set(restoredKey, put64(0))
+		p.want(0, p.apply(func(a *apply) (*pb.Result, error) { a.beginRestored(1); return nil, nil }))
+		p.want(want, p.join("user/ann", "desk", false))
+	}
 }
 
 func TestRevokeOneKey(t *testing.T) {

@@ -26,5 +26,5 @@ func (a *apply) byAdmin() bool {
 	if a.task == nil {
 		return !a.notAdmin
 	}
-	return a.task.Creator == "" || keyRoles(TrustOf(a.kv), a.task.Creator, a.now)["admin"]
+	return a.task.Creator == "" || a.onlyAdminWrites(a.task.Creator)
 }

@@ -21,7 +21,7 @@ type User struct {
 	Role      string `json:"role"`
 	Until     string `json:"until"` // expiry time; "": never expires
 	ID        string `json:"id"`
-	Kind      string `json:"kind"`      // login, token, local or pending; "": from an earlier release
+	Kind      string `json:"kind"`      // login, token, local, narrowed or pending; "": from an earlier release
 	Created   string `json:"created"`   // "": unknown
 	CreatedBy string `json:"createdBy"` // the id of the credential with which the user created this token
 	LastUsed  string `json:"lastUsed"`  // "": no use is recorded
@@ -158,13 +158,22 @@ func (s UserService) Logout(ctx context.Context, l *Login) error {
 	return nil
 }
 
-// warnOfOtherRoles says so if a user has credentials with another role than a new one, which is
-// possible until an upgrade is finished.
-func (s UserService) warnOfOtherRoles(t *pb.Trust, listed, role string) {
-	for _, id := range t.GetKeys() {
-		if name := state.UserName(listed); id.Name == listed && id.RemovedUnixNs == 0 && id.Role != role && state.IsPerson(listed) {
-			s.Say("warning: %s keeps a credential with the role %s; `cairn user set %s --role %s` changes that once the upgrade is finished", name, id.Role, name, role)
-			return
-		}
+// CheckRole refuses a role other than that of an existing user, once the cluster can change roles.
+func (s UserService) CheckRole(ctx context.Context, name, role string) error {
+	t, nodes, err := s.Security().Trust(ctx)
+	if err != nil || !slices.ContainsFunc(nodes, func(n *pb.NodeReply) bool { return n.FormatInUse >= state.CredentialsFormat }) {
+		return err
+	}
+	tokens, err := s.loginTokens(ctx)
+	if has := state.RoleOfName(t, tokens, PersonName(name), time.Now().UnixNano()); err == nil && has != "" && has != role {
+		return state.OtherRole(PersonName(name), has, role)
+	}
+	return nil // creating the token reports a failure, such as a missing right, in its own terms
+}
+
+// warnOfOtherRole says so if a new credential has another role than its user's.
+func (s UserService) warnOfOtherRole(t *pb.Trust, listed, role string) {
+	if has, name := state.RoleOfName(t, nil, listed, time.Now().UnixNano()), state.UserName(listed); has != "" && has != role {
+		s.Say("the new credential has the role %s, and %s keeps those with the role %s", role, name, has)
 	}
 }

@@ -45,7 +45,7 @@ func (s SecurityService) joinToken(ctx context.Context, op *pb.MakeToken, permit
 	if err := s.Do(ctx, &pb.Command{Op: &pb.Command_MakeToken{MakeToken: op}}); err != nil {
 		return "", err
 	}
-	s.Users().warnOfOtherRoles(trust, op.Name, op.Role)
+	s.Users().warnOfOtherRole(trust, op.Name, op.Role)
 	if op.Role == "" && len(nodes) == 1 && nodes[0].Addr == "127.0.0.1:7100" { // as the package configures it
 		s.Say("other machines cannot reach this cluster: run `cairn host set-address ADDRESS` first, and create a new token")
 	}

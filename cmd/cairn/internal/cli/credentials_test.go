@@ -85,6 +85,7 @@ func TestCredentialsCanBeNarrowedAndRevoked(t *testing.T) {
 	t.Parallel()
 	n := startUp(t, dir(t), "--hosts", "1", "--meta-nodes", "1")
 	t.Run("role and logout", func(t *testing.T) { roleAndLogout(t, n) })
+	t.Run("narrowed token", func(t *testing.T) { narrowedToken(t, n) })
 	t.Run("tokens of a tenant user", func(t *testing.T) { tenantUserTokens(t, n) })
 	t.Run("attach role", func(t *testing.T) { attachRoleCommands(t, n) })
 }
@@ -119,6 +120,23 @@ func roleAndLogout(t *testing.T, n *localCluster) {
 		t.Errorf("an administrator's token for a name: %+v", other)
 	}
 	desk.fails("there is no credential", "user", "revoke", other.ID)
+}
+
+func narrowedToken(t *testing.T, n *localCluster) {
+	cem := newLoginHome(t, n, "cem", "--role", "operator")
+	token, kiosk := n.ok("api", "token", "cem"), newLoginHome(t, n, "cem")
+	n.fails("already has the role operator", "api", "token", "cem", "--role", "admin")
+	n.ok("user", "set", "cem", "--role", "admin")
+	own := credentialsOf(t, n.ok, "cem")
+	if len(own) != 3 || own[0].Role != "admin" || own[1].Role != "viewer" || own[1].Kind != "narrowed" || own[2].Role != "viewer" {
+		t.Fatalf("the credentials are %+v", own)
+	}
+	if r := n.cairn("status"); strings.Contains(r.out, "different roles") || tokenStatus(t, n, token) != http.StatusOK {
+		t.Errorf("the token does not work, or is reported: %s", r.out)
+	}
+	kiosk.fails("there is no credential", "user", "revoke", own[0].ID)
+	n.ok("user", "set", "cem", "--role", "operator")
+	cem.ok("user", "revoke", own[1].ID)
 }
 
 func tenantUserTokens(t *testing.T, n *localCluster) {

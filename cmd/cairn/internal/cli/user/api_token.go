@@ -31,7 +31,8 @@ func apiToken(c *command.Cluster) *cobra.Command {
 TOKEN", and the web console accepts it as a login.
 
 The token authenticates its holder as the user NAME, with the given role, until it expires or you
-revoke it with "cairn user revoke". If NAME exists, the role must be that user's.
+revoke it with "cairn user revoke". If NAME exists, the role must be that user's or a weaker one.
+A token with a weaker role never gains rights through "cairn user set".
 
 Without NAME, the command creates a token for yourself. This requires "cairn login". The token has
 your permissions and is valid for as long as your credential, or for --key-valid if that is shorter.`,

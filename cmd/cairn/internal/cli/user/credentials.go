@@ -22,9 +22,10 @@ func userListCommand(c *command.Cluster) *cobra.Command {
 		Long: `List the credentials of all users, one per line. Tenant users and the roles attach and metrics see
 only their own. The kinds are:
 
-  login   created by "cairn login"
-  token   an API token
-  local   of a member of the group cairn on a metadata node
+  login      created by "cairn login"
+  token      an API token
+  narrowed   an API token or login that was given a weaker role than its user's
+  local      of a member of the group cairn on a metadata node
 
 The time of last use may be up to an hour behind.`,
 		Example: "  cairn user ls\n  cairn user ls --pending",
@@ -53,7 +54,10 @@ func userSetCommand(c *command.Cluster) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Change a user's role", Args: cobra.ExactArgs(1),
 		Long: `Change the role of all of a user's credentials, API tokens and unused login tokens. The user's open
-connections are closed, and programs reconnect with the new role.`,
+connections are closed, and programs reconnect with the new role.
+
+A narrowed credential never gains rights. It keeps its role, is reduced to the new one, or is revoked
+if neither role includes the other.`,
 		Example: "  cairn user set ann --role viewer",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if role == "" {

@@ -51,7 +51,8 @@ to create a credential on their own machine. The roles are:
   attach     only attach and detach volumes with "cairn device"
 
 A name has one role. For an existing user, the command prints a token for another machine, and
-refuses a different role: change that with "cairn user set".
+refuses a --role that differs: change the role with "cairn user set". Without --role, that login is
+only a viewer's.
 
 With --tenant, the user manages that tenant's volumes, snapshots, backups and VMs within its quotas,
 and sees nothing else. The user's name is TENANT/NAME, and the names of the objects that the user
@@ -66,6 +67,11 @@ creates begin with the tenant's name and a dot.`,
 				return command.Usagef("--role %s: valid roles are %s", role, roles)
 			}
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
+				if cmd.Flags().Changed("role") { // it may be meant to replace the user's role
+					if err := s.Users().CheckRole(ctx, name, role); err != nil {
+						return err
+					}
+				}
 				token, err := s.Users().Invite(ctx, admin.InviteUser{Name: name, Role: role, Valid: valid, KeyValid: key})
 				if err != nil {
 					return err
