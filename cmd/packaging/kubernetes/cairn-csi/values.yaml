@@ -12,6 +12,9 @@ service: /run/cairn/device
 # Selects the nodes that run that service. {} selects all nodes.
 nodeSelector: {}
 
+# Selects the nodes that may run the controller, and so receive its credentials.
+controllerNodeSelector: {}
+
 sidecars:
   provisioner: registry.k8s.io/sig-storage/csi-provisioner:v5.2.0
   attacher: registry.k8s.io/sig-storage/csi-attacher:v4.8.0

@@ -14,6 +14,10 @@ spec:
     spec:
       serviceAccountName: cairn-csi-controller
       priorityClassName: system-cluster-critical
+      {{- with .Values.controllerNodeSelector }}
+      nodeSelector:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
       initContainers:
         # The controller updates its trust list at run time, so it needs a writable copy of the credentials.
         - name: login
