@@ -93,7 +93,8 @@ func (s UserService) changeUser(ctx context.Context, listed string, cmd *pb.Comm
 
 // SetRole changes the role of all of a user's credentials and login tokens.
 func (s UserService) SetRole(ctx context.Context, name, role string) error {
-	return s.changeUser(ctx, PersonName(name), &pb.Command{Op: &pb.Command_SetRole{SetRole: &pb.SetRole{Name: PersonName(name), Role: role}}})
+	err := s.changeUser(ctx, PersonName(name), &pb.Command{Op: &pb.Command_SetRole{SetRole: &pb.SetRole{Name: PersonName(name), Role: role}}})
+	return needsFinish(err, "changing a role")
 }
 
 // Revoke revokes the credential or login token with the given id, and the tokens that its user has
