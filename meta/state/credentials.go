@@ -80,7 +80,7 @@ func ValidKey(t *pb.Trust, key []byte) *pb.Identity {
 
 // NoKey returns the error for a key that is unknown, revoked or hidden from the caller.
 func NoKey(id string) error {
-	return status.Errorf(status.NotFound, "there is no credential %s: `cairn user ls` lists them", id)
+	return status.Errorf(status.NotFound, "there is no credential %s: `cairn user ls` lists them; only an administrator can revoke those of other users", id)
 }
 
 // setLocalRole records the role, or "" for none, of a name that a member of the group cairn could
