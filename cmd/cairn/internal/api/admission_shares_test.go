@@ -191,3 +191,20 @@ func TestCallerCacheEvictsFromLargestOwner(t *testing.T) {
 		t.Errorf("%d callers are cached, or the wrong ones", len(by))
 	}
 }
+
+// One-time logins wait for their address's share. The clock is virtual.
+func TestOneTimeLoginsAreShared(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, _ := loneServer(t)
+		from := share.Address("192.0.2.1")
+		for range joinLimit.Each {
+			if _, err := s.shares.joins.Take(from, joinLimit); err != nil {
+				t.Fatal(err)
+			}
+		}
+		w := respond(s.Handler(false), newRequest("POST", "/login", strings.NewReader(`{"token": "user/ann.c2VjcmV0"}`)), "Content-Type", "application/json")
+		if w.Code != http.StatusServiceUnavailable || w.Header().Get("Retry-After") == "" || !strings.Contains(w.Body.String(), from.Name+" already has its share of one-time logins") {
+			t.Errorf("status %d, %v: %s", w.Code, w.Header(), w.Body)
+		}
+	})
+}
