@@ -34,6 +34,10 @@ const (
 	bytesPerCall  = 8 << 10 // each this many bytes of a reply count as another call
 )
 
+// LeadsTrailer is set in the leader's response to Meta/Node, even if the call is denied, as it is for
+// a tenant's users. It tells a client to keep waiting for another call that is queued.
+const LeadsTrailer = "cairn-leads"
+
 // account is one caller's share of one daemon.
 type account struct {
 	shares *keyring.Shares // nil: the daemon has no keys

@@ -5,6 +5,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -68,7 +72,9 @@ func (w *walk) try(ctx context.Context, addr string, m pb.MetaClient, timeout ti
 func confirmsLeading(ctx context.Context, m pb.MetaClient) bool {
 	ctx, cancel := context.WithTimeout(ctx, probeWait)
 	defer cancel()
-	if rep, err := m.Node(ctx, &pb.NodeRequest{}); err == nil && rep.Leader {
+	var trailer metadata.MD
+	rep, err := m.Node(ctx, &pb.NodeRequest{}, grpc.Trailer(&trailer))
+	if rep.GetLeader() || err != nil && len(trailer[access.LeadsTrailer]) > 0 { // a tenant's users get only the trailer
 		return true
 	}
 	<-ctx.Done()

@@ -195,7 +195,7 @@ const (
 func (s *Server) serve() {
 	opts := []grpc.ServerOption{grpc.MaxRecvMsgSize(maxRequest), grpc.MaxSendMsgSize(maxReply),
 		grpc.MaxConcurrentStreams(s.cfg.streams), grpc.WaitForHandlers(true), grpc.ConnectionTimeout(10 * time.Second), grpc.Creds(s.cfg.Keys.Credentials("")),
-		grpc.ChainUnaryInterceptor(s.cfg.Audit.Unary, access.Unary), grpc.ChainStreamInterceptor(s.cfg.Audit.Stream, access.Stream),
+		grpc.ChainUnaryInterceptor(s.showLeader, s.cfg.Audit.Unary, access.Unary), grpc.ChainStreamInterceptor(s.cfg.Audit.Stream, access.Stream),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true})}
 	s.grpc = grpc.NewServer(opts...)

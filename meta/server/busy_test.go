@@ -1,0 +1,75 @@
+package server
+
+import (
+	"context"
+	"sync"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/netplane/keyring"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/share"
+)
+
+// A tenant's calls that queue for its rate are not abandoned, and refusals name the leader.
+func TestTenantWaitsForItsRate(t *testing.T) {
+	keys := rings(t, keyring.Require, "meta/meta-1", "tenant/acme/ann")
+	trust := &pb.Trust{Number: 2, Mode: keyring.Require, Keys: []*pb.Identity{
+		{Name: "meta/meta-1", Key: keys["meta/meta-1"].Key()}, {Name: "tenant/acme/ann", Role: "tenant", Key: keys["tenant/acme/ann"].Key()}}}
+	for _, r := range keys {
+		if err := r.Update(trust); err != nil {
+			t.Fatal(err)
+		}
+	}
+	s, err := solo(t, t.TempDir(), func(c *Config) { c.Keys = keys["meta/meta-1"] })
+	if err != nil {
+		t.Fatal(err)
+	}
+	addr, query := s.cfg.APIListener.Addr().String(), &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}}
+	connect := func(giveUp time.Duration) *client.Client {
+		c := client.New(client.Config{Addrs: []string{addr}, Keys: keys["tenant/acme/ann"], GiveUp: giveUp})
+		t.Cleanup(func() { _ = c.Close() }) // no call is in flight
+		return c
+	}
+	if _, err := connect(0).Query(t.Context(), query); err != nil { // waits until the node leads
+		t.Fatal(err)
+	}
+	conn, err := grpc.NewClient("passthrough:///"+addr, grpc.WithNoProxy(), grpc.WithTransportCredentials(keys["tenant/acme/ann"].Credentials(keyring.AnyMeta)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	api := pb.NewMetaClient(conn)
+
+	// These commands use up the burst and four more seconds of the rate. They count even if cancelled.
+	flood, stop := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer stop()
+	for range 9 * 25 {
+		wg.Go(func() { _, _ = api.Do(flood, &pb.Command{}) }) // only their weight matters
+	}
+	for refused := false; !refused; {
+		short, cancel := context.WithTimeout(t.Context(), 1500*time.Millisecond) // as in earlier releases
+		var res *pb.Result
+		var both sync.WaitGroup
+		both.Go(func() { res, _ = api.Do(short, &pb.Command{}) }) // nil if it times out
+		rep, _ := api.Query(short, query)
+		both.Wait()
+		cancel()
+		if refused = share.IsRefusal(res.GetDetail()); refused && res.Leader != addr || share.IsRefusal(rep.GetDetail()) && rep.Leader != addr {
+			t.Errorf("a refusal does not name the leader: %v; %v", res, rep)
+		}
+		if !refused { // the machine is too slow for the flood to queue
+			for range 50 {
+				wg.Go(func() { _, _ = api.Do(flood, &pb.Command{}) })
+			}
+		}
+	}
+	if _, err := connect(time.Second).Query(t.Context(), query); err != nil {
+		t.Errorf("a queued query: %v", err)
+	}
+}
