@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -43,6 +44,24 @@ func TestTenantWaitsForItsRate(t *testing.T) {
 	}
 	defer conn.Close()
 	api := pb.NewMetaClient(conn)
+	t.Run("long listings", func(t *testing.T) {
+		for held := range longReadsEach + 1 {
+			parts, err := api.Parts(t.Context(), query)
+			if err != nil {
+				t.Fatal(err)
+			}
+			first, err := parts.Recv()
+			if err != nil || strings.Contains(first.Detail, "tenant acme already has its share of long listings") != (held == longReadsEach) {
+				t.Fatalf("beside %d others: %v, %v", held, first, err)
+			}
+			for err == nil { // the listing ends, and another takes its place
+				_, err = parts.Recv()
+			}
+			if _, err := s.longReads.Take(share.Owner{Name: "tenant acme"}, share.Limit{Total: maxLongReads, Each: maxLongReads}); err != nil {
+				t.Fatal(err)
+			}
+		}
+	})
 
 	// These commands use up the burst and four more seconds of the rate. They count even if cancelled.
 	flood, stop := context.WithCancel(t.Context())
