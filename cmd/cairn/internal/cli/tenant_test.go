@@ -67,6 +67,18 @@ func TestTenantIsolation(t *testing.T) {
 		}
 		return strings.Contains(follow.out, "acme.v created")
 	})
+	checkOthersObjectsSeemMissing(t, bob)
+	if r := bob("volume", "create", "acme.big", "--size", "1G"); r.status == 0 || !strings.Contains(r.err, "tenant acme would have") {
+		t.Errorf("beyond the quota: status %d: %s", r.status, r.err)
+	}
+	checkTenantMovesData(t, n, bob, ok)
+	checkSharedImages(t, n, bob, ok)
+	checkTenantIsNotMisled(t, bob, ok)
+	ok("logout")
+}
+
+// checkOthersObjectsSeemMissing compares the errors for the tenant zeta's objects with those for unknown ones.
+func checkOthersObjectsSeemMissing(t *testing.T, bob func(...string) result) {
 	for _, ask := range [][]string{
 		{"volume", "show", "X.v"}, {"volume", "attach", "X.v"}, {"volume", "attach", "X.v@s"}, {"volume", "detach", "X.v"}, {"volume", "stats", "X.v"},
 		{"volume", "rm", "X.v"}, {"volume", "snapshot", "X.v", "--name", "t"}, {"volume", "clone", "X.v@s", "acme.x"}, {"volume", "export", "X.v", "/dev/null"},
@@ -88,13 +100,6 @@ func TestTenantIsolation(t *testing.T) {
 			t.Errorf("%v: of another's %q, of one that is not there %q", ask, a, b)
 		}
 	}
-	if r := bob("volume", "create", "acme.big", "--size", "1G"); r.status == 0 || !strings.Contains(r.err, "tenant acme would have") {
-		t.Errorf("beyond the quota: status %d: %s", r.status, r.err)
-	}
-	checkTenantMovesData(t, n, bob, ok)
-	checkSharedImages(t, n, bob, ok)
-	checkTenantIsNotMisled(t, bob, ok)
-	ok("logout")
 }
 
 // createTwoTenants gives zeta a volume and a VM, and acme a clone of that volume.
