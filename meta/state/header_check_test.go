@@ -55,7 +55,7 @@ func TestKeyCheckIsDroppedForOlderWriter(t *testing.T) {
 	repair := attach("v", "host-2", false)
 	repair.GetAttach().Maintenance = true
 	c.ok(repair)
-	v = c.ok(attach("v", "host-1", false)).Volume
+	c.ok(attach("v", "host-1", false))
 	c.hasChecks("after a repair by an older host", "two", "one")
 	c.ok(attach("v", "host-2", true))
 	c.hasChecks("after an attach", "", "one")

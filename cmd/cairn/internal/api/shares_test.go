@@ -153,7 +153,7 @@ func testWatchShares(t *testing.T, c *cluster) {
 		if err == nil {
 			err = keys.Update(trust)
 		}
-		conn, err2 := grpc.NewClient("passthrough:///"+nodes[0].Addr, grpc.WithTransportCredentials(keys.Credentials(keyring.AnyMeta)))
+		conn, err2 := grpc.NewClient("passthrough:///"+nodes[0].Addr, grpc.WithNoProxy(), grpc.WithTransportCredentials(keys.Credentials(keyring.AnyMeta)))
 		if err := errors.Join(err, err2); err != nil {
 			t.Fatal(err)
 		}
