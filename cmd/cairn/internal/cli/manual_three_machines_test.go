@@ -39,6 +39,8 @@ func shellBlock(t *testing.T, page, section string) string {
 // It ends when the first of them ends.
 const threeMachinesScript = `
 mount -t tmpfs run /run
+mkdir /run/cgroup
+mount --rbind /sys/fs/cgroup /run/cgroup # ip netns exec replaces /sys
 ip link add cables type bridge
 ip link set cables up
 for n in 1 2 3; do
@@ -72,6 +74,10 @@ mount --bind $ROOT/etc /etc
 for u in cairn-meta.service cairn-host.service cairn-guard.service; do # as the package installs them
   cairn config sample $u > /etc/systemd/system/$u
 done
+getent group cairn || groupadd --system cairn
+getent group cairn-meta || groupadd --system cairn-meta
+getent passwd cairn || useradd --system --no-log-init --gid cairn cairn
+mount --rbind /run/cgroup /sys/fs/cgroup
 mount --bind $ROOT/lib /var/lib
 mount -t tmpfs run /run # otherwise the three fencing agents would share one lease page
 ip link set lo up
@@ -126,7 +132,7 @@ done
 // package installation, which cmd/packaging tests, and the SSH login to the guest.
 func TestThreeMachinesTutorial(t *testing.T) {
 	testenv.Root(t)
-	testenv.Programs(t, "unshare", "ip", "nft", "openssl", "qemu-img", "qemu-system-x86_64")
+	testenv.Programs(t, "unshare", "useradd", "ip", "nft", "openssl", "qemu-img", "qemu-system-x86_64")
 	script := machineScript +
 		"cd $ROOT\nif [ $1 = 1 ]; then\n" + shellBlock(t, threeMachinesPage, "2. Generate the configuration") + "fi\n" +
 		"until [ -e $ROOT/copied ]; do sleep 0.1; done\n" +

@@ -2,7 +2,10 @@
 
 package health
 
-import "fmt"
+import (
+	"fmt"
+	"strings"
+)
 
 // isolationFindings reports what a host's VMs lack of their isolation.
 func (h *Host) isolationFindings() (out []Finding) {
@@ -16,7 +19,7 @@ func (h *Host) isolationFindings() (out []Finding) {
 			Means: "a guest that escapes from QEMU gets the privileges of the cairn daemon", Next: remedy + "; VMs are isolated from their next start"})
 	}
 	if h.VMsUnlimited != "" {
-		out = append(out, Finding{Severity: Info, What: fmt.Sprintf("VMs on host %s run without memory and process limits: %s", h.Name, h.VMsUnlimited),
+		out = append(out, Finding{Severity: Info, What: fmt.Sprintf("VMs on host %s run without memory and process limits: %s", h.Name, strings.ReplaceAll(h.VMsUnlimited, "\n", "; ")),
 			Means: "a faulty or compromised QEMU can exhaust the machine", Next: "run the host daemon as root, under systemd or with writable cgroups"})
 	}
 	return out
