@@ -58,7 +58,7 @@ func newLoop() (*Loop, error) {
 	if err := l.poller.open(); err != nil {
 		return nil, err
 	}
-	l.watch = time.AfterFunc(stallAfter, l.checkStall)
+	l.startWatchdog(time.AfterFunc)
 	go l.run(0)
 	return l, nil
 }
@@ -140,6 +140,13 @@ func (l *Loop) enqueue(t *Task) {
 		l.asleep = false
 		l.poller.wake()
 	}
+}
+
+// startWatchdog holds l.mu, because on a busy machine the timer can fire before afterFunc returns.
+func (l *Loop) startWatchdog(afterFunc func(time.Duration, func()) *time.Timer) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.watch = afterFunc(stallAfter, l.checkStall)
 }
 
 // checkStall replaces the runner if it has been in one piece of work since the last check.

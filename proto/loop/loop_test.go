@@ -336,3 +336,23 @@ func TestDiskIOCompletesOnTheLoop(t *testing.T) {
 		t.Errorf("a bad descriptor: %v", err)
 	}
 }
+
+func TestWatchdogFiresWhileItIsStarted(t *testing.T) {
+	l, checked := &Loop{}, make(chan struct{})
+	l.startWatchdog(func(_ time.Duration, check func()) *time.Timer {
+		go func() {
+			defer close(checked)
+			check() // panics if it gets ahead of the timer's assignment
+		}()
+		for range 100 {
+			runtime.Gosched()
+		}
+		return time.NewTimer(2 * patience)
+	})
+	<-checked
+	select {
+	case <-l.watch.C:
+	case <-time.After(patience):
+		t.Error("the check has not set the timer for the next one")
+	}
+}
