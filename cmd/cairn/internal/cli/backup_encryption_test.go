@@ -79,8 +79,8 @@ func TestLongBackupRepositoryEncryption(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.ok("volume", "import", volume, filepath.Join(base, "img"))
-	if r := n.cairn("volume", "backup", volume, repo); r.status != 0 || !strings.Contains(r.err, "anyone on the network path can read the volume") {
-		t.Fatalf("a plain backup by http: status %d, %s", r.status, r.err)
+	if r := n.cairn("volume", "backup", volume, repo); r.status != 0 || !strings.Contains(r.err, "can read the volume's data: encrypt the repository") {
+		t.Fatalf("a plain backup: status %d, %s", r.status, r.err)
 	}
 	if found := findPlaintext(t, stored, content, volume); len(found) != 2 {
 		t.Fatalf("a plain repository shows %v", found)
