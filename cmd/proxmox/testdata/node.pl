@@ -3,10 +3,17 @@
 #
 # A line on standard input is {"method", "args"}, and one on standard output {"result"}, a
 # list, or {"error"}. An argument {"file", "mode"} is an open file. With {"storages", "backup"}
-# the method is that of the storage of this name that makes backups.
+# the method is that of the storage of this name that makes backups. {"guests"} has the guests'
+# configurations, and {"ahead"} the seconds by which the clock is advanced.
 
 use strict;
 use warnings;
+
+my $ahead;
+
+BEGIN {
+    *CORE::GLOBAL::time = sub () { CORE::time() + ($ahead // 0) };
+}
 
 use JSON;
 use PVE::Storage;
@@ -44,8 +51,7 @@ sub opened {
 sub provider {
     my ($call) = @_;
 
-    $PVE::Storage::config = { ids => $call->{storages} };
-    my $log = sub { print STDERR "$_[0]: $_[1]\n" };
+    my $log = sub { print STDERR "$_[0]: $_[1]" =~ s/\n?\z/\n/r };
     my $scfg = $call->{storages}->{ $call->{backup} };
     return $provider //= $backups->new_backup_provider($scfg, $call->{backup}, $log);
 }
@@ -54,6 +60,10 @@ $| = 1;
 while (my $line = <STDIN>) {
     my $call = decode_json($line);
     my $method = $call->{method};
+    $PVE::Storage::config = { ids => $call->{storages} // {} };
+    $PVE::QemuConfig::guests = $call->{guests} // {};
+    $ahead = $call->{ahead};
+    undef $provider if $method eq 'job_init'; # each job has its own
     my $out = eval {
         my @args = map { ref($_) eq 'HASH' && $_->{file} ? opened($_) : $_ } $call->{args}->@*;
         { result => [($call->{backup} ? provider($call) : $plugin)->$method(@args)] };

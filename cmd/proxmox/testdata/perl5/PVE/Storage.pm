@@ -24,4 +24,16 @@ our $blockdev = {
     host_device => [qw(filename)],
 };
 
+# The guests' configurations. A guest that node.pl has not described has one disk.
+package PVE::QemuConfig;
+
+$INC{'PVE/QemuConfig.pm'} = __FILE__;
+
+our $guests = {};
+
+sub load_config {
+    my ($class, $vmid) = @_;
+    return $guests->{$vmid} // { scsi0 => "cairn:vm-$vmid-disk-0" };
+}
+
 1;

@@ -4,6 +4,7 @@ package PVE::Storage::Custom::CairnBackupPlugin;
 #
 #   PATH/dump/vzdump-qemu-100-….vma   a guest's configuration, and which backups its disks have
 #   PATH/cairn/                       the disks' backups, as `cairn volume backup` makes them
+#   PATH/unused/VOLUME@BACKUP         an empty file, as old as the finding that no archive names it
 #
 # So Proxmox lists, keeps and prunes backups here as in any folder. Cairn::Proxmox::Backup
 # makes them, and reads them.
