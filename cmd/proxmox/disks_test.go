@@ -2,10 +2,14 @@ package proxmox_test
 
 import (
 	"bytes"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+
+	"github.com/cairnstore/cairn/chaos/cluster"
 )
 
 // A disk is created, used on this node and removed.
@@ -24,6 +28,9 @@ func TestDiskLifecycle(t *testing.T) {
 	n.templates()
 	n.exportImport(disk)
 	n.refusals(disk)
+	n.longNames(disk)
+	n.twoStorages(c)
+	n.fleecing(c)
 	n.call("deactivate_volume", storeID, n.conf, disk, nil, object{})
 	n.call("free_image", storeID, n.conf, disk, nil, "raw")
 	n.call("free_image", storeID, n.conf, disk, nil, "raw") // freeing is idempotent
@@ -104,8 +111,12 @@ func (n *node) templates() {
 	n.t.Helper()
 	disk := n.call("alloc_image", storeID, n.conf, 200, "raw", nil, 64<<10)
 	n.call("activate_volume", storeID, n.conf, disk, nil, object{})
+	n.call("volume_snapshot", n.conf, storeID, disk, "__base__") // as an interrupted create_base leaves it
 	n.io(disk.(string), nil, "write -P 5 0 1M")
 	base := n.call("create_base", storeID, n.conf, disk).(string)
+	if again := n.call("create_base", storeID, n.conf, disk); again != base {
+		n.t.Errorf("repeated, create_base returns %v, want %s", again, base)
+	}
 	clone := n.call("clone_image", n.conf, storeID, base, 201, nil).(string)
 	if base != "base-200-disk-0" || clone != "base-200-disk-0/vm-201-disk-0" {
 		n.t.Errorf("a template is called %s, its clone %s", base, clone)
@@ -171,4 +182,66 @@ func (n *node) refusals(disk string) {
 	n.refuses("cannot shrink", "volume_resize", n.conf, storeID, disk, 1<<20, 0)
 	n.refuses("does not exist in cairn", "volume_size_info", n.conf, storeID, "vm-1-disk-9", 5)
 	n.refuses("must be a cairn host", "activate_storage", storeID, object{"cairn-config": "/nowhere"}, object{})
+}
+
+// volids returns the disks that a storage lists for a guest, sorted.
+func (n *node) volids(store string, conf object, guest int) string {
+	n.t.Helper()
+	var ids []string
+	for _, e := range n.call("list_images", store, conf, guest, nil, object{}).([]any) {
+		ids = append(ids, e.(object)["volid"].(string))
+	}
+	slices.Sort(ids)
+	return strings.Join(ids, " ")
+}
+
+// longNames takes snapshots, with memory, whose names are as long as Proxmox allows.
+func (n *node) longNames(disk string) {
+	n.t.Helper()
+	for _, name := range []string{"PRE_UPGRADE_OF_THE_DATABASE_SERVER_2026", "PRE_UPGRADE_OF_THE_DATABASE_SERVEr_2026x"} {
+		n.call("volume_snapshot", n.conf, storeID, disk, name)
+		if info := n.call("volume_snapshot_info", n.conf, storeID, disk).(object); info[name] == nil || len(info) != 1 {
+			n.t.Errorf("after snapshot %s there are %v", name, info)
+		}
+		n.call("volume_snapshot_delete", n.conf, storeID, disk, name, 1)
+		conf := maps.Clone(n.conf)
+		conf["cairn-prefix"] = strings.Repeat("p", 21)
+		state := n.call("alloc_image", storeID, conf, 999999999, "raw", "vm-999999999-state-"+name, 4).(string)
+		if got := n.volids(storeID, conf, 999999999); got != storeID+":"+state {
+			n.t.Errorf("the memory %s is listed as %q", state, got)
+		}
+		n.call("free_image", storeID, conf, state)
+	}
+}
+
+// twoStorages checks that storages with the same prefix list and remove only their own disks, and
+// those of earlier versions, which have no tag.
+func (n *node) twoStorages(c *cluster.Cluster) {
+	n.t.Helper()
+	n.ask = object{"storages": object{"a": n.conf, "b": n.conf}}
+	n.must(c.CreateVolume(n.t.Context(), "vm-300-disk-0", 1<<20, 3))
+	disk := n.call("alloc_image", "a", n.conf, 300, "raw", nil, 1024)
+	n.call("alloc_image", "b", n.conf, 300, "raw", nil, 1024)
+	n.call("volume_snapshot", n.conf, "a", disk, "now")
+	n.call("clone_image", n.conf, "a", disk, 300, "now")
+	if a, b := n.volids("a", n.conf, 300), n.volids("b", n.conf, 300); a != "a:vm-300-disk-0 a:vm-300-disk-1 a:vm-300-disk-3" || b != "b:vm-300-disk-0 b:vm-300-disk-2" {
+		n.t.Errorf("the storages list %q and %q", a, b)
+	}
+	n.refuses("belongs to storage b", "free_image", "a", n.conf, "vm-300-disk-2")
+	n.ask = nil
+	if got := n.volids("renamed", n.conf, 300); len(strings.Fields(got)) != 4 {
+		n.t.Errorf("a storage that replaces the two lists %q", got)
+	}
+}
+
+// fleecing checks that a backup's scratch disk is not kept for undeleting, unlike other disks.
+func (n *node) fleecing(c *cluster.Cluster) {
+	n.t.Helper()
+	for _, disk := range []string{"vm-400-fleece-0", "vm-400-disk-0"} {
+		n.call("alloc_image", storeID, n.conf, 400, "raw", disk, 1024)
+		n.call("free_image", storeID, n.conf, disk)
+	}
+	if out, err := c.Cairn(n.t.Context(), "volume", "ls", "--deleted"); err != nil || strings.Contains(out, "fleece") || !strings.Contains(out, "vm-400-disk-0") {
+		n.t.Errorf("the deleted volumes are %s, %v", out, err)
+	}
 }

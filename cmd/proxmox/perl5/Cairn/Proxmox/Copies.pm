@@ -60,6 +60,7 @@ sub volume_import {
         timeout => undef,
         input => '<&' . fileno($fh),
     );
+    Cairn::Proxmox::Disks::claim($storeid, $scfg, $name);
     return "$storeid:$name";
 }
 

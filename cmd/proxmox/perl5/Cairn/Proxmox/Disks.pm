@@ -5,6 +5,7 @@ package Cairn::Proxmox::Disks;
 use strict;
 use warnings;
 
+use Digest::SHA qw(sha256_hex);
 use POSIX qw(ceil);
 use Time::Local qw(timegm);
 
@@ -14,6 +15,29 @@ use Cairn::Proxmox::Names qw(from_cairn parse volume);
 use Cairn::Proxmox::Use;
 
 use constant BLOCK => 4096;
+use constant STORAGE_TAG => 'pve-storage'; # of a volume: the storage that created it
+
+our $of_all_storages; # makes list_images include the disks of storages that share these names
+
+# The other storage that a volume belongs to, if any. Volumes without the tag, as earlier versions
+# created them, and those of a storage that was removed belong to every storage with their prefix.
+my sub other_storage {
+    my ($storeid, $scfg, $v) = @_;
+
+    my $id = ($v->{tags} // {})->{ +STORAGE_TAG } // $storeid;
+    return undef if $id eq $storeid;
+    my $other = PVE::Storage::config()->{ids}->{$id};
+    return undef if !$other || $other->{type} ne 'cairn';
+    return ($other->{'cairn-prefix'} // '') eq ($scfg->{'cairn-prefix'} // '') ? $id : undef;
+}
+
+# Tags a clone or an import. The disk is usable without the tag.
+sub claim {
+    my ($storeid, $scfg, $volname) = @_;
+
+    eval { cairn($scfg, ['volume', 'set', volume($scfg, $volname), '--tag', STORAGE_TAG . "=$storeid"]) };
+    warn "cannot record that disk $volname belongs to storage $storeid: $@" if $@;
+}
 
 # A size in bytes as whole blocks, which volumes have.
 sub whole {
@@ -42,6 +66,7 @@ sub list_images {
     my $found = [];
     for my $v (@$volumes) {
         my $name = $names->{ $v->{id} } // next;
+        next if !$of_all_storages && other_storage($storeid, $scfg, $v);
         my $origin = $names->{ ($v->{origin} // {})->{volumeId} // '' };
         my $parent = $origin && $origin =~ m/^base-/ ? $origin : undef;
         my $volid = "$storeid:" . ($parent ? "$parent/" : '') . $name;
@@ -68,10 +93,13 @@ sub alloc_image {
     die "'$name' is not a valid disk name for guest $vmid: it must begin with vm-$vmid-\n"
         if $name && $name !~ m/^vm-$vmid-/;
     $name ||= $class->find_free_diskname($storeid, $scfg, $vmid);
+    # A snapshot's memory is named after the snapshot. Proxmox records the name that is returned.
+    $name = "vm-$vmid-state-" . substr(sha256_hex($name), 0, 16)
+        if $name =~ m/^vm-$vmid-state-/ && length(volume($scfg, $name)) > Cairn::Proxmox::Names::LONGEST;
 
     my $bytes = whole($size * 1024); # it is given in KiB
     my @copies = $scfg->{'cairn-replicas'} ? ('--replicas', $scfg->{'cairn-replicas'}) : ();
-    cairn($scfg, ['volume', 'create', volume($scfg, $name), '--size', $bytes, @copies]);
+    cairn($scfg, ['volume', 'create', volume($scfg, $name), '--size', $bytes, @copies, '--tag', STORAGE_TAG . "=$storeid"]);
     return $name;
 }
 
@@ -81,10 +109,14 @@ sub free_image {
     my $name = volume($scfg, $volname);
     my ($v) = ask($scfg, ['volume', 'ls', $name])->@*;
     return undef if !$v;
+    if (my $other = other_storage($storeid, $scfg, $v)) {
+        die "disk $volname belongs to storage $other and may be in use: remove it there, as $other:$volname\n";
+    }
 
     $class->unmap_volume($storeid, $scfg, $volname);
     cairn($scfg, ['volume', 'detach', $name]);
     my @keep = $v->{origin} ? '--now' : ('--keep', $scfg->{'cairn-keep'} // '24h'); # a clone would keep its template too
+    @keep = ('--now') if $volname =~ m/^vm-\d+-fleece-\d+$/; # scratch space of a backup
     cairn($scfg, ['volume', 'rm', $name, @keep]);
     return undef;
 }

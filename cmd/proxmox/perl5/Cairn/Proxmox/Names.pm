@@ -14,7 +14,9 @@ use warnings;
 
 use base qw(Exporter);
 
-our @EXPORT_OK = qw(from_cairn parse to_cairn volume);
+our @EXPORT_OK = qw(from_cairn parse snapshot_from_cairn to_cairn volume);
+
+use constant LONGEST => 63; # characters in a name of cairn's
 
 sub to_cairn {
     my ($name) = @_;
@@ -33,6 +35,24 @@ sub from_cairn {
     return to_cairn($given) eq $name ? $given : undef;
 }
 
+# A snapshot's name that would be too long is 1, the name in lower case, a dot, and a bit for each
+# character, in hexadecimal, that says whether it is a capital. Proxmox's 40 characters become 52.
+my sub snapshot_to_cairn {
+    my ($name) = @_;
+
+    return to_cairn($name) if length(to_cairn($name)) <= LONGEST;
+    return '1' . lc($name) . '.' . unpack('H*', pack('B*', $name =~ s/[^A-Z]/0/gr =~ s/[A-Z]/1/gr));
+}
+
+sub snapshot_from_cairn {
+    my ($name) = @_;
+
+    my ($given, $hex) = $name =~ m/^1(.+)\.([0-9a-f]+)$/ or return from_cairn($name);
+    my @capital = split(//, unpack('B*', pack('H*', $hex)));
+    $given =~ s/(.)/shift(@capital) ? uc($1) : $1/ge;
+    return snapshot_to_cairn($given) eq $name ? $given : undef;
+}
+
 # A disk's name in Proxmox, and a linked clone's with its template's before it, as the list
 # that Proxmox wants: (type, name, guest, template's name, template's guest, is one, format).
 sub parse {
@@ -49,7 +69,7 @@ sub volume {
     my ($scfg, $volname, $snapname) = @_;
 
     my $name = ($scfg->{'cairn-prefix'} // '') . to_cairn((parse($volname))[1]);
-    $name .= '@' . to_cairn($snapname) if length($snapname // '');
+    $name .= '@' . snapshot_to_cairn($snapname) if length($snapname // '');
     return $name;
 }
 

@@ -7,7 +7,7 @@ use warnings;
 
 use Cairn::Proxmox::Command qw(ask cairn);
 use Cairn::Proxmox::Disks;
-use Cairn::Proxmox::Names qw(from_cairn parse volume);
+use Cairn::Proxmox::Names qw(parse snapshot_from_cairn volume);
 
 use constant BASE => '__base__'; # the snapshot that a template's clones begin with
 
@@ -28,7 +28,7 @@ sub volume_snapshot_info {
 
     my $info = {};
     for my $s (ask($scfg, ['volume', 'snapshot', 'ls', volume($scfg, $volname)])->@*) {
-        my $snap = from_cairn($s->{name}) // next;
+        my $snap = snapshot_from_cairn($s->{name}) // next;
         $info->{$snap} = {
             id => "$s->{layer}",
             timestamp => Cairn::Proxmox::Disks::seconds($s->{created}),
@@ -76,12 +76,20 @@ sub create_base {
     die "$volname is already a template disk\n" if $isBase;
 
     my $template = $name =~ s/^vm-/base-/r;
-    $class->rename_volume($scfg, $storeid, $volname, undef, $template);
-    eval { $class->volume_snapshot($scfg, $storeid, $template, BASE) };
-    if (my $err = $@) {
-        eval { $class->rename_volume($scfg, $storeid, $template, undef, $name) };
-        warn $@ if $@;
-        die $err;
+    # An interrupted call may have renamed the disk, or left a snapshot that is out of date by now.
+    my %exists = map { $_->{name} => 1 } ask($scfg, ['volume', 'ls', map { volume($scfg, $_) } $name, $template])->@*;
+    if ($exists{ volume($scfg, $name) } || !$exists{ volume($scfg, $template) }) {
+        $class->deactivate_volume($storeid, $scfg, $volname);
+        $class->volume_snapshot_delete($scfg, $storeid, $volname, BASE);
+        $class->volume_snapshot($scfg, $storeid, $volname, BASE);
+        eval { $class->rename_volume($scfg, $storeid, $volname, undef, $template) };
+        if (my $err = $@) {
+            eval { $class->volume_snapshot_delete($scfg, $storeid, $volname, BASE) };
+            warn $@ if $@;
+            die $err;
+        }
+    } elsif (!$class->volume_snapshot_info($scfg, $storeid, $template)->{ +BASE }) {
+        $class->volume_snapshot($scfg, $storeid, $template, BASE);
     }
     return ($base ? "$base/" : '') . $template;
 }
@@ -95,6 +103,7 @@ sub clone_image {
     my $clone = $class->find_free_diskname($storeid, $scfg, $vmid);
     my $from = volume($scfg, $volname, length($snap // '') ? $snap : BASE);
     cairn($scfg, ['volume', 'clone', $from, volume($scfg, $clone)]);
+    Cairn::Proxmox::Disks::claim($storeid, $scfg, $clone);
     return $isBase ? "$name/$clone" : $clone;
 }
 

@@ -97,6 +97,14 @@ sub parse_volname {
     return parse($volname);
 }
 
+# Storages with the same prefix share one set of names.
+sub find_free_diskname {
+    my ($class, @args) = @_;
+
+    local $Cairn::Proxmox::Disks::of_all_storages = 1;
+    return $class->SUPER::find_free_diskname(@args);
+}
+
 sub path {
     my ($class, $scfg, $volname, $storeid, $snapname) = @_;
 
