@@ -107,7 +107,7 @@ func TestKeptCloneFreesTheNameOfItsOwnSnapshot(t *testing.T) {
 	c.audit()
 }
 
-// A volume of a wrong size, or the empty one that Cinder replaces with an import, frees its quota at once.
+// A volume of a wrong size, or the empty one that earlier Cinder drivers replace with an import, frees its quota at once.
 func TestMinimumRetentionKeepsOnlyVolumesWithData(t *testing.T) {
 	header := uint32(ids.HeaderChunk)
 	for name, x := range map[string]struct {
