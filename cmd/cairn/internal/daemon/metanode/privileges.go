@@ -128,7 +128,7 @@ func hasLowPort(addrs string) bool {
 	return slices.ContainsFunc(link.SplitAddrs(addrs), func(a string) bool { return portOf(a) > 0 && portOf(a) < 1024 })
 }
 
-// switchTo changes the user of all threads for good. With lowPorts, they keep one capability, which
+// switchTo changes the user of all threads permanently. With lowPorts, they keep one capability, which
 // lets them listen on ports below 1024.
 func (a account) switchTo(lowPorts bool) error {
 	if lowPorts {
