@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 const guestConfig = `agent: 0
@@ -102,15 +103,20 @@ func (v *vzdump) interruptedJobs() string {
 func (v *vzdump) interruptedRestores(archive string) {
 	host, err := os.Hostname()
 	v.must(err)
-	running := v.file("restore-another@1-x.raw")
-	for _, file := range []string{running, v.file("restore-" + host + "@99999999-x.raw.part")} { // no process has that id
+	image := filepath.Base(archive) + "-drive-scsi0.raw"
+	running, users := v.file("restore-another@1-"+image), v.file("restore-db.raw")
+	for _, file := range []string{running, v.file("restore-" + host + "@99999999-" + image + ".part")} { // no process has that id
 		v.must(os.WriteFile(file, nil, 0o600))
+	}
+	for _, file := range []string{users, v.file("restore-another@2-" + image), v.file("restore-" + image)} { // the last is an earlier version's
+		v.must(os.WriteFile(file, nil, 0o600))
+		v.must(os.Chtimes(file, time.Time{}, time.Unix(day, 0)))
 	}
 	for range 2 {
 		v.call("restore_vm_volume_init", archive, "drive-scsi0", object{})
 	}
 	v.call("restore_vm_cleanup", archive) // after an error, Proxmox VE may skip restore_vm_volume_cleanup
-	if left, err := filepath.Glob(v.file("restore-*")); err != nil || !slices.Equal(left, []string{running}) {
+	if left, err := filepath.Glob(v.file("restore-*")); err != nil || !slices.Equal(left, []string{running, users}) {
 		v.t.Errorf("after a failed restore there are the images %v, %v", left, err)
 	}
 	v.must(os.Rename(v.file("cairn"), v.file("away")))

@@ -174,7 +174,7 @@ my sub remove_images {
     my ($self) = @_;
 
     my $node = hostname();
-    for my $name (grep { m/^restore-.*\.raw(?:\.part)?\z/ } entries($self, '.')) {
+    for my $name (grep { m/^restore-.+\.vma-drive-[\w-]+\.raw(?:\.part)?\z/ } entries($self, '.')) {
         my $file = at($self, $name);
         my $changed = (lstat($file))[9] // next;
         my ($pid) = $name =~ m/^restore-\Q$node\E\@(\d+)-/;
