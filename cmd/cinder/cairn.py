@@ -21,6 +21,7 @@ from cinder.common import constants
 from cinder import exception
 from cinder.image import image_utils
 from cinder import interface
+from cinder.objects import fields
 from cinder.volume import configuration
 from cinder.volume import driver
 from cinder.volume import volume_utils
@@ -353,10 +354,15 @@ class CairnDriver(driver.VolumeDriver):
 
     def initialize_connection(self, volume, connector, **kwargs):
         host = self._host(connector)
-        self._recover(volume.name)
         # While a guest is migrated, its volume is in use where it comes
         # from. Armed, it comes with the first write.
-        in_use = _holder(self._get(volume.name))
+        in_use = volume.attach_status == fields.VolumeAttachStatus.ATTACHED
+        if not in_use:
+            self._recover(volume.name)
+            in_use = _holder(self._get(volume.name))
+        elif UNFINISHED in self._get(volume.name).get('tags', {}):
+            # Version 1.0.0 gives a volume to a guest and leaves the tag.
+            self._cairn('volume', 'set', volume.name, '--untag', UNFINISHED)
         with (contextlib.nullcontext() if in_use
               else self._attaching(volume.name)):
             found = self._ask('volume', 'attach', volume.name,

@@ -355,6 +355,18 @@ class TestCairnDriver(Base):
         self.driver.delete_volume(volume)
         self.assertGone(volume)
 
+    def test_a_stale_tag_detaches_no_guest(self):
+        volume, target = self.created(), {'host': 'host-2'}
+        with self.killed_after('set'):
+            self.driver.initialize_connection(volume, {'host': 'host-1'})
+        # Version 1.0.0 repeats the call, and leaves the tag.
+        run('volume', 'attach', volume.name, '--armed', '--host', 'host-1')
+        volume.attach_status = 'attached'
+        self.driver.initialize_connection(volume, target)  # live migration
+        found = self.shown(volume)
+        self.assertEqual(('host-1', {}),
+                         (found['attachedOn'], found.get('tags', {})))
+
     def test_interrupted_clones(self):
         volume, clone = self.created('a'), self.volume()
         with self.killed_after('create'):
