@@ -196,10 +196,15 @@ func (c *cluster) addDisk() {
 }
 
 func (c *cluster) replaceDisk() {
-	// A new volume prefers the empty disk, which then has a replica that is being written.
-	c.admin.run("cairn volume create on-disk --size 1G; cairn volume attach on-disk")
+	// The disk must have a replica that is being written. Placement is random, so this may take several tries.
+	c.admin.run(`head -c 4096 /dev/urandom > block.raw
+		for try in $(seq 100); do
+			cairn volume import on-disk block.raw --format raw --size 1G 2> /dev/null
+			if cairn store show $(cairn store ls | awk '/dev.sdb/ { print $1 }') | grep 'volume on-disk'; then break; fi
+			cairn volume rm on-disk --now
+		done
+		cairn volume attach on-disk`)
 	c.start(c.admin, "on-disk")
-	c.admin.await("cairn store show $(cairn store ls | awk '/dev.sdb/ { print $1 }') | grep 'volume on-disk'")
 	c.admin.plugDisk("/dev/sdc", "100G")
 	if out := follow(c.t, "disks.md", "Replace a disk").next(c.admin, "store replace"); !strings.Contains(out, "safe to remove") {
 		c.t.Fatal("the old disk is not reported as safe to remove")
