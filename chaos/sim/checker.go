@@ -421,6 +421,13 @@ func (c *checker) shake(chunk uint32, now, readers uint64) {
 	}
 }
 
+// epochHasEnded reports whether the retry of an attach was refused because its epoch has ended, which a
+// purge of the volume also does.
+func (c *checker) epochHasEnded(first, retry *pb.Result) bool {
+	purged := first.Volume != nil && state.VolumeByID(c.w.meta.kv, first.Volume.Id) == nil
+	return status.Kind(retry.Status) == status.Fenced || status.Kind(retry.Status) == status.NotFound && purged
+}
+
 // committed checks idempotency (P8): each sequence number is applied once, however often it is
 // retried.
 func (c *checker) committed(cmd *pb.Command, res *pb.Result) {
@@ -433,7 +440,9 @@ func (c *checker) committed(cmd *pb.Command, res *pb.Result) {
 	if cmd.GetAttach() != nil && res.Volume != nil { // a retry returns the current chunks and volume until its epoch ends
 		kept.Chunks, kept.Volume = nil, &pb.Volume{Id: res.Volume.Id, Epoch: res.Volume.Epoch}
 	}
-	if ok && cmd.GetAttach() != nil && status.Kind(res.Status) == status.Fenced {
+	first := &pb.Result{}
+	_ = proto.Unmarshal(old, first) // it was encoded below
+	if ok && cmd.GetAttach() != nil && c.epochHasEnded(first, res) {
 		return
 	}
 	if cmd.GetHandOver() != nil {
@@ -445,7 +454,7 @@ func (c *checker) committed(cmd *pb.Command, res *pb.Result) {
 		return
 	}
 	if ok && !bytes.Equal(old, b) {
-		c.w.violate("P8", "command %s has two results", k)
+		c.w.violate("P8", "command %s (%v) has two results: {%v} and {%v}", k, cmd.Op, first, kept)
 	}
 	if !ok && res.Status == 0 {
 		c.layersChanged(cmd)
