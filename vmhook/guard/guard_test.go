@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -34,7 +35,16 @@ func guest(t *testing.T, dir, name string) *exec.Cmd {
 		_ = cmd.Process.Kill()
 		_, _ = r.Close(), w.Close()
 	})
-	return cmd
+	for { // Start can return before the kernel has set up the command line
+		line, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(cmd.Process.Pid), "cmdline"))
+		if err != nil || state(t, cmd) == "Z" {
+			t.Fatalf("the guest has ended: %v", err)
+		}
+		if strings.Contains(string(line), "-pidfile") {
+			return cmd
+		}
+		runtime.Gosched()
+	}
 }
 
 // state returns the kernel's state letter for a process.
