@@ -47,19 +47,19 @@ func TestUpgradeAuthenticatesHeader(t *testing.T) {
 		t.Error("state version 6 has a key check")
 	}
 	r.raise(state.Format)
-	if r.settled(v); len(r.volume().KeyCheck) == 0 {
-		t.Fatal("the upgrade has not recorded the key check")
-	}
+	r.until("the upgrade records the key check", r.hasKeyCheck)
+	r.settled(v)
 	view, err := r.g.Show(r.patience(), "v@before")
 	r.must(err)
 	r.expect(view, 0, 1)
 	r.rollback("before")
 	v = r.attach()
 	r.expect(v, 0, 1)
-	if r.settled(v); len(r.volume().KeyCheck) == 0 {
-		t.Error("the header is not authenticated again after the rollback")
-	}
+	r.until("the header is authenticated again after the rollback", r.hasKeyCheck)
 }
+
+// hasKeyCheck must be polled: a volume serves I/O before it starts to record its key check.
+func (r *rig) hasKeyCheck() bool { return len(r.volume().KeyCheck) > 0 }
 
 // A header without its MAC is refused for the volume, for a rekey and for a snapshot, until an
 // administrator accepts it.
@@ -67,6 +67,7 @@ func TestHeaderWithoutMACIsRefused(t *testing.T) {
 	r := newRig(t, "old", state.Format)
 	v := r.attach()
 	r.write(v, 0, 1)
+	r.until("the key check is recorded", r.hasKeyCheck)
 	r.settled(v)
 	r.editHeader(v, func(*cipher.Header) {})
 	r.snapshot("s")
