@@ -94,7 +94,7 @@ func (m *limitsModel) asTenant(op protoreflect.ProtoMessage) {
 
 func pick[T any](t *rapid.T, among ...T) T {
 	if len(among) == 0 {
-		t.Skip()
+		t.Skip() // rapid draws another step
 	}
 	return rapid.SampledFrom(among).Draw(t, "pick")
 }

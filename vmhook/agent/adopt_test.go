@@ -55,7 +55,7 @@ func TestForgetRemovesCgroups(t *testing.T) {
 	testenv.Root(t)
 	const uid = 2100999001
 	if err := cage.TryLimits(uid); err != nil {
-		t.Skip(err)
+		testenv.Missing(t, "writable cgroups (%v)", err)
 	}
 	must(t, cage.Limit(uid, nil, cage.Limits{MemoryBytes: 1 << 30, Tasks: 1, CPUs: 1}))
 	t.Cleanup(func() { must(t, cage.Unlimit(uid)) })

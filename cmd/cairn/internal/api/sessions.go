@@ -106,7 +106,7 @@ func sessionKeys(cookie, secret string) (string, cipher.AEAD, error) {
 }
 
 // open starts a session and returns its cookie. At a limit it ends the least recently used session
-// of whoever has the most.
+// of the caller that has the most.
 func (st *sessionStore) open(token, secret string, owner share.Owner, user string) (string, error) {
 	cookie := rand.Text()
 	id, aead, err := sessionKeys(cookie, secret)

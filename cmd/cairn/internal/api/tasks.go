@@ -23,7 +23,7 @@ import (
 
 // Limits on tasks.
 const (
-	maxTasks = 500 // tasks kept; whoever has the most loses its oldest finished one
+	maxTasks = 500 // tasks kept; the caller with the most loses its oldest finished one
 	maxLines = 100 // log lines per task
 )
 
