@@ -6,10 +6,8 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc/codes"
@@ -18,7 +16,6 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -47,46 +44,6 @@ func (d *driver) volume(ctx context.Context, id string) (*pb.Volume, error) {
 		return nil, gstatus.Errorf(codes.NotFound, "there is no volume %s", id)
 	}
 	return v, err
-}
-
-// cluster returns the cluster's ID, which is part of the ID of every node that can reach it.
-func (d *driver) cluster(ctx context.Context) (string, error) {
-	d.mu.Lock()
-	id := d.id
-	d.mu.Unlock()
-	if id != "" {
-		return id, nil
-	}
-	for id == "" {
-		for _, n := range d.s.Meta.Nodes(ctx) { // the nodes that reply within a second
-			id = cmp.Or(id, n.Cluster)
-		}
-		if linux.Sleep(ctx, 10*time.Millisecond) != nil {
-			return "", status.Errorf(status.Unavailable, "no metadata node is reachable")
-		}
-	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.id = id
-	return id, nil
-}
-
-// topologyKey is the node label whose value is the ID of the cluster that the node can reach.
-const topologyKey = "topology." + Name + "/cluster"
-
-// accessible returns the topology in which volumes can be used: every node that can reach the
-// cluster.
-func (d *driver) accessible(ctx context.Context, want *csi.TopologyRequirement) ([]*csi.Topology, error) {
-	id, err := d.cluster(ctx)
-	if err != nil || len(want.GetRequisite()) == 0 && len(want.GetPreferred()) == 0 {
-		return nil, err
-	}
-	for _, t := range append(slices.Clone(want.GetRequisite()), want.GetPreferred()...) {
-		if t.GetSegments()[topologyKey] == id {
-			return []*csi.Topology{{Segments: map[string]string{topologyKey: id}}}, nil
-		}
-	}
-	return nil, gstatus.Errorf(codes.ResourceExhausted, "none of the requested nodes can reach cluster %s", id)
 }
 
 // supported returns the reason why one of the capabilities is unsupported, or "" if all are

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"golang.org/x/sys/unix"
@@ -16,20 +15,8 @@ import (
 	gstatus "google.golang.org/grpc/status"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/device"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/status"
 )
-
-// maxVolumes is the limit per node: the number of devices that the kernel's NBD client provides
-// automatically.
-const maxVolumes = 128
-
-// nodeIDSuffix returns the suffix of the IDs of the nodes that can reach a cluster.
-func nodeIDSuffix(cluster string) string { return "@" + cluster[:min(maxTopology, len(cluster))] }
-
-// maxTopology is the maximum length of a Kubernetes label value.
-const maxTopology = 63
 
 // NodeGetCapabilities implements csi.NodeServer.
 func (d *driver) NodeGetCapabilities(context.Context, *csi.NodeGetCapabilitiesRequest) (*csi.NodeGetCapabilitiesResponse, error) {
@@ -39,27 +26,6 @@ func (d *driver) NodeGetCapabilities(context.Context, *csi.NodeGetCapabilitiesRe
 		rep.Capabilities = append(rep.Capabilities, &csi.NodeServiceCapability{Type: &csi.NodeServiceCapability_Rpc{Rpc: &csi.NodeServiceCapability_RPC{Type: c}}})
 	}
 	return rep, nil
-}
-
-// NodeGetInfo implements csi.NodeServer.
-func (d *driver) NodeGetInfo(ctx context.Context, _ *csi.NodeGetInfoRequest) (*csi.NodeGetInfoResponse, error) {
-	var cluster string
-	err := d.withDeviceService(ctx, func(c *device.Client) error {
-		for {
-			rep, err := c.ListDevices(ctx, &pb.ListDevicesRequest{})
-			if cluster = rep.GetCluster(); cluster != "" || err != nil {
-				return device.Answer(rep, err)
-			}
-			if linux.Sleep(ctx, 10*time.Millisecond) != nil {
-				return status.Errorf(status.Unavailable, "no metadata node is reachable from this machine")
-			}
-		}
-	})
-	if err != nil {
-		return nil, err
-	}
-	return &csi.NodeGetInfoResponse{NodeId: d.cfg.Node + nodeIDSuffix(cluster), MaxVolumesPerNode: maxVolumes,
-		AccessibleTopology: &csi.Topology{Segments: map[string]string{topologyKey: cluster}}}, nil
 }
 
 // withDeviceService calls f with a connection to this machine's device service.
