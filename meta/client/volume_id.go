@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"strconv"
 	"strings"
 
 	"github.com/cairnstore/cairn/proto/ids"
@@ -10,15 +9,15 @@ import (
 )
 
 // ResolveVolume converts id:N into the volume's current name, and id:N@SNAPSHOT into NAME@SNAPSHOT.
+// N may be followed by a dot and the cluster's ID.
 // It returns any other name unchanged, without a request. A deleted volume is status.NotFound,
 // because its name may belong to another volume by now.
 func (c *Client) ResolveVolume(ctx context.Context, name string) (string, error) {
 	id, _ := ids.ParseName(name)
-	number, ok := strings.CutPrefix(id, "id:")
-	if !ok {
+	if !strings.HasPrefix(id, "id:") {
 		return name, nil
 	}
-	if _, err := strconv.ParseUint(number, 10, 64); err != nil {
+	if _, _, ok := ids.ParseVolumeID(id); !ok {
 		return "", status.Errorf(status.NotFound, "there is no volume %q: an id is a number, as in id:7", id)
 	}
 	v, err := c.Volume(ctx, id)

@@ -2,6 +2,12 @@
 
 package state
 
+import (
+	"strings"
+
+	"github.com/cairnstore/cairn/proto/ids"
+)
+
 // uuidFormat is the first state version in which a cluster has a UUID.
 const uuidFormat = 7
 
@@ -17,4 +23,13 @@ func (a *apply) takeUUID(uuid string) {
 	if uuid != "" && FormatOf(a.kv) >= uuidFormat && ClusterUUID(a.kv) == "" {
 		a.kv.Set(uuidKey, []byte(uuid))
 	}
+}
+
+// ofOtherCluster reports whether name has the form id:N.CLUSTER, with another cluster's UUID.
+func ofOtherCluster(kv KV, name string) bool {
+	if !strings.Contains(name, ".") { // spare the hot path the parsing
+		return false
+	}
+	_, cluster, ok := ids.ParseVolumeID(name)
+	return ok && cluster != ClusterUUID(kv)
 }

@@ -149,7 +149,7 @@ func VolumeByID(kv KV, id uint64) *pb.Volume { return one[pb.Volume](kv, key(tVo
 // VolumeByName returns a volume by its name or by "id:N", or nil.
 func VolumeByName(kv KV, name string) *pb.Volume {
 	var id uint64
-	if n, err := fmt.Sscanf(name, "id:%d", &id); n == 1 && err == nil {
+	if n, err := fmt.Sscanf(name, "id:%d", &id); n == 1 && err == nil && !ofOtherCluster(kv, name) {
 		return VolumeByID(kv, id)
 	}
 	b := kv.Get(key(tName, name))

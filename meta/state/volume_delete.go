@@ -118,7 +118,7 @@ func (a *apply) deleted(name string) (*pb.Volume, error) {
 func deletedAmong(kv KV, name string, among func(*pb.Volume) bool) (*pb.Volume, error) {
 	var id uint64
 	if n, err := fmt.Sscanf(name, "id:%d", &id); n == 1 && err == nil {
-		if v := VolumeByID(kv, id); v != nil && v.DeletedUnixNs > 0 && among(v) {
+		if v := VolumeByID(kv, id); v != nil && v.DeletedUnixNs > 0 && among(v) && !ofOtherCluster(kv, name) {
 			return v, nil
 		}
 		return nil, status.Errorf(status.NotFound, "there is no deleted volume %s: `cairn volume ls --deleted` lists them", name)

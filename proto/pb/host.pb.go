@@ -661,6 +661,7 @@ type DetachVolumeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	Force         bool                   `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
+	Epoch         uint32                 `protobuf:"varint,1760,opt,name=epoch,proto3" json:"epoch,omitempty"` // if > 0, the answer is FENCED if the host serves the volume in a later epoch
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -707,6 +708,13 @@ func (x *DetachVolumeRequest) GetForce() bool {
 		return x.Force
 	}
 	return false
+}
+
+func (x *DetachVolumeRequest) GetEpoch() uint32 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
 }
 
 type VMRef struct {
@@ -5493,10 +5501,11 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x05block\x18\x04 \x01(\rR\x05block\x12\x18\n" +
 	"\aversion\x18\x05 \x01(\x04R\aversion\"#\n" +
 	"\tVolumeRef\x12\x16\n" +
-	"\x06volume\x18\x01 \x01(\tR\x06volume\"C\n" +
+	"\x06volume\x18\x01 \x01(\tR\x06volume\"Z\n" +
 	"\x13DetachVolumeRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x14\n" +
-	"\x05force\x18\x02 \x01(\bR\x05force\"L\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\x12\x15\n" +
+	"\x05epoch\x18\xe0\r \x01(\rR\x05epoch\"L\n" +
 	"\x05VMRef\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\x12\x1d\n" +

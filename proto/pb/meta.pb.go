@@ -5744,9 +5744,10 @@ type UpdateVolume struct {
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	SetTags       map[string]string      `protobuf:"bytes,2,rep,name=set_tags,json=setTags,proto3" json:"set_tags,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	RemoveTags    []string               `protobuf:"bytes,3,rep,name=remove_tags,json=removeTags,proto3" json:"remove_tags,omitempty"`
-	Qos           *Qos                   `protobuf:"bytes,4,opt,name=qos,proto3" json:"qos,omitempty"`                                // replaces the current value if set
-	Tenant        *string                `protobuf:"bytes,180,opt,name=tenant,proto3,oneof" json:"tenant,omitempty"`                  // the new owner; "" for none
-	WrappedBy     string                 `protobuf:"bytes,230,opt,name=wrapped_by,json=wrappedBy,proto3" json:"wrapped_by,omitempty"` // its writer is about to encrypt it, or rewrap its keys, with this key; "" for no change
+	Qos           *Qos                   `protobuf:"bytes,4,opt,name=qos,proto3" json:"qos,omitempty"`                                                                                                  // replaces the current value if set
+	Tenant        *string                `protobuf:"bytes,180,opt,name=tenant,proto3,oneof" json:"tenant,omitempty"`                                                                                    // the new owner; "" for none
+	WrappedBy     string                 `protobuf:"bytes,230,opt,name=wrapped_by,json=wrappedBy,proto3" json:"wrapped_by,omitempty"`                                                                   // its writer is about to encrypt it, or rewrap its keys, with this key; "" for no change
+	IfTags        map[string]string      `protobuf:"bytes,1760,rep,name=if_tags,json=ifTags,proto3" json:"if_tags,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // compare-and-set: these tags must have these values, "" if absent; from state version 7 on
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5821,6 +5822,13 @@ func (x *UpdateVolume) GetWrappedBy() string {
 		return x.WrappedBy
 	}
 	return ""
+}
+
+func (x *UpdateVolume) GetIfTags() map[string]string {
+	if x != nil {
+		return x.IfTags
+	}
+	return nil
 }
 
 // ShareImage replaces the list of tenants that may clone an image; from state version 7 on.
@@ -7201,7 +7209,8 @@ type DeleteVolume struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	KeepSeconds   int64                  `protobuf:"varint,40,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"`
-	Discard       bool                   `protobuf:"varint,1620,opt,name=discard,proto3" json:"discard,omitempty"` // the command that has just created it has failed; if it is new and unused, no minimum period applies
+	Discard       bool                   `protobuf:"varint,1620,opt,name=discard,proto3" json:"discard,omitempty"`                            // the command that has just created it has failed; if it is new and unused, no minimum period applies
+	AfterClones   bool                   `protobuf:"varint,1760,opt,name=after_clones,json=afterClones,proto3" json:"after_clones,omitempty"` // deleted clones do not prevent it: it is purged after them; from state version 7 on
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7253,6 +7262,13 @@ func (x *DeleteVolume) GetKeepSeconds() int64 {
 func (x *DeleteVolume) GetDiscard() bool {
 	if x != nil {
 		return x.Discard
+	}
+	return false
+}
+
+func (x *DeleteVolume) GetAfterClones() bool {
+	if x != nil {
+		return x.AfterClones
 	}
 	return false
 }
@@ -13277,7 +13293,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\bchunk_id\x18\x02 \x01(\x04R\achunkId\"R\n" +
 	"\rDroppedCopies\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12+\n" +
-	"\x06copies\x18\x02 \x03(\v2\x13.cairn.v1.ChunkCopyR\x06copies\"\xad\x02\n" +
+	"\x06copies\x18\x02 \x03(\v2\x13.cairn.v1.ChunkCopyR\x06copies\"\xa6\x03\n" +
 	"\fUpdateVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12>\n" +
 	"\bset_tags\x18\x02 \x03(\v2#.cairn.v1.UpdateVolume.SetTagsEntryR\asetTags\x12\x1f\n" +
@@ -13286,8 +13302,12 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x03qos\x18\x04 \x01(\v2\r.cairn.v1.QosR\x03qos\x12\x1c\n" +
 	"\x06tenant\x18\xb4\x01 \x01(\tH\x00R\x06tenant\x88\x01\x01\x12\x1e\n" +
 	"\n" +
-	"wrapped_by\x18\xe6\x01 \x01(\tR\twrappedBy\x1a:\n" +
+	"wrapped_by\x18\xe6\x01 \x01(\tR\twrappedBy\x12<\n" +
+	"\aif_tags\x18\xe0\r \x03(\v2\".cairn.v1.UpdateVolume.IfTagsEntryR\x06ifTags\x1a:\n" +
 	"\fSetTagsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a9\n" +
+	"\vIfTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\t\n" +
 	"\a_tenant\">\n" +
@@ -13413,11 +13433,12 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fResizeVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\"d\n" +
+	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\"\x88\x01\n" +
 	"\fDeleteVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12!\n" +
 	"\fkeep_seconds\x18( \x01(\x03R\vkeepSeconds\x12\x19\n" +
-	"\adiscard\x18\xd4\f \x01(\bR\adiscard\"7\n" +
+	"\adiscard\x18\xd4\f \x01(\bR\adiscard\x12\"\n" +
+	"\fafter_clones\x18\xe0\r \x01(\bR\vafterClones\"7\n" +
 	"\fSetRetention\x12'\n" +
 	"\x0fminimum_seconds\x18\x01 \x01(\x03R\x0eminimumSeconds\"\x92\x03\n" +
 	"\x06Attach\x12\x16\n" +
@@ -13964,7 +13985,7 @@ func file_proto_pb_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 133)
+var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 134)
 var file_proto_pb_meta_proto_goTypes = []any{
 	(ChunkState)(0),              // 0: cairn.v1.ChunkState
 	(VolumeHealth_Cause)(0),      // 1: cairn.v1.VolumeHealth.Cause
@@ -14100,107 +14121,108 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	nil,                          // 131: cairn.v1.VM.RolesEntry
 	nil,                          // 132: cairn.v1.VM.TransportsEntry
 	nil,                          // 133: cairn.v1.UpdateVolume.SetTagsEntry
-	nil,                          // 134: cairn.v1.CreateVolume.TagsEntry
-	nil,                          // 135: cairn.v1.QueryReply.KeyFingerprintsEntry
-	(*Disk)(nil),                 // 136: cairn.v1.Disk
-	(*HostPromise)(nil),          // 137: cairn.v1.HostPromise
-	(*HostPlatform)(nil),         // 138: cairn.v1.HostPlatform
-	(*ReplicaMark)(nil),          // 139: cairn.v1.ReplicaMark
-	(*Layer)(nil),                // 140: cairn.v1.Layer
-	(*Origin)(nil),               // 141: cairn.v1.Origin
-	(*VMNeeds)(nil),              // 142: cairn.v1.VMNeeds
-	(*VMQueue)(nil),              // 143: cairn.v1.VMQueue
-	(*NIC)(nil),                  // 144: cairn.v1.NIC
-	(*VMHardware)(nil),           // 145: cairn.v1.VMHardware
-	(*TaskAttempt)(nil),          // 146: cairn.v1.TaskAttempt
-	(*TaskProgress)(nil),         // 147: cairn.v1.TaskProgress
-	(*PrepareSnapshot)(nil),      // 148: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),        // 149: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),       // 150: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),          // 151: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),       // 152: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),        // 153: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),           // 154: cairn.v1.PruneLayer
-	(*KeepLayer)(nil),            // 155: cairn.v1.KeepLayer
-	(*BindVM)(nil),               // 156: cairn.v1.BindVM
-	(*SetPlacement)(nil),         // 157: cairn.v1.SetPlacement
-	(*DescribeStore)(nil),        // 158: cairn.v1.DescribeStore
-	(*ChangeTrust)(nil),          // 159: cairn.v1.ChangeTrust
-	(*SetRole)(nil),              // 160: cairn.v1.SetRole
-	(*RevokeKey)(nil),            // 161: cairn.v1.RevokeKey
-	(*RecordKeyUse)(nil),         // 162: cairn.v1.RecordKeyUse
-	(*PutNetwork)(nil),           // 163: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),        // 164: cairn.v1.DeleteNetwork
-	(*UpdateSnapshot)(nil),       // 165: cairn.v1.UpdateSnapshot
-	(*CreateTask)(nil),           // 166: cairn.v1.CreateTask
-	(*UpdateTask)(nil),           // 167: cairn.v1.UpdateTask
-	(*CancelTask)(nil),           // 168: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),          // 169: cairn.v1.ResumeTasks
-	(*AssignTasks)(nil),          // 170: cairn.v1.AssignTasks
-	(*PutRepository)(nil),        // 171: cairn.v1.PutRepository
-	(*DeleteRepository)(nil),     // 172: cairn.v1.DeleteRepository
-	(*SweepRepository)(nil),      // 173: cairn.v1.SweepRepository
-	(*PutPolicy)(nil),            // 174: cairn.v1.PutPolicy
-	(*DeletePolicy)(nil),         // 175: cairn.v1.DeletePolicy
-	(*RequestRun)(nil),           // 176: cairn.v1.RequestRun
-	(*ReportRun)(nil),            // 177: cairn.v1.ReportRun
-	(*SchedulePolicy)(nil),       // 178: cairn.v1.SchedulePolicy
-	(*Join)(nil),                 // 179: cairn.v1.Join
-	(*KeyChange)(nil),            // 180: cairn.v1.KeyChange
-	(*Trust)(nil),                // 181: cairn.v1.Trust
-	(*Cut)(nil),                  // 182: cairn.v1.Cut
-	(*Grant)(nil),                // 183: cairn.v1.Grant
-	(*Task)(nil),                 // 184: cairn.v1.Task
-	(*Protection)(nil),           // 185: cairn.v1.Protection
-	(*ProtectionPolicy)(nil),     // 186: cairn.v1.ProtectionPolicy
-	(*LayersOf)(nil),             // 187: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),        // 188: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),            // 189: cairn.v1.TaskQuery
-	(*TaskCall)(nil),             // 190: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),      // 191: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),          // 192: cairn.v1.PolicyQuery
-	(*Credential)(nil),           // 193: cairn.v1.Credential
-	(*VolumeLayers)(nil),         // 194: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),          // 195: cairn.v1.PlaceAnswer
-	(*Network)(nil),              // 196: cairn.v1.Network
-	(*Repository)(nil),           // 197: cairn.v1.Repository
-	(*PolicyReport)(nil),         // 198: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),     // 199: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),            // 200: cairn.v1.Witnesses
-	(*DiskHealth)(nil),           // 201: cairn.v1.DiskHealth
-	(*VolumeHeat)(nil),           // 202: cairn.v1.VolumeHeat
-	(*RunningVM)(nil),            // 203: cairn.v1.RunningVM
-	(*VolumeWishes)(nil),         // 204: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),          // 205: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),     // 206: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),            // 207: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),       // 208: cairn.v1.ChangeKeyReply
+	nil,                          // 134: cairn.v1.UpdateVolume.IfTagsEntry
+	nil,                          // 135: cairn.v1.CreateVolume.TagsEntry
+	nil,                          // 136: cairn.v1.QueryReply.KeyFingerprintsEntry
+	(*Disk)(nil),                 // 137: cairn.v1.Disk
+	(*HostPromise)(nil),          // 138: cairn.v1.HostPromise
+	(*HostPlatform)(nil),         // 139: cairn.v1.HostPlatform
+	(*ReplicaMark)(nil),          // 140: cairn.v1.ReplicaMark
+	(*Layer)(nil),                // 141: cairn.v1.Layer
+	(*Origin)(nil),               // 142: cairn.v1.Origin
+	(*VMNeeds)(nil),              // 143: cairn.v1.VMNeeds
+	(*VMQueue)(nil),              // 144: cairn.v1.VMQueue
+	(*NIC)(nil),                  // 145: cairn.v1.NIC
+	(*VMHardware)(nil),           // 146: cairn.v1.VMHardware
+	(*TaskAttempt)(nil),          // 147: cairn.v1.TaskAttempt
+	(*TaskProgress)(nil),         // 148: cairn.v1.TaskProgress
+	(*PrepareSnapshot)(nil),      // 149: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),        // 150: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),       // 151: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),          // 152: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),       // 153: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),        // 154: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),           // 155: cairn.v1.PruneLayer
+	(*KeepLayer)(nil),            // 156: cairn.v1.KeepLayer
+	(*BindVM)(nil),               // 157: cairn.v1.BindVM
+	(*SetPlacement)(nil),         // 158: cairn.v1.SetPlacement
+	(*DescribeStore)(nil),        // 159: cairn.v1.DescribeStore
+	(*ChangeTrust)(nil),          // 160: cairn.v1.ChangeTrust
+	(*SetRole)(nil),              // 161: cairn.v1.SetRole
+	(*RevokeKey)(nil),            // 162: cairn.v1.RevokeKey
+	(*RecordKeyUse)(nil),         // 163: cairn.v1.RecordKeyUse
+	(*PutNetwork)(nil),           // 164: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),        // 165: cairn.v1.DeleteNetwork
+	(*UpdateSnapshot)(nil),       // 166: cairn.v1.UpdateSnapshot
+	(*CreateTask)(nil),           // 167: cairn.v1.CreateTask
+	(*UpdateTask)(nil),           // 168: cairn.v1.UpdateTask
+	(*CancelTask)(nil),           // 169: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),          // 170: cairn.v1.ResumeTasks
+	(*AssignTasks)(nil),          // 171: cairn.v1.AssignTasks
+	(*PutRepository)(nil),        // 172: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),     // 173: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),      // 174: cairn.v1.SweepRepository
+	(*PutPolicy)(nil),            // 175: cairn.v1.PutPolicy
+	(*DeletePolicy)(nil),         // 176: cairn.v1.DeletePolicy
+	(*RequestRun)(nil),           // 177: cairn.v1.RequestRun
+	(*ReportRun)(nil),            // 178: cairn.v1.ReportRun
+	(*SchedulePolicy)(nil),       // 179: cairn.v1.SchedulePolicy
+	(*Join)(nil),                 // 180: cairn.v1.Join
+	(*KeyChange)(nil),            // 181: cairn.v1.KeyChange
+	(*Trust)(nil),                // 182: cairn.v1.Trust
+	(*Cut)(nil),                  // 183: cairn.v1.Cut
+	(*Grant)(nil),                // 184: cairn.v1.Grant
+	(*Task)(nil),                 // 185: cairn.v1.Task
+	(*Protection)(nil),           // 186: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),     // 187: cairn.v1.ProtectionPolicy
+	(*LayersOf)(nil),             // 188: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),        // 189: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),            // 190: cairn.v1.TaskQuery
+	(*TaskCall)(nil),             // 191: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),      // 192: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),          // 193: cairn.v1.PolicyQuery
+	(*Credential)(nil),           // 194: cairn.v1.Credential
+	(*VolumeLayers)(nil),         // 195: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),          // 196: cairn.v1.PlaceAnswer
+	(*Network)(nil),              // 197: cairn.v1.Network
+	(*Repository)(nil),           // 198: cairn.v1.Repository
+	(*PolicyReport)(nil),         // 199: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),     // 200: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),            // 201: cairn.v1.Witnesses
+	(*DiskHealth)(nil),           // 202: cairn.v1.DiskHealth
+	(*VolumeHeat)(nil),           // 203: cairn.v1.VolumeHeat
+	(*RunningVM)(nil),            // 204: cairn.v1.RunningVM
+	(*VolumeWishes)(nil),         // 205: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),          // 206: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 207: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 208: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 209: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
-	136, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
+	137, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
 	128, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
-	137, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
+	138, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
 	129, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
-	138, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
-	139, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
+	139, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
+	140, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
 	0,   // 6: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
 	7,   // 7: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
 	5,   // 8: cairn.v1.Volume.members:type_name -> cairn.v1.Member
 	130, // 9: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
 	11,  // 10: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	140, // 11: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	141, // 12: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	141, // 11: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	142, // 12: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
 	10,  // 13: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
 	9,   // 14: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
 	11,  // 15: cairn.v1.Volume.own_qos:type_name -> cairn.v1.Qos
 	1,   // 16: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
-	142, // 17: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	143, // 18: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	144, // 19: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	143, // 17: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	144, // 18: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	145, // 19: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
 	131, // 20: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
 	17,  // 21: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
 	132, // 22: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
-	145, // 23: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
+	146, // 23: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
 	16,  // 24: cairn.v1.VM.sata:type_name -> cairn.v1.SATADevice
 	15,  // 25: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
 	19,  // 26: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
@@ -14210,8 +14232,8 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	24,  // 30: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
 	25,  // 31: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
 	25,  // 32: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	146, // 33: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
-	147, // 34: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
+	147, // 33: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
+	148, // 34: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
 	59,  // 35: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
 	60,  // 36: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
 	62,  // 37: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
@@ -14245,33 +14267,33 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	77,  // 65: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
 	78,  // 66: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
 	75,  // 67: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	148, // 68: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	149, // 69: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	150, // 70: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	151, // 71: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	152, // 72: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	153, // 73: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	154, // 74: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	155, // 75: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
+	149, // 68: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	150, // 69: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	151, // 70: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	152, // 71: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	153, // 72: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	154, // 73: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	155, // 74: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	156, // 75: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
 	82,  // 76: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
-	156, // 77: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	157, // 78: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	157, // 77: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	158, // 78: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
 	33,  // 79: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
 	34,  // 80: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
 	65,  // 81: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	158, // 82: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
+	159, // 82: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
 	67,  // 83: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
 	74,  // 84: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
 	31,  // 85: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
 	80,  // 86: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
 	32,  // 87: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
 	53,  // 88: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	159, // 89: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	160, // 90: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
-	161, // 91: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
-	162, // 92: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
-	163, // 93: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	164, // 94: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	160, // 89: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	161, // 90: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
+	162, // 91: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
+	163, // 92: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
+	164, // 93: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	165, // 94: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
 	29,  // 95: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
 	30,  // 96: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
 	28,  // 97: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
@@ -14279,186 +14301,187 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	50,  // 99: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
 	51,  // 100: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
 	61,  // 101: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	165, // 102: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
-	166, // 103: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	167, // 104: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	168, // 105: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	169, // 106: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	170, // 107: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
+	166, // 102: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
+	167, // 103: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	168, // 104: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	169, // 105: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	170, // 106: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	171, // 107: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
 	88,  // 108: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
 	89,  // 109: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
 	90,  // 110: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
 	91,  // 111: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
 	87,  // 112: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
-	171, // 113: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	172, // 114: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	173, // 115: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	174, // 116: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
-	175, // 117: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
-	176, // 118: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
-	177, // 119: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
-	178, // 120: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
+	172, // 113: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	173, // 114: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	174, // 115: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	175, // 116: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
+	176, // 117: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
+	177, // 118: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
+	178, // 119: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
+	179, // 120: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
 	22,  // 121: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
 	64,  // 122: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
 	41,  // 123: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	179, // 124: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	180, // 125: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	181, // 126: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	180, // 124: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	181, // 125: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	182, // 126: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
 	46,  // 127: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
 	133, // 128: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
 	11,  // 129: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	52,  // 130: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	57,  // 131: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	56,  // 132: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	140, // 133: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	6,   // 134: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	4,   // 135: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	3,   // 136: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	63,  // 137: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	64,  // 138: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	134, // 139: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	11,  // 140: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	66,  // 141: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	146, // 142: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
-	73,  // 143: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	6,   // 144: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	139, // 145: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	75,  // 146: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	156, // 147: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	2,   // 148: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	76,  // 149: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	139, // 150: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	139, // 151: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	6,   // 152: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	6,   // 153: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
-	6,   // 154: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
-	6,   // 155: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
-	139, // 156: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	83,  // 157: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	15,  // 158: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	149, // 159: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	182, // 160: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	151, // 161: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	66,  // 162: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	48,  // 163: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	85,  // 164: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
-	8,   // 165: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	6,   // 166: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	94,  // 167: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	15,  // 168: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	8,   // 169: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	183, // 170: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	184, // 171: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	18,  // 172: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
-	20,  // 173: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	185, // 174: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	186, // 175: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
-	97,  // 176: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	98,  // 177: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	99,  // 178: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	187, // 179: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	188, // 180: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	96,  // 181: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	92,  // 182: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	189, // 183: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	190, // 184: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	191, // 185: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	192, // 186: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	146, // 187: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	183, // 188: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	8,   // 189: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	6,   // 190: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	107, // 191: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	15,  // 192: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	21,  // 193: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	115, // 194: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	12,  // 195: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	13,  // 196: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	14,  // 197: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	193, // 198: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
-	46,  // 199: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	194, // 200: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	104, // 201: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	195, // 202: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	103, // 203: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	101, // 204: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	181, // 205: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	183, // 206: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	196, // 207: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	18,  // 208: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
-	20,  // 209: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	184, // 210: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	197, // 211: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	198, // 212: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	199, // 213: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	200, // 214: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	135, // 215: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	6,   // 216: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	8,   // 217: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	6,   // 218: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	136, // 219: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
-	201, // 220: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
-	3,   // 221: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	105, // 222: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	4,   // 223: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	106, // 224: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	108, // 225: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	108, // 226: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	105, // 227: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	202, // 228: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	109, // 229: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	146, // 230: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	111, // 231: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
-	203, // 232: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
-	112, // 233: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
-	108, // 234: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	8,   // 235: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	15,  // 236: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	204, // 237: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	181, // 238: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	183, // 239: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	108, // 240: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	146, // 241: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	5,   // 242: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	115, // 243: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	115, // 244: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	23,  // 245: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
-	116, // 246: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	120, // 247: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	118, // 248: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	115, // 249: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	146, // 250: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	26,  // 251: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	95,  // 252: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	95,  // 253: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	110, // 254: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	114, // 255: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	117, // 256: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	121, // 257: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	122, // 258: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	123, // 259: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	124, // 260: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	205, // 261: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	206, // 262: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	126, // 263: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	93,  // 264: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	100, // 265: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	102, // 266: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	113, // 267: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	115, // 268: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	119, // 269: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	125, // 270: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	125, // 271: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	125, // 272: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	125, // 273: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	207, // 274: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	208, // 275: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	127, // 276: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	264, // [264:277] is the sub-list for method output_type
-	251, // [251:264] is the sub-list for method input_type
-	251, // [251:251] is the sub-list for extension type_name
-	251, // [251:251] is the sub-list for extension extendee
-	0,   // [0:251] is the sub-list for field type_name
+	134, // 130: cairn.v1.UpdateVolume.if_tags:type_name -> cairn.v1.UpdateVolume.IfTagsEntry
+	52,  // 131: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	57,  // 132: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	56,  // 133: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	141, // 134: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	6,   // 135: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	4,   // 136: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	3,   // 137: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	63,  // 138: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	64,  // 139: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	135, // 140: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	11,  // 141: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	66,  // 142: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	147, // 143: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	73,  // 144: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	6,   // 145: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	140, // 146: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	75,  // 147: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	157, // 148: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	2,   // 149: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	76,  // 150: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	140, // 151: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	140, // 152: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	6,   // 153: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	6,   // 154: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
+	6,   // 155: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
+	6,   // 156: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
+	140, // 157: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	83,  // 158: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	15,  // 159: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	150, // 160: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	183, // 161: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	152, // 162: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	66,  // 163: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	48,  // 164: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	85,  // 165: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	8,   // 166: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	6,   // 167: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	94,  // 168: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	15,  // 169: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	8,   // 170: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	184, // 171: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	185, // 172: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	18,  // 173: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
+	20,  // 174: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
+	186, // 175: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	187, // 176: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	97,  // 177: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	98,  // 178: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	99,  // 179: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	188, // 180: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	189, // 181: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	96,  // 182: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	92,  // 183: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	190, // 184: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	191, // 185: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	192, // 186: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	193, // 187: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	147, // 188: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	184, // 189: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	8,   // 190: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	6,   // 191: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	107, // 192: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	15,  // 193: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	21,  // 194: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	115, // 195: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	12,  // 196: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	13,  // 197: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	14,  // 198: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	194, // 199: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
+	46,  // 200: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	195, // 201: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	104, // 202: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	196, // 203: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	103, // 204: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	101, // 205: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	182, // 206: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	184, // 207: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	197, // 208: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	18,  // 209: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	20,  // 210: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	185, // 211: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	198, // 212: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	199, // 213: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	200, // 214: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	201, // 215: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	136, // 216: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	6,   // 217: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	8,   // 218: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	6,   // 219: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	137, // 220: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
+	202, // 221: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
+	3,   // 222: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	105, // 223: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	4,   // 224: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	106, // 225: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	108, // 226: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	108, // 227: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	105, // 228: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	203, // 229: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	109, // 230: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	147, // 231: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	111, // 232: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
+	204, // 233: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
+	112, // 234: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
+	108, // 235: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	8,   // 236: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	15,  // 237: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	205, // 238: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	182, // 239: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	184, // 240: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	108, // 241: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	147, // 242: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	5,   // 243: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	115, // 244: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	115, // 245: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	23,  // 246: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
+	116, // 247: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	120, // 248: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	118, // 249: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	115, // 250: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	147, // 251: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	26,  // 252: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	95,  // 253: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	95,  // 254: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	110, // 255: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	114, // 256: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	117, // 257: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	121, // 258: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	122, // 259: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	123, // 260: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	124, // 261: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	206, // 262: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	207, // 263: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	126, // 264: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	93,  // 265: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	100, // 266: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	102, // 267: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	113, // 268: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	115, // 269: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	119, // 270: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	125, // 271: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	125, // 272: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	125, // 273: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	125, // 274: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	208, // 275: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	209, // 276: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	127, // 277: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	265, // [265:278] is the sub-list for method output_type
+	252, // [252:265] is the sub-list for method input_type
+	252, // [252:252] is the sub-list for extension type_name
+	252, // [252:252] is the sub-list for extension extendee
+	0,   // [0:252] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -14619,7 +14642,7 @@ func file_proto_pb_meta_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_meta_proto_rawDesc), len(file_proto_pb_meta_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   133,
+			NumMessages:   134,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -148,6 +148,7 @@ type Layer struct {
 	Urgent        bool                   `protobuf:"varint,822,opt,name=urgent,proto3" json:"urgent,omitempty"`                      // deleted, and merged even if the volume has to be attached for that
 	Owner         string                 `protobuf:"bytes,800,opt,name=owner,proto3" json:"owner,omitempty"`                         // of a snapshot: "backup", "clone", "task:ID" or "policy:NAME"; "" for a user's
 	Holds         []string               `protobuf:"bytes,801,rep,name=holds,proto3" json:"holds,omitempty"`                         // owners that need the snapshot, which cannot be deleted meanwhile
+	Description   string                 `protobuf:"bytes,1760,opt,name=description,proto3" json:"description,omitempty"`            // of a snapshot: what it is called in the system that asked for it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -285,6 +286,13 @@ func (x *Layer) GetHolds() []string {
 		return x.Holds
 	}
 	return nil
+}
+
+func (x *Layer) GetDescription() string {
+	if x != nil {
+		return x.Description
+	}
+	return ""
 }
 
 // Origin is the snapshot from which a clone reads the blocks that it has not written.
@@ -558,6 +566,7 @@ type NameSnapshots struct {
 	GiveUp        bool                   `protobuf:"varint,3,opt,name=give_up,json=giveUp,proto3" json:"give_up,omitempty"` // instead: discard the cuts
 	Owner         string                 `protobuf:"bytes,800,opt,name=owner,proto3" json:"owner,omitempty"`                // as in Layer; from state version 7 on
 	Holds         []string               `protobuf:"bytes,810,rep,name=holds,proto3" json:"holds,omitempty"`                // likewise
+	Description   string                 `protobuf:"bytes,1760,opt,name=description,proto3" json:"description,omitempty"`   // likewise
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -625,6 +634,13 @@ func (x *NameSnapshots) GetHolds() []string {
 		return x.Holds
 	}
 	return nil
+}
+
+func (x *NameSnapshots) GetDescription() string {
+	if x != nil {
+		return x.Description
+	}
+	return ""
 }
 
 // UpdateSnapshot changes the owner and the holds of a snapshot; from state version 7 on. It is
@@ -709,6 +725,7 @@ type DeleteSnapshot struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	AfterClones   bool                   `protobuf:"varint,1760,opt,name=after_clones,json=afterClones,proto3" json:"after_clones,omitempty"` // clones do not prevent it: it loses its name, and goes with the last of them; from state version 7 on
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -755,6 +772,13 @@ func (x *DeleteSnapshot) GetName() string {
 		return x.Name
 	}
 	return ""
+}
+
+func (x *DeleteSnapshot) GetAfterClones() bool {
+	if x != nil {
+		return x.AfterClones
+	}
+	return false
 }
 
 // CloneVolume creates a copy-on-write clone of a snapshot.
@@ -1291,7 +1315,7 @@ var File_proto_pb_snapshot_proto protoreflect.FileDescriptor
 
 const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\n" +
-	"\x17proto/pb/snapshot.proto\x12\bcairn.v1\"\x9c\x03\n" +
+	"\x17proto/pb/snapshot.proto\x12\bcairn.v1\"\xbf\x03\n" +
 	"\x05Layer\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x1d\n" +
 	"\n" +
@@ -1309,7 +1333,8 @@ const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\x04kept\x18\xb5\x06 \x01(\bR\x04kept\x12\x17\n" +
 	"\x06urgent\x18\xb6\x06 \x01(\bR\x06urgent\x12\x15\n" +
 	"\x05owner\x18\xa0\x06 \x01(\tR\x05owner\x12\x15\n" +
-	"\x05holds\x18\xa1\x06 \x03(\tR\x05holds\"Z\n" +
+	"\x05holds\x18\xa1\x06 \x03(\tR\x05holds\x12!\n" +
+	"\vdescription\x18\xe0\r \x01(\tR\vdescription\"Z\n" +
 	"\x06Origin\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05layer\x18\x02 \x01(\rR\x05layer\x12\x1d\n" +
@@ -1330,23 +1355,25 @@ const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\x05layer\x18\x02 \x01(\rR\x05layer\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x12,\n" +
-	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkR\x05marks\"\x8d\x01\n" +
+	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkR\x05marks\"\xb0\x01\n" +
 	"\rNameSnapshots\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
 	"\x04cuts\x18\x02 \x03(\v2\r.cairn.v1.CutR\x04cuts\x12\x17\n" +
 	"\agive_up\x18\x03 \x01(\bR\x06giveUp\x12\x15\n" +
 	"\x05owner\x18\xa0\x06 \x01(\tR\x05owner\x12\x15\n" +
-	"\x05holds\x18\xaa\x06 \x03(\tR\x05holds\"\x8f\x01\n" +
+	"\x05holds\x18\xaa\x06 \x03(\tR\x05holds\x12!\n" +
+	"\vdescription\x18\xe0\r \x01(\tR\vdescription\"\x8f\x01\n" +
 	"\x0eUpdateSnapshot\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x19\n" +
 	"\x05owner\x18\x03 \x01(\tH\x00R\x05owner\x88\x01\x01\x12\x12\n" +
 	"\x04hold\x18\x04 \x01(\tR\x04hold\x12\x18\n" +
 	"\arelease\x18\x05 \x01(\tR\areleaseB\b\n" +
-	"\x06_owner\"<\n" +
+	"\x06_owner\"`\n" +
 	"\x0eDeleteSnapshot\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\x9c\x01\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\"\n" +
+	"\fafter_clones\x18\xe0\r \x01(\bR\vafterClones\"\x9c\x01\n" +
 	"\vCloneVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x12\n" +
