@@ -1,6 +1,7 @@
 package device
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -12,6 +13,7 @@ import (
 	"github.com/cairnstore/cairn/nbd/kernel"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -56,6 +58,23 @@ func (s *Service) keepDevice(kc kernel.Config) {
 	}
 }
 
+// keptBlock returns the block device that the previous process created for a volume, or "" if it is
+// gone. Its number may belong to another volume by now.
+func (s *Service) keptBlock(name string) (string, error) {
+	s.mu.Lock()
+	path := s.saved.Devices[name]
+	s.mu.Unlock()
+	if path == "" {
+		return "", nil
+	}
+	devices, err := kernel.Devices()
+	uri := nbd.UnixURI(name, NBDSocket(s.cfg.Dir))
+	if !slices.ContainsFunc(devices, func(d kernel.Device) bool { return d.Path == path && d.URI == uri }) {
+		return "", err
+	}
+	return path, nil
+}
+
 // keepBlock adopts the block device that the previous process created for a volume.
 func (s *Service) keepBlock(a *attachment) error {
 	s.mu.Lock()
@@ -65,23 +84,10 @@ func (s *Service) keepBlock(a *attachment) error {
 		return nil
 	}
 	index, err := kernel.ParseDevice(path)
-	if err != nil {
-		return err
+	if err == nil {
+		go s.keepDevice(s.kernelConfig(a, index))
 	}
-	kc := s.kernelConfig(a, index)
-	devices, err := kernel.Devices()
-	if err != nil {
-		return err
-	}
-	if slices.ContainsFunc(devices, func(d kernel.Device) bool { return d.Path == path && d.URI == kc.URI }) {
-		go s.keepDevice(kc)
-		return nil
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	a.path = ""
-	s.saved.Devices[a.g.volume] = ""
-	return s.save()
+	return err
 }
 
 // grown waits until the kernel has the volume's current size, which keepDevice passes on.
@@ -145,22 +151,29 @@ func (s *Service) follow() {
 		}
 		s.mu.Unlock()
 		for _, a := range all {
-			_ = a.refresh(s.ctx) // retried at the next poll
+			_, _ = a.refresh(s.ctx) // retried at the next poll
 		}
 	}
 }
 
-// refresh fetches a volume's size.
-func (a *attachment) refresh(ctx context.Context) error {
+// refresh fetches a volume's size. It returns the volume, or nil for a snapshot or a lost attachment.
+func (a *attachment) refresh(ctx context.Context) (*pb.Volume, error) {
 	if ids.IsSnapshot(a.g.volume) || a.ended() != nil {
-		return nil
+		return nil, nil
 	}
 	v, err := a.g.meta.Volume(ctx, fmt.Sprintf("id:%d", a.id))
-	if err != nil {
-		return err
-	}
-	if v.SizeBytes > a.size.Load() {
+	if v.GetSizeBytes() > a.size.Load() {
 		a.size.Store(v.SizeBytes)
 	}
-	return nil
+	return v, err
+}
+
+// confirm refreshes an attachment, and returns an error if it is lost. After a network partition,
+// its connection may not have noticed that yet.
+func (a *attachment) confirm(ctx context.Context) error {
+	v, err := a.refresh(ctx)
+	if v != nil && (v.HolderHost == "" || v.Client != a.g.client) {
+		a.end(status.Errorf(status.Fenced, "volume %s was taken over: it is attached for another client, or detached", v.Name))
+	}
+	return cmp.Or(err, a.ended())
 }

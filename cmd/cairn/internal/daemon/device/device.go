@@ -78,6 +78,7 @@ type savedState struct {
 	Client  string            `json:"client"`  // this machine's client id
 	Boot    string            `json:"boot"`    // the boot in which the id was created; "" if an older version created it
 	Devices map[string]string `json:"devices"` // attached volumes, with the path of their block device, if any
+	IDs     map[string]uint64 `json:"ids"`     // their ids; an older version recorded none
 }
 
 type attachment struct {
@@ -116,6 +117,9 @@ func New(cfg Config) (*Service, error) {
 		s.saved.Client = access.OwnedClient(s.saved.Client, owner)
 	}
 	s.saved.Boot = boot
+	if s.saved.IDs == nil {
+		s.saved.IDs = map[string]uint64{}
+	}
 	settings := audit.Settings{MaxBytes: audit.MinMaxBytes, Forward: cfg.AuditForward} // the directory is usually in memory
 	if s.audit, err = audit.OpenWith(audit.Config{Path: filepath.Join(cfg.Dir, audit.File), Settings: settings, Log: cfg.Log}); err != nil {
 		return nil, err
@@ -171,7 +175,7 @@ func (s *Service) restore(name string) {
 		if err == nil {
 			err = s.keepBlock(a)
 		}
-		if err == nil || status.Of(err) == status.NotFound { // NotFound: the volume was removed
+		if err == nil || status.Of(err) == status.NotFound { // NotFound: the snapshot was removed
 			return
 		}
 		s.cfg.Log.Warn("cannot reattach a volume", "volume", name, "err", err)
@@ -199,6 +203,11 @@ func (s *Service) enter(name string) (leave func(), err error) {
 // attach opens a volume on this machine. again means that the previous process had it attached.
 func (s *Service) attach(ctx context.Context, r *pb.AttachDeviceRequest, again bool) (*attachment, error) {
 	name, id, err := s.named(ctx, r.Volume)
+	if again && status.Of(err) == status.NotFound { // it becomes a lost attachment, which can be detached
+		s.mu.Lock()
+		name, id, err = r.Volume, s.saved.IDs[r.Volume], nil
+		s.mu.Unlock()
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -210,9 +219,12 @@ func (s *Service) attach(ctx context.Context, r *pb.AttachDeviceRequest, again b
 	s.mu.Lock()
 	a := s.open[name]
 	s.mu.Unlock()
+	if a == nil && r.Refresh {
+		return nil, status.Errorf(status.NotFound, "volume %s is not attached on this machine", name)
+	}
 	if a != nil {
-		if err := a.ended(); err == nil {
-			return a, a.refresh(ctx)
+		if err := a.confirm(ctx); a.ended() == nil || r.Refresh {
+			return a, err
 		}
 		if err := s.removeBlock(ctx, a); err != nil { // the attachment was lost, and is being requested again
 			return nil, err
@@ -220,6 +232,10 @@ func (s *Service) attach(ctx context.Context, r *pb.AttachDeviceRequest, again b
 		if err := s.drop(a); err != nil {
 			return nil, err
 		}
+	}
+	path, err := s.keptBlock(name)
+	if err != nil {
+		return nil, err
 	}
 	a = s.prepare(name, id)
 	g, l := a.g, a.link
@@ -248,8 +264,8 @@ func (s *Service) attach(ctx context.Context, r *pb.AttachDeviceRequest, again b
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.open[name] = a
-	a.path = s.saved.Devices[name]
-	s.saved.Devices[name] = a.path
+	a.path = path
+	s.saved.Devices[name], s.saved.IDs[name] = path, id
 	return a, s.save()
 }
 
@@ -294,6 +310,7 @@ func (s *Service) drop(a *attachment) error {
 	defer s.mu.Unlock()
 	delete(s.open, a.g.volume)
 	delete(s.saved.Devices, a.g.volume)
+	delete(s.saved.IDs, a.g.volume)
 	return s.save()
 }
 
@@ -354,18 +371,30 @@ func (s *Service) find(name string) (*attachment, error) {
 			return a, nil
 		}
 	}
-	if _, waits := s.saved.Devices[name]; waits { // not reattached yet
-		return nil, status.Errorf(status.Unavailable, "volume %s is still being reattached, and cannot be detached until then: retry", name)
+	for waits := range s.saved.Devices { // not reattached yet
+		if name == waits || name == IDName(waits, s.saved.IDs[waits]) {
+			return nil, status.Errorf(status.Unavailable, "volume %s is still being reattached, and cannot be detached until then: retry", name)
+		}
 	}
 	return nil, nil
 }
+
+// States of a device in which it serves no request.
+const (
+	Lost        = "lost"        // the attachment has ended, and requests fail
+	Reattaching = "reattaching" // the previous process had it attached, and this one does not yet
+)
 
 // devices describes all attachments, sorted by name.
 func (s *Service) devices() (out []*pb.Device) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, name := range slices.Sorted(maps.Keys(s.open)) {
-		out = append(out, s.view(s.open[name]))
+	for _, name := range slices.Sorted(maps.Keys(s.saved.Devices)) {
+		if a := s.open[name]; a != nil {
+			out = append(out, s.view(a))
+		} else {
+			out = append(out, &pb.Device{Volume: name, VolumeId: s.saved.IDs[name], State: Reattaching})
+		}
 	}
 	return out
 }
