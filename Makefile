@@ -24,7 +24,7 @@ UNIT_PKGS = $(call packages_except,$(CLI) $(CLUSTER) $(NETWORK))
 FUZZ_SECONDS ?= 10
 CHAOS_SECONDS ?= 600
 
-.PHONY: build run install console packages release lint check test test-tools test-cli test-cluster test-network test-timed test-idle test-cores \
+.PHONY: build run install console packages kubernetes release lint check test test-tools test-cli test-cluster test-network test-timed test-idle test-cores \
   test-cores-full test-unit test-console test-long test-race test-packages deps proto proto-check api-check api-release demo bench chaos fuzz clean
 
 # The commit, for builds in which Go records none; empty without git.
@@ -105,15 +105,42 @@ packages: build $(NFPM)
 	@export SOURCE_DATE_EPOCH=$(DATE) VERSION=$(VERSION) DEB_VERSION='$(subst -,~,$(VERSION))'; \
 	for p in proxmox cinder; do $(NFPM) package -f cmd/packaging/$$p.yaml -p deb -t dist/; done
 
-# Everything that is published, with checksums and a bill of materials. The build is reproducible.
+# The container image and the Helm chart. A base layer is kept until its script changes.
+PACK := .bin/pack
+$(PACK): $(wildcard cmd/packaging/pack/*.go) go.mod
+	$(GO) build -o $@ ./cmd/packaging/pack
+	touch $@
+
+KUBERNETES := .cache/kubernetes
+$(KUBERNETES)/base-%: cmd/packaging/kubernetes/base-layer
+	$< $* $@
+
+PACK_IMAGE = SOURCE_DATE_EPOCH=$(DATE) $(PACK) image -name cairn:$(VERSION) -entrypoint /usr/bin/cairn
+PACK_CHART = $(PACK) chart -version $(VERSION)
+CHART := cmd/packaging/kubernetes/cairn-csi
+
+# Both for this machine's architecture alone, under fixed names.
+kubernetes: build $(PACK) $(KUBERNETES)/base-$(ARCH)
+	install -D $(CAIRN) $(KUBERNETES)/program/usr/bin/cairn
+	$(PACK_IMAGE) -o $(KUBERNETES)/cairn.oci.tar $(ARCH)=$(KUBERNETES)/base-$(ARCH),$(KUBERNETES)/program
+	$(PACK_CHART) -o $(KUBERNETES)/cairn-csi.tgz $(CHART)
+
+# Everything that is published, with checksums and a bill of materials. The build is reproducible; the
+# image, as long as Debian serves the same versions of its packages.
 GOMOD := .bin/cyclonedx-gomod
 $(GOMOD):
 	GOBIN=$(CURDIR)/.bin $(GO) install github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod@v1.10.0
 
-release: $(GOMOD)
+release: $(GOMOD) $(PACK)
 	@case "$(COMMIT)" in *changed) echo "commit your changes first: a release is built from a commit" >&2; exit 1;; esac
 	@case "$(RELEASE)" in *-dev) ;; *) git tag --points-at HEAD | grep -qx "v$(RELEASE)" || { echo "tag this commit first: git tag v$(RELEASE)" >&2; exit 1; };; esac
 	$(MAKE) --no-print-directory packages
+	for a in $(ARCHS); do \
+	  cmd/packaging/kubernetes/base-layer $$a dist/linux-$$a/base; \
+	  install -D dist/linux-$$a/cairn dist/linux-$$a/program/usr/bin/cairn; \
+	done
+	$(PACK_IMAGE) -o dist/cairn-$(VERSION).oci.tar $(foreach a,$(ARCHS),$(a)=dist/linux-$(a)/base,dist/linux-$(a)/program)
+	$(PACK_CHART) -o dist/cairn-csi-$(VERSION).tgz $(CHART)
 	@cd dist; for a in $(ARCHS); do \
 	  name=cairn-$(VERSION)-linux-$$a; \
 	  tar --create --sort=name --mtime=@$(DATE) --owner=0 --group=0 --numeric-owner --transform "s,^usr,$$name," -C linux-$$a/root usr | gzip -9n >$$name.tar.gz; \

@@ -50,6 +50,7 @@ var layers = map[string]int{
 	"chaos/sim/*":                        5,
 	"chaos/*":                            5,
 	"cmd/packaging":                      5,
+	"cmd/packaging/pack":                 5,
 	"cmd/proxmox":                        5,
 	"cmd/cinder":                         5,
 
@@ -157,6 +158,7 @@ var reasons = map[string]string{
 	"github.com/cilium/ebpf":                      "assembles, loads and looks up the NIC firewall's eBPF programs without a C compiler",
 	"github.com/coreos/go-systemd/v22":            "asks systemd for the VMs' scopes; the client that container runtimes use",
 	"github.com/godbus/dbus/v5":                   "the D-Bus connection and value types of go-systemd",
+	"github.com/google/go-containerregistry":      "writes the release's OCI image without a container daemon; not linked into cairn",
 	"github.com/hashicorp/go-hclog":               "the logger interface that hashicorp/raft requires",
 	"github.com/hashicorp/raft":                   "consensus for the metadata, which needs a proven implementation",
 	"github.com/hashicorp/raft-boltdb/v2":         "stores the Raft log and vote; maintained by the authors of hashicorp/raft",
