@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/md5"
+	"crypto/x509"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -31,7 +32,8 @@ const defaultEndpoint = "https://s3.amazonaws.com"
 // from the standard AWS environment variables and files.
 func OpenS3(repo string) (*S3, error) { return openS3(repo, readS3Config) }
 
-// OpenS3With is OpenS3 with the given endpoint and credentials. It does not read the environment.
+// OpenS3With is OpenS3 with the given endpoint and credentials. It does not read the environment,
+// and never uses the role of this machine: the credentials may be a tenant's.
 func OpenS3With(repo string, c S3Config) (*S3, error) { return openS3(repo, c.parse) }
 
 func openS3(repo string, config func() (s3Config, error)) (*S3, error) {
@@ -47,11 +49,7 @@ func openS3(repo string, config func() (s3Config, error)) (*S3, error) {
 		return nil, err
 	}
 	secure := cfg.endpoint.Scheme == "https"
-	transport, err := minio.DefaultTransport(secure)
-	var c *minio.Client
-	if err == nil {
-		c, err = minio.New(cfg.endpoint.Host, &minio.Options{Creds: cfg.keys, Secure: secure, Region: cfg.region, Transport: dateReader{transport}})
-	}
+	c, err := minio.New(cfg.endpoint.Host, &minio.Options{Creds: cfg.keys, Secure: secure, Region: cfg.region, Transport: dateReader{cfg.transport}})
 	if err != nil {
 		return nil, fmt.Errorf("cannot use the S3 endpoint %s: %w", cfg.endpoint, err)
 	}
@@ -75,6 +73,10 @@ func (s *S3) translateError(name string, err error) error {
 		return outside(WrongClock, status.Errorf(status.Unavailable, "the S3 endpoint %s reports that this machine's clock is wrong: check it with `date -u`", s.c.EndpointURL()))
 	case "AuthorizationHeaderMalformed", "PermanentRedirect":
 		return status.Errorf(status.Invalid, "bucket %s is in another region (%s): set AWS_REGION to it", s.bucket, r.Message)
+	}
+	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
+		return outside(Unreachable, status.Errorf(status.Unavailable, "the certificate of the S3 endpoint %s is signed by an unknown authority: add that to the system's "+
+			"certificates (for a registered repository, on its hosts), or for an s3:// argument set AWS_CA_BUNDLE", s.c.EndpointURL()))
 	}
 	if r.StatusCode == http.StatusInsufficientStorage || strings.Contains(r.Code, "QuotaExceeded") || strings.Contains(r.Code, "StorageFull") {
 		return outside(Full, status.Errorf(status.NoSpace, "bucket %s at %s is full (%s): free some space or raise its quota", s.bucket, s.c.EndpointURL(), r.Code))

@@ -20,6 +20,7 @@ func clearAWS(t *testing.T, files map[string]string) {
 			t.Setenv(name, "")
 		}
 	}
+	t.Setenv("AWS_EC2_METADATA_DISABLED", "true")
 	home := t.TempDir()
 	t.Setenv("HOME", home)
 	if err := os.Mkdir(filepath.Join(home, ".aws"), 0o700); err != nil {

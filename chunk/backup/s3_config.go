@@ -2,13 +2,16 @@ package backup
 
 import (
 	"cmp"
-	"fmt"
+	"crypto/tls"
+	"crypto/x509"
 	"net/http"
 	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
+	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
 	"gopkg.in/ini.v1"
 
@@ -20,6 +23,7 @@ type S3Config struct {
 	Endpoint                           string // https://HOST[:PORT]; empty for AWS
 	Region                             string // if empty, the server is queried
 	AccessKey, SecretKey, SessionToken string
+	Expires                            time.Time // of temporary credentials, if known
 }
 
 // S3ConfigFromEnv returns the configuration that OpenS3 would use.
@@ -28,8 +32,8 @@ func S3ConfigFromEnv() (S3Config, error) {
 	if err != nil {
 		return S3Config{}, err
 	}
-	v, err := c.keys.GetWithContext(&credentials.CredContext{Client: http.DefaultClient})
-	return S3Config{c.endpoint.String(), c.region, v.AccessKeyID, v.SecretAccessKey, v.SessionToken}, err
+	v, err := c.keys.GetWithContext(nil)
+	return S3Config{c.endpoint.String(), c.region, v.AccessKeyID, v.SecretAccessKey, v.SessionToken, v.Expiration}, err
 }
 
 func (c S3Config) parse() (s3Config, error) {
@@ -37,15 +41,20 @@ func (c S3Config) parse() (s3Config, error) {
 		return s3Config{}, status.Errorf(status.Invalid, "no S3 credentials: both an access key and a secret key are needed")
 	}
 	at, err := parseEndpoint("the endpoint", cmp.Or(c.Endpoint, defaultEndpoint))
-	return s3Config{at, c.Region, credentials.NewStaticV4(c.AccessKey, c.SecretKey, c.SessionToken)}, err
+	if err != nil {
+		return s3Config{}, err
+	}
+	transport, err := minio.DefaultTransport(at.Scheme == "https")
+	return s3Config{at, c.Region, credentials.NewStaticV4(c.AccessKey, c.SecretKey, c.SessionToken), transport}, err
 }
 
 // s3Config holds the S3 endpoint and credentials. Like the AWS CLI, cairn reads them from the
 // environment, and otherwise from the profile in ~/.aws/config and ~/.aws/credentials.
 type s3Config struct {
-	endpoint *url.URL
-	region   string // if empty, the server is queried
-	keys     *credentials.Credentials
+	endpoint  *url.URL
+	region    string // if empty, the server is queried
+	keys      *credentials.Credentials
+	transport *http.Transport
 }
 
 func readS3Config() (c s3Config, err error) {
@@ -58,7 +67,7 @@ func readS3Config() (c s3Config, err error) {
 		from, at = "AWS_ENDPOINT_URL", env("AWS_ENDPOINT_URL")
 	}
 	if at == "" {
-		from, at = "endpoint_url of profile "+p.name, p.endpoint()
+		from, at = "endpoint_url of profile "+p.name, p.endpoint("s3")
 	}
 	at = cmp.Or(at, defaultEndpoint)
 	if c.endpoint, err = parseEndpoint(from, at); err != nil {
@@ -67,8 +76,33 @@ func readS3Config() (c s3Config, err error) {
 	if c.region = env("AWS_REGION", "AWS_DEFAULT_REGION"); c.region == "" {
 		c.region = p.get("region")
 	}
-	c.keys, err = p.keys()
+	if c.transport, err = transportWith(cmp.Or(env("AWS_CA_BUNDLE"), p.get("ca_bundle"))); err != nil {
+		return c, err
+	}
+	c.keys, err = findKeys(c, p)
 	return c, err
+}
+
+// transportWith returns a transport that trusts the certificates in a file, if one is named, as well
+// as the system's.
+func transportWith(bundle string) (*http.Transport, error) {
+	t, err := minio.DefaultTransport(true)
+	if err != nil || bundle == "" {
+		return t, err
+	}
+	text, err := os.ReadFile(bundle)
+	if err != nil {
+		return nil, status.Errorf(status.Invalid, "cannot read AWS_CA_BUNDLE, or the profile's ca_bundle: %v", err)
+	}
+	roots, err := x509.SystemCertPool()
+	if err != nil {
+		roots = x509.NewCertPool()
+	}
+	if !roots.AppendCertsFromPEM(text) {
+		return nil, status.Errorf(status.Invalid, "%s has no certificate in PEM format: correct AWS_CA_BUNDLE, or the profile's ca_bundle", bundle)
+	}
+	t.TLSClientConfig = &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: roots}
+	return t, nil
 }
 
 // env returns the first of the variables that is set, without surrounding white space such as a
@@ -121,6 +155,10 @@ func readProfile() (p profile, err error) {
 	return p, nil
 }
 
+func (p profile) exists() bool {
+	return p.files.HasSection(p.name) || p.files.HasSection("profile "+p.name)
+}
+
 func (p profile) get(key string) string {
 	for _, section := range []string{p.name, "profile " + p.name} {
 		if s, err := p.files.GetSection(section); err == nil && s.HasKey(key) {
@@ -130,39 +168,14 @@ func (p profile) get(key string) string {
 	return ""
 }
 
-// endpoint returns the profile's S3 endpoint, or else its endpoint for all services.
-func (p profile) endpoint() string {
+// endpoint returns the profile's endpoint for a service, or else that for all services.
+func (p profile) endpoint(service string) string {
 	if s, err := p.files.GetSection("services " + p.get("services")); err == nil {
-		for _, line := range s.Key("s3").NestedValues() {
+		for _, line := range s.Key(service).NestedValues() {
 			if k, v, _ := strings.Cut(line, "="); strings.TrimSpace(k) == "endpoint_url" {
 				return strings.TrimSpace(v)
 			}
 		}
 	}
 	return p.get("endpoint_url")
-}
-
-// keys returns the credentials from the environment, or else from the profile.
-func (p profile) keys() (*credentials.Credentials, error) {
-	id, secret := env("AWS_ACCESS_KEY_ID", "AWS_ACCESS_KEY"), env("AWS_SECRET_ACCESS_KEY", "AWS_SECRET_KEY")
-	switch {
-	case id != "" && secret != "":
-		return credentials.NewStaticV4(id, secret, env("AWS_SESSION_TOKEN")), nil
-	case id != "":
-		return nil, status.Errorf(status.Invalid, "AWS_ACCESS_KEY_ID is set, and AWS_SECRET_ACCESS_KEY is not: both are needed (export them)")
-	case secret != "":
-		return nil, status.Errorf(status.Invalid, "AWS_SECRET_ACCESS_KEY is set, and AWS_ACCESS_KEY_ID is not: both are needed (export them)")
-	}
-	keys := credentials.NewFileAWSCredentials("", p.name)
-	v, err := keys.GetWithContext(&credentials.CredContext{Client: http.DefaultClient})
-	if err == nil && v.AccessKeyID != "" {
-		return keys, nil
-	}
-	why := ""
-	if env("AWS_PROFILE", "AWS_DEFAULT_PROFILE") != "" {
-		if why = fmt.Sprintf("; profile %s has none", p.name); err != nil {
-			why += fmt.Sprintf(" (%v)", err)
-		}
-	}
-	return nil, status.Errorf(status.Invalid, "no S3 credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE%s", why)
 }

@@ -36,9 +36,20 @@ func locationOf(url string, pass *command.Passphrase) (l admin.RepoLocation, err
 	if l.Passphrase, err = pass.Get(); err != nil || !strings.HasPrefix(strings.ToLower(url), "s3://") {
 		return l, err
 	}
-	cfg, err := backup.S3ConfigFromEnv()
+	cfg, err := configToStore()
 	l.Endpoint, l.Region, l.S3Credentials = cfg.Endpoint, cfg.Region, credentialsOf(cfg)
 	return l, err
+}
+
+// configToStore returns the S3 configuration of this process, unless its credentials expire: the
+// cluster could not renew them.
+func configToStore() (backup.S3Config, error) {
+	cfg, err := backup.S3ConfigFromEnv()
+	if err == nil && !cfg.Expires.IsZero() {
+		return backup.S3Config{}, status.Errorf(status.Invalid, "these S3 credentials expire at %s, and the cluster cannot renew them: set AWS_ACCESS_KEY_ID and "+
+			"AWS_SECRET_ACCESS_KEY to a permanent access key", cfg.Expires.UTC().Format(time.RFC3339))
+	}
+	return cfg, err
 }
 
 func credentialsOf(cfg backup.S3Config) admin.S3Credentials {
@@ -213,7 +224,7 @@ needs the credentials and the recovery phrase or passphrase again.`,
 					return err
 				}
 			case credentials:
-				cfg, err := backup.S3ConfigFromEnv()
+				cfg, err := configToStore()
 				if r.Credentials = new(credentialsOf(cfg)); err != nil {
 					return err
 				}
