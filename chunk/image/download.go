@@ -7,6 +7,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -23,17 +24,34 @@ func IsHTTP(path string) bool {
 	return strings.HasPrefix(path, "http://") || strings.HasPrefix(path, "https://")
 }
 
+// ShownPath returns an image's path for messages. A URL loses its user, password and query, which may
+// be secrets.
+func ShownPath(path string) string {
+	scheme, _, ok := strings.Cut(path, "://")
+	if !ok || strings.Contains(scheme, "/") || !strings.ContainsAny(path, "@?#") {
+		return path
+	}
+	u, err := url.Parse(path)
+	if err != nil {
+		return scheme + "://…"
+	}
+	return (&url.URL{Scheme: u.Scheme, Host: u.Host, Path: u.Path}).String()
+}
+
 // get requests a file from an offset on. The caller checks the status.
 func get(ctx context.Context, path string, from int64) (*response, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, path, nil)
 	if err != nil {
-		return nil, status.Errorf(status.Invalid, "%s is not a valid URL: %w", ids.ShellWord(path), err)
+		return nil, status.Errorf(status.Invalid, "%s is not a valid URL: check its host and port, and percent-encode special characters", ids.ShellWord(ShownPath(path)))
 	}
 	req.Header.Set("Accept-Encoding", "identity") // the checksum covers the file's original bytes
 	if from > 0 {
 		req.Header.Set("Range", fmt.Sprintf("bytes=%d-", from))
 	}
 	rep, err := http.DefaultClient.Do(req)
+	if failed, ok := errors.AsType[*url.Error](err); ok {
+		failed.URL = ShownPath(failed.URL)
+	}
 	if err != nil {
 		return nil, status.Errorf(status.Unavailable, "cannot download the image: %w", err)
 	}
@@ -42,10 +60,7 @@ func get(ctx context.Context, path string, from int64) (*response, error) {
 
 // begin requests the whole image.
 func (o *opener) begin(ctx context.Context) (*response, error) {
-	if u, err := url.Parse(o.Path); err == nil { // get reports the error
-		o.name = u.Redacted()
-		o.Say("downloading %s", o.name)
-	}
+	o.Say("downloading %s", o.name)
 	rep, err := get(ctx, o.Path, 0)
 	if err == nil && rep.StatusCode != http.StatusOK {
 		rep.close()

@@ -3,6 +3,7 @@ package image
 import (
 	"bytes"
 	"crypto/sha256"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -60,6 +61,31 @@ func TestParseSHA256(t *testing.T) {
 	for text, ok := range map[string]bool{digits: true, "sha256:" + digits: true, " " + digits + "\n": true, "": false, digits[2:]: false, digits + "00": false, "x" + digits[1:]: false} {
 		if _, err := ParseSHA256(text); (err == nil) != ok {
 			t.Errorf("%q: %v", text, err)
+		}
+	}
+}
+
+// No message shows the user, password or signature of a URL, or of one that it redirects to.
+func TestDownloadHidesSecretsOfURL(t *testing.T) {
+	web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch r.URL.Path {
+		case "/moved":
+			http.Redirect(w, r, "/broken?signature=secret", http.StatusFound)
+		case "/broken":
+			panic(http.ErrAbortHandler)
+		case "/none":
+			http.NotFound(w, r)
+		}
+	}))
+	defer web.Close()
+	at := web.Listener.Addr().String()
+	for _, url := range []string{"http://AT/empty?signature=secret", "http://secret:secret@AT/none#secret", "http://secret@AT/broken?secret",
+		"http://AT/moved", "http://me:secret%@AT/none", "ftp://me:secret@AT/none"} {
+		url = strings.Replace(url, "AT", at, 1)
+		said := ErrChanged(url).Error()
+		_, err := Open(t.Context(), Source{Path: url, Web: true, Say: func(format string, args ...any) { said += fmt.Sprintf(format, args...) }})
+		if err == nil || strings.Contains(said+err.Error(), "secret") || !strings.Contains(err.Error(), "://") {
+			t.Errorf("%s: %s: %v", url, said, err)
 		}
 	}
 }

@@ -70,7 +70,7 @@ func Open(ctx context.Context, s Source) (*Image, error) {
 	if scheme, rest, ok := strings.Cut(s.Path, "://"); ok && scheme == "file" {
 		s.Path = rest
 	} else if ok && !strings.Contains(scheme, "/") && !(s.Web && IsHTTP(s.Path)) {
-		return nil, status.Errorf(status.Invalid, "%[1]s is not a local file: import it with `curl -sSL %[1]s | cairn volume import NAME -`", ids.ShellWord(s.Path))
+		return nil, status.Errorf(status.Invalid, "%[1]s is not a local file: import it with `curl -sSL %[1]s | cairn volume import NAME -`", ids.ShellWord(ShownPath(s.Path)))
 	}
 	return newOpener(s).image(ctx)
 }
@@ -80,7 +80,7 @@ func newOpener(s Source) *opener {
 	if f := formatAliases[s.Format]; f != "" {
 		s.Format = f
 	}
-	return &opener{Source: s, name: s.Path}
+	return &opener{Source: s, name: ShownPath(s.Path)}
 }
 
 func (o *opener) image(ctx context.Context) (*Image, error) {

@@ -210,7 +210,7 @@ func (s *Stream) catchUp(rep *response) error {
 
 // ErrChanged returns the error for a file that is no longer the one with which an import began.
 func ErrChanged(url string) error {
-	return status.Errorf(status.Conflict, "the file at %s has changed during the import, so nothing was imported: run the command again", url)
+	return status.Errorf(status.Conflict, "the file at %s has changed during the import, so nothing was imported: run the command again", ShownPath(url))
 }
 
 // interrupted does not wrap err, which may be io.EOF.

@@ -52,7 +52,7 @@ func (s ImageService) Import(ctx context.Context, name string, src image.Source,
 // downloads the image.
 func (s ImageService) ImportOnHost(ctx context.Context, name string, src image.Source, replicas uint32) error {
 	if !image.IsHTTP(src.Path) {
-		return status.Errorf(status.Invalid, "%.80q is not an HTTP or HTTPS URL", src.Path)
+		return status.Errorf(status.Invalid, "%.80q is not an HTTP or HTTPS URL", image.ShownPath(src.Path))
 	}
 	if err := s.Volumes().Unnamed(ctx, name); err != nil {
 		return err
@@ -91,10 +91,7 @@ func fileName(from string) string {
 	if from == "-" {
 		return "standard input"
 	}
-	if strings.Contains(from, "://") {
-		from, _, _ = strings.Cut(from, "?")
-	}
-	from = path.Base(from)
+	from = path.Base(image.ShownPath(from))
 	return strings.ToValidUTF8(from[:min(len(from), 200)], "")
 }
 
