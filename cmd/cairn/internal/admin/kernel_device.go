@@ -12,7 +12,6 @@ import (
 	"syscall"
 
 	"github.com/cairnstore/cairn/nbd/kernel"
-	"github.com/cairnstore/cairn/proto/status"
 )
 
 // AttachDevice connects an NBD export to a kernel device and starts the device's supervisor. If the
@@ -73,18 +72,4 @@ func startSupervisor(kc kernel.Config) error {
 		return err
 	}
 	return cmd.Process.Release()
-}
-
-// Unused returns an error if a device is mounted or otherwise in use, which it detects by opening
-// the device exclusively.
-func Unused(index int) error {
-	path := fmt.Sprintf("/dev/nbd%d", index)
-	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_EXCL, 0)
-	switch {
-	case err == nil:
-		return f.Close()
-	case os.IsNotExist(err):
-		return status.Errorf(status.NotFound, "%s is not attached", path)
-	}
-	return status.Errorf(status.Held, "%s is in use (%w): unmount it first", path, err)
 }

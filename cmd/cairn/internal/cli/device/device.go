@@ -134,7 +134,7 @@ func deviceDetach(d *deviceService) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if err := admin.Unused(i); err != nil {
+			if err := kernel.CheckUnused(ctx, i); err != nil {
 				return err
 			}
 			return kernel.Detach(ctx, i)

@@ -115,13 +115,12 @@ func endDevice(ctx context.Context, link string, d *kernel.Device) error {
 	if d == nil {
 		return nil
 	}
-	f, err := os.OpenFile(d.Path, os.O_RDONLY|os.O_EXCL, 0)
+	err := kernel.CheckUnused(ctx, d.Index)
 	if err != nil {
-		return status.Errorf(status.Held, "%s is in use (%w): unmount it first", d.Path, err)
+		return err
 	}
-	err = f.Close()
 	if to, lerr := os.Readlink(link); lerr == nil && to == d.Path {
-		err = errors.Join(err, os.Remove(link))
+		err = os.Remove(link)
 	}
 	return errors.Join(err, kernel.Detach(ctx, d.Index))
 }
