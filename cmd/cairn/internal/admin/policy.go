@@ -118,6 +118,13 @@ func (s PolicyService) Set(ctx context.Context, name string, r SetPolicy) (*heal
 	default:
 		return nil, err
 	}
+	r.Volumes = slices.Clone(r.Volumes)
+	for i, volume := range r.Volumes { // a policy stores names
+		var err error
+		if r.Volumes[i], err = s.Meta.ResolveVolume(ctx, volume); err != nil {
+			return nil, err
+		}
+	}
 	if err := r.applyTo(p); err != nil {
 		return nil, err
 	}

@@ -46,6 +46,10 @@ func TestVolumesByID(t *testing.T) {
 	n.refuses("disk of VM m", "volume", "rm", "db")
 	n.ok("vm", "rm", "m")
 	n.refuses("no volume", "volume", "rm", id+"x")
+	for _, line := range []string{"protect set p --volume ID --every 1h --keep hourly=1", "protect show p db", "protect show p ID", "protect run p ID",
+		"protect rm p"} {
+		n.ok(args(line)...)
+	}
 
 	n.ok("volume", "rm", id)
 	n.ok("volume", "create", "db", "--size", "64M")

@@ -26,6 +26,8 @@ func volumeArgs(cmd *cobra.Command, args []string) []string {
 		return nil
 	case path == "cairn backup create":
 		return args[:len(args)-1]
+	case path == "cairn protect show", path == "cairn protect run", path == "cairn protect drill":
+		return args[1:]
 	case verb == "rm", verb == "trust", verb == "diff", strings.HasPrefix(path, "cairn snapshot "):
 		return args
 	case ofVolume, path == "cairn why", path == "cairn top":
