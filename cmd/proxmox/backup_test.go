@@ -3,6 +3,7 @@ package proxmox_test
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -72,6 +73,7 @@ func TestBackupMishaps(t *testing.T) {
 	v.interruptedRestores(first)
 	v.logOfAnotherGuest(last)
 	v.cleanup(first, last)
+	v.cleanupDuringBackup()
 	v.freezing()
 	n.call("free_image", storeID, n.conf, "vm-100-disk-0") // although it has a backup's snapshot
 }
@@ -163,7 +165,14 @@ func (v *vzdump) cleanup(pruned, kept string) {
 	v.call("job_cleanup")
 	after("dump cannot be listed", 3, 2)
 	v.must(os.Mkdir(v.file("dump"), 0o755))
-	after("dump seems empty once", 3, 2)
+	after("dump is an empty mount point", 3, 2)
+	v.must(os.WriteFile(v.file("dump/new.vma"), []byte(`{"disks":{}}`), 0o600))
+	v.call("backup_init", vmid, "qemu", v.start)
+	after("jobs have used that mount point for days", 6, 2)
+	v.must(os.RemoveAll(v.file("dump")))
+	v.must(errors.Join(os.Mkdir(v.file("dump"), 0o755), os.Remove(v.file("dump-marked"))))
+	v.call("backup_init", vmid, "qemu", v.start)
+	after("it was unmounted when the plugin was upgraded", 6, 2)
 	v.must(os.Remove(v.file("dump")))
 	v.must(os.Rename(v.file("away"), v.file("dump")))
 	after("dump is back", 3, 2)
@@ -178,6 +187,19 @@ func (v *vzdump) cleanup(pruned, kept string) {
 	after("a backup was pruned a day ago", 1, 2)
 	after("a backup was pruned three days ago", 3, 1)
 	v.holds(kept, 3)
+}
+
+// cleanupDuringBackup checks that a backup that has taken days survives the cleanup of a job that ends
+// just as it completes.
+func (v *vzdump) cleanupDuringBackup() {
+	v.write(4)
+	archive := v.backUp(job{resumed: func() {
+		v.call("job_cleanup")
+		v.ask["ahead"], v.ask["cleanup_after"] = 3*day, "show"
+	}})
+	delete(v.ask, "ahead")
+	delete(v.ask, "cleanup_after")
+	v.holds(archive, 4)
 }
 
 // freezing checks which commands a guest's agent gets.

@@ -31,6 +31,7 @@ func TestDiskLifecycle(t *testing.T) {
 	n.longNames(disk)
 	n.twoStorages(c)
 	n.fleecing(c)
+	n.anotherCluster(disk)
 	n.call("deactivate_volume", storeID, n.conf, disk, nil, object{})
 	n.call("free_image", storeID, n.conf, disk, nil, "raw")
 	n.call("free_image", storeID, n.conf, disk, nil, "raw") // freeing is idempotent
@@ -232,6 +233,23 @@ func (n *node) twoStorages(c *cluster.Cluster) {
 	if got := n.volids("renamed", n.conf, 300); len(strings.Fields(got)) != 4 {
 		n.t.Errorf("a storage that replaces the two lists %q", got)
 	}
+}
+
+// anotherCluster checks that a storage leaves the disks of a cluster alone that is not its own. The
+// later calls are those of a storage that knows its cluster.
+func (n *node) anotherCluster(disk string) {
+	n.t.Helper()
+	n.conf = n.call("on_add_hook", storeID, n.conf).(object)
+	if id, _ := n.conf["cairn-cluster"].(string); len(id) != 36 || n.call("get_identity", n.conf, storeID) != id {
+		n.t.Errorf("a new storage has the cluster id %q", id)
+	}
+	other := maps.Clone(n.conf)
+	other["cairn-cluster"] = "00000000-0000-4000-8000-000000000000"
+	const why = "belongs to cairn cluster 00000000-"
+	n.refuses(why, "activate_volume", storeID, other, disk, nil, object{})
+	n.refuses(why, "volume_snapshot_rollback", other, storeID, disk, "now")
+	n.refuses(why, "free_image", storeID, other, disk)
+	n.call("volume_size_info", n.conf, storeID, disk)
 }
 
 // fleecing checks that a backup's scratch disk is not kept for undeleting, unlike other disks.

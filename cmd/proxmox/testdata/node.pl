@@ -4,7 +4,9 @@
 # A line on standard input is {"method", "args"}, and one on standard output {"result"}, a
 # list, or {"error"}. An argument {"file", "mode"} is an open file. With {"storages", "backup"}
 # the method is that of the storage of this name that makes backups. {"guests"} has the guests'
-# configurations, and {"ahead"} the seconds by which the clock is advanced.
+# configurations, and {"ahead"} the seconds by which the clock is advanced. With
+# {"cleanup_after"}, another job ends after each command that has this word. The result of
+# on_add_hook is the configuration that Proxmox would store.
 
 use strict;
 use warnings;
@@ -66,7 +68,17 @@ while (my $line = <STDIN>) {
     undef $provider if $method eq 'job_init'; # each job has its own
     my $out = eval {
         my @args = map { ref($_) eq 'HASH' && $_->{file} ? opened($_) : $_ } $call->{args}->@*;
-        { result => [($call->{backup} ? provider($call) : $plugin)->$method(@args)] };
+        my $run = \&PVE::Tools::run_command;
+        no warnings qw(once redefine);
+        local *PVE::Tools::run_command = sub {
+            my $status = $run->(@_);
+            if (grep { $_ eq ($call->{cleanup_after} // '') } $_[0]->@*) {
+                $backups->new_backup_provider($call->{storages}->{ $call->{backup} }, $call->{backup}, sub { })->job_cleanup();
+            }
+            return $status;
+        };
+        my @result = ($call->{backup} ? provider($call) : $plugin)->$method(@args);
+        +{ result => $method eq 'on_add_hook' ? [$args[1]] : \@result };
     } // { error => $@ };
     print encode_json($out) . "\n";
 }

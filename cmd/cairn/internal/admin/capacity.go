@@ -40,6 +40,8 @@ type Room struct {
 	Placed   uint64 `json:"placedBytes"`   // allocated chunks × replicas
 	Thick    uint64 `json:"thickBytes"`    // reserved for thick volumes
 	Copies   int    `json:"usualCopies"`   // default replica count of a new volume
+
+	ClusterID string `json:"clusterId,omitempty"` // as in the status
 }
 
 // PoolVolume is one volume's share of the space.
@@ -83,7 +85,7 @@ func (s ClusterService) Pool(ctx context.Context) (*Pool, error) {
 }
 
 func roomOf(rep *pb.QueryReply) Room {
-	return Room{Logical: rep.Pool.LogicalBytes, Placed: rep.Pool.PlacedBytes, Thick: rep.Pool.ThickBytes}
+	return Room{Logical: rep.Pool.LogicalBytes, Placed: rep.Pool.PlacedBytes, Thick: rep.Pool.ThickBytes, ClusterID: rep.ClusterUuid}
 }
 
 // Capacity returns the space accounting without contacting any host, so an unresponsive host cannot

@@ -7,6 +7,7 @@ package Cairn::Proxmox::Backup;
 use strict;
 use warnings;
 
+use Fcntl qw(:flock);
 use JSON;
 use List::Util qw(max);
 use POSIX qw(strftime);
@@ -21,6 +22,7 @@ use base qw(PVE::BackupProvider::Plugin::Base);
 
 use constant ORPHANED => 2 * 86400; # seconds for which no archive may name a backup before it is removed
 use constant ABANDONED => 7 * 86400; # seconds after which the image of another node's restore is removed
+use constant DUMP_MARK => '.cairn';
 use constant LOWEST_RATE => 1 << 20; # bytes per second; cairn refuses a lower limit
 
 sub new {
@@ -82,12 +84,41 @@ my sub backups {
     return map { +{ %$_, name => "$_->{volume}\@$_->{id}" } } grep { !$_->{damaged} } @$list;
 }
 
+# Returns a handle that holds the lock which keeps backups and the cleanup apart. On a file
+# system without locks, backups go on and the cleanup fails.
+my sub take_lock {
+    my ($self, $mode) = @_;
+
+    my $file = at($self, 'lock');
+    open(my $fh, '+>>', $file) or die "cannot open $file: $!\n";
+    return $fh if flock($fh, $mode);
+    return undef if $mode == LOCK_SH && ($!{ENOLCK} || $!{ENOSYS} || $!{EOPNOTSUPP});
+    die $!{EWOULDBLOCK} ? "another job is running\n" : "cannot lock $file: $!\n";
+}
+
+# Marks the directory dump, once in the life of a storage, so that a mount point or a directory that
+# Proxmox has recreated is not taken for it. An empty one beside existing backups is not marked.
+my sub mark_dump {
+    my ($self) = @_;
+
+    return if grep { $_ eq 'dump-marked' } entries($self, '.');
+    my $genuine = grep({ m/\.vma\z/ } entries($self, 'dump')) || !grep { $_->{complete} } backups($self);
+    for my $file (map { at($self, $_) } $genuine ? 'dump/' . DUMP_MARK : (), 'dump-marked') {
+        open(my $fh, '>>', $file) or die "cannot create $file: $!\n";
+    }
+}
+
 # The backups that the archives name. Dies unless it has read every file that may be an archive.
 my sub referenced {
     my ($self) = @_;
 
+    my @names = entries($self, 'dump');
+    my $mark = at($self, 'dump/' . DUMP_MARK);
+    die "$mark is missing, so its directory may be unmounted or replaced: bring that back, or create the file "
+        . "if the directory lists every backup that you want to keep\n"
+        if !grep { $_ eq DUMP_MARK } @names;
     my $used = {};
-    for my $name (grep { m/\.vma\z/ } entries($self, 'dump')) {
+    for my $name (grep { m/\.vma\z/ } @names) {
         my $file = at($self, "dump/$name");
         next if -d $file;
         die "$file is not a readable file\n" if !-f _;
@@ -149,7 +180,8 @@ my sub remove_snapshot {
 my sub remove_unused {
     my ($self) = @_;
 
-    my @list = backups($self);
+    my $lock = take_lock($self, LOCK_EX | LOCK_NB); # no backup completes between the listing and the removal
+    my @list = backups($self) or return;
     my $used = referenced($self);
     my @unused = grep { !$used->{ $_->{name} } } @list;
     my %gone = map { $_ => 1 } long_unused($self, map { $_->{name} } @unused);
@@ -166,6 +198,7 @@ my sub remove_unused {
     return if !%gone;
     Cairn::Proxmox::Command::execute(repo($self, 'rm', repository($self), sort keys %gone));
     unlink(map { at($self, "unused/$_") } keys %gone);
+    undef $lock;
     remove_snapshot(@$_) for @snapshots;
 }
 
@@ -208,6 +241,7 @@ sub backup_init {
     my $time = strftime('%Y_%m_%d-%H_%M_%S', localtime($start));
     $self->{archive} = "vzdump-$vmtype-$vmid-$time.vma";
     $self->{bytes} = 0;
+    eval { mark_dump($self); 1 } or $self->{log}->('warn', "old backups will keep their space: $@");
     return { 'archive-name' => $self->{archive} };
 }
 
@@ -330,6 +364,8 @@ sub backup_vm {
 
     my $begun = $self->{begun} or die "the backup of guest $vmid has no snapshot: run the backup again\n";
     my ($disks, $storage) = $begun->@{qw(disks storage)};
+    # Held until the archive names the backups.
+    my $lock = take_lock($self, LOCK_SH);
     my @limit = $info->{'bandwidth-limit'} ? ('--bwlimit', max(int($info->{'bandwidth-limit'}), LOWEST_RATE)) : ();
     my $copy = repo($self, 'create', sort(values %$disks), repository($self), @limit);
     my @done = %$disks ? split(/\n/, Cairn::Proxmox::Command::cairn($storage, $copy, timeout => undef)) : ();

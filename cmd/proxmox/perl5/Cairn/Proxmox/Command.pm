@@ -17,6 +17,8 @@ our $program = '/usr/bin/cairn';
 # Proxmox locks a storage for a minute while it changes it.
 use constant PATIENCE => 50;
 
+use constant RECHECK => 10; # seconds for which a cluster's id is not checked again
+
 my $hosts = {}; # by configuration file
 
 # This node's host: { name, cluster, meta, nbd }.
@@ -37,10 +39,31 @@ sub here {
     return $host;
 }
 
+# The id of the cluster that this node's host is part of; undef if it has none yet.
+sub cluster_id {
+    my ($scfg, $timeout) = @_;
+    return ask({ %$scfg, 'cairn-cluster' => undef }, ['df', '--quick'], timeout => $timeout || PATIENCE)->{clusterId};
+}
+
+# Dies if the storage belongs to another cluster, whose disks have the same names.
+my sub check_cluster {
+    my ($scfg, $timeout) = @_;
+
+    my $wanted = $scfg->{'cairn-cluster'} or return;
+    my $checked = here($scfg)->{checked} //= {};
+    return if abs(time() - ($checked->{$wanted} // 0)) < RECHECK;
+    my $id = cluster_id($scfg, $timeout) // 'without an id';
+    die "this storage belongs to cairn cluster $wanted, but this node is a host of cluster $id: correct the "
+        . "node's configuration, or the storage's cairn-cluster if its disks were moved\n"
+        if $id ne $wanted;
+    $checked->{$wanted} = time();
+}
+
 # What a command prints; dies with its sentence.
 sub cairn {
     my ($scfg, $args, %param) = @_;
 
+    check_cluster($scfg, $param{timeout});
     my $meta = join(',', here($scfg)->{meta}->@*);
     return execute([@$args, '--meta', $meta], timeout => PATIENCE, %param);
 }

@@ -517,6 +517,7 @@ export interface Policy {
 export interface Pool {
   byReplicas: ReplicaSpace[];
   capacityBytes: number;
+  clusterId?: string;
   freeBytes: number;
   liveBytes: number;
   liveOfDeletedBytes: number;

@@ -5,6 +5,9 @@ package PVE::Storage::Custom::CairnBackupPlugin;
 #   PATH/dump/vzdump-qemu-100-….vma   a guest's configuration, and which backups its disks have
 #   PATH/cairn/                       the disks' backups, as `cairn volume backup` makes them
 #   PATH/unused/VOLUME@BACKUP         an empty file, as old as the finding that no archive names it
+#   PATH/dump/.cairn                  an empty file, without which the listing of dump is not trusted
+#   PATH/dump-marked                  an empty file, which keeps another dump from getting that mark
+#   PATH/lock                         locked by backups together, or by one cleanup
 #
 # So Proxmox lists, keeps and prunes backups here as in any folder. Cairn::Proxmox::Backup
 # makes them, and reads them.

@@ -49,6 +49,11 @@ sub properties {
             format => 'pve-storage-path',
             default => '/etc/cairn/host.toml',
         },
+        'cairn-cluster' => {
+            description => "ID of the cairn cluster that has the disks. It is recorded when the storage is added.",
+            type => 'string',
+            pattern => '[0-9a-f-]{36}',
+        },
         'cairn-prefix' => {
             description => "Prefix for volume names, so that several Proxmox clusters can share one cairn cluster.",
             type => 'string',
@@ -83,11 +88,25 @@ sub options {
         content => { optional => 1 },
         bwlimit => { optional => 1 },
         'cairn-config' => { optional => 1, fixed => 1 },
+        'cairn-cluster' => { optional => 1 },
         'cairn-prefix' => { optional => 1, fixed => 1 },
         'cairn-replicas' => { optional => 1 },
         'cairn-keep' => { optional => 1 },
         'cairn-device' => { optional => 1 },
     };
+}
+
+# Proxmox stores what this adds to the configuration. The node that adds a storage need not use it.
+sub on_add_hook {
+    my ($class, $storeid, $scfg, %sensitive) = @_;
+
+    return undef if $scfg->{'cairn-cluster'};
+    if (my $id = eval { Cairn::Proxmox::Command::cluster_id($scfg, 10) }) {
+        $scfg->{'cairn-cluster'} = $id;
+    } else {
+        warn "storage $storeid is not tied to a cairn cluster: set its cairn-cluster later\n$@";
+    }
+    return undef;
 }
 
 # Names
@@ -162,7 +181,7 @@ sub deactivate_storage { return 1 }
 
 sub get_identity {
     my ($class, $scfg, $storeid) = @_;
-    return here($scfg)->{cluster};
+    return $scfg->{'cairn-cluster'} // here($scfg)->{cluster};
 }
 
 sub volume_has_feature {
