@@ -222,8 +222,19 @@ class CairnDriver(driver.VolumeDriver):
                 if found.get('owner', '').startswith('backup'):
                     self._cairn('volume', 'snapshot', 'rm',
                                 '%s@%s' % (clone, found['name']))
-            self._cairn('volume', 'flatten', clone)
+            self._flatten_one(clone)
         return True
+
+    def _flatten_one(self, clone):
+        """Flatten in a task that goes on if cinder-volume is stopped."""
+        try:
+            task = self._cairn('volume', 'flatten', clone, '--detach').strip()
+        except exception.VolumeBackendAPIException:
+            # A cluster has no tasks before "cairn upgrade finish".
+            self._cairn('volume', 'flatten', clone)
+            return
+        if task:
+            self._cairn('task', 'wait', task)
 
     def create_snapshot(self, snapshot):
         if snapshot.name in self._get(snapshot.volume_name)['snapshots']:

@@ -341,6 +341,32 @@ class TestCairnDriver(Base):
         self.assertEqual(('i', 2), self.get(of_snapshot))
         self.assertEqual(('i', 2), self.get(of_volume))
 
+    def test_a_flatten_outlives_the_service(self):
+        volume, clone = self.created(), self.volume()
+        self.io(volume, 'write -P 97 0 64M')
+        self.driver.create_cloned_volume(clone, volume)
+
+        def tasks():
+            return [t for t in ask('task', 'ls', '--all')
+                    if clone.name in t['what']]
+
+        def stopped(*cmd):
+            """Once the task exists, systemd stops the service."""
+            if 'flatten' not in cmd:
+                return self.execute(*cmd)
+            with subprocess.Popen(cmd, stdout=subprocess.DEVNULL) as command:
+                while command.poll() is None and not tasks():
+                    pass
+                command.terminate()
+            raise Killed()
+
+        with mock.patch.object(self.driver, '_execute', stopped):
+            self.assertRaises(Killed, self.driver.delete_volume, volume)
+        run('task', 'wait', str(tasks()[0]['id']))
+        self.driver.delete_volume(volume)
+        self.assertEqual(1, len(tasks()))
+        self.assertEqual(('a', 1), self.get(clone))
+
     def test_interrupted_attachments_end(self):
         volume = self.created()
         with image(b'i', units.Mi), self.killed_after('attach'):
