@@ -243,6 +243,29 @@ $(QEMU_NEW): | deps
 	for d in *.deb; do dpkg-deb -x $$d ..; done; cd ..; rm -r apt; usr/bin/qemu-system-x86_64 --version
 	mv $@.new $@
 
+# The CSI sidecars that are published as Go modules, with the snapshot CRDs and the snapshot-controller's
+# RBAC rules.
+SIDECARS := .cache/sidecars
+$(SIDECARS): chaos/kube/sidecars/go.mod
+	rm -rf $@ $@.new; cd $(<D); new=$(CURDIR)/$@.new; \
+	$(GO) build -buildvcs=false -ldflags '-s -w' -o $$new/bin/ tool; \
+	module() { $(GO) list -m -f '{{.Dir}}' github.com/kubernetes-csi/external-snapshotter/$$1; }; \
+	install -D -m 644 -t $$new/crds $$(module client/v8)/config/crd/*_*.yaml; \
+	install -m 644 -t $$new $$(module v8)/deploy/kubernetes/snapshot-controller/rbac-snapshot-controller.yaml
+	mv $@.new $@
+
+# The images that the Kubernetes tests run besides cairn's own. The other sidecars have stand-ins;
+# CAIRN_REAL_SIDECARS may name a directory with static builds of the originals.
+KUBE_IMAGES := .cache/kube-images
+.PHONY: kube-images
+kube-images: $(SIDECARS) $(PACK)
+	rm -rf $(KUBE_IMAGES); cp -al $(SIDECARS) $(KUBE_IMAGES)
+	$(GO) build -ldflags '-s -w' -o $(KUBE_IMAGES)/bin/ $(addprefix ./chaos/kube/,pause writer standin)
+	cd $(KUBE_IMAGES)/bin; for n in csi-attacher csi-node-driver-registrar livenessprobe; do \
+	  cp $(if $(CAIRN_REAL_SIDECARS),$(abspath $(CAIRN_REAL_SIDECARS))/$$n,standin) $$n; \
+	done; rm standin
+	chaos/kube/pack-images $(PACK) $(CHART)/values.yaml $(KUBE_IMAGES)
+
 # A minimal Debian with cloud-init, which the tests of package seed run in namespaces.
 CLOUD_INIT := .cache/cloud-init
 $(CLOUD_INIT): | deps
