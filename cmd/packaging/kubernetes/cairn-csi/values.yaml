@@ -89,7 +89,7 @@ storageClass:
   fsType: ext4
   reclaimPolicy: Delete
   mountOptions: []
-  parameters: {} # replicas, domain, tenant, encrypt, thick, iops, bandwidth, min-iops, min-bandwidth
+  parameters: {} # replicas, domain, tenant, encrypt, thick, keep, iops, bandwidth, min-iops, min-bandwidth
 
 # The VolumeSnapshotClass and the VolumeGroupSnapshotClass.
 snapshotClass:
