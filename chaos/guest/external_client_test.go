@@ -43,6 +43,9 @@ const (
 	sanityEnv     = "CAIRN_GUEST_SANITY"     // access type for the CSI sanity suite: mount or block
 )
 
+// forwardsFile has the process id of TestForwardInGuest, once that listens.
+const forwardsFile = "/run/forwards"
+
 // externalClientTimeout allows for running the suite on an emulated CPU.
 const externalClientTimeout = 40 * time.Minute
 
@@ -59,7 +62,7 @@ func TestForwardInGuest(t *testing.T) {
 		}
 		go leadAll(l, net.JoinHostPort(os.Getenv(aroundEnv), port))
 	}
-	if err := os.WriteFile("/run/forwards", nil, 0o600); err != nil {
+	if err := os.WriteFile(forwardsFile, fmt.Append(nil, os.Getpid()), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	select {} // runs until the guest ends
@@ -186,7 +189,7 @@ func newExternalClient(t *testing.T) *kernelRig {
 		forwardTo(t, net.JoinHostPort(r.around, port), "127.0.0.1:"+port)
 	}
 	r.sh(portsEnv + "=" + strings.Join(led, ",") + " " + aroundEnv + "=" + r.around + " guest.test -test.run TestForwardInGuest -test.timeout 0 > /run/forward.log 2>&1 &")
-	r.await("the ports", "[ -e /run/forwards ]")
+	r.await("the ports", "[ -s "+forwardsFile+" ]")
 	token, err := c.Cairn(ctx, "user", "add", "guest", "--role", "attach")
 	if err != nil {
 		t.Fatal(err)
@@ -322,7 +325,7 @@ func (r *kernelRig) kubernetes(t *testing.T) {
 	forwardTo(t, at, "127.0.0.1:"+port)
 	r.sh("cairn csi --node guest --endpoint unix:///run/csi.sock > /run/csi.log 2>&1 &")
 	r.await("the driver", "[ -S /run/csi.sock ]")
-	inside := func(kind, test string) string {
+	inside := func(t *testing.T, kind, test string) string {
 		begun := time.Now()
 		out, err := r.con.Run(r.ctx, sanityEnv+"="+kind+" "+controllerEnv+"="+at+" guest.test -test.run "+test+" -test.v -ginkgo.no-color > /run/test.log 2>&1")
 		if err != nil || out.Status != 0 {
@@ -330,8 +333,13 @@ func (r *kernelRig) kubernetes(t *testing.T) {
 		}
 		return fmt.Sprintf("%s, in %v: %s", kind, time.Since(begun).Round(time.Second), r.sh("grep -E 'Passed| after ' /run/test.log || true"))
 	}
-	t.Log(inside("mount", "TestClaimInGuest"))
-	t.Log(inside("mount", "TestSanityInGuest"))
-	t.Log(inside("block", "TestSanityInGuest"))
+	t.Run("sanity", func(t *testing.T) {
+		t.Log(inside(t, "mount", "TestClaimInGuest"))
+		t.Log(inside(t, "mount", "TestSanityInGuest"))
+		t.Log(inside(t, "block", "TestSanityInGuest"))
+	})
+	for _, c := range nodeCases {
+		t.Run(c.name, func(t *testing.T) { inside(t, "mount", "TestNodeInGuest/"+c.name) })
+	}
 	t.Logf("the node's driver: %s", r.sh("grep VmHWM /proc/$(pgrep -f '^cairn csi')/status"))
 }

@@ -48,6 +48,8 @@ type driver struct {
 	cfg Config
 	s   *admin.Session
 
+	running sync.Map // the node's operations: volume id to *operation
+
 	mu   sync.Mutex // guards the fields below
 	busy map[string]bool
 	id   string // the cluster's ID; "": not fetched yet
@@ -76,6 +78,7 @@ func Run(ctx context.Context, cfg Config, ready func()) error {
 	}
 	if cfg.Node != "" {
 		csi.RegisterNodeServer(srv, d)
+		go d.releaseUnwanted(ctx)
 	}
 	defer context.AfterFunc(ctx, srv.Stop)()
 	ready()

@@ -1,188 +1,173 @@
-// This file creates, checks, grows and mounts file systems on a node.
+// This file recognizes, creates, checks and grows file systems on a node.
 
 package csi
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
-	"syscall"
 
-	"golang.org/x/sys/unix"
-
+	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/device"
+	"github.com/cairnstore/cairn/nbd"
+	"github.com/cairnstore/cairn/nbd/client"
+	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// headBytes is how much of a device is read to detect its file system.
-const headBytes = 128 << 10
+// Offsets in block 0.
+const (
+	ext4MagicAt     = 1080
+	xfsInProgressAt = 126 // not zero until mkfs.xfs has finished
+)
 
-// detectFS returns the file system on a device, "" if the device is empty, or "data" for unknown
-// contents.
-func detectFS(path string) (string, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return "", err
-	}
-	head := make([]byte, headBytes)
-	n, err := io.ReadFull(f, head)
-	if errors.Is(err, io.ErrUnexpectedEOF) {
-		err = nil
-	}
-	if err = errors.Join(err, f.Close()); err != nil {
-		return "", fmt.Errorf("read %s: %w", path, err)
-	}
-	head = head[:n]
+// detectFS returns the file system whose superblock is in block 0, or "".
+func detectFS(head []byte) string {
 	switch {
-	case n > 1082 && binary.LittleEndian.Uint16(head[1080:]) == 0xEF53:
-		return "ext4", nil
-	case bytes.HasPrefix(head, []byte("XFSB")):
-		return "xfs", nil
-	case len(bytes.Trim(head, "\x00")) == 0:
-		return "", nil
+	case bytes.HasPrefix(head, []byte("XFSB")) && head[xfsInProgressAt] == 0:
+		return "xfs"
+	case binary.LittleEndian.Uint16(head[ext4MagicAt:]) == 0xEF53:
+		return "ext4"
 	}
-	return "data", nil
+	return ""
 }
 
-// prepare creates a file system on an empty device, or checks the existing one. fresh means that
-// the device is all zeros, so mkfs need not write any.
-func prepare(ctx context.Context, path, kind string, readOnly, fresh bool) error {
-	is, err := detectFS(path)
+// withDisk calls f with a volume's device. Data goes through the kernel, whose cache thus stays
+// valid. The kernel cannot tell which ranges are allocated, so the device service is asked for that.
+func (d *driver) withDisk(ctx context.Context, v *pb.Device, f func(disk) error) error {
+	file, err := os.OpenFile(v.Path, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
-	switch {
-	case is == kind && kind == "ext4" && !readOnly:
-		return fsck(ctx, path)
-	case is == kind:
-		return nil // XFS recovers itself when it is mounted
-	case is != "":
-		return status.Errorf(status.Held, "the volume contains %s instead of %s: nothing was changed", is, kind)
-	case readOnly:
-		return status.Errorf(status.Held, "cannot mount an empty volume read-only: it has no file system")
-	case kind == "xfs":
-		return run(ctx, "mkfs.xfs", "-q", "-K", path)
+	export, err := client.DialPatient(ctx, nbd.UnixURI(v.Volume, device.NBDSocket(d.cfg.Device)), nil, callWait)
+	if err != nil {
+		return errors.Join(err, file.Close())
 	}
-	options := "nodiscard"
-	if fresh {
-		options += ",lazy_journal_init=1"
+	allocated := func(in span) (spans []span, err error) {
+		extents, err := export.BlockStatus(uint64(in.from), uint64(in.to-in.from))
+		at := in.from
+		for _, x := range extents {
+			if x.State&nbd.StateZero == 0 {
+				spans = append(spans, span{at, at + int64(x.Len)})
+			}
+			at += int64(x.Len)
+		}
+		return spans, err
 	}
-	return run(ctx, "mkfs.ext4", "-q", "-E", options, "-m", "0", path)
+	if v.Fresh {
+		allocated = func(span) ([]span, error) { return nil, nil }
+	} else {
+		err = file.Sync() // the service must know about every write
+	}
+	if err == nil {
+		err = f(disk{file: file, size: int64(v.SizeBytes), allocated: allocated})
+	}
+	return errors.Join(err, export.Close(), file.Close())
 }
 
-// fsck repairs an ext4 that was not cleanly unmounted. Exit statuses 1 and 2 mean that the repair
-// succeeded.
-func fsck(ctx context.Context, path string) error {
-	err := run(ctx, "e2fsck", "-p", path)
+// prepare creates a file system on an empty volume, or checks the existing one, and returns its
+// type. If want is "", that may be any supported type.
+func (d *driver) prepare(ctx context.Context, op *operation, v *pb.Device, want string, readOnly bool) (kind string, err error) {
+	var existed bool
+	err = d.withDisk(ctx, v, func(volume disk) error {
+		head, err := volume.head()
+		if err != nil {
+			return err
+		}
+		switch kind = detectFS(head); {
+		case kind != "" && want != "" && kind != want:
+			return status.Errorf(status.Held, "the volume contains %s instead of %s, and was not changed: use a PersistentVolume with fsType %s", kind, want, kind)
+		case kind != "":
+			existed = true
+			return nil
+		case readOnly:
+			return status.Errorf(status.Held, "the volume has no ext4 or XFS file system, and is read-only: mount it read-write once to format it")
+		}
+		kind = cmp.Or(want, "ext4")
+		return op.format(volume, kind)
+	})
+	if err == nil && existed && kind == "ext4" && !readOnly { // XFS recovers itself when it is mounted
+		err = op.fsck(v.Path)
+	}
+	return kind, err
+}
+
+// mkfsArguments assume that the volume reads as zeros, and has sectors of up to 4 KiB.
+var mkfsArguments = map[string]string{
+	"ext4": "-q -F -b 4096 -m 0 -E lazy_itable_init=1,lazy_journal_init=1",
+	"xfs":  "-q -K -s size=4096",
+}
+
+// format creates a file system on a volume that has no data.
+func (op *operation) format(volume disk, kind string) error {
+	op.begin("being formatted")
+	if err := volume.blank(); err != nil {
+		return err
+	}
+	size := min(volume.size, maxImage) / blockBytes * blockBytes
+	image, err := newImage(op.Staging, size)
+	if err != nil {
+		return fmt.Errorf("cannot create a temporary file in kubelet's directory: %w", err)
+	}
+	err = run(image, "mkfs."+kind, append(strings.Fields(mkfsArguments[kind]), "/proc/self/fd/3")...)
+	if err == nil {
+		err = volume.install(sparseDisk(image, size))
+	}
+	return errors.Join(err, image.Close())
+}
+
+// fsck repairs an ext4 that was not cleanly unmounted. Exit statuses 1 to 3 mean that the repair
+// succeeded, and 4 that it needs a person.
+func (op *operation) fsck(device string) error {
+	op.begin("being checked")
+	err := run(op.lock, "e2fsck", "-p", device)
 	var exit *exec.ExitError
-	if errors.As(err, &exit) && exit.ExitCode() < 4 {
+	switch {
+	case !errors.As(err, &exit):
+		return err
+	case exit.ExitCode() > 0 && exit.ExitCode() < 4:
 		return nil
+	case exit.ExitCode() == 4:
+		return status.Errorf(status.Held, "the file system is damaged: take a snapshot, attach the volume with `cairn device attach`, and run e2fsck (%v)", err)
 	}
 	return err
 }
 
-func run(ctx context.Context, name string, args ...string) error {
-	out, err := exec.CommandContext(ctx, name, args...).CombinedOutput()
+// grow expands a mounted file system to the size of its device. It does nothing if the sizes
+// already match.
+func (op *operation) grow(device string) error {
+	all, err := mountsOf(device)
 	if err != nil {
-		return fmt.Errorf("%s: %w: %s", name, err, strings.TrimSpace(string(out)))
+		return err
 	}
-	return nil
-}
-
-// grow expands a file system to the size of its device. It does nothing if the sizes already match.
-func grow(ctx context.Context, device, at, kind string) error {
-	if kind == "xfs" {
-		return run(ctx, "xfs_growfs", at)
-	}
-	return run(ctx, "resize2fs", device)
-}
-
-// mountEntry is a line of /proc/self/mountinfo.
-type mountEntry struct{ source, kind string }
-
-// mountAt returns the mount at a path, or nil.
-func mountAt(path string) (*mountEntry, error) {
-	b, err := os.ReadFile("/proc/self/mountinfo")
-	if err != nil {
-		return nil, err
-	}
-	if real, err := filepath.EvalSymlinks(path); err == nil {
-		path = real
-	}
-	var last *mountEntry
-	for line := range strings.Lines(string(b)) {
-		// 36 35 98:0 /root /at rw,noatime master:1 - ext4 /dev/x rw
-		before, after, ok := strings.Cut(line, " - ")
-		fields, of := strings.Fields(before), strings.Fields(after)
-		if ok && len(fields) > 4 && len(of) > 1 && unescape(fields[4]) == path {
-			last = &mountEntry{source: unescape(of[1]), kind: of[0]}
-		}
-	}
-	return last, nil
-}
-
-// unescape decodes the octal escapes of mountinfo.
-func unescape(s string) string {
-	return strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`).Replace(s)
-}
-
-// flagOf maps mount options to flags of mount(2). Other options are passed to the file system.
-var flagOf = map[string]uintptr{"ro": unix.MS_RDONLY, "noatime": unix.MS_NOATIME, "nodiratime": unix.MS_NODIRATIME, "relatime": unix.MS_RELATIME, "nosuid": unix.MS_NOSUID,
-	"nodev": unix.MS_NODEV, "noexec": unix.MS_NOEXEC, "sync": unix.MS_SYNCHRONOUS, "dirsync": unix.MS_DIRSYNC, "defaults": 0, "rw": 0}
-
-func mount(device, at, kind string, options []string, readOnly bool) error {
-	var flags uintptr
-	var data []string
-	if readOnly {
-		flags = unix.MS_RDONLY
-	}
-	for _, list := range options {
-		for o := range strings.SplitSeq(list, ",") {
-			if f, is := flagOf[o]; is {
-				flags |= f
-			} else {
-				data = append(data, o)
-			}
-		}
-	}
-	if kind == "xfs" { // a clone has the same UUID as its parent
-		data = append(data, "nouuid")
-	}
-	if err := unix.Mount(device, at, kind, flags, strings.Join(data, ",")); err != nil {
-		return fmt.Errorf("mount %s at %s with options %q: %w", device, at, data, err)
-	}
-	return nil
-}
-
-// bind bind-mounts a directory or a device.
-func bind(from, at string, readOnly bool) error {
-	err := unix.Mount(from, at, "", unix.MS_BIND, "")
-	if err == nil && readOnly {
-		if err = unix.Mount("", at, "", unix.MS_BIND|unix.MS_REMOUNT|unix.MS_RDONLY, ""); err != nil {
-			err = errors.Join(err, unmount(at))
-		}
-	}
-	if err != nil {
-		return fmt.Errorf("bind-mount %s at %s: %w", from, at, err)
-	}
-	return nil
-}
-
-// unmount removes all mounts at a path. It succeeds if there are none.
-func unmount(path string) error {
-	for {
-		switch err := unix.Unmount(path, unix.UMOUNT_NOFOLLOW); {
-		case err == nil:
-		case errors.Is(err, syscall.EINVAL), errors.Is(err, syscall.ENOENT):
-			return nil
+	op.begin("being expanded")
+	for _, m := range all {
+		switch {
+		case m.readOnly:
+		case m.kind == "xfs":
+			return run(op.lock, "xfs_growfs", m.at)
 		default:
-			return fmt.Errorf("unmount %s: %w", path, err)
+			return run(op.lock, "resize2fs", device)
 		}
 	}
+	return status.Errorf(status.Held, "the file system is mounted read-only: it grows when it is next mounted read-write")
+}
+
+// maxOutput is how much of a program's output an error includes.
+const maxOutput = 1000
+
+// run runs a program to its end, with a file as its descriptor 3. A program that gets a volume's
+// lock in this way holds it even if the driver is killed.
+func run(file *os.File, name string, args ...string) error {
+	cmd := exec.Command(name, args...)
+	cmd.ExtraFiles = []*os.File{file}
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("%s: %w: %.*s", name, err, maxOutput, strings.Join(strings.Fields(string(out)), " "))
+	}
+	return nil
 }

@@ -1,13 +1,13 @@
-// This file implements the CSI node service, which stages and publishes volumes on one machine.
+// This file implements the CSI node service's calls on a staged volume.
 
 package csi
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
+	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"golang.org/x/sys/unix"
@@ -15,7 +15,9 @@ import (
 	gstatus "google.golang.org/grpc/status"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/device"
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // NodeGetCapabilities implements csi.NodeServer.
@@ -28,115 +30,9 @@ func (d *driver) NodeGetCapabilities(context.Context, *csi.NodeGetCapabilitiesRe
 	return rep, nil
 }
 
-// withDeviceService calls f with a connection to this machine's device service.
-func (d *driver) withDeviceService(ctx context.Context, f func(*device.Client) error) error {
-	c, err := device.Dial(ctx, d.cfg.Device)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f(c), c.Close())
-}
-
-// attached returns the device of a volume on this machine, or nil if it is not attached.
-func (d *driver) attached(ctx context.Context, id string) (v *pb.Device, err error) {
-	err = d.withDeviceService(ctx, func(c *device.Client) error {
-		rep, err := c.ListDevices(ctx, &pb.ListDevicesRequest{})
-		for _, x := range rep.GetDevices() {
-			if fmt.Sprint(x.VolumeId) == id && x.Path != "" {
-				v = x
-			}
-		}
-		return device.Answer(rep, err)
-	})
-	return v, err
-}
-
-// NodeStageVolume implements csi.NodeServer. It attaches the volume as a block device, creates a
-// file system if there is none, and mounts it.
-func (d *driver) NodeStageVolume(ctx context.Context, r *csi.NodeStageVolumeRequest) (*csi.NodeStageVolumeResponse, error) {
-	switch {
-	case r.VolumeId == "":
-		return nil, missing("volume_id")
-	case r.StagingTargetPath == "":
-		return nil, missing("staging_target_path")
-	case r.VolumeCapability == nil:
-		return nil, missing("volume_capability")
-	}
-	if why, err := supported([]*csi.VolumeCapability{r.VolumeCapability}); err != nil || why != "" {
-		return nil, cmp.Or(err, gstatus.Error(codes.InvalidArgument, why))
-	}
-	leave, err := d.tryLock(r.VolumeId)
-	if err != nil {
-		return nil, err
-	}
-	defer leave()
-	var v *pb.Device
-	err = d.withDeviceService(ctx, func(c *device.Client) error {
-		rep, err := c.AttachDevice(ctx, &pb.AttachDeviceRequest{Volume: "id:" + r.VolumeId, Block: true})
-		v = rep.GetDevice()
-		return device.Answer(rep, err)
-	})
-	if err != nil {
-		return nil, err
-	}
-	m := r.VolumeCapability.GetMount()
-	if m == nil {
-		return &csi.NodeStageVolumeResponse{}, nil
-	}
-	kind := cmp.Or(m.FsType, "ext4")
-	there, err := mountAt(r.StagingTargetPath)
-	switch {
-	case err != nil:
-		return nil, err
-	case there != nil && there.source == v.Path && there.kind == kind:
-		return &csi.NodeStageVolumeResponse{}, nil
-	case there != nil:
-		return nil, gstatus.Errorf(codes.AlreadyExists, "%s is already a mount point: %s with %s", r.StagingTargetPath, there.source, there.kind)
-	}
-	readOnly := isReadOnly(r.VolumeCapability)
-	if err := prepare(ctx, v.Path, kind, readOnly, v.Fresh); err != nil {
-		return nil, err
-	}
-	if err := os.MkdirAll(r.StagingTargetPath, 0o750); err != nil {
-		return nil, err
-	}
-	if err := mount(v.Path, r.StagingTargetPath, kind, m.MountFlags, readOnly); err != nil {
-		return nil, err
-	}
-	if !readOnly {
-		err = grow(ctx, v.Path, r.StagingTargetPath, kind)
-	}
-	return &csi.NodeStageVolumeResponse{}, err
-}
-
-func isReadOnly(c *csi.VolumeCapability) bool {
-	return c.GetAccessMode().GetMode() == csi.VolumeCapability_AccessMode_SINGLE_NODE_READER_ONLY
-}
-
-// NodeUnstageVolume implements csi.NodeServer.
-func (d *driver) NodeUnstageVolume(ctx context.Context, r *csi.NodeUnstageVolumeRequest) (*csi.NodeUnstageVolumeResponse, error) {
-	if r.VolumeId == "" {
-		return nil, missing("volume_id")
-	}
-	if r.StagingTargetPath == "" {
-		return nil, missing("staging_target_path")
-	}
-	leave, err := d.tryLock(r.VolumeId)
-	if err != nil {
-		return nil, err
-	}
-	defer leave()
-	if err := unmount(r.StagingTargetPath); err != nil {
-		return nil, err
-	}
-	return &csi.NodeUnstageVolumeResponse{}, d.withDeviceService(ctx, func(c *device.Client) error {
-		rep, err := c.DetachDevice(ctx, &pb.DetachDeviceRequest{Volume: "id:" + r.VolumeId})
-		return device.Answer(rep, err)
-	})
-}
-
 // NodePublishVolume implements csi.NodeServer.
 func (d *driver) NodePublishVolume(ctx context.Context, r *csi.NodePublishVolumeRequest) (*csi.NodePublishVolumeResponse, error) {
+	readOnly := r.Readonly || isReadOnly(r.VolumeCapability) || r.PublishContext[readOnlyKey] == "true"
 	switch {
 	case r.VolumeId == "":
 		return nil, missing("volume_id")
@@ -146,123 +42,71 @@ func (d *driver) NodePublishVolume(ctx context.Context, r *csi.NodePublishVolume
 		return nil, missing("volume_capability")
 	case r.StagingTargetPath == "":
 		return nil, gstatus.Error(codes.FailedPrecondition, "the request has no staging_target_path: the volume must be staged first")
-	case r.VolumeCapability.GetBlock() != nil && (r.Readonly || isReadOnly(r.VolumeCapability)): // a read-only bind mount does not prevent writes to a device
+	case r.VolumeCapability.GetBlock() != nil && readOnly: // a read-only bind mount does not prevent writes to a device
 		return nil, gstatus.Error(codes.InvalidArgument, "a raw block volume cannot be published read-only: use a file system volume, or a clone")
 	}
-	v, err := d.attached(ctx, r.VolumeId)
+	s, err := parseStaging(r)
 	if err != nil {
 		return nil, err
 	}
-	if v == nil {
-		return nil, gstatus.Errorf(codes.FailedPrecondition, "volume %s is not staged on this node", r.VolumeId)
-	}
-	if there, err := mountAt(r.TargetPath); there != nil || err != nil {
-		return &csi.NodePublishVolumeResponse{}, err
-	}
-	from := r.StagingTargetPath
-	if r.VolumeCapability.GetBlock() != nil {
-		from = v.Path
-		err = touch(r.TargetPath)
-	} else {
-		err = os.MkdirAll(r.TargetPath, 0o750)
-	}
-	if err != nil {
-		return nil, err
-	}
-	return &csi.NodePublishVolumeResponse{}, bind(from, r.TargetPath, r.Readonly || isReadOnly(r.VolumeCapability))
-}
-
-// NodeUnpublishVolume implements csi.NodeServer.
-func (d *driver) NodeUnpublishVolume(_ context.Context, r *csi.NodeUnpublishVolumeRequest) (*csi.NodeUnpublishVolumeResponse, error) {
-	if r.VolumeId == "" {
-		return nil, missing("volume_id")
-	}
-	if r.TargetPath == "" {
-		return nil, missing("target_path")
-	}
-	if err := unmount(r.TargetPath); err != nil {
-		return nil, err
-	}
-	if err := os.Remove(r.TargetPath); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return nil, err
-	}
-	return &csi.NodeUnpublishVolumeResponse{}, nil
-}
-
-// NodeGetVolumeStats implements csi.NodeServer.
-func (d *driver) NodeGetVolumeStats(ctx context.Context, r *csi.NodeGetVolumeStatsRequest) (*csi.NodeGetVolumeStatsResponse, error) {
-	if r.VolumeId == "" {
-		return nil, missing("volume_id")
-	}
-	if r.VolumePath == "" {
-		return nil, missing("volume_path")
-	}
-	v, err := d.mounted(ctx, r.VolumeId, r.VolumePath)
-	if err != nil {
-		return nil, err
-	}
-	st, err := os.Stat(r.VolumePath)
-	if err != nil {
-		return nil, err
-	}
-	if !st.IsDir() {
-		return &csi.NodeGetVolumeStatsResponse{Usage: []*csi.VolumeUsage{{Total: int64(v.SizeBytes), Unit: csi.VolumeUsage_BYTES}}}, nil
-	}
-	var fs unix.Statfs_t
-	if err := unix.Statfs(r.VolumePath, &fs); err != nil {
-		return nil, fmt.Errorf("statfs %s: %w", r.VolumePath, err)
-	}
-	block := int64(fs.Bsize)
-	return &csi.NodeGetVolumeStatsResponse{Usage: []*csi.VolumeUsage{
-		{Total: int64(fs.Blocks) * block, Available: int64(fs.Bavail) * block, Used: int64(fs.Blocks-fs.Bfree) * block, Unit: csi.VolumeUsage_BYTES},
-		{Total: int64(fs.Files), Available: int64(fs.Ffree), Used: int64(fs.Files - fs.Ffree), Unit: csi.VolumeUsage_INODES}}}, nil
-}
-
-// mounted returns the device of a volume, provided that something is mounted at path.
-func (d *driver) mounted(ctx context.Context, id, path string) (*pb.Device, error) {
-	v, err := d.attached(ctx, id)
-	if err != nil {
-		return nil, err
-	}
-	at, err := mountAt(path)
-	if err != nil {
-		return nil, err
-	}
-	if v == nil || at == nil {
-		return nil, gstatus.Errorf(codes.NotFound, "volume %s is not mounted at %s", id, path)
-	}
-	return v, nil
-}
-
-// NodeExpandVolume implements csi.NodeServer.
-func (d *driver) NodeExpandVolume(ctx context.Context, r *csi.NodeExpandVolumeRequest) (*csi.NodeExpandVolumeResponse, error) {
-	if r.VolumeId == "" {
-		return nil, missing("volume_id")
-	}
-	if r.VolumePath == "" {
-		return nil, missing("volume_path")
-	}
-	v, err := d.mounted(ctx, r.VolumeId, r.VolumePath)
-	if err != nil {
-		return nil, err
-	}
-	err = d.withDeviceService(ctx, func(c *device.Client) error { // make the device pick up the new size now
-		rep, err := c.AttachDevice(ctx, &pb.AttachDeviceRequest{Volume: "id:" + r.VolumeId, Block: true, Refresh: true})
-		v = cmp.Or(rep.GetDevice(), v)
-		return device.Answer(rep, err)
-	})
-	if err != nil {
-		return nil, err
-	}
-	st, err := os.Stat(r.VolumePath)
-	if err == nil && st.IsDir() {
-		at, merr := mountAt(r.VolumePath)
-		if merr != nil {
-			return nil, merr
+	return &csi.NodePublishVolumeResponse{}, d.operate(ctx, s.volume, r, func(ctx context.Context, op *operation) error {
+		v, err := d.staged(ctx, op, s)
+		if err != nil {
+			return err
 		}
-		err = grow(ctx, v.Path, r.VolumePath, at.kind)
+		return publish(v, s, r.TargetPath, readOnly || s.options.readOnly())
+	})
+}
+
+// staged returns the device of a staged volume. kubelet does not stage a volume again whose device
+// was lost between two of its pods, so that is done here.
+func (d *driver) staged(ctx context.Context, op *operation, s staging) (*pb.Device, error) {
+	v, err := d.confirmed(ctx, s.handle)
+	if err != nil {
+		return nil, err
 	}
-	return &csi.NodeExpandVolumeResponse{CapacityBytes: int64(v.SizeBytes)}, err
+	at, err := mountAt(s.path)
+	if err != nil {
+		return nil, err
+	}
+	unrecorded := op.Staging == "" // as by an earlier release
+	recorded := op.Staged && op.Staging == s.path
+	switch {
+	case (recorded || unrecorded) && !op.Pending && usable(v) && (s.raw && at == nil || !s.raw && at.of(v.Path)):
+		return v, nil
+	case recorded, unrecorded && v.GetState() == device.Lost:
+		return d.stage(ctx, op, s, v)
+	}
+	return nil, gstatus.Errorf(codes.FailedPrecondition, "volume %d is not staged at %s", s.volume, s.path)
+}
+
+// publish bind-mounts a staged volume at a pod's path.
+func publish(v *pb.Device, s staging, target string, readOnly bool) error {
+	at, err := mountAt(target)
+	switch {
+	case err != nil:
+		return err
+	case at != nil && !at.of(v.Path):
+		return gstatus.Errorf(codes.AlreadyExists, "%s is already a mount point of %s, which is not the device of volume %d: delete the pod", target, at.device, s.volume)
+	case at != nil && at.raw == s.raw && (s.raw || at.readOnly == readOnly):
+		return nil
+	case at != nil && at.raw == s.raw && readOnly: // a remount was interrupted, or did not propagate to the node
+		if err := unmount(target); err != nil {
+			return err
+		}
+	case at != nil:
+		return gstatus.Errorf(codes.AlreadyExists, "volume %d is already published at %s in another mode", s.volume, target)
+	}
+	from := s.path
+	if s.raw {
+		from, err = v.Path, touch(target)
+	} else {
+		err = os.MkdirAll(target, 0o750)
+	}
+	if err != nil {
+		return err
+	}
+	return bind(from, target, readOnly)
 }
 
 // touch creates an empty file as the target for a device's bind mount.
@@ -272,4 +116,136 @@ func touch(path string) error {
 		return err
 	}
 	return f.Close()
+}
+
+// NodeUnpublishVolume implements csi.NodeServer. It needs neither the device service nor the cluster.
+func (d *driver) NodeUnpublishVolume(ctx context.Context, r *csi.NodeUnpublishVolumeRequest) (*csi.NodeUnpublishVolumeResponse, error) {
+	if r.VolumeId == "" {
+		return nil, missing("volume_id")
+	}
+	if r.TargetPath == "" {
+		return nil, missing("target_path")
+	}
+	h, _ := parseHandle(r.VolumeId) // an invalid one only selects a lock that no volume has
+	return &csi.NodeUnpublishVolumeResponse{}, d.operate(ctx, h.volume, r, func(_ context.Context, op *operation) error {
+		op.begin("being unmounted")
+		if err := unmount(r.TargetPath); err != nil {
+			return err
+		}
+		if err := os.Remove(r.TargetPath); !errors.Is(err, os.ErrNotExist) {
+			return err
+		}
+		return nil
+	})
+}
+
+// NodeGetVolumeStats implements csi.NodeServer.
+func (d *driver) NodeGetVolumeStats(ctx context.Context, r *csi.NodeGetVolumeStatsRequest) (*csi.NodeGetVolumeStatsResponse, error) {
+	h, err := mountedHandle(r.VolumeId, r.VolumePath)
+	if err != nil {
+		return nil, err
+	}
+	v, at, err := d.mounted(ctx, h, r.VolumePath)
+	if err != nil {
+		return nil, err
+	}
+	if at.raw {
+		return &csi.NodeGetVolumeStatsResponse{Usage: []*csi.VolumeUsage{{Total: int64(v.SizeBytes), Unit: csi.VolumeUsage_BYTES}}}, nil
+	}
+	fs, err := d.statfs(ctx, r.VolumePath)
+	if err != nil {
+		return nil, err
+	}
+	block := int64(fs.Bsize)
+	return &csi.NodeGetVolumeStatsResponse{Usage: []*csi.VolumeUsage{
+		{Total: int64(fs.Blocks) * block, Available: int64(fs.Bavail) * block, Used: int64(fs.Blocks-fs.Bfree) * block, Unit: csi.VolumeUsage_BYTES},
+		{Total: int64(fs.Files), Available: int64(fs.Ffree), Used: int64(fs.Files - fs.Ffree), Unit: csi.VolumeUsage_INODES}}}, nil
+}
+
+// statfs calls statfs(2), which may wait for storage. At most one thread waits for each path.
+func (d *driver) statfs(ctx context.Context, path string) (*unix.Statfs_t, error) {
+	leave, err := d.tryLock(path)
+	if err != nil {
+		return nil, err
+	}
+	fs, done := &unix.Statfs_t{}, make(chan error, 1)
+	go func() {
+		err := unix.Statfs(path, fs)
+		leave()
+		done <- err
+	}()
+	select {
+	case err = <-done:
+	case <-ctx.Done():
+		err = ctx.Err()
+	}
+	if err != nil {
+		return nil, fmt.Errorf("statfs %s: %w", path, err)
+	}
+	return fs, nil
+}
+
+// mountedHandle checks the fields of a request about a mounted volume.
+func mountedHandle(id, path string) (handle, error) {
+	if id == "" {
+		return handle{}, missing("volume_id")
+	}
+	if path == "" {
+		return handle{}, missing("volume_path")
+	}
+	return nodeHandle(id)
+}
+
+// mounted returns a volume's device and its mount at a path.
+func (d *driver) mounted(ctx context.Context, h handle, path string) (*pb.Device, *mountEntry, error) {
+	v, err := d.attached(ctx, h.volume)
+	if err != nil {
+		return nil, nil, err
+	}
+	at, err := mountAt(path)
+	if err == nil && !at.of(v.GetPath()) {
+		err = gstatus.Errorf(codes.NotFound, "volume %d is not mounted at %s", h.volume, path)
+	}
+	return v, at, err
+}
+
+// sizeEvery is the polling interval for a volume's size.
+const sizeEvery = 500 * time.Millisecond
+
+// NodeExpandVolume implements csi.NodeServer. It waits until the device has the requested size.
+func (d *driver) NodeExpandVolume(ctx context.Context, r *csi.NodeExpandVolumeRequest) (*csi.NodeExpandVolumeResponse, error) {
+	h, err := mountedHandle(r.VolumeId, r.VolumePath)
+	if err != nil {
+		return nil, err
+	}
+	for {
+		err := d.operate(ctx, h.volume, r, func(ctx context.Context, op *operation) error { return d.expand(ctx, op, h, r) })
+		if err == nil {
+			break
+		}
+		if err != errNotGrown || linux.Sleep(ctx, sizeEvery) != nil {
+			return nil, err
+		}
+	}
+	v, _, err := d.mounted(ctx, h, r.VolumePath)
+	return &csi.NodeExpandVolumeResponse{CapacityBytes: int64(v.GetSizeBytes())}, err
+}
+
+var errNotGrown = status.Errorf(status.Unavailable, "the volume does not have the requested size yet: the controller must expand it first")
+
+func (d *driver) expand(ctx context.Context, op *operation, h handle, r *csi.NodeExpandVolumeRequest) error {
+	_, at, err := d.mounted(ctx, h, r.VolumePath)
+	if err != nil {
+		return err
+	}
+	v, err := d.attach(ctx, &pb.AttachDeviceRequest{Volume: h.ref(), Refresh: true}) // it waits for the kernel
+	switch {
+	case err != nil:
+		return err
+	case int64(v.SizeBytes) < r.CapacityRange.GetRequiredBytes():
+		return errNotGrown
+	case at.raw:
+		return nil
+	}
+	return op.grow(v.Path)
 }

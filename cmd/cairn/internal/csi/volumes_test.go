@@ -1,8 +1,6 @@
 package csi
 
 import (
-	"os"
-	"path/filepath"
 	"testing"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
@@ -24,24 +22,6 @@ func TestSizeOfCapacityRange(t *testing.T) {
 		n, err := sizeOf(&csi.CapacityRange{RequiredBytes: c.want, LimitBytes: c.limit}, c.least)
 		if c.size == 0 && gstatus.Code(err) != codes.OutOfRange || c.size != 0 && (err != nil || n != c.size) {
 			t.Errorf("%d to %d, at least %d: %d, %v, want %d", c.want, c.limit, c.least, n, err, c.size)
-		}
-	}
-}
-
-// File system detection recognises unknown data, so that mkfs never overwrites it.
-func TestDetectFS(t *testing.T) {
-	name := filepath.Join(t.TempDir(), "device")
-	with := func(at int, text string) []byte {
-		b := make([]byte, 2*headBytes)
-		copy(b[at:], text)
-		return b
-	}
-	for want, b := range map[string][]byte{"": with(0, ""), "ext4": with(1080, "\x53\xef"), "xfs": with(0, "XFSB"), "data": with(headBytes-1, "x")} {
-		if err := os.WriteFile(name, b, 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if is, err := detectFS(name); err != nil || is != want {
-			t.Errorf("%q, %v, want %q", is, err, want)
 		}
 	}
 }
