@@ -78,7 +78,7 @@ const scanBytes = 1 << 30
 
 // eachBlock calls f for every block after block 0 that is not all zeros.
 func (d disk) eachBlock(f func(at int64, block []byte) error) error {
-	buf := make([]byte, copyBytes)
+	buf := make([]byte, min(copyBytes, d.size))
 	for from := blockBytes; from < d.size; from += scanBytes {
 		spans, err := d.allocated(span{from, min(from+scanBytes, d.size)})
 		if err != nil {

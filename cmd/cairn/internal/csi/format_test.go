@@ -29,7 +29,7 @@ var errCrashed = errors.New("crashed")
 
 func newCrashingDisk(content blocks, left int, seed uint64) (*crashingDisk, disk) {
 	c := &crashingDisk{durable: maps.Clone(content), cached: blocks{}, left: left, random: rand.New(rand.NewPCG(seed, 0))}
-	return c, disk{file: c, size: 64 * blockBytes, allocated: func(in span) ([]span, error) { return []span{in}, nil }}
+	return c, disk{file: c, size: 16 * blockBytes, allocated: func(in span) ([]span, error) { return []span{in}, nil }}
 }
 
 func (c *crashingDisk) ReadAt(p []byte, at int64) (int, error) {
@@ -98,7 +98,7 @@ func formatWith(content, image blocks, operations int, seed uint64) (blocks, err
 // A format crashes at every step, and so does the next one, which has another layout. The volume is
 // then either completely formatted, or can be formatted or used as an empty raw volume.
 func TestFormatSurvivesCrashAtEveryStep(t *testing.T) {
-	images := []blocks{filled(1, 0, 1, 2, 9, 63), filled(2, 0, 2, 30), filled(3, 0, 5)}
+	images := []blocks{filled(1, 0, 1, 2, 9, 15), filled(2, 0, 2, 12)}
 	var attempt func(content blocks, n int, seed uint64)
 	attempt = func(content blocks, n int, seed uint64) {
 		for operations := 0; ; operations++ {
@@ -120,7 +120,7 @@ func TestFormatSurvivesCrashAtEveryStep(t *testing.T) {
 			}
 		}
 	}
-	for seed := range uint64(4) {
+	for seed := range uint64(8) {
 		attempt(blocks{}, 0, seed)
 	}
 }
@@ -134,10 +134,10 @@ func TestFormatLeavesDataAlone(t *testing.T) {
 	changed[1024] = 1
 	for name, content := range map[string]blocks{
 		"data in the first block":           filled(7, 0),
-		"data in the last block":            filled(7, 63),
+		"data in the last block":            filled(7, 15),
 		"a file system without superblock":  filled(7, 1, 2, 3),
 		"a marker that was written over":    under(changed, blocks{}),
-		"more data than the marker planned": under(marker(blockBytes), filled(7, 4, 40)),
+		"more data than the marker planned": under(marker(blockBytes), filled(7, 4, 10)),
 	} {
 		if after, err := formatWith(content, filled(1, 0, 1), -1, 0); err != errHasData || !maps.Equal(after, content) {
 			t.Errorf("%s: %v, unchanged: %v", name, err, maps.Equal(after, content))
