@@ -1,4 +1,5 @@
-// This file selects the chunks that may follow their VMs, and limits the rate of automatic moves.
+// This file selects the chunks that may follow their VMs or gateways, and limits the rate of
+// automatic moves.
 
 package leader
 
@@ -52,7 +53,7 @@ func (t *Term) followPicture(kv state.KV, now time.Duration) *Picture {
 	after := t.follower.after
 	t.follower.mu.Unlock()
 	last := ""
-	for _, vm := range state.VMs(kv) {
+	for _, vm := range slices.Concat(state.VMs(kv), t.clientStandIns(kv)) {
 		if vm.Name <= after || vm.Desired != "running" || vm.Host == "" {
 			continue
 		}
@@ -75,6 +76,20 @@ func (t *Term) followPicture(kv state.KV, now time.Duration) *Picture {
 	p.Hot = func(vm *pb.VM) bool { return remote[vm.Name] != nil }
 	p.Sample = nil
 	return p
+}
+
+// clientStandIns returns Picture.Clients. Their names are sorted, and come after those of all VMs.
+func (t *Term) clientStandIns(kv state.KV) (out []*pb.VM) {
+	t.mu.Lock()
+	used := slices.Collect(maps.Keys(t.heat))
+	t.mu.Unlock()
+	for _, id := range used {
+		if v := state.VolumeByID(kv, id); v.GetClient() != "" {
+			out = append(out, &pb.VM{Name: "~" + v.Name, Volume: v.Name, Host: v.HolderHost, Desired: "running"})
+		}
+	}
+	slices.SortFunc(out, func(a, b *pb.VM) int { return cmp.Compare(a.Name, b.Name) })
+	return out
 }
 
 // anyHeat reports whether any volume has a hot chunk. It does not read the state.

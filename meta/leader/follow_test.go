@@ -34,8 +34,12 @@ func TestDataFollowsOnlyInNewClusters(t *testing.T) {
 	}
 }
 
-// A VM on host b reads 64 chunks that are on host a.
-func TestDataFollowsWithinItsLimits(t *testing.T) {
+func TestDataFollowsWithinItsLimits(t *testing.T) { dataFollows(t, "") }
+
+func TestDataFollowsGatewayOfExternalClient(t *testing.T) { dataFollows(t, "kubernetes@b#1-2") }
+
+// A VM on host b, or a client through that host, reads 64 chunks that are on host a.
+func dataFollows(t *testing.T, client string) {
 	const chunks, chunkBytes, atOnce = 64, 64 << 20, 4
 	c := raised(t, state.Format)
 	c.do(&pb.Command{Op: &pb.Command_SetPlacement{SetPlacement: &pb.SetPlacement{Placement: &pb.Placement{
@@ -46,15 +50,17 @@ func TestDataFollowsWithinItsLimits(t *testing.T) {
 		c.do(&pb.Command{Op: &pb.Command_RegisterStore{RegisterStore: &pb.RegisterStore{Store: &pb.Store{Id: store(h), Incarnation: 1, Host: h, CapacityBytes: 1 << 40}}}})
 	}
 	c.do(&pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: "v", SizeBytes: chunks * chunkBytes, ChunkBytes: chunkBytes, Replicas: 1}}})
-	v := c.do(&pb.Command{Op: &pb.Command_Attach{Attach: &pb.Attach{Volume: "v", Host: "b", Session: "gateway"}}}).Volume
+	v := c.do(&pb.Command{Op: &pb.Command_Attach{Attach: &pb.Attach{Volume: "v", Host: "b", Session: "gateway", Client: client}}}).Volume
 	allocate, heat := &pb.Allocate{VolumeId: v.Id, Epoch: v.Epoch, Revision: v.Revision}, &pb.VolumeHeat{VolumeId: v.Id}
 	for i := range uint32(chunks) {
 		allocate.Indices, allocate.Chunks = append(allocate.Indices, i), append(allocate.Chunks, &pb.Chunk{Index: i, Stores: [][]byte{store("a")}})
 		heat.Chunks = append(heat.Chunks, &pb.ChunkHeat{Index: i, Read: float32(i+1) * (1 << 20)})
 	}
 	c.do(&pb.Command{Op: &pb.Command_Allocate{Allocate: allocate}})
-	vm := c.do(&pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Create: true, Vm: &pb.VM{Name: "web", Volume: "v", Cpus: 1, MemoryBytes: 1 << 20, Desired: "stopped"}}}}).Vm
-	c.do(&pb.Command{Op: &pb.Command_BindVm{BindVm: &pb.BindVM{Vm: "web", Revision: vm.Revision, Host: "b", Desired: "running"}}})
+	if client == "" {
+		vm := c.do(&pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Create: true, Vm: &pb.VM{Name: "web", Volume: "v", Cpus: 1, MemoryBytes: 1 << 20, Desired: "stopped"}}}}).Vm
+		c.do(&pb.Command{Op: &pb.Command_BindVm{BindVm: &pb.BindVM{Vm: "web", Revision: vm.Revision, Host: "b", Desired: "running"}}})
+	}
 	c.elect("first")
 
 	// second lets a second pass, and returns the moves that host b is asked for.

@@ -126,6 +126,7 @@ func chunkView(v *pb.Volume, c *pb.Chunk, at map[string]string) ChunkView {
 // pictureWithStores is like picture, but also includes stores and volume samples.
 func (t *Term) pictureWithStores(kv state.KV, now time.Duration) *Picture {
 	p := t.picture(kv, now, nil)
+	p.Clients = t.clientStandIns(kv)
 	p.Hot = func(vm *pb.VM) bool {
 		return slices.ContainsFunc(append([]string{vm.Volume}, vm.Disks...), func(name string) bool {
 			v := state.VolumeByName(kv, name)

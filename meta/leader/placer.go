@@ -61,6 +61,9 @@ type Picture struct {
 	Hosts  []HostView // sorted by name
 	VMs    []*pb.VM   // sorted by name
 	Policy *pb.Placement
+	// Clients has a stand-in VM for each volume that an external client is using, on the host of its
+	// gateway. Data follows them as it follows VMs; they need no resources and never move.
+	Clients []*pb.VM
 	// Chunks returns the chunks of a VM's volumes.
 	Chunks func(vm *pb.VM) []ChunkView
 	// Keys returns the encryption keys that a VM's host needs to open its disks, or nil if none is

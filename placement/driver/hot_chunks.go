@@ -1,4 +1,4 @@
-// This file plans moves of hot chunks to the hosts of the VMs that use them.
+// This file plans moves of hot chunks to the hosts of the VMs and gateways that use them.
 
 package driver
 
@@ -24,7 +24,7 @@ func (p *plan) relocateHot() {
 		moving[m.Vm] = true
 	}
 	left := hotVMsMax
-	p.running(func(vm *pb.VM, host int) {
+	follow := func(vm *pb.VM, host int, name, why string) {
 		if moving[vm.Name] || left == 0 || p.bytes == 0 {
 			return
 		}
@@ -40,9 +40,17 @@ func (p *plan) relocateHot() {
 		slices.SortStableFunc(best.Chunks, func(a, b int) int { return cmp.Compare(views[b].Read, views[a].Read) })
 		for _, i := range best.Chunks {
 			more := placement.Gain([]placement.ChunkHeat{c.Chunks[i]})
-			p.bring(vm, host, views[i], &pb.PlaceMove{Step: string(placement.MoveData), Vm: vm.Name, Gain: share(c.Chunks, i) * (1 - more[host]), StayBytes: stay.Total(), MoveBytes: best.Total()})
+			p.bring(why, host, views[i], &pb.PlaceMove{Step: string(placement.MoveData), Vm: name, Gain: share(c.Chunks, i) * (1 - more[host]), StayBytes: stay.Total(), MoveBytes: best.Total()})
 		}
+	}
+	p.running(func(vm *pb.VM, host int) {
+		follow(vm, host, vm.Name, fmt.Sprintf("used by VM %s on that host", vm.Name))
 	})
+	for _, c := range p.pic.Clients {
+		if host, ok := p.fleet.Number(c.Host); ok && p.pic.Hot(c) {
+			follow(c, host, "", "used by a client machine through that host")
+		}
+	}
 }
 
 // dataPrices returns the prices by which hot chunks move.
@@ -70,7 +78,7 @@ const followPercent = 80
 
 // bring plans the move of one hot chunk to its VM's host, onto a fast store if the host has one.
 // The replica that it replaces is deleted only after the new one is complete.
-func (p *plan) bring(vm *pb.VM, host int, c leader.ChunkView, m *pb.PlaceMove) {
+func (p *plan) bring(why string, host int, c leader.ChunkView, m *pb.PlaceMove) {
 	h := p.pic.Hosts[host]
 	var to *leader.StoreView
 	fast := slices.ContainsFunc(p.stores, func(st leader.StoreView) bool { return st.Host == h.Name && st.Up && !st.Slow })
@@ -84,7 +92,7 @@ func (p *plan) bring(vm *pb.VM, host int, c leader.ChunkView, m *pb.PlaceMove) {
 		return
 	}
 	if from := p.replaced(c, h); from != nil && (from.Slow || !to.Slow) { // a slow replica would delay every write
-		m.Chunk = &pb.ChunkWish{Why: fmt.Sprintf("used by VM %s on that host", vm.Name)}
+		m.Chunk = &pb.ChunkWish{Why: why}
 		p.move(c, from, to, m)
 	}
 }
