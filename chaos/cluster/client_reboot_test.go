@@ -46,7 +46,7 @@ func TestExternalClientReattachesAfterRebootButCloneDoesNot(t *testing.T) {
 	if err := writeBlock(t.Context(), o.attach(volumeName), 1); err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range []string{"devices.json", "control.sock", "nbd.sock"} {
+	for _, name := range []string{"devices.json", "service.lock", "control.sock", "nbd.sock"} {
 		if err := os.Remove(filepath.Join(o.dir, name)); err != nil {
 			t.Fatal(err)
 		}

@@ -65,6 +65,9 @@ func HideHosts(p keyring.Peer, rep *pb.QueryReply) {
 	for i, h := range rep.Hosts {
 		rep.Hosts[i] = &pb.HostState{Up: h.Up, LastSeenMs: h.LastSeenMs,
 			Host: &pb.Host{Name: h.Host.Name, ControlAddr: h.Host.ControlAddr, Drained: h.Host.Drained, AwayUntilUnixNs: h.Host.AwayUntilUnixNs}}
+		if zone := h.Host.Labels["zone"]; zone != "" {
+			rep.Hosts[i].Host.Labels = map[string]string{"zone": zone}
+		}
 	}
 }
 

@@ -50,6 +50,14 @@ func TestAttachRoleIsLimitedToItsClients(t *testing.T) {
 	}
 }
 
+func TestAttachRoleSeesOnlyZonesOfHosts(t *testing.T) {
+	rep := &pb.QueryReply{Hosts: []*pb.HostState{{Host: &pb.Host{Labels: map[string]string{"zone": "a", "rack": "7"}}}}}
+	HideHosts(keyring.Peer{Name: "user/worker", Role: "attach"}, rep)
+	if got := rep.Hosts[0].Host.Labels; len(got) != 1 || got["zone"] != "a" {
+		t.Errorf("it sees the labels %v", got)
+	}
+}
+
 func TestAttachRoleSeesNoOtherUser(t *testing.T) {
 	list := &pb.Trust{LocalRoles: map[string]string{"user/ann@a": ""}}
 	for _, name := range []string{"meta/m", "host/h", "user/worker", "user/ann", "tenant/acme/bob"} {

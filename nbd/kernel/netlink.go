@@ -65,6 +65,13 @@ func family() (*netlink.GenlFamily, error) {
 	return nil, status.Errorf(status.Unsupported, "this kernel has no NBD devices (%w; modprobe nbd: %w, %.200s): attach the volume to a VM instead, or install the kernel's nbd module", err, merr, bytes.TrimSpace(out))
 }
 
+// Load makes sure that the kernel has NBD devices. They can be managed only from the machine's
+// initial network namespace.
+func Load() error {
+	_, err := family()
+	return err
+}
+
 // message is one request to the kernel.
 type message struct {
 	family *netlink.GenlFamily

@@ -305,6 +305,118 @@ func (x *DeviceReply) GetDevice() *Device {
 	return nil
 }
 
+type LocateRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Zone          string                 `protobuf:"bytes,1,opt,name=zone,proto3" json:"zone,omitempty"` // as the caller knows it; the service adopts it unless it has its own
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LocateRequest) Reset() {
+	*x = LocateRequest{}
+	mi := &file_proto_pb_device_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LocateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LocateRequest) ProtoMessage() {}
+
+func (x *LocateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_device_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LocateRequest.ProtoReflect.Descriptor instead.
+func (*LocateRequest) Descriptor() ([]byte, []int) {
+	return file_proto_pb_device_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *LocateRequest) GetZone() string {
+	if x != nil {
+		return x.Zone
+	}
+	return ""
+}
+
+type LocateReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
+	Detail        string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
+	Host          string                 `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"` // the host that runs on this machine; "": none
+	Zone          string                 `protobuf:"bytes,4,opt,name=zone,proto3" json:"zone,omitempty"` // "": unknown
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LocateReply) Reset() {
+	*x = LocateReply{}
+	mi := &file_proto_pb_device_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LocateReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LocateReply) ProtoMessage() {}
+
+func (x *LocateReply) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_device_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LocateReply.ProtoReflect.Descriptor instead.
+func (*LocateReply) Descriptor() ([]byte, []int) {
+	return file_proto_pb_device_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *LocateReply) GetStatus() uint32 {
+	if x != nil {
+		return x.Status
+	}
+	return 0
+}
+
+func (x *LocateReply) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
+func (x *LocateReply) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *LocateReply) GetZone() string {
+	if x != nil {
+		return x.Zone
+	}
+	return ""
+}
+
 type Device struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
@@ -324,7 +436,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_proto_pb_device_proto_msgTypes[5]
+	mi := &file_proto_pb_device_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -336,7 +448,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_device_proto_msgTypes[5]
+	mi := &file_proto_pb_device_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -349,7 +461,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_proto_pb_device_proto_rawDescGZIP(), []int{5}
+	return file_proto_pb_device_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Device) GetVolume() string {
@@ -451,7 +563,14 @@ const file_proto_pb_device_proto_rawDesc = "" +
 	"\vDeviceReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12(\n" +
-	"\x06device\x18\x03 \x01(\v2\x10.cairn.v1.DeviceR\x06device\"\x92\x02\n" +
+	"\x06device\x18\x03 \x01(\v2\x10.cairn.v1.DeviceR\x06device\"#\n" +
+	"\rLocateRequest\x12\x12\n" +
+	"\x04zone\x18\x01 \x01(\tR\x04zone\"e\n" +
+	"\vLocateReply\x12\x16\n" +
+	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
+	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
+	"\x04host\x18\x03 \x01(\tR\x04host\x12\x12\n" +
+	"\x04zone\x18\x04 \x01(\tR\x04zone\"\x92\x02\n" +
 	"\x06Device\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1b\n" +
 	"\tvolume_id\x18\x02 \x01(\x04R\bvolumeId\x12\x10\n" +
@@ -465,11 +584,12 @@ const file_proto_pb_device_proto_rawDesc = "" +
 	"\x05moves\x18\t \x01(\x04R\x05moves\x12&\n" +
 	"\x0flongest_wait_us\x18\n" +
 	" \x01(\x03R\rlongestWaitUs\x12\x14\n" +
-	"\x05fresh\x18\v \x01(\bR\x05fresh2\xe4\x01\n" +
+	"\x05fresh\x18\v \x01(\bR\x05fresh2\x9e\x02\n" +
 	"\rDeviceControl\x12D\n" +
 	"\fAttachDevice\x12\x1d.cairn.v1.AttachDeviceRequest\x1a\x15.cairn.v1.DeviceReply\x12D\n" +
 	"\fDetachDevice\x12\x1d.cairn.v1.DetachDeviceRequest\x1a\x15.cairn.v1.DeviceReply\x12G\n" +
-	"\vListDevices\x12\x1c.cairn.v1.ListDevicesRequest\x1a\x1a.cairn.v1.ListDevicesReplyB&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
+	"\vListDevices\x12\x1c.cairn.v1.ListDevicesRequest\x1a\x1a.cairn.v1.ListDevicesReply\x128\n" +
+	"\x06Locate\x12\x17.cairn.v1.LocateRequest\x1a\x15.cairn.v1.LocateReplyB&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
 
 var (
 	file_proto_pb_device_proto_rawDescOnce sync.Once
@@ -483,26 +603,30 @@ func file_proto_pb_device_proto_rawDescGZIP() []byte {
 	return file_proto_pb_device_proto_rawDescData
 }
 
-var file_proto_pb_device_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_proto_pb_device_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_proto_pb_device_proto_goTypes = []any{
 	(*AttachDeviceRequest)(nil), // 0: cairn.v1.AttachDeviceRequest
 	(*DetachDeviceRequest)(nil), // 1: cairn.v1.DetachDeviceRequest
 	(*ListDevicesRequest)(nil),  // 2: cairn.v1.ListDevicesRequest
 	(*ListDevicesReply)(nil),    // 3: cairn.v1.ListDevicesReply
 	(*DeviceReply)(nil),         // 4: cairn.v1.DeviceReply
-	(*Device)(nil),              // 5: cairn.v1.Device
+	(*LocateRequest)(nil),       // 5: cairn.v1.LocateRequest
+	(*LocateReply)(nil),         // 6: cairn.v1.LocateReply
+	(*Device)(nil),              // 7: cairn.v1.Device
 }
 var file_proto_pb_device_proto_depIdxs = []int32{
-	5, // 0: cairn.v1.ListDevicesReply.devices:type_name -> cairn.v1.Device
-	5, // 1: cairn.v1.DeviceReply.device:type_name -> cairn.v1.Device
+	7, // 0: cairn.v1.ListDevicesReply.devices:type_name -> cairn.v1.Device
+	7, // 1: cairn.v1.DeviceReply.device:type_name -> cairn.v1.Device
 	0, // 2: cairn.v1.DeviceControl.AttachDevice:input_type -> cairn.v1.AttachDeviceRequest
 	1, // 3: cairn.v1.DeviceControl.DetachDevice:input_type -> cairn.v1.DetachDeviceRequest
 	2, // 4: cairn.v1.DeviceControl.ListDevices:input_type -> cairn.v1.ListDevicesRequest
-	4, // 5: cairn.v1.DeviceControl.AttachDevice:output_type -> cairn.v1.DeviceReply
-	4, // 6: cairn.v1.DeviceControl.DetachDevice:output_type -> cairn.v1.DeviceReply
-	3, // 7: cairn.v1.DeviceControl.ListDevices:output_type -> cairn.v1.ListDevicesReply
-	5, // [5:8] is the sub-list for method output_type
-	2, // [2:5] is the sub-list for method input_type
+	5, // 5: cairn.v1.DeviceControl.Locate:input_type -> cairn.v1.LocateRequest
+	4, // 6: cairn.v1.DeviceControl.AttachDevice:output_type -> cairn.v1.DeviceReply
+	4, // 7: cairn.v1.DeviceControl.DetachDevice:output_type -> cairn.v1.DeviceReply
+	3, // 8: cairn.v1.DeviceControl.ListDevices:output_type -> cairn.v1.ListDevicesReply
+	6, // 9: cairn.v1.DeviceControl.Locate:output_type -> cairn.v1.LocateReply
+	6, // [6:10] is the sub-list for method output_type
+	2, // [2:6] is the sub-list for method input_type
 	2, // [2:2] is the sub-list for extension type_name
 	2, // [2:2] is the sub-list for extension extendee
 	0, // [0:2] is the sub-list for field type_name
@@ -519,7 +643,7 @@ func file_proto_pb_device_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_device_proto_rawDesc), len(file_proto_pb_device_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

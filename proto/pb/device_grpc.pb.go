@@ -22,6 +22,7 @@ const (
 	DeviceControl_AttachDevice_FullMethodName = "/cairn.v1.DeviceControl/AttachDevice"
 	DeviceControl_DetachDevice_FullMethodName = "/cairn.v1.DeviceControl/DetachDevice"
 	DeviceControl_ListDevices_FullMethodName  = "/cairn.v1.DeviceControl/ListDevices"
+	DeviceControl_Locate_FullMethodName       = "/cairn.v1.DeviceControl/Locate"
 )
 
 // DeviceControlClient is the client API for DeviceControl service.
@@ -36,6 +37,8 @@ type DeviceControlClient interface {
 	// DetachDevice flushes and detaches a volume. It is not an error if the volume is not attached.
 	DetachDevice(ctx context.Context, in *DetachDeviceRequest, opts ...grpc.CallOption) (*DeviceReply, error)
 	ListDevices(ctx context.Context, in *ListDevicesRequest, opts ...grpc.CallOption) (*ListDevicesReply, error)
+	// Locate returns the host and the zone of this machine.
+	Locate(ctx context.Context, in *LocateRequest, opts ...grpc.CallOption) (*LocateReply, error)
 }
 
 type deviceControlClient struct {
@@ -76,6 +79,16 @@ func (c *deviceControlClient) ListDevices(ctx context.Context, in *ListDevicesRe
 	return out, nil
 }
 
+func (c *deviceControlClient) Locate(ctx context.Context, in *LocateRequest, opts ...grpc.CallOption) (*LocateReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LocateReply)
+	err := c.cc.Invoke(ctx, DeviceControl_Locate_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // DeviceControlServer is the server API for DeviceControl service.
 // All implementations must embed UnimplementedDeviceControlServer
 // for forward compatibility.
@@ -88,6 +101,8 @@ type DeviceControlServer interface {
 	// DetachDevice flushes and detaches a volume. It is not an error if the volume is not attached.
 	DetachDevice(context.Context, *DetachDeviceRequest) (*DeviceReply, error)
 	ListDevices(context.Context, *ListDevicesRequest) (*ListDevicesReply, error)
+	// Locate returns the host and the zone of this machine.
+	Locate(context.Context, *LocateRequest) (*LocateReply, error)
 	mustEmbedUnimplementedDeviceControlServer()
 }
 
@@ -106,6 +121,9 @@ func (UnimplementedDeviceControlServer) DetachDevice(context.Context, *DetachDev
 }
 func (UnimplementedDeviceControlServer) ListDevices(context.Context, *ListDevicesRequest) (*ListDevicesReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListDevices not implemented")
+}
+func (UnimplementedDeviceControlServer) Locate(context.Context, *LocateRequest) (*LocateReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Locate not implemented")
 }
 func (UnimplementedDeviceControlServer) mustEmbedUnimplementedDeviceControlServer() {}
 func (UnimplementedDeviceControlServer) testEmbeddedByValue()                       {}
@@ -182,6 +200,24 @@ func _DeviceControl_ListDevices_Handler(srv interface{}, ctx context.Context, de
 	return interceptor(ctx, in, info, handler)
 }
 
+func _DeviceControl_Locate_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LocateRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DeviceControlServer).Locate(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: DeviceControl_Locate_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DeviceControlServer).Locate(ctx, req.(*LocateRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // DeviceControl_ServiceDesc is the grpc.ServiceDesc for DeviceControl service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -200,6 +236,10 @@ var DeviceControl_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListDevices",
 			Handler:    _DeviceControl_ListDevices_Handler,
+		},
+		{
+			MethodName: "Locate",
+			Handler:    _DeviceControl_Locate_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

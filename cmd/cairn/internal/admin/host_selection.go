@@ -46,6 +46,9 @@ func localHosts(ctx context.Context, hosts []*pb.HostState) (here []string) {
 	return here
 }
 
+// LocalHosts returns the names of the hosts whose addresses belong to this machine.
+func LocalHosts(ctx context.Context, hosts []*pb.HostState) []string { return localHosts(ctx, hosts) }
+
 // inService returns the sorted names of the hosts that are up and accept new work.
 func inService(hosts []*pb.HostState) (names []string) {
 	for _, h := range hosts {

@@ -136,13 +136,9 @@ func FindLogin(addrs []string) (*Login, error) {
 		return nil, err
 	}
 	for _, f := range files {
-		l := &Login{dir: filepath.Dir(f)}
-		b, err := os.ReadFile(f)
-		if err == nil {
-			err = json.Unmarshal(b, l)
-		}
+		l, err := readLogin(filepath.Dir(f))
 		if err != nil {
-			return nil, status.Errorf(status.Corrupt, "cannot read the login in %s: remove that directory and log in again (%w)", l.dir, err)
+			return nil, err
 		}
 		if len(addrs) > 0 && !slices.ContainsFunc(addrs, func(a string) bool { return slices.Contains(l.Meta, a) }) {
 			continue
@@ -151,6 +147,28 @@ func FindLogin(addrs []string) (*Login, error) {
 		return l, err
 	}
 	return nil, nil
+}
+
+// readLogin reads a login without its keys.
+func readLogin(dir string) (*Login, error) {
+	l := &Login{dir: dir}
+	b, err := os.ReadFile(filepath.Join(dir, "login.json"))
+	if err == nil {
+		err = json.Unmarshal(b, l)
+	}
+	if err != nil {
+		return nil, status.Errorf(status.Corrupt, "cannot read the login in %s: remove that directory and log in again (%w)", dir, err)
+	}
+	return l, nil
+}
+
+// OpenLogin returns the login in a directory.
+func OpenLogin(dir string) (*Login, error) {
+	l, err := readLogin(dir)
+	if err == nil {
+		l.Keys, err = keyring.Open(dir)
+	}
+	return l, err
 }
 
 // Tenant returns the tenant to which the user is restricted, or "" if there is none.

@@ -9,13 +9,18 @@ import (
 	"io/fs"
 	"os/user"
 	"strconv"
+	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/device"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/audit"
+	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/nbd/kernel"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -114,18 +119,24 @@ func (d *deviceService) list(ctx context.Context) (out []deviceView, err error) 
 }
 
 func deviceServe(d *deviceService) *cobra.Command {
-	var mode, groupName, format, forward string
-	var whileUsed bool
+	var mode, groupName, format string
+	var node device.NodeConfig
+	cfg := &node.Config
 	cmd := &cobra.Command{
 		Use:   "serve",
 		Short: "Run the device service, which serves volumes to local programs",
 		Long: `Run the device service, which serves a cluster's volumes to programs on this machine. Attachments
-survive a restart of the service, and programs that reconnect can continue.`,
+survive a restart of the service, and programs that reconnect can continue.
+
+Volumes are served by the host on this machine, if there is one, or else by a host in its zone.
+
+With --node and --login, it runs in a pod on a Kubernetes node. It then loads the nbd module, follows
+changes of the credential, and stands by while another device service runs in its directory.`,
 		Example: "  cairn device serve --group kvm",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
-			cfg := device.Config{Who: command.Who(), Dir: d.folder, Log: command.Log(format), WhileUsed: whileUsed, AuditForward: forward}
-			if err := audit.CheckForward(forward); err != nil {
+			cfg.Who, cfg.Dir, cfg.Log = command.Who(), d.folder, command.Log(format)
+			if err := audit.CheckForward(cfg.AuditForward); err != nil {
 				return command.Usagef("--audit-forward: %w", err)
 			}
 			m, err := strconv.ParseUint(mode, 8, 32)
@@ -142,19 +153,48 @@ survive a restart of the service, and programs that reconnect can continue.`,
 					return err
 				}
 			}
+			if cfg.Node != "" || node.Login != "" || node.Health != "" || cmd.Flags().Changed("stop-delay") {
+				return serveNode(cmd.Context(), node)
+			}
 			s, err := d.c.Connect()
 			if err != nil {
 				return err
 			}
 			defer func() { err = errors.Join(err, s.Meta.Close()) }()
 			cfg.Meta = s.Meta
-			return device.Run(cmd.Context(), cfg, command.Starting(cfg.Log).Ready)
+			return device.Run(cmd.Context(), *cfg, command.Starting(cfg.Log).Ready)
 		},
 	}
-	cmd.Flags().StringVar(&forward, "audit-forward", "", "also send the audit log to journal, syslog, or the URL of a syslog server")
+	cmd.Flags().StringVar(&cfg.AuditForward, "audit-forward", "", "also send the audit log to journal, syslog, or the URL of a syslog server")
 	cmd.Flags().StringVar(&mode, "mode", "0660", "file mode of the NBD socket")
 	cmd.Flags().StringVar(&groupName, "group", "", "group whose members may open volumes")
-	cmd.Flags().BoolVar(&whileUsed, "while-used", false, "exit when no volume has been attached for 10 seconds")
+	cmd.Flags().BoolVar(&cfg.WhileUsed, "while-used", false, "exit when no volume has been attached for 10 seconds")
 	cmd.Flags().StringVar(&format, "log-format", "text", "log format: text or json")
+	cmd.Flags().StringVar(&cfg.Host, "host", "", "host that runs on this machine (default: the one whose address this machine has)")
+	cmd.Flags().StringVar(&cfg.Zone, "zone", "", "zone of this machine (default: that of its host or Kubernetes node)")
+	cmd.Flags().StringVar(&cfg.Node, "node", "", "name of the Kubernetes node on which the service runs in a pod")
+	cmd.Flags().StringVar(&node.Login, "login", "", "with --node: directory with the credential, which may be read-only")
+	cmd.Flags().StringVar(&node.Health, "health", "", "with --node: address on which to answer GET /healthz, such as 127.0.0.1:9809")
+	units.SpanVar(cmd.Flags(), &node.StopDelay, "stop-delay", 25*time.Second, "with --node: how long to keep serving attached volumes after SIGTERM")
 	return cmd
+}
+
+// serveNode runs the device service in a pod.
+func serveNode(ctx context.Context, cfg device.NodeConfig) error {
+	switch {
+	case cfg.Node == "" || cfg.Login == "":
+		return command.Usagef("in a pod, give both --node and --login")
+	case strings.ContainsAny(cfg.Node, "/#@"):
+		return command.Usagef("--node %s is not the name of a Kubernetes node", cfg.Node)
+	case cfg.WhileUsed:
+		return command.Usagef("--while-used cannot be combined with --node")
+	}
+	if err := kernel.Load(); err != nil {
+		return fmt.Errorf("%w; a pod needs hostNetwork, privileges and the node's /lib/modules", err)
+	}
+	cfg.Who = device.NodeUser(cfg.Node)
+	cfg.Connect = func(l *admin.Login) *metaclient.Client {
+		return metaclient.New(metaclient.Config{Addrs: l.Meta, Keys: l.Keys, Who: cfg.Who, GiveUp: command.GiveUp})
+	}
+	return device.RunNode(ctx, cfg, command.Starting(cfg.Log).Ready)
 }

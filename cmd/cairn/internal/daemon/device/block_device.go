@@ -4,9 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"os"
 	"slices"
-	"syscall"
 	"time"
 
 	"github.com/cairnstore/cairn/nbd"
@@ -21,24 +19,24 @@ import (
 
 // block creates a kernel block device for an attachment, unless it has one.
 func (s *Service) block(ctx context.Context, a *attachment) error {
+	leave, err := s.enter(a.g.volume)
+	if err != nil {
+		return err
+	}
+	defer leave()
 	s.mu.Lock()
 	path := a.path
 	s.mu.Unlock()
 	if path != "" {
 		return nil
 	}
-	leave, err := s.enter(a.g.volume)
-	if err != nil {
-		return err
-	}
-	defer leave()
 	kc := s.kernelConfig(a, -1)
 	d, err := kernel.Attach(ctx, kc)
 	if err != nil {
 		return err
 	}
 	kc.Index = d.Index
-	go s.keepDevice(kc)
+	go s.keepDevice(a, kc)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	a.path = d.Path
@@ -47,32 +45,38 @@ func (s *Service) block(ctx context.Context, a *attachment) error {
 }
 
 func (s *Service) kernelConfig(a *attachment, index int) kernel.Config {
-	return kernel.Config{URI: nbd.UnixURI(a.g.volume, NBDSocket(s.cfg.Dir)), Index: index, Log: s.cfg.Log}
+	kc := kernel.Config{URI: nbd.UnixURI(a.g.volume, NBDSocket(s.cfg.Dir)), Index: index, Log: s.cfg.Log}
+	if s.cfg.Node != "" {
+		kc.DeadTimeout = nodeDeadTimeout
+	}
+	return kc
 }
 
 // keepDevice reconnects a block device after a restart of this service, and passes size changes on
-// to it.
-func (s *Service) keepDevice(kc kernel.Config) {
-	if err := kernel.Keep(s.ctx, kc); err != nil && s.ctx.Err() == nil {
+// to it. It ends with the attachment, because another volume may get the device next.
+func (s *Service) keepDevice(a *attachment, kc kernel.Config) {
+	if err := kernel.Keep(a.ctx, kc); err != nil && a.ctx.Err() == nil {
 		s.cfg.Log.Error("stopped reconnecting a block device", "uri", kc.URI, "err", err)
 	}
 }
 
 // keptBlock returns the block device that the previous process created for a volume, or "" if it is
-// gone. Its number may belong to another volume by now.
+// gone. Its number may belong to another volume by now. That process may also have been killed before
+// it could record the device.
 func (s *Service) keptBlock(name string) (string, error) {
 	s.mu.Lock()
 	path := s.saved.Devices[name]
 	s.mu.Unlock()
-	if path == "" {
+	if path == "" && s.cfg.Node == "" { // a user may have attached the socket's URI
 		return "", nil
 	}
 	devices, err := kernel.Devices()
-	uri := nbd.UnixURI(name, NBDSocket(s.cfg.Dir))
-	if !slices.ContainsFunc(devices, func(d kernel.Device) bool { return d.Path == path && d.URI == uri }) {
-		return "", err
+	for _, d := range devices {
+		if d.URI == nbd.UnixURI(name, NBDSocket(s.cfg.Dir)) && (path == "" || d.Path == path) {
+			return d.Path, nil
+		}
 	}
-	return path, nil
+	return "", err
 }
 
 // keepBlock adopts the block device that the previous process created for a volume.
@@ -85,7 +89,7 @@ func (s *Service) keepBlock(a *attachment) error {
 	}
 	index, err := kernel.ParseDevice(path)
 	if err == nil {
-		go s.keepDevice(s.kernelConfig(a, index))
+		go s.keepDevice(a, s.kernelConfig(a, index))
 	}
 	return err
 }
@@ -122,11 +126,7 @@ func (s *Service) removeBlock(ctx context.Context, a *attachment) error {
 	if err != nil {
 		return err
 	}
-	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_EXCL, 0) // fails while it is mounted or otherwise held
-	if err != nil {
-		return status.Errorf(status.Held, "%s is in use (%w): unmount it first", path, err)
-	}
-	if err := f.Close(); err != nil {
+	if err := kernel.CheckUnused(ctx, index); err != nil {
 		return err
 	}
 	if err := kernel.Detach(ctx, index); err != nil && status.Of(err) != status.NotFound {
@@ -144,13 +144,7 @@ const followEvery = 2 * time.Second
 // follow polls the sizes of the attached volumes, so that a resize takes effect here.
 func (s *Service) follow() {
 	for linux.Sleep(s.ctx, followEvery) == nil {
-		s.mu.Lock()
-		var all []*attachment
-		for _, a := range s.open {
-			all = append(all, a)
-		}
-		s.mu.Unlock()
-		for _, a := range all {
+		for _, a := range s.attachments() {
 			_, _ = a.refresh(s.ctx) // retried at the next poll
 		}
 	}

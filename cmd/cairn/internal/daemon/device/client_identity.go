@@ -36,10 +36,25 @@ func newClientID(who, dir string) (string, error) {
 			machine = append(machine, b...)
 		}
 	}
+	return clientID(who, machine), nil
+}
+
+// newNodeClientID is newClientID for a Kubernetes node. Only its name identifies it: that is unique
+// even among cloned machines, and stays when the machine is replaced or a container's view of it
+// changes.
+func newNodeClientID(node string) string {
+	return clientID(NodeUser(node), []byte("cairn node\x00"+node))
+}
+
+// NodeUser returns the name under which the service of a Kubernetes node appears in the cluster's
+// lists.
+func NodeUser(node string) string { return "kubernetes@" + node }
+
+func clientID(who string, machine []byte) string {
 	sum := sha256.Sum256(machine)
 	var boot [4]byte
 	_, _ = rand.Read(boot[:]) // never fails
-	return fmt.Sprintf("%s#%x-%x", who, sum[:4], boot), nil
+	return fmt.Sprintf("%s#%x-%x", who, sum[:4], boot)
 }
 
 // sameMachine reports whether two client ids may belong to the same service of one machine.
@@ -80,6 +95,9 @@ func (g *gateways) awaitGone(ctx context.Context, v *pb.Volume) error {
 		}
 		if st.GetConnections() > 0 {
 			if seen = time.Now(); seen.Sub(start) >= goneWait {
+				if g.node != "" {
+					return status.Errorf(status.Held, "volume %s is attached by %s, which is still connected: stop the pod that uses it there, or run `cairn volume detach %s --force`", v.Name, v.Client, v.Name)
+				}
 				return status.Errorf(status.Held, "volume %s is attached by %s, which has this machine's identity and is still connected: if this machine is a clone, give it its own host name or /etc/machine-id; --force takes the volume away", v.Name, v.Client)
 			}
 		}

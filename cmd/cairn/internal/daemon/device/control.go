@@ -25,6 +25,23 @@ type control struct {
 
 // Run runs the service until ctx ends.
 func Run(ctx context.Context, cfg Config, ready func()) error {
+	lock, err := awaitDir(ctx, cfg.Dir)
+	if err != nil {
+		return err
+	}
+	err = serve(cfg, func(s *Service) {
+		ready()
+		if cfg.WhileUsed {
+			s.awaitUnused(ctx)
+		} else {
+			<-ctx.Done()
+		}
+	})
+	return errors.Join(err, lock.Close())
+}
+
+// serve runs a service until during returns. The caller has locked the directory.
+func serve(cfg Config, during func(*Service)) error {
 	s, err := New(cfg)
 	if err != nil {
 		return err
@@ -35,31 +52,30 @@ func Run(ctx context.Context, cfg Config, ready func()) error {
 	}
 	srv := grpc.NewServer(grpc.Creds((*keyring.Ring)(nil).Credentials("")), grpc.UnaryInterceptor(s.audit.Unary))
 	pb.RegisterDeviceControlServer(srv, &control{s: s})
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	if cfg.WhileUsed {
-		go s.whileUsed(cancel)
+	go func() {
+		during(s)
+		finish := time.AfterFunc(callsWait, srv.Stop)
+		defer finish.Stop()
+		srv.GracefulStop()
+	}()
+	if err = srv.Serve(keyring.AsLocal(l)); errors.Is(err, grpc.ErrServerStopped) {
+		err = nil
 	}
-	defer context.AfterFunc(ctx, srv.Stop)()
-	ready()
-	return errors.Join(srv.Serve(keyring.AsLocal(l)), s.Close())
+	return errors.Join(err, s.Close())
 }
+
+// callsWait is how long a stopping service lets the calls in progress finish.
+const callsWait = 2 * time.Second
 
 // unusedFor is how long a service that was started on demand keeps running without a volume.
 const unusedFor = 10 * time.Second
 
-func (s *Service) whileUsed(end func()) {
-	for used := time.Now(); time.Since(used) < unusedFor; {
-		if linux.Sleep(s.ctx, time.Second) != nil {
-			return
-		}
-		s.mu.Lock()
-		if len(s.saved.Devices)+len(s.busy) > 0 {
+func (s *Service) awaitUnused(ctx context.Context) {
+	for used := time.Now(); time.Since(used) < unusedFor && linux.Sleep(ctx, time.Second) == nil; {
+		if !s.idle() {
 			used = time.Now()
 		}
-		s.mu.Unlock()
 	}
-	end()
 }
 
 func (c *control) reply(a *attachment, err error) *pb.DeviceReply {
@@ -77,7 +93,7 @@ func (c *control) reply(a *attachment, err error) *pb.DeviceReply {
 
 // AttachDevice implements pb.DeviceControlServer.
 func (c *control) AttachDevice(ctx context.Context, r *pb.AttachDeviceRequest) (*pb.DeviceReply, error) {
-	a, err := c.s.attach(ctx, r, false)
+	a, err := c.s.attach(ctx, r)
 	if err == nil && r.Block {
 		err = c.s.block(ctx, a)
 	}
@@ -97,6 +113,19 @@ func (c *control) ListDevices(ctx context.Context, _ *pb.ListDevicesRequest) (*p
 	return &pb.ListDevicesReply{Devices: c.s.devices(), Cluster: c.s.cluster(ctx)}, nil
 }
 
+// Locate implements pb.DeviceControlServer.
+func (c *control) Locate(ctx context.Context, r *pb.LocateRequest) (*pb.LocateReply, error) {
+	at, err := c.s.locate(ctx, r.Zone)
+	if err != nil {
+		return &pb.LocateReply{Status: uint32(status.Of(err)), Detail: err.Error()}, nil
+	}
+	rep := &pb.LocateReply{Zone: at.zone}
+	if len(at.hosts) > 0 {
+		rep.Host = at.hosts[0]
+	}
+	return rep, nil
+}
+
 // Client is a client of this machine's device service.
 type Client struct {
 	pb.DeviceControlClient
@@ -114,7 +143,7 @@ func Dial(ctx context.Context, dir string) (*Client, error) {
 	}
 	nc, err := dial(ctx, "")
 	if err != nil {
-		return nil, status.Errorf(status.Unavailable, "the device service is not running on this machine: start cairn-device.service, or run `cairn device serve` (%w)", err)
+		return nil, status.Errorf(status.Unavailable, "the device service is not running on this machine: start cairn-device.service or run `cairn device serve`; in Kubernetes, check the pod cairn-csi-device of this node (%w)", err)
 	}
 	if err := nc.Close(); err != nil {
 		return nil, err

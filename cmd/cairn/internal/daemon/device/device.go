@@ -11,13 +11,11 @@ package device
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"log/slog"
 	"maps"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -26,7 +24,6 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
-	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/meta/audit"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/nbd"
@@ -50,6 +47,12 @@ type Config struct {
 	WhileUsed bool
 	// AuditForward is audit.Settings.Forward for the service's audit log.
 	AuditForward string
+	// Host and Zone say where this machine is. If they are "", the service finds out.
+	Host, Zone string
+	// Node is this machine's name in Kubernetes, if the service runs in a pod.
+	Node string
+
+	relocateEvery time.Duration // overrides the constant in tests
 }
 
 // NBDSocket returns the socket on which clients open volumes.
@@ -60,25 +63,19 @@ func ControlSocket(dir string) string { return filepath.Join(dir, "control.sock"
 
 // Service manages the volumes that are attached on this machine.
 type Service struct {
-	cfg    Config
-	nbd    *nbdserver.Server
-	audit  *audit.Log
-	ctx    context.Context
-	cancel context.CancelFunc
+	cfg     Config
+	nbd     *nbdserver.Server
+	audit   *audit.Log
+	locator *locator
+	ctx     context.Context
+	cancel  context.CancelFunc
 
 	mu          sync.Mutex // guards the fields below
 	saved       savedState
 	open        map[string]*attachment // by name
 	busy        map[string]bool        // being attached or detached
+	restoring   map[string]bool        // attached by the previous process, and not reattached yet
 	clusterName string                 // the cluster's name; "" until it is known
-}
-
-// savedState survives a restart of the service, as devices.json in its directory.
-type savedState struct {
-	Client  string            `json:"client"`  // this machine's client id
-	Boot    string            `json:"boot"`    // the boot in which the id was created; "" if an older version created it
-	Devices map[string]string `json:"devices"` // attached volumes, with the path of their block device, if any
-	IDs     map[string]uint64 `json:"ids"`     // their ids; an older version recorded none
 }
 
 type attachment struct {
@@ -87,38 +84,28 @@ type attachment struct {
 	id     uint64
 	path   string // of the block device; guarded by Service.mu
 	cancel context.CancelFunc
+
+	nextMove    time.Time // the earliest time at which relocate tries again
+	failedMoves int
 }
 
 // New starts a service, and reattaches the volumes of the previous one in the same directory.
 func New(cfg Config) (*Service, error) {
-	if err := os.MkdirAll(cfg.Dir, 0o755); err != nil {
-		return nil, fmt.Errorf("cannot create the device service's directory: %w", err)
+	if err := makeDir(cfg.Dir); err != nil {
+		return nil, err
 	}
-	s := &Service{cfg: cfg, open: map[string]*attachment{}, busy: map[string]bool{}}
-	b, err := os.ReadFile(s.file())
+	saved, err := loadState(cfg.Dir)
 	if err == nil {
-		err = json.Unmarshal(b, &s.saved)
+		err = saved.adopt(cfg)
 	}
-	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return nil, status.Errorf(status.Corrupt, "cannot read %s: detach the volumes that it lists on the cluster, and remove it (%w)", s.file(), err)
-	}
-	boot, err := linux.BootID()
 	if err != nil {
 		return nil, err
 	}
-	owner := cfg.Meta.KeyName()
-	id, _, _ := strings.Cut(s.saved.Client, "/")
-	newOwner := len(s.saved.Devices) == 0 && s.saved.Client != access.OwnedClient(id, owner)
-	if s.saved.Client == "" || newOwner || s.saved.Boot != "" && s.saved.Boot != boot { // a cloned machine has the same file
-		s.saved = savedState{Devices: map[string]string{}}
-		if s.saved.Client, err = newClientID(cfg.Who, cfg.Dir); err != nil {
-			return nil, err
-		}
-		s.saved.Client = access.OwnedClient(s.saved.Client, owner)
-	}
-	s.saved.Boot = boot
-	if s.saved.IDs == nil {
-		s.saved.IDs = map[string]uint64{}
+	s := &Service{cfg: cfg, saved: saved, open: map[string]*attachment{}, busy: map[string]bool{}, restoring: map[string]bool{},
+		locator: &locator{host: cfg.Host, zone: cfg.Zone, nodeZone: saved.Zone}}
+	previous := slices.Collect(maps.Keys(saved.Devices))
+	for _, name := range previous {
+		s.restoring[name] = true
 	}
 	settings := audit.Settings{MaxBytes: audit.MinMaxBytes, Forward: cfg.AuditForward} // the directory is usually in memory
 	if s.audit, err = audit.OpenWith(audit.Config{Path: filepath.Join(cfg.Dir, audit.File), Settings: settings, Log: cfg.Log}); err != nil {
@@ -130,6 +117,9 @@ func New(cfg Config) (*Service, error) {
 	if l == nil && err == nil {
 		l, err = nbdserver.ListenUnix(nbdserver.Socket{Path: NBDSocket(cfg.Dir), Mode: cfg.Mode, GID: cfg.GID})
 	}
+	if err == nil {
+		err = s.save()
+	}
 	if err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
@@ -138,25 +128,12 @@ func New(cfg Config) (*Service, error) {
 			cfg.Log.Error("the NBD server stopped", "err", err)
 		}
 	}()
-	for name := range maps.Clone(s.saved.Devices) {
+	for _, name := range previous {
 		go s.restore(name)
 	}
 	go s.follow()
+	go s.relocate()
 	return s, nil
-}
-
-func (s *Service) file() string { return filepath.Join(s.cfg.Dir, "devices.json") }
-
-// save persists the list of attached volumes. s.mu must be held.
-func (s *Service) save() error {
-	b, err := json.MarshalIndent(s.saved, "", "  ")
-	if err == nil {
-		err = linux.Replace(s.file(), append(b, '\n'))
-	}
-	if err != nil {
-		return fmt.Errorf("cannot record the attached volumes: %w", err)
-	}
-	return nil
 }
 
 // restoreEvery is the retry interval for reattaching a volume of the previous process.
@@ -164,23 +141,67 @@ const restoreEvery = 200 * time.Millisecond
 
 // restore reattaches a volume of the previous process. Its clients reconnect and wait for it.
 func (s *Service) restore(name string) {
+	defer func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		delete(s.restoring, name)
+	}()
+	g := s.gatewaysOf(name) // it remembers since when a gateway is unreachable
+	for said := ""; ; {
+		err := s.reattach(g)
+		if err == nil || s.ctx.Err() != nil {
+			return
+		}
+		if err.Error() != said {
+			s.cfg.Log.Warn("cannot reattach a volume yet", "volume", name, "err", err)
+			said = err.Error()
+		}
+		_ = linux.Sleep(s.ctx, restoreEvery) // the end of ctx is handled above
+	}
+}
+
+// reattach is one attempt of restore. A volume that has been removed or taken over meanwhile becomes
+// a lost attachment, whose clients get errors and which can be detached.
+func (s *Service) reattach(g *gateways) error {
+	name := g.volume
+	s.mu.Lock()
+	a, id := s.open[name], s.saved.IDs[name]
+	s.mu.Unlock()
+	var err error
+	if id == 0 {
+		if _, id, err = s.named(s.ctx, name); err != nil && status.Of(err) != status.NotFound {
+			return err
+		}
+	}
+	if a == nil {
+		path, err := s.keptBlock(name)
+		if err != nil {
+			return err
+		}
+		a = s.prepare(g, id)
+		a.path = path
+		if _, err := s.connect(s.ctx, a, true, false); err != nil {
+			return err
+		}
+	}
+	return s.keepBlock(a)
+}
+
+// restored waits until a volume, given as for find, is no longer being reattached.
+func (s *Service) restored(ctx context.Context, ref string) error {
 	for {
 		s.mu.Lock()
-		_, wanted := s.saved.Devices[name]
+		waits := false
+		for name := range s.restoring {
+			id := s.saved.IDs[name]
+			waits = waits || refersTo(ref, name, id, s.saved.Devices[name]) || id == 0 && strings.HasPrefix(ref, "id:")
+		}
 		s.mu.Unlock()
-		if !wanted || s.ctx.Err() != nil {
-			return
+		if !waits {
+			return nil
 		}
-		a, err := s.attach(s.ctx, &pb.AttachDeviceRequest{Volume: name}, true)
-		if err == nil {
-			err = s.keepBlock(a)
-		}
-		if err == nil || status.Of(err) == status.NotFound { // NotFound: the snapshot was removed
-			return
-		}
-		s.cfg.Log.Warn("cannot reattach a volume", "volume", name, "err", err)
-		if linux.Sleep(s.ctx, restoreEvery) != nil {
-			return
+		if linux.Sleep(ctx, redialEvery) != nil {
+			return status.Errorf(status.Unavailable, "volume %s is still being reattached after a restart of the device service: retry", ref)
 		}
 	}
 }
@@ -200,13 +221,11 @@ func (s *Service) enter(name string) (leave func(), err error) {
 	}, nil
 }
 
-// attach opens a volume on this machine. again means that the previous process had it attached.
-func (s *Service) attach(ctx context.Context, r *pb.AttachDeviceRequest, again bool) (*attachment, error) {
+// attach opens a volume on this machine.
+func (s *Service) attach(ctx context.Context, r *pb.AttachDeviceRequest) (*attachment, error) {
 	name, id, err := s.named(ctx, r.Volume)
-	if again && status.Of(err) == status.NotFound { // it becomes a lost attachment, which can be detached
-		s.mu.Lock()
-		name, id, err = r.Volume, s.saved.IDs[r.Volume], nil
-		s.mu.Unlock()
+	if err == nil {
+		err = s.restored(ctx, name)
 	}
 	if err != nil {
 		return nil, err
@@ -233,13 +252,14 @@ func (s *Service) attach(ctx context.Context, r *pb.AttachDeviceRequest, again b
 			return nil, err
 		}
 	}
-	path, err := s.keptBlock(name)
-	if err != nil {
-		return nil, err
-	}
-	a = s.prepare(name, id)
-	g, l := a.g, a.link
-	first := func(ctx context.Context) (*client.Client, error) { return g.first(ctx, r.Force) }
+	return s.connect(ctx, s.prepare(s.gatewaysOf(name), id), false, r.Force)
+}
+
+// connect opens an attachment at a gateway, and records it. again means that the previous process
+// had it attached.
+func (s *Service) connect(ctx context.Context, a *attachment, again, force bool) (*attachment, error) {
+	g, l, name := a.g, a.link, a.g.volume
+	first := func(ctx context.Context) (*client.Client, error) { return g.first(ctx, force) }
 	if l.readOnly {
 		l.dial, first = g.snapshot, g.snapshot
 	} else if again {
@@ -252,7 +272,7 @@ func (s *Service) attach(ctx context.Context, r *pb.AttachDeviceRequest, again b
 			go l.reconnect(c)
 		}
 		s.cfg.Log.Info("volume attached", "volume", name, "host", *g.at.Load())
-	case again && isFinal(err): // it was taken over meanwhile, and its clients must get an error
+	case again && (isFinal(err) || l.readOnly && status.Of(err) == status.NotFound):
 		l.end(err)
 	default:
 		a.cancel()
@@ -264,17 +284,20 @@ func (s *Service) attach(ctx context.Context, r *pb.AttachDeviceRequest, again b
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.open[name] = a
-	a.path = path
-	s.saved.Devices[name], s.saved.IDs[name] = path, id
+	s.saved.Devices[name], s.saved.IDs[name] = a.path, a.id
 	return a, s.save()
 }
 
-// prepare creates an attachment without a connection.
-func (s *Service) prepare(name string, id uint64) *attachment {
-	g := &gateways{meta: s.cfg.Meta, volume: name, client: s.saved.Client}
+func (s *Service) gatewaysOf(name string) *gateways {
+	g := &gateways{meta: s.cfg.Meta, volume: name, client: s.saved.Client, node: s.cfg.Node, locator: s.locator}
 	g.admin = &admin.Session{Meta: s.cfg.Meta, Who: s.cfg.Who, Say: func(format string, args ...any) { s.cfg.Log.Info(fmt.Sprintf(format, args...)) }}
 	g.at.Store(new(string))
-	l := &link{dial: g.next, alive: g.alive, readOnly: ids.IsSnapshot(name)}
+	return g
+}
+
+// prepare creates an attachment without a connection.
+func (s *Service) prepare(g *gateways, id uint64) *attachment {
+	l := &link{dial: g.next, alive: g.alive, readOnly: ids.IsSnapshot(g.volume)}
 	l.back.L = &l.mu
 	a := &attachment{link: l, g: g, id: id}
 	l.ctx, a.cancel = context.WithCancel(s.ctx)
@@ -316,9 +339,12 @@ func (s *Service) drop(a *attachment) error {
 
 // detach flushes and detaches a volume. It is not an error if the volume is not attached.
 func (s *Service) detach(ctx context.Context, name string, force bool) error {
-	a, err := s.find(name)
-	if a == nil || err != nil {
+	if err := s.restored(ctx, name); err != nil {
 		return err
+	}
+	a := s.find(name)
+	if a == nil {
+		return nil
 	}
 	leave, err := s.enter(a.g.volume)
 	if err != nil {
@@ -362,21 +388,34 @@ func IDName(name string, id uint64) string {
 	return fmt.Sprintf("id:%d%s", id, name[len(volume):])
 }
 
+// refersTo reports whether ref is a volume's name, its id:N or the path of its block device.
+func refersTo(ref, name string, id uint64, path string) bool {
+	return ref == name || ref == IDName(name, id) || ref == path && ref != ""
+}
+
 // find returns the attachment with a volume name, id:N or device path, or nil.
-func (s *Service) find(name string) (*attachment, error) {
+func (s *Service) find(ref string) *attachment {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, a := range s.open {
-		if name == a.g.volume || name == IDName(a.g.volume, a.id) || name == a.path && name != "" {
-			return a, nil
+		if refersTo(ref, a.g.volume, a.id, a.path) {
+			return a
 		}
 	}
-	for waits := range s.saved.Devices { // not reattached yet
-		if name == waits || name == IDName(waits, s.saved.IDs[waits]) {
-			return nil, status.Errorf(status.Unavailable, "volume %s is still being reattached, and cannot be detached until then: retry", name)
-		}
-	}
-	return nil, nil
+	return nil
+}
+
+func (s *Service) attachments() []*attachment {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Values(s.open))
+}
+
+// idle reports whether no volume is attached or being attached.
+func (s *Service) idle() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.saved.Devices)+len(s.busy) == 0
 }
 
 // States of a device in which it serves no request.
@@ -412,7 +451,16 @@ func (s *Service) Close() error {
 	ctx, cancel := context.WithTimeout(context.Background(), closeWait)
 	defer cancel()
 	err := s.nbd.Close(ctx)
+	if status.Of(err) == status.Timeout { // they are waiting for the cluster
+		s.cfg.Log.Warn("clients must resend their unanswered requests to the next service", "why", err)
+		err = nil
+	}
+	s.mu.Lock() // no save is in progress afterwards
 	s.cancel()
+	s.mu.Unlock()
+	for _, a := range s.attachments() {
+		a.cut(status.Errorf(status.Shutdown, "the device service is stopping"))
+	}
 	return errors.Join(err, s.audit.Close())
 }
 

@@ -1,18 +1,20 @@
 package device
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	metaclient "github.com/cairnstore/cairn/meta/client"
-	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -26,16 +28,36 @@ const (
 	attachWait     = 12 * time.Second       // for an attach on another host; longer than a lease
 	attachBackoffs = 3                      // how often that doubles while attaches time out
 	stayFor        = 150 * time.Millisecond // before leaving an unreachable gateway
+	refusedWait    = time.Second            // before a node asks again with a credential that was refused
 )
+
+// NodeTag is the tag in which the CSI controller records the node to which a volume is published, as
+// NODE@CLUSTER.
+const NodeTag = "csi-node"
+
+// publishedTo returns the Kubernetes node to which a volume is published, or "".
+func publishedTo(v *pb.Volume) string {
+	node, _, _ := strings.Cut(v.Tags[NodeTag], "@")
+	return node
+}
+
+// move asks for a failover to a particular host.
+type move struct {
+	to   *pb.Host
+	done chan error // has room for the result
+}
 
 // gateways finds the gateway that serves a volume for a client, and moves the volume to another one
 // after a failure.
 type gateways struct {
-	meta   *metaclient.Client
-	admin  *admin.Session // uses meta
-	volume string
-	client string // this machine's client id
+	meta    *metaclient.Client
+	admin   *admin.Session // uses meta
+	volume  string
+	client  string // this machine's client id
+	node    string // Config.Node
+	locator *locator
 
+	move  atomic.Pointer[move]   // for the next reconnect; nil if there is none
 	at    atomic.Pointer[string] // the host that serves the volume, or served it last
 	dead  atomic.Pointer[string] // the host that failed a liveness check
 	host  string                 // the host that is unreachable
@@ -51,6 +73,9 @@ func (g *gateways) first(ctx context.Context, force bool) (*client.Client, error
 	if err != nil {
 		return nil, err
 	}
+	if to := publishedTo(v); g.node != "" && to != "" && to != g.node && !force {
+		return nil, status.Errorf(status.Held, "volume %s is published to node %s, not to %s", v.Name, to, g.node)
+	}
 	if v.HolderHost != "" && v.Client != g.client && !v.Borrowed && !v.Maintenance {
 		if err := g.free(ctx, v, force); err != nil {
 			return nil, err
@@ -61,23 +86,36 @@ func (g *gateways) first(ctx context.Context, force bool) (*client.Client, error
 	if v.Client == g.client && v.HolderHost != "" { // left over from an earlier process of this service
 		return g.next(ctx)
 	}
-	for {
+	return g.anyHost(ctx, v, &pb.AttachVolumeRequest{Volume: g.volume, Client: g.client})
+}
+
+// anyHost attaches the volume on the best host that responds and has its encryption keys.
+func (g *gateways) anyHost(ctx context.Context, v *pb.Volume, r *pb.AttachVolumeRequest) (*client.Client, error) {
+	encrypted := v.WrappedBy != "" || len(v.OtherKeys)+len(v.OriginKeys) > 0
+	for refused := error(nil); ; {
 		h, err := g.choose(ctx, v)
 		if err != nil {
+			return nil, cmp.Or(refused, err)
+		}
+		c, err := g.attach(ctx, h, r)
+		switch k := status.Of(err); {
+		case err == nil || ctx.Err() != nil:
+			return c, err
+		case k == status.Unavailable || k == status.Timeout:
+		case encrypted && k != status.Held && !g.meta.ForTenant(): // the role attach cannot see which hosts have a key
+			refused = cmp.Or(refused, err)
+		default:
 			return nil, err
 		}
-		c, err := g.attach(ctx, h, &pb.AttachVolumeRequest{Volume: g.volume, Client: g.client})
-		if k := status.Of(err); err == nil || ctx.Err() != nil || k != status.Unavailable && k != status.Timeout {
-			return c, err
-		}
 		g.tried = append(g.tried, h.Name)
+		_ = linux.Sleep(ctx, redialEvery) // a tenant user may get the same host again; choose notices the end of ctx
 	}
 }
 
 // free detaches a volume from its host, if it is not in use there.
 func (g *gateways) free(ctx context.Context, v *pb.Volume, force bool) error {
 	if v.Client != "" && !force {
-		if !sameMachine(v.Client, g.client) {
+		if !sameMachine(v.Client, g.client) && (g.node == "" || publishedTo(v) != g.node) {
 			return status.Errorf(status.Held, "volume %s is attached by %s: run `cairn device detach %s` there, or take it over with --force", v.Name, v.Client, v.Name)
 		}
 		if err := g.awaitGone(ctx, v); err != nil {
@@ -94,6 +132,9 @@ func (g *gateways) free(ctx context.Context, v *pb.Volume, force bool) error {
 // next reconnects to the volume on its current host or, if that host is lost, on another one.
 func (g *gateways) next(ctx context.Context) (*client.Client, error) {
 	v, err := g.meta.Volume(ctx, g.volume)
+	if status.Of(err) == status.Permission && g.node != "" { // a new credential may be on its way
+		return nil, errors.Join(err, linux.Sleep(ctx, refusedWait))
+	}
 	if k := status.Of(err); k == status.NotFound || k == status.Permission {
 		return nil, final{err}
 	}
@@ -102,6 +143,11 @@ func (g *gateways) next(ctx context.Context) (*client.Client, error) {
 	}
 	if v.HolderHost == "" || v.Client != g.client {
 		return nil, final{status.Errorf(status.Fenced, "volume %s was taken over: it is attached for another client, or detached", v.Name)}
+	}
+	if m := g.move.Swap(nil); m != nil {
+		c, err := g.attach(ctx, m.to, &pb.AttachVolumeRequest{Volume: g.volume, Client: g.client, AfterEpoch: v.Epoch})
+		m.done <- err
+		return c, err
 	}
 	holder, err := g.meta.Host(ctx, v.HolderHost)
 	if err != nil {
@@ -182,15 +228,18 @@ func (g *gateways) answers(ctx context.Context, h *pb.Host) bool {
 	return k != status.Unavailable && k != status.Timeout
 }
 
+func (g *gateways) answersSoon(ctx context.Context, h *pb.Host) bool {
+	ctx, cancel := context.WithTimeout(ctx, aliveWait)
+	defer cancel()
+	return g.answers(ctx, h)
+}
+
 // attach makes a host serve the volume, and opens it there.
 func (g *gateways) attach(ctx context.Context, h *pb.Host, r *pb.AttachVolumeRequest) (*client.Client, error) {
-	actx, cancel := context.WithTimeout(ctx, aliveWait)
-	lives := g.answers(actx, h)
-	cancel()
-	if !lives {
+	if !g.answersSoon(ctx, h) {
 		return nil, status.Errorf(status.Unavailable, "host %s does not respond", h.Name)
 	}
-	actx, cancel = context.WithTimeout(ctx, attachWait<<g.slow)
+	actx, cancel := context.WithTimeout(ctx, attachWait<<g.slow)
 	defer cancel()
 	if _, err := metaclient.CallHost(actx, g.meta, h, pb.HostControlClient.AttachVolume, r); err != nil {
 		if actx.Err() != nil || status.Of(err) == status.Timeout {
@@ -218,7 +267,7 @@ func (g *gateways) open(ctx context.Context, h *pb.Host) (*client.Client, error)
 	return c, err
 }
 
-// choose picks the best host that has not been tried, preferring one with an in-sync replica.
+// choose picks the nearest host that has not been tried.
 func (g *gateways) choose(ctx context.Context, v *pb.Volume) (*pb.Host, error) {
 	if g.meta.ForTenant() {
 		return g.assignedHost(ctx, v)
@@ -227,18 +276,13 @@ func (g *gateways) choose(ctx context.Context, v *pb.Volume) (*pb.Host, error) {
 	if err != nil {
 		return nil, err
 	}
-	hosts = slices.DeleteFunc(slices.Clone(hosts), func(h *pb.HostState) bool {
-		return !h.Up || state.TakesNothing(h.Host) || h.Host.Name == v.HolderHost || slices.Contains(g.tried, h.Host.Name)
-	})
-	if len(hosts) == 0 {
+	h := g.locator.locate(ctx, hosts).nearest(slices.DeleteFunc(slices.Clone(hosts), func(h *pb.HostState) bool {
+		return h.Host.Name == v.HolderHost || slices.Contains(g.tried, h.Host.Name)
+	}), v)
+	if h == nil {
 		return nil, status.Errorf(status.Unavailable, "no other host can serve volume %s: `cairn host ls` shows which are up", v.Name)
 	}
-	for _, m := range v.Members {
-		if i := slices.IndexFunc(hosts, func(h *pb.HostState) bool { return m.InSync && h.Host.Name == m.Host }); i >= 0 {
-			return hosts[i].Host, nil
-		}
-	}
-	return hosts[int(v.Id)%len(hosts)].Host, nil
+	return h.Host, nil
 }
 
 // assignedHost returns the host that the metadata service picks for a tenant's volume. Tenant users
@@ -263,15 +307,8 @@ func (g *gateways) snapshot(ctx context.Context) (*client.Client, error) {
 		return nil, err
 	}
 	v.HolderHost = ""
-	h, err := g.choose(ctx, v)
-	if err != nil {
-		g.tried = nil
-		return nil, err
-	}
-	c, err := g.attach(ctx, h, &pb.AttachVolumeRequest{Volume: g.volume})
-	if err != nil {
-		g.tried = append(g.tried, h.Name)
-	}
+	c, err := g.anyHost(ctx, v, &pb.AttachVolumeRequest{Volume: g.volume})
+	g.tried = nil
 	return c, err
 }
 

@@ -315,6 +315,32 @@ func (l *link) pause() (back func()) {
 	return func() { go l.reconnect(c) }
 }
 
+// connected reports whether requests are reaching a gateway.
+func (l *link) connected() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.c != nil
+}
+
+// redial replaces the current connection.
+func (l *link) redial(why error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.lose(why)
+}
+
+// cut is like end, but does not wait for the gateway.
+func (l *link) cut(why error) {
+	l.mu.Lock()
+	c := l.c
+	l.over = cmp.Or(l.over, why)
+	l.mu.Unlock()
+	if c != nil {
+		c.Cut(why)
+	}
+	l.end(why)
+}
+
 // end fails all current and future requests.
 func (l *link) end(why error) {
 	l.mu.Lock()

@@ -1,0 +1,114 @@
+package device
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/cairnstore/cairn/chaos/check"
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+func TestNearestGateway(t *testing.T) {
+	host := func(name, addr, zone string) *pb.HostState {
+		return &pb.HostState{Up: true, Host: &pb.Host{Name: name, ControlAddr: addr + ":7111", Labels: map[string]string{"zone": zone}}}
+	}
+	hosts := []*pb.HostState{host("far", "192.0.2.1", "b"), host("near", "192.0.2.2", "a"), host("replica", "192.0.2.3", "a"), host("here", "127.0.0.1", "a")}
+	v := &pb.Volume{Members: []*pb.Member{{Host: "far", InSync: true}, {Host: "near"}, {Host: "replica", InSync: true}}}
+	if got := (&locator{nodeZone: "a"}).locate(t.Context(), hosts[:3]).nearest(hosts[:3], v); got != hosts[2] {
+		t.Errorf("a node in zone a that is not a host gets %v", got)
+	}
+	at := (&locator{nodeZone: "b"}).locate(t.Context(), hosts) // the zone of its host counts
+	for _, want := range []string{"here", "replica", "near", "far", ""} {
+		got := at.nearest(hosts, v)
+		if got.GetHost().GetName() != want {
+			t.Fatalf("got %v, want %q", got, want)
+		}
+		if got != nil {
+			got.Host.Drained = true
+		}
+	}
+}
+
+// A node's volume is served by its own host whenever that is possible, and no move loses a write or
+// fails a request.
+func TestVolumeStaysWithLocalHost(t *testing.T) {
+	const v, local = "v", "host-2"
+	r := newRig(t, 3)
+	must(t, r.CreateVolume(t.Context(), v, 16<<20, 3), r.CreateVolume(t.Context(), "single", 16<<20, 1))
+	p := r.start(NodeConfig{Config: Config{Node: "a", Host: local, Dir: shortDir(t)}})
+	p.attach("single")
+	p.advance("single", 0)
+	p.detach("single")
+	if got, err := r.ShowVolume(t.Context(), "single"); err != nil || len(got.Members) != 1 || got.Members[0].Host != local {
+		t.Errorf("the only replica is on %+v: %v", got.Members, err)
+	}
+	r.cairn("volume", "rm", "single", "--now")
+
+	l := check.NewLoad(check.Config{Dial: check.NBD(p.attach(v).Uri, nil), Seed: 3, Blocks: 256, Conns: 1, Depth: 4, Log: t.Logf})
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	ran := make(chan error, 1)
+	go func() { ran <- l.Run(ctx) }()
+	ops := func() (sum int) {
+		for _, k := range l.Stats().Kinds {
+			sum += k.Count
+		}
+		return sum
+	}
+	served := func(when string, locally bool) {
+		t.Helper()
+		from := l.History().NowNs()
+		r.await("the gateway "+when, func() bool { d := p.look(v); return d.GetState() == "connected" && (d.Host == local) == locally })
+		want := ops() + 200
+		r.await("requests "+when, func() bool { return ops() >= want })
+		t.Logf("%s: longest request %v", when, l.History().Longest(from, l.History().NowNs()).Round(time.Millisecond))
+	}
+	served("at first", true)
+	must(t, r.Hold(local), r.Kill(local))
+	served("after a crash", false)
+	must(t, r.Release(local))
+	served("after the restart", true)
+	must(t, r.WaitInSync(t.Context(), v))
+	r.cairn("host", "maintenance", local, "--for", "1h")
+	served("in maintenance", false)
+	r.cairn("host", "resume", local)
+	served("after the maintenance", true)
+	stop()
+	must(t, <-ran)
+	for _, k := range l.Stats().Kinds {
+		if k.Unknown+k.Refused > 0 {
+			t.Errorf("%s: %d cut off, %d refused", k.Kind, k.Unknown, k.Refused)
+		}
+	}
+	_, err := l.ReadAll(t.Context())
+	must(t, err, check.Linearizable(t.Context(), l.History()))
+}
+
+// A service dies together with its gateway. First it restarts, and later another node takes over.
+func TestServiceAndGatewayDieTogether(t *testing.T) {
+	const v = "v"
+	r := newRig(t, 3)
+	must(t, r.CreateVolume(t.Context(), v, 16<<20, 3))
+	a := r.start(NodeConfig{Config: Config{Node: "a", Host: "host-1", Dir: shortDir(t)}})
+	a.attach(v)
+	a.advance(v, 0)
+	a.stop()
+	must(t, r.Hold("host-1"), r.Kill("host-1"))
+	a = r.node("a", a.dir)
+	a.advance(v, 1)
+	must(t, r.Release("host-1"), r.WaitInSync(t.Context(), v))
+
+	gateway := a.look(v).GetHost()
+	a.stop()
+	must(t, r.Hold(gateway), r.Kill(gateway))
+	begun := time.Now()
+	r.cairn("volume", "detach", v, "--force")
+	b := r.node("b", shortDir(t))
+	b.attach(v)
+	b.advance(v, 2)
+	t.Logf("the next node has written after %v", time.Since(begun).Round(time.Millisecond))
+	a = r.node("a", a.dir)
+	r.await("the old node to notice", func() bool { return a.look(v).GetState() == "lost" })
+	b.advance(v, 3)
+}
