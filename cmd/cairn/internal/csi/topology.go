@@ -5,6 +5,8 @@ package csi
 import (
 	"cmp"
 	"context"
+	"errors"
+	"regexp"
 	"slices"
 	"time"
 
@@ -28,25 +30,68 @@ func nodeIDSuffix(cluster string) string { return "@" + cluster[:min(maxTopology
 // maxTopology is the maximum length of a Kubernetes label value.
 const maxTopology = 63
 
-// NodeGetInfo implements csi.NodeServer.
+// NodeGetInfo implements csi.NodeServer. It waits for the device service and the cluster, because the
+// pods of a node start in any order, and kubelet delays a driver whose registration has failed.
 func (d *driver) NodeGetInfo(ctx context.Context, _ *csi.NodeGetInfoRequest) (*csi.NodeGetInfoResponse, error) {
-	var cluster string
-	err := d.withDeviceService(ctx, func(c *device.Client) error {
-		for {
-			rep, err := c.ListDevices(ctx, &pb.ListDevicesRequest{})
-			if cluster = rep.GetCluster(); cluster != "" || err != nil {
-				return device.Answer(rep, err)
-			}
-			if linux.Sleep(ctx, 10*time.Millisecond) != nil {
-				return status.Errorf(status.Unavailable, "no metadata node is reachable from this machine")
-			}
+	var why error
+	for {
+		segments, err := d.segments(ctx, serviceAccountDir)
+		if err == nil {
+			return &csi.NodeGetInfoResponse{NodeId: d.cfg.Node + nodeIDSuffix(segments[topologyKey]), MaxVolumesPerNode: maxVolumes,
+				AccessibleTopology: &csi.Topology{Segments: segments}}, nil
 		}
-	})
-	if err != nil {
+		if why == nil || ctx.Err() == nil && err.Error() != why.Error() {
+			d.cfg.Log.Info("cannot register this node yet", "why", err)
+			why = err
+		}
+		if linux.Sleep(ctx, registerEvery) != nil {
+			return nil, why
+		}
+	}
+}
+
+// registerEvery is the retry interval of NodeGetInfo.
+const registerEvery = 500 * time.Millisecond
+
+// segments returns this node's topology.
+func (d *driver) segments(ctx context.Context, account string) (map[string]string, error) {
+	labels, err := nodeLabels(ctx, account, d.cfg.Node)
+	if errors.Is(err, errNoAccess) {
+		d.cfg.Log.Warn("the topology has no host and no zone", "why", err)
+	} else if err != nil {
 		return nil, err
 	}
-	return &csi.NodeGetInfoResponse{NodeId: d.cfg.Node + nodeIDSuffix(cluster), MaxVolumesPerNode: maxVolumes,
-		AccessibleTopology: &csi.Topology{Segments: map[string]string{topologyKey: cluster}}}, nil
+	segments := map[string]string{}
+	err = d.withDeviceService(ctx, func(c *device.Client) error {
+		rep, err := c.ListDevices(ctx, &pb.ListDevicesRequest{})
+		if err := device.Answer(rep, err); err != nil {
+			return err
+		}
+		if segments[topologyKey] = rep.Cluster; rep.Cluster == "" {
+			return status.Errorf(status.Unavailable, "no metadata node is reachable from this machine")
+		}
+		if labels == nil {
+			return nil
+		}
+		at, err := c.Locate(ctx, &pb.LocateRequest{Zone: labels[kubernetesZone]})
+		if gstatus.Code(err) == codes.Unimplemented { // the device service of an older version
+			return nil
+		}
+		segments[hostKey], segments[zoneKey] = labelValue(labels[hostKey], at.GetHost()), labelValue(labels[zoneKey], at.GetZone())
+		return device.Answer(at, err)
+	})
+	return segments, err
+}
+
+var validLabel = regexp.MustCompile(`^[A-Za-z0-9]([-_.A-Za-z0-9]{0,61}[A-Za-z0-9])?$`)
+
+// labelValue returns the value to report for a topology key. A label that the node already has must
+// keep its value, or kubelet refuses to register the driver.
+func labelValue(current, actual string) string {
+	if !validLabel.MatchString(actual) {
+		actual = "none"
+	}
+	return cmp.Or(current, actual)
 }
 
 // cluster returns the cluster's ID, which is part of the ID of every node that can reach it.
@@ -71,8 +116,15 @@ func (d *driver) cluster(ctx context.Context) (string, error) {
 	return id, nil
 }
 
-// topologyKey is the node label whose value is the ID of the cluster that the node can reach.
-const topologyKey = "topology." + Name + "/cluster"
+// The topology keys, which kubelet copies into the node's labels. Host and zone only let users steer
+// pods: the device service chooses gateways without them, and they never restrict a volume.
+const (
+	topologyKey = "topology." + Name + "/cluster" // the cluster that the node can reach
+	hostKey     = "topology." + Name + "/host"    // the host that runs on the node
+	zoneKey     = "topology." + Name + "/zone"
+
+	kubernetesZone = "topology.kubernetes.io/zone"
+)
 
 // accessible returns the topology in which volumes can be used: every node that can reach the
 // cluster.
@@ -82,7 +134,7 @@ func (d *driver) accessible(ctx context.Context, want *csi.TopologyRequirement) 
 		return nil, err
 	}
 	for _, t := range append(slices.Clone(want.GetRequisite()), want.GetPreferred()...) {
-		if t.GetSegments()[topologyKey] == id {
+		if at, named := t.GetSegments()[topologyKey]; at == id || !named { // a class's allowedTopologies may name only hosts or zones
 			return []*csi.Topology{{Segments: map[string]string{topologyKey: id}}}, nil
 		}
 	}
