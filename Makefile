@@ -25,7 +25,7 @@ FUZZ_SECONDS ?= 10
 CHAOS_SECONDS ?= 600
 
 .PHONY: build run install console packages kubernetes release lint check test test-tools test-cli test-cluster test-network test-timed test-idle test-cores \
-  test-cores-full test-unit test-console test-long test-race test-packages deps proto proto-check api-check api-release demo bench chaos fuzz clean
+  test-cores-full test-unit test-console test-long test-race test-packages test-kubernetes deps proto proto-check api-check api-release demo bench chaos fuzz clean
 
 # The commit, for builds in which Go records none; empty without git.
 COMMIT = $(shell c=$$(git rev-parse --short=12 HEAD 2>/dev/null) && { git diff --quiet HEAD || c="$$c, changed"; echo "$$c"; })
@@ -274,6 +274,25 @@ $(CLOUD_INIT): | deps
 	mmdebstrap --quiet --variant=essential --include=cloud-init,netplan.io,openssh-client --dpkgopt=force-unsafe-io "$$VERSION_CODENAME" $@.new "$$from"
 	mv $@.new $@
 
+# Kubernetes, etcd and Helm, which Debian 12 lacks or has too old.
+KUBE_PROGRAMS := .cache/kube-programs
+$(KUBE_PROGRAMS):
+	@command -v micromamba >/dev/null || { echo "the Kubernetes test needs micromamba, to fetch its programs from conda-forge:" \
+	  "install it (https://mamba.readthedocs.io) and run make again" >&2; exit 1; }
+	rm -rf $@.new
+	micromamba create --quiet --yes --prefix $(CURDIR)/$@.new --override-channels --channel conda-forge \
+	  kubernetes-server=1.34 kubernetes-node=1.34 kubernetes-client=1.34 etcd kubernetes-helm
+	mv $@.new $@
+
+# The container runtime of the Kubernetes nodes. It is only unpacked, since only they run it.
+# crun needs libyajl2, which comes with libvirt.
+KUBE_CONTAINERD := .cache/containerd
+$(KUBE_CONTAINERD): | deps
+	rm -rf $@.new; mkdir -p $@.new/deb; cd $@.new/deb; \
+	apt-get -qq -o APT::Sandbox::User=root download containerd crun containernetworking-plugins; \
+	for d in *.deb; do dpkg-deb -x $$d ..; done; rm -r ../deb
+	mv $@.new $@
+
 # The package of the last release, built from the git history by that release's own Makefile.
 RELEASED := .cache/package-978e5665
 .cache/package-%: | $(NFPM)
@@ -288,16 +307,25 @@ test-packages: $(DEBIAN) $(RELEASED)
 	CAIRN_TEST_LONG=1 CAIRN_DEBIAN=$(CURDIR)/$(DEBIAN) CAIRN_PACKAGES=$(CURDIR)/dist CAIRN_PACKAGES_RELEASED=$(CURDIR)/$(RELEASED) \
 	  $(TEST) -v -artifacts -outputdir $(CURDIR)/.cache -timeout 1h -run '$(value LONG)' ./cmd/packaging
 
+# Tests the CSI driver, its image and its chart in a Kubernetes cluster. SCENARIO=PATTERN runs only the
+# matching scenarios.
+test-kubernetes: deps kubernetes kube-images $(KUBE_PROGRAMS) $(KUBE_CONTAINERD)
+	CAIRN_TEST_LONG=1 CAIRN_KUBE_PROGRAMS=$(CURDIR)/$(KUBE_PROGRAMS) CAIRN_KUBE_CONTAINERD=$(CURDIR)/$(KUBE_CONTAINERD) \
+	  CAIRN_KUBE_IMAGES=$(CURDIR)/$(KUBE_IMAGES) CAIRN_KUBE_CHART=$(CURDIR)/$(KUBERNETES) \
+	  $(TEST) -v -artifacts -outputdir $(CURDIR)/.cache -timeout 6h -run 'TestLongKubernetes/$(value SCENARIO)' ./chaos/kube
+
 # The tests named TestLong…, the package tests, the cores' tests in full, and all unit tests under the
 # race detector.
 # LONG=PATTERN runs only the matching long tests.
 PACKAGE_TESTS = $(shell grep -ho '^func Test[A-Za-z]*' cmd/packaging/*_test.go | cut -c 6- | grep -E '$(value LONG)')
-test-long: test-tools $(if $(PACKAGE_TESTS),test-packages) $(if $(LONG),,test-cores-full test-race) $(VERSITYGW) $(CINDER) $(CLOUD_INIT) $(QEMU_NEW)
+KUBERNETES_TESTS = $(shell grep -E '$(value LONG)' <<<TestLongKubernetes)
+test-long: test-tools $(if $(PACKAGE_TESTS),test-packages) $(if $(KUBERNETES_TESTS),test-kubernetes) \
+  $(if $(LONG),,test-cores-full test-race) $(VERSITYGW) $(CINDER) $(CLOUD_INIT) $(QEMU_NEW)
 	CAIRN_TEST_LONG=1 $(TEST) -run TestLongEnsureWithoutVirtio ./chaos/guest # fetches its kernel
 	$(ISOLATED) CAIRN_TEST_LONG=1 CAIRN_QEMU_NEW=$(CURDIR)/$(QEMU_NEW)/usr/bin/qemu-system-x86_64 \
 	  CAIRN_CLOUD_INIT=$(CURDIR)/$(CLOUD_INIT) CAIRN_VERSITYGW=$(CURDIR)/$(VERSITYGW) CAIRN_CINDER=$(CURDIR)/$(CINDER)/usr/lib/python3/dist-packages \
 	  $(TEST) -p 1 -timeout 6h -run '$(or $(value LONG),^TestLong)' \
-	  $$(git grep -l '^func TestLong' -- '*_test.go' ':!cmd/packaging' | xargs -n 1 dirname | sort -u | sed 's,^,./,')
+	  $$(git grep -l '^func TestLong' -- '*_test.go' ':!cmd/packaging' ':!chaos/kube' | xargs -n 1 dirname | sort -u | sed 's,^,./,')
 
 # Each entry is command-or-file:package. apt is not run if all are present.
 NEEDS := cbc:coinor-cbc qemu-system-x86_64:qemu-system-x86 qemu-nbd:qemu-utils nbdkit:nbdkit nbdinfo:libnbd-bin nbdsh:python3-libnbd \
