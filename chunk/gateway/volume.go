@@ -465,6 +465,9 @@ func (v *Volume) close() {
 // ID returns the volume's id.
 func (v *Volume) ID() ids.VolumeID { return v.id }
 
+// Epoch returns the writer epoch of this attachment.
+func (v *Volume) Epoch() ids.Epoch { return v.epoch }
+
 // WaitServing waits until the volume is serving. If the volume ends or ctx expires first, the error
 // explains what it was waiting for.
 func (v *Volume) WaitServing(ctx context.Context) error {

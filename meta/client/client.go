@@ -61,6 +61,8 @@ type Config struct {
 	// its requests, also those to hosts, have that task's rights, and fail with Fenced once the
 	// attempt has ended.
 	Task *pb.TaskAttempt
+	// DialOptions are added to the connections to metadata nodes and hosts, for example to trace calls.
+	DialOptions []grpc.DialOption
 }
 
 // Client is a client of the metadata service. It is safe for concurrent use and runs no goroutines
@@ -116,7 +118,7 @@ func (c *Client) conn(addr string) (*grpc.ClientConn, error) {
 	if c.cfg.TLS != nil {
 		creds = credentials.NewTLS(c.cfg.TLS)
 	}
-	conn, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(creds), grpc.WithContextDialer(c.dial),
+	conn, err := c.newConn(addr, grpc.WithTransportCredentials(creds), grpc.WithContextDialer(c.dial),
 		grpc.WithConnectParams(grpc.ConnectParams{MinConnectTimeout: time.Second,
 			Backoff: backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second}}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 3 * time.Second}),
@@ -126,6 +128,10 @@ func (c *Client) conn(addr string) (*grpc.ClientConn, error) {
 	}
 	c.conns[addr] = conn
 	return conn, nil
+}
+
+func (c *Client) newConn(addr string, options ...grpc.DialOption) (*grpc.ClientConn, error) {
+	return grpc.NewClient("passthrough:///"+addr, append(options, c.cfg.DialOptions...)...)
 }
 
 // dial connects to a daemon of the cluster.

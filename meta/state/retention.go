@@ -156,7 +156,7 @@ func (a *apply) leaveToClones(v *pb.Volume, l *pb.Layer) {
 	for n := uint64(l.Id); snapshot(v, name) != nil && snapshot(v, name) != l; name = fmt.Sprintf(form, n) {
 		n += 1 << 32
 	}
-	a.event("snapshot %s of %s deleted: its data stays as %s until its deleted clones are purged", l.Name, v.Name, name)
+	a.event("snapshot %s of %s deleted: its data stays as %s until its clones are purged", l.Name, v.Name, name)
 	l.Name, l.Owner = name, OwnerClone
 }
 

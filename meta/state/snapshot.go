@@ -100,10 +100,13 @@ func (a *apply) nameSnapshots(op *pb.NameSnapshots) (*pb.Result, error) {
 	if len(op.Cuts) == 0 || len(op.Cuts) > MaxIndices {
 		return nil, status.Errorf(status.Invalid, "cannot snapshot %d volumes at once: the limit is 1 to %d", len(op.Cuts), MaxIndices)
 	}
-	var owner string
+	var owner, description string
 	var holds []string
 	if FormatOf(a.kv) >= ownersFormat {
-		owner, holds = op.Owner, op.Holds
+		owner, holds, description = op.Owner, op.Holds, op.Description
+	}
+	if len(description) > MaxDescriptionBytes {
+		return nil, status.Errorf(status.Invalid, "the description of snapshot %s is too long: the limit is %d bytes", op.Name, MaxDescriptionBytes)
 	}
 	if err := cmp.Or(checkOwner(owner), checkHolds(holds)); err != nil {
 		return nil, err
@@ -129,7 +132,7 @@ func (a *apply) nameSnapshots(op *pb.NameSnapshots) (*pb.Result, error) {
 		if err := a.checkShare(v, OwnerOf(&pb.Layer{Name: op.Name, Owner: owner}), len(v.Layers)); err != nil {
 			return nil, err
 		}
-		l.Owner, l.Holds = owner, slices.Clone(holds)
+		l.Owner, l.Holds, l.Description = owner, slices.Clone(holds), description
 		closeLayer(v, l, pb.LayerState_LAYER_STATE_SNAPSHOT)
 		l.Name, l.CreatedUnixNs, l.SizeBytes = op.Name, a.now, c.SizeBytes
 		l.OverCut = FormatOf(a.kv) >= 6 && (v.ShrunkFrom > 0 || v.SizeBytes > c.SizeBytes) // the shrink may have just been undone
@@ -183,7 +186,8 @@ func (a *apply) deleteSnapshot(op *pb.DeleteSnapshot) (*pb.Result, error) {
 		return nil, err
 	}
 	names := a.clonesOf(v, l)
-	if len(names) > 0 && (OwnerOf(l) == OwnerClone || !a.onlyKeptClones(v, l)) { // the former is left to its clones already
+	leave := op.AfterClones && FormatOf(a.kv) >= afterClonesFormat
+	if len(names) > 0 && (OwnerOf(l) == OwnerClone || !leave && !a.onlyKeptClones(v, l)) { // the former is left to its clones already
 		return nil, status.Errorf(status.Held, "snapshot %s of volume %s has clones that read from it: %s: flatten or remove them first", op.Name, v.Name, listed(names))
 	}
 	if err := CheckNotHeld(v, l); err != nil {

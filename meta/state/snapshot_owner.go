@@ -141,7 +141,7 @@ func (a *apply) dropSnapshot(v *pb.Volume, l *pb.Layer) {
 	if OwnerKind(l.Owner) != OwnerPolicy { // as in nameSnapshots
 		a.event("snapshot %s of %s deleted", l.Name, v.Name)
 	}
-	l.State, l.Name, l.Owner = pb.LayerState_LAYER_STATE_DELETED, "", ""
+	l.State, l.Name, l.Owner, l.Description = pb.LayerState_LAYER_STATE_DELETED, "", "", ""
 	l.MayStay = a.layersMayStay(v)
 	reap(v)
 }

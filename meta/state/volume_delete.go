@@ -80,7 +80,11 @@ func (a *apply) deleteVolume(op *pb.DeleteVolume) (*pb.Result, error) {
 		return nil, err
 	}
 	purgeable := a.purgeableClones(v)
-	if err := a.checkNoClones(v); err != nil && purgeable == nil && !a.onlyKeptClones(v, nil) {
+	if op.AfterClones && FormatOf(a.kv) >= afterClonesFormat {
+		if err := a.checkUnneeded(v); err != nil {
+			return nil, err
+		}
+	} else if err := a.checkNoClones(v); err != nil && purgeable == nil && !a.onlyKeptClones(v, nil) {
 		return nil, err
 	}
 	keep, err := keepNs(op.KeepSeconds)
@@ -160,6 +164,9 @@ func (a *apply) undeleteVolume(op *pb.UndeleteVolume) (*pb.Result, error) {
 	}
 	a.kv.Delete(key(tDue, uint64(v.PurgeUnixNs), v.Id))
 	v.Name, v.DeletedUnixNs, v.PurgeUnixNs, v.Prolonged = name, 0, 0, false
+	if FormatOf(a.kv) >= afterClonesFormat {
+		delete(v.Tags, AbandonedTag)
+	}
 	if v.ShrunkFrom > 0 && FormatOf(a.kv) >= resumeShrinkFormat { // housekeeping drops this deadline of a deleted volume
 		a.kv.Set(key(tDue, uint64(v.UndoUnixNs), v.Id), []byte{})
 	}

@@ -30,6 +30,9 @@ func checkTags(tags map[string]string) error {
 	return nil
 }
 
+// CheckQos refuses limits and reservations that no volume can have.
+func CheckQos(q *pb.Qos) error { return checkQos(q) }
+
 func checkQos(q *pb.Qos) error {
 	switch {
 	case q == nil:
@@ -46,6 +49,9 @@ func checkQos(q *pb.Qos) error {
 func (a *apply) updateVolume(op *pb.UpdateVolume) (*pb.Result, error) {
 	v, err := a.find(op.Volume)
 	if err != nil {
+		return nil, err
+	}
+	if err := a.checkIfTags(v, op.IfTags); err != nil {
 		return nil, err
 	}
 	tags := map[string]string{}

@@ -42,8 +42,13 @@ func (s VolumeService) Flatten(ctx context.Context, name string, dropSnapshots b
 	if err := s.Snapshots().ClearForFlatten(ctx, v, dropSnapshots); err != nil {
 		return err
 	}
-	return s.Tasks().Run(ctx, TaskSpec{Kind: state.FlattenKind, Arguments: flattenArgs{v.Id}, Summary: "flatten volume " + v.Name,
-		Scope: &pb.TaskScope{WriteVolumes: []uint64{v.Id}}, Join: true}, nil)
+	return s.Tasks().Run(ctx, FlattenTask(v), nil)
+}
+
+// FlattenTask describes the task that flattens a clone.
+func FlattenTask(v *pb.Volume) TaskSpec {
+	return TaskSpec{Kind: state.FlattenKind, Arguments: flattenArgs{v.Id}, Summary: "flatten volume " + v.Name,
+		Scope: &pb.TaskScope{WriteVolumes: []uint64{v.Id}}, Join: true}
 }
 
 // flattenArgs are the arguments of a flatten task.
@@ -80,17 +85,14 @@ func (s VolumeService) flatten(ctx context.Context, name string) error {
 	})
 }
 
-// FlattenClones flattens the clones of one layer of v, or of all its layers if layer is 0.
+// FlattenClones flattens the clones of one layer of v in this process, for clusters that have no tasks.
 func (s VolumeService) FlattenClones(ctx context.Context, v *pb.Volume, layer uint32) error {
-	if len(v.Layers) == 0 {
-		return nil
-	}
 	clones, err := s.Snapshots().Clones(ctx)
 	if err != nil {
 		return err
 	}
 	for k, names := range clones {
-		if k.Volume != v.Id || layer != 0 && k.Layer != layer {
+		if k.Volume != v.Id || k.Layer != layer {
 			continue
 		}
 		for _, name := range names {

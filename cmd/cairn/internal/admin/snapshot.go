@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	metaclient "github.com/cairnstore/cairn/meta/client"
@@ -71,9 +72,18 @@ func (s SnapshotService) Create(ctx context.Context, name string, volumes []stri
 // and then names all cuts in one metadata command. Before state version 7 the owner is not recorded,
 // and holds are refused.
 func (s SnapshotService) CreateOwned(ctx context.Context, name string, volumes []string, owner string, holds ...string) (*Taken, error) {
-	name = cmp.Or(name, defaultSnapshotName())
+	return s.create(ctx, volumes, &pb.NameSnapshots{Name: cmp.Or(name, defaultSnapshotName()), Owner: owner, Holds: holds})
+}
+
+// CreateDescribed is like Create, and records what the caller's own users call the snapshot.
+func (s SnapshotService) CreateDescribed(ctx context.Context, name, description string, volumes []string) error {
+	_, err := s.create(ctx, volumes, &pb.NameSnapshots{Name: name, Description: description})
+	return err
+}
+
+func (s SnapshotService) create(ctx context.Context, volumes []string, op *pb.NameSnapshots) (*Taken, error) {
 	return retrySnapshot(ctx, func() (*Taken, error) {
-		return s.take(ctx, groupSnapshot{volumes: volumes, op: &pb.NameSnapshots{Name: name, Owner: owner, Holds: holds},
+		return s.take(ctx, groupSnapshot{volumes: volumes, op: proto.CloneOf(op),
 			commit: func(op *pb.NameSnapshots, _ []string) error {
 				return s.Do(ctx, &pb.Command{Op: &pb.Command_NameSnapshots{NameSnapshots: op}})
 			}})
@@ -408,6 +418,8 @@ type Snapshot struct {
 	Clones    []string `json:"clones"`
 	Owner     string   `json:"owner,omitempty"` // the part of cairn that took it and will delete it; empty for a user's
 	Holds     []string `json:"holds,omitempty"` // who keeps it from being deleted
+
+	Description string `json:"description,omitempty"` // for a Kubernetes VolumeSnapshot: NAMESPACE/NAME
 }
 
 // SnapshotsOf returns the snapshots of v. clones is the result of SnapshotService.Clones.
@@ -422,7 +434,7 @@ func SnapshotsOf(v *pb.Volume, clones map[SnapshotKey][]string) []Snapshot {
 			continue
 		}
 		w := Snapshot{Volume: v.Name, Name: l.Name, Layer: l.Id, SizeBytes: l.SizeBytes, Created: units.Time(l.CreatedUnixNs), Clones: []string{},
-			Owner: state.OwnerOf(l), Holds: l.Holds}
+			Owner: state.OwnerOf(l), Holds: l.Holds, Description: l.Description}
 		for p := l; p.HasParent && w.Parent == ""; {
 			p = byID[p.Parent]
 			w.Parent = p.Name

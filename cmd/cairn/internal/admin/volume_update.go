@@ -22,6 +22,9 @@ type QoSChange struct {
 // IsZero reports whether c changes nothing.
 func (c QoSChange) IsZero() bool { return c == QoSChange{} }
 
+// Check refuses a change that would give v invalid settings.
+func (c QoSChange) Check(v *pb.Volume) error { return state.CheckQos(c.applyTo(state.OwnQos(v))) }
+
 // applyTo returns current with the changes applied, or nil if c changes nothing.
 func (c QoSChange) applyTo(current *pb.Qos) *pb.Qos {
 	if c.IsZero() {
@@ -56,6 +59,9 @@ type UpdateVolume struct {
 	SetTags    map[string]string
 	RemoveTags []string
 	QoS        QoSChange
+	// IfTags are the values that tags must have, "" if absent; otherwise the tags, tenant and QoS stay as
+	// they are, and the error is status.Conflict. It is ignored before state version 7.
+	IfTags map[string]string
 
 	WarnMissingTags bool // report each of RemoveTags that the volume does not have
 }
@@ -79,7 +85,7 @@ func (s VolumeService) Update(ctx context.Context, r UpdateVolume) error {
 			return err
 		}
 	}
-	op := &pb.UpdateVolume{Volume: r.Name, SetTags: r.SetTags, RemoveTags: r.RemoveTags, Tenant: r.Tenant}
+	op := &pb.UpdateVolume{Volume: r.Name, SetTags: r.SetTags, RemoveTags: r.RemoveTags, Tenant: r.Tenant, IfTags: r.IfTags}
 	if !r.QoS.IsZero() {
 		v, err := s.Meta.Volume(ctx, r.Name)
 		if err != nil {

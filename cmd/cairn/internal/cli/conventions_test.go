@@ -30,10 +30,10 @@ var withoutJSON = map[string][]string{
 		"volume trust", "volume undo-shrink",
 	},
 	"they run until they are stopped, and log to standard error": {
-		"csi", "device keep", "device serve", "guard run", "host run", "libvirt watch", "meta run", "net lab up", "net run", "up", "vm display",
+		"device keep", "device serve", "guard run", "host run", "libvirt watch", "meta run", "net lab up", "net run", "up", "vm display",
 	},
 	"they pass on the output of a guest or another program":      {"net lab exec", "vm console", "vm exec", "vm logs"},
-	"they print a document whose format another program defines": {"libvirt hook", "vm xml", "volume xml"},
+	"they print a document whose format another program defines": {"csi pv", "csi undelete", "libvirt hook", "vm xml", "volume xml"},
 	"it is a narrated tour for people":                           {"demo"},
 }
 

@@ -23,6 +23,7 @@ import (
 	gstatus "google.golang.org/grpc/status"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -35,6 +36,7 @@ type Config struct {
 	Cluster  *admin.Session // session of the controller service; nil: no controller service
 	Node     string         // this machine's Kubernetes node name; "": no node service
 	Device   string         // directory of this machine's device service
+	Keep     time.Duration  // how long a deleted volume can be undeleted, unless its StorageClass says otherwise
 	Log      *slog.Logger
 }
 
@@ -50,9 +52,16 @@ type driver struct {
 
 	running sync.Map // the node's operations: volume id to *operation
 
+	limits cloneLimits
+	dirty  chan struct{} // asks for a sweep
+
 	mu   sync.Mutex // guards the fields below
 	busy map[string]bool
 	id   string // the cluster's ID; "": not fetched yet
+}
+
+func newDriver(cfg Config) *driver {
+	return &driver{cfg: cfg, s: cfg.Cluster, limits: defaultCloneLimits, dirty: make(chan struct{}, 1), busy: map[string]bool{}}
 }
 
 // Run serves until ctx ends.
@@ -68,13 +77,18 @@ func Run(ctx context.Context, cfg Config, ready func()) error {
 	if err != nil {
 		return status.Errorf(status.IO, "cannot listen on %s: %w", path, err)
 	}
-	d := &driver{cfg: cfg, s: cfg.Cluster, busy: map[string]bool{}}
+	d := newDriver(cfg)
 	srv := grpc.NewServer(grpc.UnaryInterceptor(d.unary), grpc.StreamInterceptor(d.stream))
 	csi.RegisterIdentityServer(srv, d)
 	if d.s != nil {
 		csi.RegisterControllerServer(srv, d)
 		csi.RegisterGroupControllerServer(srv, d)
 		csi.RegisterSnapshotMetadataServer(srv, d)
+		sweeping, stop := context.WithCancel(ctx)
+		var sweeper sync.WaitGroup
+		sweeper.Go(func() { d.keepSweeping(sweeping) })
+		defer sweeper.Wait()
+		defer stop()
 	}
 	if cfg.Node != "" {
 		csi.RegisterNodeServer(srv, d)
@@ -116,15 +130,16 @@ var codeOf = map[status.Kind]codes.Code{
 	status.Unknown: codes.Unavailable, status.Shutdown: codes.Unavailable, status.Timeout: codes.DeadlineExceeded,
 }
 
+// toGRPCError gives an error its code. Kubernetes shows the message in events.
 func toGRPCError(err error) error {
-	if _, is := gstatus.FromError(err); is && status.Of(err) == status.Internal {
-		return err // it already has a gRPC code
+	if _, is := err.(interface{ GRPCStatus() *gstatus.Status }); is {
+		return err
 	}
 	code, ok := codeOf[status.Of(err)]
 	if !ok {
 		code = codes.Internal
 	}
-	return gstatus.Error(code, err.Error())
+	return gstatus.Error(code, status.Plain(err))
 }
 
 // tryLock admits one call at a time for each name, and returns Aborted for any other.
@@ -140,6 +155,15 @@ func (d *driver) tryLock(name string) (leave func(), err error) {
 		defer d.mu.Unlock()
 		delete(d.busy, name)
 	}, nil
+}
+
+// lock is like tryLock, but waits for its turn.
+func (d *driver) lock(ctx context.Context, name string) (leave func(), err error) {
+	for {
+		if leave, err = d.tryLock(name); err == nil || linux.Sleep(ctx, pollEvery) != nil {
+			return leave, err
+		}
+	}
 }
 
 // missing returns the error for a request that lacks a required field.

@@ -1,18 +1,19 @@
+// This file implements volume group snapshots. The snapshots of a group are taken at the same
+// instant and share one name, which the group's handle holds.
+
 package csi
 
 import (
 	"context"
 	"slices"
+	"strings"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc/codes"
 	gstatus "google.golang.org/grpc/status"
 
-	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/ids"
 )
-
-// This file implements volume group snapshots. The snapshots of a group are taken at the same
-// instant and share one name, which is the group's ID.
 
 // GroupControllerGetCapabilities implements csi.GroupControllerServer.
 func (d *driver) GroupControllerGetCapabilities(context.Context, *csi.GroupControllerGetCapabilitiesRequest) (*csi.GroupControllerGetCapabilitiesResponse, error) {
@@ -20,13 +21,36 @@ func (d *driver) GroupControllerGetCapabilities(context.Context, *csi.GroupContr
 		Rpc: &csi.GroupControllerServiceCapability_RPC{Type: csi.GroupControllerServiceCapability_RPC_CREATE_DELETE_GET_VOLUME_GROUP_SNAPSHOT}}}}}, nil
 }
 
-// group returns the group snapshot with an ID, or nil.
-func (d *driver) group(ctx context.Context, id string) (*csi.VolumeGroupSnapshot, error) {
-	all, err := d.snapshots(ctx, func(_ *pb.Volume, l *pb.Layer) bool { return l.Name == id })
-	if err != nil || len(all) == 0 {
+// group returns the snapshots of the group with a CSI ID, at least one. members are snapshot IDs that
+// must be of this group, but may have been deleted.
+func (d *driver) group(ctx context.Context, id string, members []string) ([]snapshot, error) {
+	if id == "" {
+		return nil, missing("group_snapshot_id")
+	}
+	name, cluster, _ := strings.Cut(id, ".")
+	own, err := d.clusterID(ctx)
+	if err != nil {
 		return nil, err
 	}
-	return &csi.VolumeGroupSnapshot{GroupSnapshotId: id, Snapshots: all, CreationTime: all[0].CreationTime, ReadyToUse: true}, nil
+	all, err := d.named(ctx, name)
+	switch {
+	case err != nil:
+		return nil, err
+	case strings.HasPrefix(name, groupPrefix) && cluster != "" && cluster != own:
+		return nil, otherCluster(id, own)
+	case !strings.HasPrefix(name, groupPrefix) || len(all) == 0:
+		return nil, gstatus.Errorf(codes.NotFound, "there is no group snapshot %s", id)
+	}
+	for _, member := range members {
+		if _, of := ids.ParseName(member); of != name {
+			return nil, gstatus.Errorf(codes.InvalidArgument, "snapshot %s does not belong to group %s", member, id)
+		}
+	}
+	return all, nil
+}
+
+func groupOf(members []*csi.Snapshot) *csi.VolumeGroupSnapshot {
+	return &csi.VolumeGroupSnapshot{GroupSnapshotId: members[0].GroupSnapshotId, Snapshots: members, CreationTime: members[0].CreationTime, ReadyToUse: true}
 }
 
 // CreateVolumeGroupSnapshot implements csi.GroupControllerServer.
@@ -37,78 +61,22 @@ func (d *driver) CreateVolumeGroupSnapshot(ctx context.Context, r *csi.CreateVol
 	if len(r.SourceVolumeIds) == 0 {
 		return nil, missing("source_volume_ids")
 	}
-	id := groupPrefix + hashed(r.Name)
-	leave, err := d.tryLock(id)
+	sources := slices.Compact(slices.Sorted(slices.Values(r.SourceVolumeIds)))
+	taken, err := d.takeOnce(ctx, groupPrefix+hashed(r.Name), describe(r.Parameters, "volumegroupsnapshot"), sources)
 	if err != nil {
 		return nil, err
 	}
-	defer leave()
-	var names []string
-	for _, v := range r.SourceVolumeIds {
-		v, err := d.volume(ctx, v)
-		if err != nil {
-			return nil, err
-		}
-		names = append(names, v.Name)
-	}
-	g, err := d.group(ctx, id)
-	if err != nil {
-		return nil, err
-	}
-	if g != nil && !matches(g, r.SourceVolumeIds) {
-		return nil, gstatus.Errorf(codes.AlreadyExists, "group snapshot %s already exists with different source volumes", r.Name)
-	}
-	if g == nil {
-		if _, err := d.s.Snapshots().Create(ctx, id, names); err != nil {
-			return nil, err
-		}
-		if g, err = d.group(ctx, id); err != nil {
-			return nil, err
-		}
-	}
-	return &csi.CreateVolumeGroupSnapshotResponse{GroupSnapshot: g}, nil
-}
-
-// matches reports whether a group consists of snapshots of exactly these volumes.
-func matches(g *csi.VolumeGroupSnapshot, volumes []string) bool {
-	var has []string
-	for _, s := range g.Snapshots {
-		has = append(has, s.SourceVolumeId)
-	}
-	want := slices.Clone(volumes)
-	slices.Sort(has)
-	slices.Sort(want)
-	return slices.Equal(has, slices.Compact(want))
-}
-
-// checkMembers returns an error if one of the snapshots does not belong to the group.
-func checkMembers(g *csi.VolumeGroupSnapshot, snapshots []string) error {
-	for _, id := range snapshots {
-		if !slices.ContainsFunc(g.Snapshots, func(s *csi.Snapshot) bool { return s.SnapshotId == id }) {
-			return gstatus.Errorf(codes.InvalidArgument, "snapshot %s does not belong to group %s", id, g.GroupSnapshotId)
-		}
-	}
-	return nil
+	return &csi.CreateVolumeGroupSnapshotResponse{GroupSnapshot: groupOf(taken)}, nil
 }
 
 // DeleteVolumeGroupSnapshot implements csi.GroupControllerServer.
 func (d *driver) DeleteVolumeGroupSnapshot(ctx context.Context, r *csi.DeleteVolumeGroupSnapshotRequest) (*csi.DeleteVolumeGroupSnapshotResponse, error) {
-	if r.GroupSnapshotId == "" {
-		return nil, missing("group_snapshot_id")
+	all, err := d.group(ctx, r.GroupSnapshotId, r.SnapshotIds)
+	if err != nil {
+		return &csi.DeleteVolumeGroupSnapshotResponse{}, unlessGone(err)
 	}
-	g, err := d.group(ctx, r.GroupSnapshotId)
-	if err != nil || g == nil {
-		return &csi.DeleteVolumeGroupSnapshotResponse{}, err
-	}
-	if err := checkMembers(g, r.SnapshotIds); err != nil {
-		return nil, err
-	}
-	for _, s := range g.Snapshots {
-		v, l, err := d.snapshot(ctx, s.SnapshotId)
-		if err == nil {
-			err = d.remove(ctx, v, l)
-		}
-		if err != nil && gstatus.Code(err) != codes.NotFound {
+	for _, s := range all {
+		if err := d.removeSnapshot(ctx, s); err != nil {
 			return nil, err
 		}
 	}
@@ -117,15 +85,16 @@ func (d *driver) DeleteVolumeGroupSnapshot(ctx context.Context, r *csi.DeleteVol
 
 // GetVolumeGroupSnapshot implements csi.GroupControllerServer.
 func (d *driver) GetVolumeGroupSnapshot(ctx context.Context, r *csi.GetVolumeGroupSnapshotRequest) (*csi.GetVolumeGroupSnapshotResponse, error) {
-	if r.GroupSnapshotId == "" {
-		return nil, missing("group_snapshot_id")
-	}
-	g, err := d.group(ctx, r.GroupSnapshotId)
+	all, err := d.group(ctx, r.GroupSnapshotId, r.SnapshotIds)
 	if err != nil {
 		return nil, err
 	}
-	if g == nil {
-		return nil, gstatus.Errorf(codes.NotFound, "there is no group snapshot %s", r.GroupSnapshotId)
+	var members []*csi.Snapshot
+	for _, s := range all {
+		if !strings.Contains(r.GroupSnapshotId, ".") && s.of.Tags[clusterTag] == "" { // a group with a bare handle has bare members
+			s.of.cluster = ""
+		}
+		members = append(members, s.view())
 	}
-	return &csi.GetVolumeGroupSnapshotResponse{GroupSnapshot: g}, checkMembers(g, r.SnapshotIds)
+	return &csi.GetVolumeGroupSnapshotResponse{GroupSnapshot: groupOf(members)}, nil
 }

@@ -30,7 +30,7 @@ type mutableParams struct {
 func parseMutable(only map[string]string, rest map[string]string) (c mutableParams, err error) {
 	c.values = map[string]uint64{}
 	for key := range only {
-		if !slices.Contains(mutableNames, key) {
+		if !slices.Contains(mutableNames, key) && !strings.HasPrefix(key, kubernetesPrefix) {
 			return c, gstatus.Errorf(codes.InvalidArgument, "%s is not a mutable parameter: valid ones are %s", key, strings.Join(mutableNames, ", "))
 		}
 	}
@@ -83,13 +83,15 @@ func (d *driver) ControllerModifyVolume(ctx context.Context, r *csi.ControllerMo
 	if err != nil {
 		return nil, err
 	}
-	if err := d.s.Volumes().Update(ctx, admin.UpdateVolume{Name: v.Name, QoS: c.qos()}); err != nil {
+	op := admin.UpdateVolume{Name: byID(v.Volume), QoS: c.qos()}
+	if c.replicas != v.Replicas || v.ReplicasWanted > 0 {
+		op.Replicas = c.replicas
+	}
+	if err := op.QoS.Check(v.Volume); err != nil { // before the replica count changes
 		return nil, err
 	}
-	if c.replicas != 0 && c.replicas != v.Replicas {
-		if err := d.s.Volumes().SetReplicas(ctx, v.Name, c.replicas); err != nil {
-			return nil, err
-		}
+	if err := d.s.Volumes().Update(ctx, op); err != nil {
+		return nil, err
 	}
 	return &csi.ControllerModifyVolumeResponse{}, nil
 }

@@ -55,20 +55,20 @@ func (d *driver) sendDiff(ctx context.Context, base, target string, from int64, 
 	if from < 0 || most < 0 {
 		return gstatus.Error(codes.InvalidArgument, "starting_offset and max_results must not be negative")
 	}
-	v, to, err := d.snapshot(ctx, target)
+	to, err := d.snapshot(ctx, target)
 	if err != nil {
 		return err
 	}
 	if uint64(from) > to.SizeBytes {
 		return gstatus.Errorf(codes.OutOfRange, "snapshot %s ends at %d", target, to.SizeBytes)
 	}
-	q := &pb.DiffRequest{Volume: v.Name, To: to.Name}
+	q := &pb.DiffRequest{Volume: to.of.Name, To: to.Name}
 	if base != "" {
-		of, l, err := d.snapshot(ctx, base)
+		l, err := d.snapshot(ctx, base)
 		if err != nil {
 			return err
 		}
-		if of.Id != v.Id {
+		if l.of.Id != to.of.Id {
 			return gstatus.Errorf(codes.InvalidArgument, "snapshots %s and %s belong to different volumes", base, target)
 		}
 		q.From = l.Name

@@ -1,3 +1,5 @@
+// This file creates and deletes snapshots.
+
 package csi
 
 import (
@@ -11,13 +13,20 @@ import (
 	gstatus "google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// This file implements the controller's snapshot calls. A CSI snapshot ID is VOLUME@NAME, where
-// VOLUME is the numeric volume ID.
+// kubernetesPrefix begins the parameters that the sidecars add to those of a class.
+const kubernetesPrefix = "csi.storage.k8s.io/"
+
+// snapshot is a snapshot with its volume, which may be abandoned.
+type snapshot struct {
+	*pb.Layer
+	of found
+}
 
 // layerOf returns a volume's snapshot with the given name, or nil.
 func layerOf(v *pb.Volume, name string) *pb.Layer {
@@ -28,43 +37,109 @@ func layerOf(v *pb.Volume, name string) *pb.Layer {
 	return v.Layers[i]
 }
 
-// snapshot returns the volume and the layer of a CSI snapshot ID.
-func (d *driver) snapshot(ctx context.Context, id string) (*pb.Volume, *pb.Layer, error) {
+// snapshot returns the snapshot with a CSI snapshot ID.
+func (d *driver) snapshot(ctx context.Context, id string) (snapshot, error) {
 	volume, name := ids.ParseName(id)
-	v, err := d.volume(ctx, volume)
-	if gstatus.Code(err) == codes.NotFound {
-		return nil, nil, gstatus.Errorf(codes.NotFound, "there is no snapshot %q", id)
-	}
+	v, err := d.lookup(ctx, volume)
 	if err != nil {
-		return nil, nil, err
+		return snapshot{}, err
 	}
-	l := layerOf(v, name)
+	l := layerOf(v.Volume, name)
 	if l == nil {
-		return nil, nil, gstatus.Errorf(codes.NotFound, "there is no snapshot %q", id)
+		return snapshot{}, status.Errorf(status.NotFound, "there is no snapshot %q", id)
 	}
-	return v, l, nil
+	return snapshot{l, v}, nil
 }
 
-func view(v *pb.Volume, l *pb.Layer) *csi.Snapshot {
-	s := &csi.Snapshot{SnapshotId: ids.SnapshotName(volumeID(v), l.Name), SourceVolumeId: volumeID(v), SizeBytes: int64(l.SizeBytes),
-		CreationTime: timestamppb.New(time.Unix(0, l.CreatedUnixNs)), ReadyToUse: true}
-	if strings.HasPrefix(l.Name, groupPrefix) {
-		s.GroupSnapshotId = l.Name
+func (s snapshot) view() *csi.Snapshot {
+	w := &csi.Snapshot{SnapshotId: ids.SnapshotName(s.of.handle().String(), s.Name), SourceVolumeId: s.of.issued().String(), SizeBytes: int64(s.SizeBytes),
+		CreationTime: timestamppb.New(time.Unix(0, s.CreatedUnixNs)), ReadyToUse: true}
+	if strings.HasPrefix(s.Name, groupPrefix) {
+		w.GroupSnapshotId = inCluster(s.Name, s.of.cluster)
 	}
-	return s
+	return w
 }
 
-// snapshots lists the snapshots that were created through CSI and that want accepts.
-func (d *driver) snapshots(ctx context.Context, want func(*pb.Volume, *pb.Layer) bool) (out []*csi.Snapshot, err error) {
-	all, err := d.ownVolumes(ctx)
-	for _, v := range all {
-		for _, l := range v.Layers {
-			if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && strings.HasPrefix(l.Name, prefix) && !strings.HasPrefix(l.Name, basePrefix) && want(v, l) {
-				out = append(out, view(v, l))
-			}
+// madeByCSI reports whether a snapshot's name is that of a VolumeSnapshot.
+func madeByCSI(name string) bool {
+	return strings.HasPrefix(name, prefix) && !strings.HasPrefix(name, basePrefix)
+}
+
+// snapshotsOf returns the snapshots of v whose names want accepts.
+func snapshotsOf(v found, want func(name string) bool) (out []snapshot) {
+	for _, l := range v.Layers {
+		if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && want(l.Name) {
+			out = append(out, snapshot{l, v})
 		}
 	}
+	return out
+}
+
+// snapshots returns the snapshots of all volumes whose names want accepts.
+func (d *driver) snapshots(ctx context.Context, want func(name string) bool) (out []snapshot, err error) {
+	all, err := d.volumes(ctx, func(v *pb.Volume) bool { return len(snapshotsOf(found{Volume: v}, want)) > 0 })
+	for _, v := range all {
+		out = append(out, snapshotsOf(v, want)...)
+	}
 	return out, err
+}
+
+// named returns the snapshots with a name: one, or the members of a group.
+func (d *driver) named(ctx context.Context, name string) ([]snapshot, error) {
+	return d.snapshots(ctx, func(n string) bool { return n == name })
+}
+
+// describe returns NAMESPACE/NAME of the Kubernetes object of a kind, if the sidecar has passed them.
+func describe(parameters map[string]string, kind string) string {
+	at := kubernetesPrefix + kind
+	return shortened(strings.Trim(parameters[at+"/namespace"]+"/"+parameters[at+"/name"], "/"), state.MaxDescriptionBytes)
+}
+
+// takeOnce returns the snapshots with a name, and first takes them of the volumes with the CSI volume
+// IDs sources if there are none. The result is in the order of sources, which must be distinct.
+func (d *driver) takeOnce(ctx context.Context, name, description string, sources []string) ([]*csi.Snapshot, error) {
+	leave, err := d.tryLock("snapshot " + name)
+	if err != nil {
+		return nil, err
+	}
+	defer leave()
+	all, err := d.named(ctx, name)
+	if err == nil && len(all) == 0 {
+		if err = d.take(ctx, name, description, sources); err == nil || status.Of(err) == status.Exists { // another controller was faster
+			all, err = d.named(ctx, name)
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	if len(all) == 0 {
+		return nil, gstatus.Errorf(codes.Aborted, "snapshot %s has just been deleted", name)
+	}
+	var out []*csi.Snapshot
+	for _, id := range sources {
+		i := slices.IndexFunc(all, func(s snapshot) bool { return s.of.has(id) })
+		if i < 0 || len(all) != len(sources) {
+			return nil, gstatus.Errorf(codes.AlreadyExists, "snapshot %s already exists with another source, such as volume %s", name, all[0].of.issued())
+		}
+		w := all[i].view()
+		w.SourceVolumeId, out = id, append(out, w)
+	}
+	return out, nil
+}
+
+func (d *driver) take(ctx context.Context, name, description string, sources []string) error {
+	var names []string
+	for _, id := range sources {
+		v, err := d.volume(ctx, id)
+		if err == nil {
+			err = d.endFlatten(ctx, v.Volume)
+		}
+		if err != nil {
+			return err
+		}
+		names = append(names, v.Name)
+	}
+	return d.s.Snapshots().CreateDescribed(ctx, name, description, names)
 }
 
 // CreateSnapshot implements csi.ControllerServer.
@@ -76,38 +151,15 @@ func (d *driver) CreateSnapshot(ctx context.Context, r *csi.CreateSnapshotReques
 		return nil, missing("source_volume_id")
 	}
 	for key := range r.Parameters {
-		if !strings.HasPrefix(key, "csi.storage.k8s.io/") {
+		if !strings.HasPrefix(key, kubernetesPrefix) {
 			return nil, gstatus.Errorf(codes.InvalidArgument, "unknown parameter %s: snapshots take no parameters", key)
 		}
 	}
-	leave, err := d.tryLock("snapshot " + r.Name)
+	taken, err := d.takeOnce(ctx, prefix+hashed(r.Name), describe(r.Parameters, "volumesnapshot"), []string{r.SourceVolumeId})
 	if err != nil {
 		return nil, err
 	}
-	defer leave()
-	v, err := d.volume(ctx, r.SourceVolumeId)
-	if err != nil {
-		return nil, err
-	}
-	name := prefix + hashed(r.Name)
-	there, err := d.snapshots(ctx, func(_ *pb.Volume, l *pb.Layer) bool { return l.Name == name })
-	if err != nil {
-		return nil, err
-	}
-	if len(there) > 0 {
-		if s := there[0]; s.SourceVolumeId != r.SourceVolumeId {
-			return nil, gstatus.Errorf(codes.AlreadyExists, "snapshot %s already exists for volume %s", r.Name, s.SourceVolumeId)
-		}
-		return &csi.CreateSnapshotResponse{Snapshot: there[0]}, nil
-	}
-	if _, err := d.s.Snapshots().Create(ctx, name, []string{v.Name}); err != nil {
-		return nil, err
-	}
-	v, l, err := d.snapshot(ctx, ids.SnapshotName(r.SourceVolumeId, name))
-	if err != nil {
-		return nil, err
-	}
-	return &csi.CreateSnapshotResponse{Snapshot: view(v, l)}, nil
+	return &csi.CreateSnapshotResponse{Snapshot: taken[0]}, nil
 }
 
 // DeleteSnapshot implements csi.ControllerServer.
@@ -115,43 +167,26 @@ func (d *driver) DeleteSnapshot(ctx context.Context, r *csi.DeleteSnapshotReques
 	if r.SnapshotId == "" {
 		return nil, missing("snapshot_id")
 	}
-	v, l, err := d.snapshot(ctx, r.SnapshotId)
-	if gstatus.Code(err) == codes.NotFound {
-		return &csi.DeleteSnapshotResponse{}, nil
-	}
-	if err != nil {
-		return nil, err
-	}
-	if strings.HasPrefix(l.Name, groupPrefix) {
+	s, err := d.snapshot(ctx, r.SnapshotId)
+	switch {
+	case err != nil:
+		return &csi.DeleteSnapshotResponse{}, unlessGone(err)
+	case strings.HasPrefix(s.Name, groupPrefix):
 		return nil, gstatus.Errorf(codes.InvalidArgument, "snapshot %s belongs to a group snapshot: delete the group instead", r.SnapshotId)
+	case !madeByCSI(s.Name) && s.of.Tags[nameTag] == "" && s.of.Tags[adoptedTag] == "":
+		return nil, gstatus.Errorf(codes.FailedPrecondition, "neither snapshot %s nor its volume %s was created by this driver, so it is not deleted: "+
+			"set the deletion policy to Retain, or run `cairn snapshot rm %[2]s@%[1]s`", s.Name, s.of.Name)
 	}
-	return &csi.DeleteSnapshotResponse{}, d.remove(ctx, v, l)
+	return &csi.DeleteSnapshotResponse{}, d.removeSnapshot(ctx, s)
 }
 
-// remove flattens a snapshot's clones and then deletes the snapshot.
-func (d *driver) remove(ctx context.Context, v *pb.Volume, l *pb.Layer) error {
-	if err := d.s.Volumes().FlattenClones(ctx, v, l.Id); err != nil {
-		return err
+// removeSnapshot deletes a snapshot. Its data stays for as long as clones read from it.
+func (d *driver) removeSnapshot(ctx context.Context, s snapshot) error {
+	defer d.sweepSoon()     // its volume may be needed no longer
+	if s.of.cluster == "" { // before `cairn upgrade finish`, a snapshot cannot be left to its clones
+		if err := d.s.Volumes().FlattenClones(ctx, s.of.Volume, s.Id); err != nil {
+			return err
+		}
 	}
-	err := d.s.Snapshots().MarkDeleted(ctx, v.Name, l.Name)
-	if err != nil && status.Of(err) != status.NotFound {
-		return err
-	}
-	return nil
-}
-
-// ListSnapshots implements csi.ControllerServer.
-func (d *driver) ListSnapshots(ctx context.Context, r *csi.ListSnapshotsRequest) (*csi.ListSnapshotsResponse, error) {
-	all, err := d.snapshots(ctx, func(v *pb.Volume, l *pb.Layer) bool {
-		return (r.SourceVolumeId == "" || r.SourceVolumeId == volumeID(v)) && (r.SnapshotId == "" || r.SnapshotId == ids.SnapshotName(volumeID(v), l.Name))
-	})
-	if err != nil {
-		return nil, err
-	}
-	part, next, err := page(all, r.StartingToken, r.MaxEntries)
-	rep := &csi.ListSnapshotsResponse{NextToken: next}
-	for _, s := range part {
-		rep.Entries = append(rep.Entries, &csi.ListSnapshotsResponse_Entry{Snapshot: s})
-	}
-	return rep, err
+	return unlessGone(d.s.Snapshots().RemoveAfterClones(ctx, s.of.Id, s.Name))
 }

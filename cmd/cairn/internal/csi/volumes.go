@@ -1,44 +1,31 @@
-// This file creates volumes, either empty or from a snapshot or another volume, and deletes them.
+// This file creates volumes, either empty or from a snapshot or another volume.
 
 package csi
 
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
-	"fmt"
 	"maps"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc/codes"
 	gstatus "google.golang.org/grpc/status"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
-	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// Kubernetes names are longer than cairn's volume names and allow other characters. A volume is
-// therefore named after a hash of its Kubernetes name, which is kept in a tag.
-const (
-	prefix      = "csi-"       // prefix of the volumes and snapshots that this driver creates
-	nameTag     = "csi-name"   // the volume's Kubernetes name
-	nodeTag     = "csi-node"   // the node to which the volume is published
-	modeTag     = "csi-mode"   // the mode in which it is published
-	basePrefix  = "csi-base-"  // prefix of the internal snapshot from which a volume is cloned
-	groupPrefix = "csi-group-" // prefix of group snapshots
-)
-
-func hashed(name string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(name)))[:40] }
-
 // Default size and granularity of volumes.
 const (
 	defaultBytes = 10 << 30
-	stepBytes    = 1 << 20 // sizes are multiples of this
+	stepBytes    = 1 << 20   // sizes are multiples of this
+	minXFSBytes  = 300 << 20 // mkfs.xfs refuses less
 )
 
 // sizeOf returns the size for a capacity range, which is at least least.
@@ -83,49 +70,94 @@ func (d *driver) CreateVolume(ctx context.Context, r *csi.CreateVolumeRequest) (
 	}
 	defer leave()
 	op.Name = prefix + hashed(r.Name)
-	op.Tags = map[string]string{nameTag: r.Name}
-	from, err := d.source(ctx, r.VolumeContentSource)
-	if err != nil {
-		return nil, err
-	}
-	if from != nil {
-		op.Tags[sourceTag] = from.tag()
-	}
-	if op.SizeBytes, err = sizeOf(r.CapacityRange, from.bytes()); err != nil {
-		return nil, err
-	}
-	v, err := d.s.Meta.Volume(ctx, op.Name)
-	switch {
-	case status.Of(err) == status.NotFound:
-		v, err = d.create(ctx, op, from)
-	case err == nil:
-		err = d.checkCompatible(v, r, from, op)
-		if err == nil && len(v.Tags) == 0 { // an earlier attempt was interrupted
-			v, err = d.finish(ctx, v, op)
+	v, err := d.existing(ctx, op.Name)
+	if status.Of(err) == status.NotFound {
+		if err = d.create(ctx, r, op); err == nil || status.Of(err) == status.Exists { // another controller was faster
+			v, err = d.read(ctx, op.Name)
 		}
 	}
+	if err == nil && len(v.Tags) == 0 {
+		v, err = d.finish(ctx, r, op, v)
+	}
+	if err == nil {
+		err = checkCompatible(r, v.Volume)
+	}
 	if err != nil {
 		return nil, err
 	}
-	return &csi.CreateVolumeResponse{Volume: &csi.Volume{CapacityBytes: int64(v.SizeBytes), VolumeId: volumeID(v), ContentSource: r.VolumeContentSource, AccessibleTopology: at}}, nil
+	return &csi.CreateVolumeResponse{Volume: &csi.Volume{CapacityBytes: int64(v.SizeBytes), VolumeId: v.issued().String(), ContentSource: r.VolumeContentSource, AccessibleTopology: at}}, nil
 }
 
-func volumeID(v *pb.Volume) string { return strconv.FormatUint(v.Id, 10) }
+// existing returns the volume that an earlier request of the same name has made. An abandoned one gives
+// up its name instead.
+func (d *driver) existing(ctx context.Context, name string) (found, error) {
+	v, err := d.read(ctx, name)
+	if err != nil || !abandoned(v.Volume) {
+		return v, err
+	}
+	if err := d.s.Volumes().Rename(ctx, byID(v.Volume), name+"-"+strconv.FormatUint(v.Id, 10)); err != nil {
+		return found{}, err
+	}
+	return found{}, status.NotFound
+}
+
+// formatOf returns ext4, xfs or block.
+func formatOf(r *csi.CreateVolumeRequest) string {
+	for _, c := range r.VolumeCapabilities {
+		if m := c.GetMount(); m != nil {
+			return cmp.Or(m.FsType, "ext4")
+		}
+	}
+	return "block"
+}
+
+// sizeFor returns the size of a new volume whose content source has least bytes.
+func sizeFor(r *csi.CreateVolumeRequest, least uint64) (uint64, error) {
+	n, err := sizeOf(r.CapacityRange, least)
+	if err == nil && n < minXFSBytes && formatOf(r) == "xfs" {
+		return sizeOf(r.CapacityRange, minXFSBytes)
+	}
+	return n, err
+}
+
+// tagsFor returns the tags of a new volume.
+func tagsFor(r *csi.CreateVolumeRequest, cluster string) map[string]string {
+	tags := map[string]string{}
+	for tag, value := range map[string]string{nameTag: r.Name, clusterTag: cluster, sourceTag: sourceOf(r), formatTag: formatOf(r), keepTag: r.Parameters["keep"],
+		claimTag: r.Parameters[kubernetesPrefix+"pvc/name"], namespaceTag: r.Parameters[kubernetesPrefix+"pvc/namespace"]} {
+		if value != "" {
+			tags[tag] = shortened(value, maxTagBytes-len(tag))
+		}
+	}
+	return tags
+}
+
+// sourceOf returns the bare handle of a request's content source, or "".
+func sourceOf(r *csi.CreateVolumeRequest) string {
+	from := r.VolumeContentSource
+	if from == nil {
+		return ""
+	}
+	volume, snapshot := ids.ParseName(cmp.Or(from.GetVolume().GetVolumeId(), from.GetSnapshot().GetSnapshotId()))
+	h, _ := parseHandle(volume)
+	return strings.TrimSuffix(handle{volume: h.volume}.String()+"@"+snapshot, "@")
+}
 
 // checkCompatible returns AlreadyExists if an existing volume does not match the request.
-func (d *driver) checkCompatible(v *pb.Volume, r *csi.CreateVolumeRequest, from *contentSource, op *admin.CreateVolume) error {
-	limit := uint64(r.GetCapacityRange().GetLimitBytes())
-	if v.SizeBytes < op.SizeBytes || limit > 0 && v.SizeBytes > limit || r.GetCapacityRange().GetRequiredBytes() == 0 && limit == 0 && from == nil && v.SizeBytes != op.SizeBytes {
+func checkCompatible(r *csi.CreateVolumeRequest, v *pb.Volume) error {
+	want, limit := uint64(r.CapacityRange.GetRequiredBytes()), uint64(r.CapacityRange.GetLimitBytes())
+	switch {
+	case abandoned(v):
+		return gstatus.Errorf(codes.Aborted, "volume %s has just been deleted", r.Name)
+	case v.Tags[nameTag] == "":
+		return gstatus.Errorf(codes.AlreadyExists, "volume %s exists, but was not created by this driver: rename it", v.Name)
+	case v.SizeBytes < want || limit > 0 && v.SizeBytes > limit || want == 0 && limit == 0 && r.VolumeContentSource == nil && v.SizeBytes != defaultBytes:
 		return gstatus.Errorf(codes.AlreadyExists, "volume %s already exists with a size of %s", r.Name, ids.FormatSize(v.SizeBytes))
-	}
-	if was := v.Tags[sourceTag]; len(v.Tags) > 0 && was != from.tag() {
+	case v.Tags[sourceTag] != sourceOf(r):
 		return gstatus.Errorf(codes.AlreadyExists, "volume %s already exists with a different content source", r.Name)
 	}
 	return nil
 }
-
-// sourceTag records a volume's content source.
-const sourceTag = "csi-source"
 
 // contentSource is the snapshot or volume from which a new volume is cloned.
 type contentSource struct {
@@ -134,117 +166,84 @@ type contentSource struct {
 	size     uint64
 }
 
-func (o *contentSource) bytes() uint64 {
-	if o == nil {
-		return 0
-	}
-	return o.size
-}
-
-func (o *contentSource) tag() string {
-	if o == nil {
-		return ""
-	}
-	return strings.TrimSuffix(volumeID(o.volume)+"@"+o.snapshot, "@")
-}
-
-// source resolves a request's content source. It returns nil for an empty volume.
+// source resolves a request's content source.
 func (d *driver) source(ctx context.Context, from *csi.VolumeContentSource) (*contentSource, error) {
 	switch {
-	case from == nil:
-		return nil, nil
 	case from.GetVolume() != nil:
 		v, err := d.volume(ctx, from.GetVolume().VolumeId)
 		if err != nil {
 			return nil, err
 		}
-		return &contentSource{volume: v, size: v.SizeBytes}, nil
+		return &contentSource{volume: v.Volume, size: v.SizeBytes}, d.endFlatten(ctx, v.Volume)
 	case from.GetSnapshot() != nil:
-		v, l, err := d.snapshot(ctx, from.GetSnapshot().SnapshotId)
+		s, err := d.snapshot(ctx, from.GetSnapshot().SnapshotId)
 		if err != nil {
 			return nil, err
 		}
-		return &contentSource{volume: v, snapshot: l.Name, size: l.SizeBytes}, nil
+		return &contentSource{volume: s.of.Volume, snapshot: s.Name, size: s.SizeBytes}, nil
 	}
 	return nil, gstatus.Error(codes.InvalidArgument, "the content source must be a volume or a snapshot")
 }
 
-// create creates an empty volume or a clone.
-func (d *driver) create(ctx context.Context, op *admin.CreateVolume, from *contentSource) (*pb.Volume, error) {
-	if from == nil {
-		return d.s.Volumes().Create(ctx, *op)
-	}
-	name := from.snapshot
-	if name == "" {
-		name = basePrefix + strings.TrimPrefix(op.Name, prefix)
-		if layerOf(from.volume, name) == nil {
-			if _, err := d.s.Snapshots().CreateOwned(ctx, name, []string{from.volume.Name}, state.OwnerClone); err != nil {
-				return nil, err
-			}
+// create creates an empty volume, or a clone that finish completes.
+func (d *driver) create(ctx context.Context, r *csi.CreateVolumeRequest, op *admin.CreateVolume) error {
+	if r.VolumeContentSource != nil {
+		from, err := d.source(ctx, r.VolumeContentSource)
+		if err != nil {
+			return err
 		}
+		if _, err := sizeFor(r, from.size); err != nil {
+			return err
+		}
+		return d.clone(ctx, op, from)
 	}
-	clone := admin.CloneSnapshot{Volume: from.volume.Name, Snapshot: name, Name: op.Name, WrappedBy: op.WrappedBy}
-	if op.Tenant != "" {
-		clone.Tenant = &op.Tenant
-	}
-	v, err := d.s.Snapshots().Clone(ctx, clone)
+	cluster, err := d.clusterID(ctx)
 	if err != nil {
-		if from.snapshot == "" { // it would have gone with the clone; refused if the clone exists after all
-			_ = d.s.Snapshots().MarkDeleted(ctx, from.volume.Name, name) // otherwise the next attempt uses it
-		}
-		return nil, err
+		return err
 	}
-	return d.finish(ctx, v, op)
+	if op.SizeBytes, err = sizeFor(r, 0); err != nil {
+		return err
+	}
+	op.Tags = tagsFor(r, cluster)
+	_, err = d.s.Volumes().Create(ctx, *op)
+	return err
 }
 
 // finish sets a clone's size, replica count and QoS. It sets the tags last, because they mark the
-// clone as complete.
-func (d *driver) finish(ctx context.Context, v *pb.Volume, op *admin.CreateVolume) (*pb.Volume, error) {
-	if v.SizeBytes < op.SizeBytes {
-		if err := d.s.Volumes().Grow(ctx, v.Name, op.SizeBytes); err != nil {
-			return nil, err
-		}
+// clone as complete; without them, sweep deletes it. finish leaves any other volume as it is.
+func (d *driver) finish(ctx context.Context, r *csi.CreateVolumeRequest, op *admin.CreateVolume, v found) (found, error) {
+	parent, _ := ids.ParseName(sourceOf(r))
+	flattened := v.Origin == nil && v.WrappedBy != "" && v.WriterHost == "" // cairn flattens a clone of another tenant's volume by itself
+	if parent == "" || !flattened && parent != (handle{volume: v.Origin.GetVolumeId()}).String() {
+		return v, nil
 	}
-	update := admin.UpdateVolume{Name: v.Name, SetTags: op.Tags, QoS: op.QoS}
-	if op.Replicas != v.Replicas {
+	size, err := sizeFor(r, v.SizeBytes)
+	if err == nil && size > v.SizeBytes {
+		err = d.s.Volumes().Grow(ctx, byID(v.Volume), size)
+	}
+	if err != nil {
+		return v, err
+	}
+	update := admin.UpdateVolume{Name: byID(v.Volume), IfTags: map[string]string{deletedTag: ""}, SetTags: tagsFor(r, v.cluster), QoS: op.QoS}
+	if op.Replicas != v.Replicas || v.ReplicasWanted > 0 {
 		update.Replicas = op.Replicas
 	}
-	if err := d.s.Volumes().Update(ctx, update); err != nil {
-		return nil, err
+	flatten, err := d.mustFlatten(ctx, v.Volume)
+	if err != nil {
+		return v, err
 	}
-	return d.s.Meta.Volume(ctx, v.Name)
+	if flatten {
+		update.SetTags[flattenTag] = "true"
+		defer d.sweepSoon()
+	}
+	if err := d.s.Volumes().Update(ctx, update); err != nil {
+		return v, err
+	}
+	return d.read(ctx, byID(v.Volume))
 }
 
-// DeleteVolume implements csi.ControllerServer.
-func (d *driver) DeleteVolume(ctx context.Context, r *csi.DeleteVolumeRequest) (*csi.DeleteVolumeResponse, error) {
-	if r.VolumeId == "" {
-		return nil, missing("volume_id")
-	}
-	v, err := d.volume(ctx, r.VolumeId)
-	if gstatus.Code(err) == codes.NotFound {
-		return &csi.DeleteVolumeResponse{}, nil
-	}
-	if err != nil {
-		return nil, err
-	}
-	leave, err := d.tryLock(r.VolumeId)
-	if err != nil {
-		return nil, err
-	}
-	defer leave()
-	for _, l := range v.Layers {
-		if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && state.OwnerOf(l) == "" { // cairn's own go with the volume
-			return nil, gstatus.Errorf(codes.FailedPrecondition, "volume %s has snapshots: delete them first", v.Name)
-		}
-	}
-	if err := d.s.Volumes().FlattenClones(ctx, v, 0); err != nil {
-		return nil, err
-	}
-	if err := d.s.Volumes().Remove(ctx, v.Name, 0, false); err != nil && status.Of(err) != status.NotFound {
-		return nil, err
-	}
-	return &csi.DeleteVolumeResponse{}, nil
-}
+// MaxKeep is the longest period for which a deleted volume can be kept.
+const MaxKeep = 366 * 24 * time.Hour
 
 // parameters parses the parameters of a StorageClass and a VolumeAttributesClass.
 func parameters(fixed, mutable map[string]string) (*admin.CreateVolume, error) {
@@ -262,14 +261,22 @@ func parameters(fixed, mutable map[string]string) (*admin.CreateVolume, error) {
 			return nil, gstatus.Errorf(codes.InvalidArgument, "invalid value %q for thick: use true or false", thick)
 		}
 	}
+	if text := take("keep"); text != "" {
+		if keep, err := units.ParseSpan(text); err != nil || keep < 0 || keep > MaxKeep {
+			return nil, gstatus.Errorf(codes.InvalidArgument, "invalid value %q for keep: use a period of at most a year, such as 12h or 7d, or 0", text)
+		}
+	}
 	changes, err := parseMutable(mutable, rest)
 	if err != nil {
 		return nil, err
 	}
 	op.Replicas, op.QoS = changes.replicas, changes.qos()
+	if err := op.QoS.Check(&pb.Volume{}); err != nil {
+		return nil, toGRPCError(err)
+	}
 	for key := range rest {
-		if !strings.HasPrefix(key, "csi.storage.k8s.io/") {
-			return nil, gstatus.Errorf(codes.InvalidArgument, "unknown parameter %s: valid parameters are domain, tenant, encrypt, thick, %s", key, strings.Join(mutableNames, ", "))
+		if !strings.HasPrefix(key, kubernetesPrefix) {
+			return nil, gstatus.Errorf(codes.InvalidArgument, "unknown parameter %s: valid parameters are domain, tenant, encrypt, thick, keep, %s", key, strings.Join(mutableNames, ", "))
 		}
 	}
 	return op, nil

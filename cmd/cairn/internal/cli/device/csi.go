@@ -12,6 +12,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/csi"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/device"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 )
 
 // CSI returns `cairn csi`.
@@ -30,6 +31,9 @@ That service keeps the volumes open, so you can restart the driver at any time.`
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			if !controller && cfg.Node == "" {
 				return command.Usagef("give --controller, --node or both")
+			}
+			if cfg.Keep < 0 || cfg.Keep > csi.MaxKeep {
+				return command.Usagef("--keep must be between 0 and a year")
 			}
 			cfg.Log = command.Log(format)
 			if controller {
@@ -50,5 +54,7 @@ That service keeps the volumes open, so you can restart the driver at any time.`
 	f.StringVar(&cfg.Node, "node", "", "node name; runs the CSI node service")
 	f.StringVar(&cfg.Device, "service", device.DefaultDir(), "directory of this machine's device service")
 	f.StringVar(&format, "log-format", "text", "log format: text or json")
+	units.SpanVar(f, &cfg.Keep, "keep", command.Keep, "period during which a deleted claim can be undeleted, unless its StorageClass sets keep")
+	cmd.AddCommand(csiPV(c), csiUndelete(c))
 	return cmd
 }

@@ -170,6 +170,9 @@ func (c *control) DetachVolume(ctx context.Context, r *pb.DetachVolumeRequest) (
 			return reply(err), nil
 		}
 	}
+	if v, err := c.h.gw.Volume(r.Volume); err == nil && r.Epoch > 0 && uint32(v.Epoch()) > r.Epoch {
+		return reply(status.Errorf(status.Fenced, "volume %s has been attached again since epoch %d: reload the volume and retry", r.Volume, r.Epoch)), nil
+	}
 	return reply(c.h.gw.Detach(ctx, r.Volume, r.Force)), nil
 }
 
