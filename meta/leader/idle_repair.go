@@ -62,7 +62,7 @@ func (m *maintenance) find(kv state.KV, host string, now time.Duration, held fun
 		// A shrink postpones the flatten, because undoing it needs the origin. Repairs must not wait.
 		parts := v.Parting && v.Origin.GetSizeBytes() <= v.SizeBytes && state.MayOpen(kv, v, host)
 		open := idle && v.DeletedUnixNs == 0
-		repairs := open && (hasGood(v, host) || v.ChunkCount == 0 && len(v.Members) > 0 || onlyOnDrained(kv, v, up)) && (state.NeedsMaintenance(kv, v) || hinted(v.Id) || behindInMerges(v))
+		repairs := open && mayRepair(kv, v, host, up) && (state.NeedsMaintenance(kv, v) || hinted(v.Id) || behindInMerges(v))
 		verifies := open && v.KeysUnverified && v.RestoredUnixNs == 0 && hasGood(v, host)
 		rekeys := open && v.Rekeying && v.RestoredUnixNs == 0 && state.MayOpen(kv, v, host)
 		switch {
@@ -113,10 +113,15 @@ func hasGood(v *pb.Volume, host string) bool {
 	return slices.ContainsFunc(v.Members, func(m *pb.Member) bool { return m.Host == host && m.InSync })
 }
 
-// onlyOnDrained reports whether a volume has reachable in-sync members on drained hosts or stores,
-// and on no host in service. Hosts that are drained or in maintenance are given no work, so a host
-// without a replica must move them.
-func onlyOnDrained(kv state.KV, v *pb.Volume, up func(string) bool) (drained bool) {
+// mayRepair reports whether a host that is in service may be asked to repair a volume. That is
+// normally one with an in-sync member. Hosts that are drained or in maintenance are given no work,
+// so if all reachable in-sync members are on those, any host may. Members on a host in maintenance
+// stay there, so only a missing or outdated replica is then a reason.
+func mayRepair(kv state.KV, v *pb.Volume, host string, up func(string) bool) bool {
+	if hasGood(v, host) || v.ChunkCount == 0 && len(v.Members) > 0 {
+		return true
+	}
+	var reachable, drained bool
 	for _, m := range v.Members {
 		if !m.InSync || !up(m.Host) {
 			continue
@@ -125,7 +130,8 @@ func onlyOnDrained(kv state.KV, v *pb.Volume, up func(string) bool) (drained boo
 		if !state.TakesNothing(h) {
 			return false
 		}
+		reachable = true
 		drained = drained || h.Drained || state.StoreByID(kv, m.Store).GetRetired()
 	}
-	return drained
+	return drained || reachable && state.NeedsMaintenance(kv, v)
 }

@@ -101,3 +101,25 @@ func TestMaintenanceShowsEveryVolumeToEveryHost(t *testing.T) {
 		t.Errorf("repairs of %v, want %s", asked, last)
 	}
 }
+
+// A host in maintenance is about to stop, so a volume whose only replicas are on such hosts must not wait for it.
+func TestMaintenanceRepairsFromHostsInMaintenance(t *testing.T) {
+	kv, do := detachedOn(t, 1)
+	for _, host := range []string{"h1", "h2"} {
+		do(&pb.Command{Op: &pb.Command_MaintainHost{MaintainHost: &pb.MaintainHost{Host: host, Seconds: 3600}}})
+	}
+	asked := func(up bool) []string {
+		repair, _, _ := new(maintenance).find(kv, "h3", 0, nil, func(uint64) bool { return true }, func(string) bool { return up })
+		return repair
+	}
+	if got := asked(true); got != nil {
+		t.Errorf("h3 is asked to move %v, which lacks no replica", got)
+	}
+	do(&pb.Command{Op: &pb.Command_SetReplicas{SetReplicas: &pb.SetReplicas{Volume: "v0", Replicas: 3}}})
+	if got := asked(true); len(got) != 1 {
+		t.Errorf("h3 is asked to repair %v, want v0", got)
+	}
+	if got := asked(false); got != nil {
+		t.Errorf("h3 is asked to repair %v, of which no replica is reachable", got)
+	}
+}
