@@ -70,6 +70,8 @@ func dataIsNeverFormatted(k *kubelet) {
 	c.how = capability("ext4")
 	k.refused(k.try(c.stage), codes.FailedPrecondition, "delete the claim")
 	k.clean()
+	clone := k.claim("ext4", c.size, c, nil) // all its data is in its origin
+	k.refused(k.try(clone.stage), codes.FailedPrecondition, "has data")
 	c.how = capability("block")
 	k.do(c.stage, c.publish)
 	c.has(c.id)

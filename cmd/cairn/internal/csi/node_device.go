@@ -69,11 +69,12 @@ func (d *driver) attach(ctx context.Context, r *pb.AttachDeviceRequest) (v *pb.D
 }
 
 // confirmed is like attached, but asks the cluster. The attachment then has the volume's current
-// size, and is either still this node's or in the state device.Lost. It fails for a handle of
-// another cluster.
+// size, and is either still this node's or in the state device.Lost. Unless it is lost, the call
+// fails for a handle of another cluster.
 func (d *driver) confirmed(ctx context.Context, h handle) (*pb.Device, error) {
-	if v, err := d.attached(ctx, h.volume); v == nil {
-		return nil, err
+	// The device service of an earlier release would remove a lost device, even from under a raw target.
+	if v, err := d.attached(ctx, h.volume); v == nil || v.State == device.Lost {
+		return v, err
 	}
 	v, err := d.attach(ctx, &pb.AttachDeviceRequest{Volume: h.ref(), Refresh: true})
 	if err == nil || status.Of(err) == status.NotFound {
@@ -176,7 +177,7 @@ func (d *driver) releaseIfUnwanted(ctx context.Context, op *operation) error {
 			}
 		}
 	}
-	if !op.Pending && v.GetState() != device.Lost {
+	if !op.Pending && v.GetState() != device.Lost && !d.lostWhileIdle(ctx, op, v) {
 		return nil
 	}
 	switch err = d.settle(ctx, op); {
@@ -186,4 +187,17 @@ func (d *driver) releaseIfUnwanted(ctx context.Context, op *operation) error {
 		d.cfg.Log.Warn("cannot release an unwanted device", "volume", op.volume, "err", err)
 	}
 	return err
+}
+
+// lostWhileIdle asks the cluster whether a staged device that no pod uses was fenced or deleted.
+// Without I/O, its connection does not notice that.
+func (d *driver) lostWhileIdle(ctx context.Context, op *operation, v *pb.Device) bool {
+	all, err := mountsOf(v.GetPath())
+	if err != nil || v == nil || !op.Staged || len(all) > 1 || len(all) == 1 && all[0].raw {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, releaseEvery/2)
+	defer cancel()
+	v, err = d.confirmed(ctx, handle{volume: op.volume})
+	return v.GetState() == device.Lost || status.Of(err) == status.NotFound
 }

@@ -43,6 +43,7 @@ type loopNode struct {
 	mu       sync.Mutex // guards the fields below
 	path     string     // of the loop device; "": detached
 	lost     bool
+	fenced   bool // it is lost once the cluster is asked
 	attaches int
 }
 
@@ -67,7 +68,13 @@ func (n *loopNode) AttachDevice(_ context.Context, r *pb.AttachDeviceRequest) (*
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	switch {
-	case n.lost, r.Refresh && n.path == "":
+	case n.lost:
+		n.t.Error("the device service of an earlier release would replace the lost device")
+		return nil, errors.New("lost")
+	case n.fenced:
+		n.lost, n.fenced = true, false
+		return nil, errors.New("fenced")
+	case r.Refresh && n.path == "":
 		return nil, errors.New("not attached")
 	case n.path != "":
 		return &pb.DeviceReply{Device: n.view()}, exec.Command("losetup", "--set-capacity", n.path).Run()
@@ -298,6 +305,24 @@ func TestNodeReplacesLostDevice(t *testing.T) {
 			n.do("unstage")
 			n.is(false, 3)
 			n.refuses("publish", codes.FailedPrecondition, "not staged")
+		})
+	}
+}
+
+func TestNodeReleasesFencedDeviceOnceIdle(t *testing.T) {
+	for _, kind := range []string{"ext4", "block"} {
+		t.Run(kind, func(t *testing.T) {
+			n := newLoopNode(t, kind)
+			n.do("stage publish")
+			n.mu.Lock()
+			n.fenced = true
+			n.mu.Unlock()
+			n.must(n.releaseIfUnwanted())
+			n.is(true, 1)
+			n.do("unpublish")
+			n.must(n.releaseIfUnwanted())
+			n.is(false, 1)
+			n.do("publish stats")
 		})
 	}
 }
