@@ -70,7 +70,7 @@ install: $(CAIRN)
 	install -D -m 755 $(PROGRAM) $(DESTDIR)$(PREFIX)/bin/cairn
 	install -d $(DESTDIR)$(PREFIX)/lib/systemd/system $(DESTDIR)$(PREFIX)/lib/sysusers.d $(SHARE)/man/man1 $(SHARE)/doc/cairn \
 	  $(SHARE)/bash-completion/completions $(SHARE)/zsh/site-functions $(SHARE)/fish/vendor_completions.d
-	@export CAIRN_DIR= CAIRN_META= XDG_DATA_HOME= HOME='~'; \
+	@umask 022; export CAIRN_DIR= CAIRN_META= XDG_DATA_HOME= HOME='~'; \
 	for u in $(notdir $(wildcard docs/samples/cairn*)); do \
 	  $(CAIRN) config sample $$u | sed '1d; s:/usr/bin/cairn:$(PREFIX)/bin/cairn:' >$(DESTDIR)$(PREFIX)/lib/systemd/system/$$u; \
 	done; \

@@ -14,15 +14,20 @@ description: |
   on a cairn cluster whose hosts are the Proxmox nodes.
 depends: ["cairn (>= ${DEB_VERSION})", libpve-storage-perl]
 
+# The modes are explicit, because those of a checkout depend on the umask.
 contents:
   - src: cmd/proxmox/perl5/Cairn/Proxmox/*.pm
     dst: /usr/share/perl5/Cairn/Proxmox/
+    file_info: {mode: 0644}
   - src: cmd/proxmox/perl5/PVE/Storage/Custom/*.pm
     dst: /usr/share/perl5/PVE/Storage/Custom/
+    file_info: {mode: 0644}
   - src: docs/how-to/proxmox.md
     dst: /usr/share/doc/cairn-proxmox/proxmox.md
+    file_info: {mode: 0644}
   - src: LICENSE
     dst: /usr/share/doc/cairn-proxmox/copyright
+    file_info: {mode: 0644}
 
 # The trigger makes Proxmox restart its daemons, so that they load the plugin.
 deb:
