@@ -6,6 +6,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -44,6 +45,9 @@ func TestLongComputeNode(t *testing.T) {
 		"CAIRN_BIN="+bin)
 	cmd.Env = append(os.Environ(), "TMPDIR="+dir) // user-mode Linux keeps its memory in a file there
 	cmd.WaitDelay = 10 * time.Second
+	// Each process of the machine is one here too, and would outlive a kernel that is killed alone.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	out, err := cmd.CombinedOutput()
 	if !strings.Contains(strings.ReplaceAll(string(out), "\r", ""), "\nall is well\n") {
 		t.Fatalf("%v:\n%s", err, out)
