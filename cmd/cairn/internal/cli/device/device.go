@@ -140,7 +140,7 @@ func deviceDetach(d *deviceService) *cobra.Command {
 			return kernel.Detach(ctx, i)
 		},
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "detach even if a program is using the volume or the cluster is unreachable")
+	cmd.Flags().BoolVar(&force, "force", false, "detach even if an NBD client is connected or the cluster is unreachable, but never an open block device")
 	return cmd
 }
 
