@@ -6,6 +6,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 
@@ -29,7 +30,7 @@ func packChart(args []string) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	if err := os.CopyFS(dir, os.DirFS(f.Arg(0))); err != nil {
+	if err := copyResolved(dir, f.Arg(0)); err != nil {
 		return fmt.Errorf("cannot read %s: %w", f.Arg(0), err)
 	}
 	name, err := setVersion(filepath.Join(dir, "Chart.yaml"), *version)
@@ -49,6 +50,25 @@ func packChart(args []string) (err error) {
 		return err
 	}
 	return replace(*file, out.Bytes())
+}
+
+// copyResolved copies the files of a tree. A link becomes a copy of its target, because Helm does not
+// follow links in an archive.
+func copyResolved(to, from string) error {
+	tree := os.DirFS(from)
+	return fs.WalkDir(tree, ".", func(name string, d fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		if d.IsDir() {
+			return os.MkdirAll(filepath.Join(to, name), 0o755)
+		}
+		data, err := fs.ReadFile(tree, name)
+		if err != nil {
+			return err
+		}
+		return os.WriteFile(filepath.Join(to, name), data, 0o644)
+	})
 }
 
 // setVersion rewrites a Chart.yaml, and returns the chart's name.

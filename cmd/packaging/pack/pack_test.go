@@ -131,7 +131,7 @@ func TestChartHasTheVersion(t *testing.T) {
 			t.Errorf("Chart.yaml lacks %q:\n%s", line, chart)
 		}
 	}
-	for _, name := range []string{"values.yaml", "values.schema.json", "templates/_helpers.tpl"} {
+	for _, name := range []string{"values.yaml", "defaults.yaml", "values.schema.json", "templates/_helpers.tpl"} {
 		if got["cairn-csi/"+name] != string(must(os.ReadFile(filepath.Join(source, name)))) {
 			t.Errorf("%s differs from its source", name)
 		}

@@ -21,7 +21,7 @@ nodeSelector: {}
 # Selects the nodes that may run the controller, and so receive its credential.
 controllerNodeSelector: {}
 
-# Creates, deletes and publishes volumes. The replicas run on different nodes and elect leaders.
+# Creates, deletes and publishes volumes. The replicas elect leaders, and run on different nodes if there are several.
 controller:
   replicas: 2
   priorityClassName: system-cluster-critical
@@ -39,7 +39,7 @@ node:
 # The device service carries the I/O of a node's volumes, so a CPU or memory limit would stall it.
 device:
   # false: each node runs its own cairn-device.service instead.
-  # auto: true, except in an upgrade of an installation that has no such DaemonSet.
+  # auto: true, unless the driver is already installed without this DaemonSet.
   enabled: auto
   # Secret with the nodes' credential, of the role attach.
   login: cairn-node-login

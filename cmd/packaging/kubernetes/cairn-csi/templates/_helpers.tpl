@@ -86,6 +86,22 @@ true
 {{- define "cairn.device" -}}
 {{- if eq (toString .Values.device.enabled) "auto" -}}
 {{- $namespace := .Release.Namespace -}}
-{{- if or .Release.IsInstall (lookup "apps/v1" "DaemonSet" $namespace "cairn-csi-device") (not (lookup "apps/v1" "DaemonSet" $namespace "cairn-csi-node")) }}true{{ end -}}
+{{- if or (lookup "apps/v1" "DaemonSet" $namespace "cairn-csi-device") (not (lookup "apps/v1" "DaemonSet" $namespace "cairn-csi-node")) }}true{{ end -}}
 {{- else if .Values.device.enabled }}true{{ end -}}
+{{- end -}}
+
+{{/* "true" if the cluster is known to have two nodes for the controller. Kubernetes' own taints are temporary. */}}
+{{- define "cairn.twoWorkers" -}}
+{{- $workers := 0 -}}
+{{- range $node := (lookup "v1" "Node" "" "").items -}}
+{{- $fits := true -}}
+{{- range $node.spec.taints -}}
+{{- if not (hasPrefix "node.kubernetes.io/" .key) }}{{ $fits = false }}{{ end -}}
+{{- end -}}
+{{- range $label, $value := $.Values.controllerNodeSelector -}}
+{{- if ne (get ($node.metadata.labels | default dict) $label) $value }}{{ $fits = false }}{{ end -}}
+{{- end -}}
+{{- if $fits }}{{ $workers = add1 $workers }}{{ end -}}
+{{- end -}}
+{{- if ge $workers 2 }}true{{ end -}}
 {{- end -}}

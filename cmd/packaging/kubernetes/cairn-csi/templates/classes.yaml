@@ -1,3 +1,4 @@
+{{- include "cairn.completeValues" . -}}
 {{- $class := .Values.storageClass }}
 {{- if $class.create }}
 apiVersion: storage.k8s.io/v1

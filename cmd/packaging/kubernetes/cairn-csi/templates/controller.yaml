@@ -1,3 +1,4 @@
+{{- include "cairn.completeValues" . -}}
 {{- /* The driver ends a call after 2 minutes, with a reason; the sidecars wait a little longer. */}}
 {{- $common := list "--leader-election" "--leader-election-retry-period=2s" "--timeout=150s" }}
 apiVersion: apps/v1
@@ -23,6 +24,9 @@ spec:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: DoNotSchedule
+          {{- if not (include "cairn.twoWorkers" .) }}
+          nodeTaintsPolicy: Honor # no replica waits for a tainted node, such as the control plane's
+          {{- end }}
           matchLabelKeys: [pod-template-hash]
           labelSelector:
             matchLabels: {app: cairn-csi-controller}

@@ -1,3 +1,4 @@
+{{- include "cairn.completeValues" . -}}
 {{- if include "cairn.device" . }}
 {{- $device := .Values.device }}
 apiVersion: apps/v1

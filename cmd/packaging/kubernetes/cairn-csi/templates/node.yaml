@@ -1,3 +1,4 @@
+{{- include "cairn.completeValues" . -}}
 {{- $kubelet := clean .Values.kubeletDir }}
 {{- $plugin := printf "%s/plugins/csi.cairnstore.github.io" $kubelet }}
 apiVersion: apps/v1

@@ -1,3 +1,4 @@
+{{- include "cairn.completeValues" . -}}
 # RBAC rules for the sidecars.
 apiVersion: v1
 kind: ServiceAccount
