@@ -437,7 +437,7 @@ func TestNoProxyBetweenMachines(t *testing.T) {
 			if !ok || !ofGRPC(call, "NewClient", "Dial", "DialContext") {
 				return true
 			}
-			for _, a := range call.Args {
+			for a := range ast.Preorder(call) { // the options may be appended to a slice
 				if opt, ok := a.(*ast.CallExpr); ok && ofGRPC(opt, "WithNoProxy", "WithContextDialer") {
 					return true
 				}

@@ -131,7 +131,8 @@ func (c *Client) conn(addr string) (*grpc.ClientConn, error) {
 }
 
 func (c *Client) newConn(addr string, options ...grpc.DialOption) (*grpc.ClientConn, error) {
-	return grpc.NewClient("passthrough:///"+addr, append(options, c.cfg.DialOptions...)...)
+	options = append(options, c.cfg.DialOptions...)
+	return grpc.NewClient("passthrough:///"+addr, append(options, grpc.WithNoProxy())...)
 }
 
 // dial connects to a daemon of the cluster.

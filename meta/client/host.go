@@ -101,7 +101,7 @@ func CallHost[Q any, R comparable](ctx context.Context, c *Client, h *pb.Host, c
 // ignores proxy settings in the environment, which are meant for external destinations and do not
 // reach the cluster's machines.
 func (c *Client) DialHost(h *pb.Host) (*grpc.ClientConn, error) {
-	return c.newConn(h.ControlAddr, grpc.WithNoProxy(), grpc.WithContextDialer(c.dial), grpc.WithTransportCredentials(c.keys.Credentials(keyring.HostName(h.Name))),
+	return c.newConn(h.ControlAddr, grpc.WithContextDialer(c.dial), grpc.WithTransportCredentials(c.keys.Credentials(keyring.HostName(h.Name))),
 		grpc.WithUnaryInterceptor(c.givingCall(h.Name)), grpc.WithStreamInterceptor(c.givingStream(h.Name)))
 }
 
