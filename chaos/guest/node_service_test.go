@@ -14,11 +14,10 @@ import (
 func (r *kernelRig) startPod(name string) (pid, log string) {
 	r.t.Helper()
 	log = "/run/" + name + ".log"
-	r.sh("MODPROBE_OPTIONS='-d /run/root' unshare --pid --mount --uts --fork --mount-proc sh -c 'hostname " + name + "; umount /run/srv; " +
-		"exec cairn device serve --node worker --login /run/secret --health 127.0.0.1:9809 --stop-delay 1h' > " + log + " 2>&1 &")
-	parent := r.sh("echo $!")
+	parent := r.sh("MODPROBE_OPTIONS='-d /run/root' unshare --pid --mount --uts --fork --mount-proc sh -c 'hostname " + name + "; umount /run/srv; " +
+		"exec cairn device serve --node worker --login /run/secret --health 127.0.0.1:9809 --stop-delay 1h' > " + log + " 2>&1 & echo $!")
 	r.await("pod "+name, "grep -q ^ready "+log)
-	return r.sh("cat /proc/" + parent + "/task/" + parent + "/children 2>/dev/null || pgrep -P " + parent), log
+	return r.sh("pgrep -P " + parent), log
 }
 
 func TestLongNodeServiceInGuest(t *testing.T) {
@@ -62,8 +61,8 @@ func TestLongNodeServiceInGuest(t *testing.T) {
 
 	// The gap lasts until the kernel's request timeout has passed twice, and the state is that of a
 	// process that died before it could record its device.
-	r.sh("kill -9 " + next + "; sed -i 's,/dev/nbd0,,' /run/cairn/device/devices.json; gap=$(($(date +%s) + 30))")
-	r.await("the gap to end", "[ $(date +%s) -ge $gap ]")
+	end := r.sh("kill -9 " + next + "; sed -i 's,/dev/nbd0,,' /run/cairn/device/devices.json; echo $(($(date +%s) + 30))")
+	r.await("the gap to end", "[ $(date +%s) -ge "+end+" ]")
 	r.startPod("pod3")
 	progress("after SIGKILL")
 
