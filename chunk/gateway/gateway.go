@@ -173,7 +173,8 @@ func (g *Gateway) take(ctx context.Context, at *pb.Attach, l *Loan) (*Volume, er
 			return nil, status.Errorf(status.Shutdown, "host %s is shutting down; attach volume %s on another host", g.cfg.Host, name)
 		}
 		busy := g.attaching[name]
-		if v := g.volumes[name]; busy == nil && v != nil && v.State() != volume.Ended && v.shares(at) {
+		// A client that comes back from another gateway may know of the end of v's epoch before this one does.
+		if v := g.volumes[name]; busy == nil && v != nil && v.State() != volume.Ended && v.shares(at) && uint32(v.epoch) >= at.AfterEpoch {
 			if err := v.opensFor(at); err != nil {
 				g.mu.Unlock()
 				return nil, err

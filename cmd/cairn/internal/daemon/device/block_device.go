@@ -19,7 +19,7 @@ import (
 
 // block creates a kernel block device for an attachment, unless it has one.
 func (s *Service) block(ctx context.Context, a *attachment) error {
-	leave, err := s.enter(a.g.volume)
+	leave, err := s.enter(ctx, a.g.volume, requested)
 	if err != nil {
 		return err
 	}

@@ -24,9 +24,10 @@ const digestFile = "digest"
 
 // credential is the content of a login's directory.
 type credential struct {
-	user   string // its name in the key list
-	digest string
-	files  map[string][]byte
+	user    string // its name in the key list
+	cluster string
+	digest  string
+	files   map[string][]byte
 }
 
 // readCredential reads a login's directory.
@@ -48,7 +49,7 @@ func readCredential(dir string) (*credential, error) {
 	if err := json.Unmarshal(c.files["login.json"], &l); err != nil || l.Name == "" || len(l.Meta) == 0 {
 		return nil, status.Errorf(status.Invalid, "login.json in %s names no user or no metadata nodes: provide the files that `cairn login TOKEN --to DIR` writes", dir)
 	}
-	c.user, c.digest = admin.PersonName(l.Name), fmt.Sprintf("%x", sum.Sum(nil))
+	c.user, c.cluster, c.digest = admin.PersonName(l.Name), l.Cluster, fmt.Sprintf("%x", sum.Sum(nil))
 	return c, nil
 }
 

@@ -73,7 +73,7 @@ type Service struct {
 	mu          sync.Mutex // guards the fields below
 	saved       savedState
 	open        map[string]*attachment // by name
-	busy        map[string]bool        // being attached or detached
+	busy        map[string]activity    // by name
 	restoring   map[string]bool        // attached by the previous process, and not reattached yet
 	clusterName string                 // the cluster's name; "" until it is known
 }
@@ -101,7 +101,7 @@ func New(cfg Config) (*Service, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Service{cfg: cfg, saved: saved, open: map[string]*attachment{}, busy: map[string]bool{}, restoring: map[string]bool{},
+	s := &Service{cfg: cfg, saved: saved, open: map[string]*attachment{}, busy: map[string]activity{}, restoring: map[string]bool{},
 		locator: &locator{host: cfg.Host, zone: cfg.Zone, nodeZone: saved.Zone}}
 	previous := slices.Collect(maps.Keys(saved.Devices))
 	for _, name := range previous {
@@ -206,14 +206,29 @@ func (s *Service) restored(ctx context.Context, ref string) error {
 	}
 }
 
-// enter serializes the attach and detach of one volume.
-func (s *Service) enter(name string) (leave func(), err error) {
+// activity is what is being done to a volume.
+type activity int
+
+const (
+	requested activity = iota + 1 // an attach or a detach
+	moving
+)
+
+// enter serializes the activities on one volume. It waits for a move, which no caller can foresee.
+func (s *Service) enter(ctx context.Context, name string, what activity) (leave func(), err error) {
 	s.mu.Lock()
+	for s.busy[name] == moving {
+		s.mu.Unlock()
+		if linux.Sleep(ctx, redialEvery) != nil {
+			return nil, status.Errorf(status.Timeout, "volume %s is moving to another gateway: retry", name)
+		}
+		s.mu.Lock()
+	}
 	defer s.mu.Unlock()
-	if s.busy[name] {
+	if s.busy[name] == requested {
 		return nil, status.Errorf(status.Conflict, "volume %s is being attached or detached: retry", name)
 	}
-	s.busy[name] = true
+	s.busy[name] = what
 	return func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -230,7 +245,7 @@ func (s *Service) attach(ctx context.Context, r *pb.AttachDeviceRequest) (*attac
 	if err != nil {
 		return nil, err
 	}
-	leave, err := s.enter(name)
+	leave, err := s.enter(ctx, name, requested)
 	if err != nil {
 		return nil, err
 	}
@@ -346,7 +361,7 @@ func (s *Service) detach(ctx context.Context, name string, force bool) error {
 	if a == nil {
 		return nil
 	}
-	leave, err := s.enter(a.g.volume)
+	leave, err := s.enter(ctx, a.g.volume, requested)
 	if err != nil {
 		return err
 	}

@@ -59,7 +59,7 @@ type gateways struct {
 
 	move  atomic.Pointer[move]   // for the next reconnect; nil if there is none
 	at    atomic.Pointer[string] // the host that serves the volume, or served it last
-	dead  atomic.Pointer[string] // the host that failed a liveness check
+	dead  atomic.Pointer[string] // the host that failed a liveness check or an attach
 	host  string                 // the host that is unreachable
 	lost  time.Time              // since when it is unreachable; zero if it is reachable
 	tried []string               // hosts that have failed to serve the volume since then
@@ -145,7 +145,10 @@ func (g *gateways) next(ctx context.Context) (*client.Client, error) {
 		return nil, final{status.Errorf(status.Fenced, "volume %s was taken over: it is attached for another client, or detached", v.Name)}
 	}
 	if m := g.move.Swap(nil); m != nil {
-		c, err := g.attach(ctx, m.to, &pb.AttachVolumeRequest{Volume: g.volume, Client: g.client, AfterEpoch: v.Epoch})
+		c, err := g.failOver(ctx, m.to, v)
+		if err != nil { // the last gateway still works, so do not wait for this one
+			g.dead.Store(&m.to.Name)
+		}
 		m.done <- err
 		return c, err
 	}
@@ -162,7 +165,7 @@ func (g *gateways) next(ctx context.Context) (*client.Client, error) {
 			return c, nil
 		}
 		if status.Of(oerr) == status.NotFound { // the host is up, but its attach is incomplete or was interrupted
-			return g.attach(ctx, holder.Host, &pb.AttachVolumeRequest{Volume: g.volume, Client: g.client, AfterEpoch: v.Epoch})
+			return g.failOver(ctx, holder.Host, v)
 		}
 		err = oerr
 	}
@@ -177,11 +180,23 @@ func (g *gateways) next(ctx context.Context) (*client.Client, error) {
 		g.tried = nil
 		return nil, fmt.Errorf("%w; %w", err, cerr)
 	}
+	return g.failOver(ctx, h, v)
+}
+
+// failOver continues the attachment that v shows on a host. A host that fails, for example because
+// it cannot unlock the volume, may have become its holder all the same. The next attempt leaves it.
+func (g *gateways) failOver(ctx context.Context, h *pb.Host, v *pb.Volume) (*client.Client, error) {
 	c, err := g.attach(ctx, h, &pb.AttachVolumeRequest{Volume: g.volume, Client: g.client, AfterEpoch: v.Epoch})
-	if err != nil {
+	if err == nil {
+		return c, nil
+	}
+	if !slices.Contains(g.tried, h.Name) {
 		g.tried = append(g.tried, h.Name)
 	}
-	return c, err
+	if k := status.Of(err); k != status.Unavailable && k != status.Timeout && k != status.Conflict {
+		g.dead.Store(&h.Name)
+	}
+	return nil, err
 }
 
 // alive checks whether the gateway's process responds. It queries another host at the same time,

@@ -190,7 +190,7 @@ func (s *Service) move(a *attachment, at location, hosts []*pb.HostState, must b
 	if !a.g.answersSoon(ctx, to) {
 		return status.Errorf(status.Unavailable, "host %s is up, but unreachable from this machine", to.Name)
 	}
-	leave, err := s.enter(a.g.volume)
+	leave, err := s.enter(ctx, a.g.volume, moving)
 	if err != nil {
 		return err
 	}

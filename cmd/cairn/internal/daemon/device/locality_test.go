@@ -2,11 +2,17 @@ package device
 
 import (
 	"context"
+	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
+	"github.com/cairnstore/cairn/chunk/vault"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 func TestNearestGateway(t *testing.T) {
@@ -111,4 +117,66 @@ func TestServiceAndGatewayDieTogether(t *testing.T) {
 	a = r.node("a", a.dir)
 	r.await("the old node to notice", func() bool { return a.look(v).GetState() == "lost" })
 	b.advance(v, 3)
+}
+
+// The nearest host has the cluster's key, so the metadata gives it the volume, but only another host
+// has the former key that unlocks it. A key service that refuses one host has the same effect.
+func TestVolumeLeavesHostThatCannotUnlockIt(t *testing.T) {
+	const v, able, near = "v", "host-1", "host-2"
+	r := newRig(t, 2)
+	r.cairn("volume", "create", v, "--size", "16M", "--replicas", "1", "--encrypt")
+	p := r.start(NodeConfig{Config: Config{Node: "a", Host: able, Dir: shortDir(t)}})
+	p.attach(v)
+	p.advance(v, 0)
+	p.stop()
+
+	file := filepath.Join(r.Dir(), able, "config.toml")
+	cfg, err := config.LoadHost(file)
+	must(t, err)
+	key := &cfg.Wraps[0]
+	key.OldFiles = []string{key.File + ".old"}
+	must(t, os.Rename(key.File, key.OldFiles[0]), vault.NewFile(key.File), config.Write(file, cfg), r.Restart(able))
+	fingerprint, err := key.Fingerprint()
+	must(t, err)
+	l, err := admin.OpenLogin(r.loginAs("root", "admin"))
+	must(t, err)
+	meta := connect(l)
+	defer func() { must(t, meta.Close()) }()
+	r.await("the new key on both hosts", func() bool {
+		hosts, _ := meta.Hosts(t.Context())
+		return len(hosts) == 2 && hosts[0].Host.Wraps[key.Name] == fingerprint && hosts[1].Host.Wraps[key.Name] == fingerprint
+	})
+	r.cairn("key", "adopt", key.Name, "--host", near)
+
+	p = r.start(NodeConfig{Config: Config{Node: "a", Host: near, Dir: p.dir}})
+	p.awaitLog("cannot unlock volume")
+	r.await("the end of the move", func() bool { return p.look(v).GetState() != "waiting" })
+	if d := p.look(v); d.GetState() == Lost || d.GetHost() != able {
+		t.Fatalf("after the failed move: %v", d)
+	}
+	p.advance(v, 1)
+
+	p.detach(v)
+	if d := p.attach(v); d.Host != able {
+		t.Errorf("a new attachment: %v", d)
+	}
+	p.advance(v, 2)
+}
+
+// A request that meets a move waits for it, and one that meets another request is refused.
+func TestRequestsWaitForMove(t *testing.T) {
+	s := &Service{busy: map[string]activity{}}
+	leave, err := s.enter(t.Context(), "v", moving)
+	must(t, err)
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	if _, err := s.enter(ended, "v", requested); status.Of(err) != status.Timeout {
+		t.Errorf("during a move: %v", err)
+	}
+	go leave()
+	_, err = s.enter(t.Context(), "v", requested)
+	must(t, err)
+	if _, err := s.enter(t.Context(), "v", requested); status.Of(err) != status.Conflict {
+		t.Errorf("during a request: %v", err)
+	}
 }

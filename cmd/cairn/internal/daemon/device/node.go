@@ -155,6 +155,9 @@ func (n *node) newCredential() (*credential, error) {
 	if !saved.usableBy(c.user) {
 		return nil, status.Errorf(status.Held, "it belongs to %s, and volumes are attached for %s: keep the old credential valid until this node has been drained", c.user, saved.Client)
 	}
+	if old, err := readCredential(n.loginCopy()); err == nil && old.cluster != c.cluster && len(saved.Devices) > 0 {
+		return nil, status.Errorf(status.Held, "it is for cluster %s, and volumes of cluster %s are attached: restore the Secret, or drain this node", c.cluster, old.cluster)
+	}
 	if err := c.check(n.Dir); err != nil {
 		return nil, err
 	}

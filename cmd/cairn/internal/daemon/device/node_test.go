@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -61,9 +62,11 @@ func (r *rig) cairn(args ...string) string {
 }
 
 // login returns the directory of a new credential with the role attach.
-func (r *rig) login(user string) string {
+func (r *rig) login(user string) string { return r.loginAs(user, "attach") }
+
+func (r *rig) loginAs(user, role string) string {
 	dir := filepath.Join(r.t.TempDir(), "login")
-	_, err := admin.NewLogin(r.t.Context(), r.cairn("user", "add", user, "--role", "attach"), dir)
+	_, err := admin.NewLogin(r.t.Context(), r.cairn("user", "add", user, "--role", role), dir)
 	must(r.t, err)
 	return dir
 }
@@ -266,6 +269,13 @@ func credentialChanges(r *rig, v string) {
 	r.setSecret(renewed)
 	p.awaitLog("switching")
 	p.advance(v, 1)
+
+	foreign := r.login(v)
+	described := filepath.Join(foreign, "login.json")
+	b, err := os.ReadFile(described)
+	must(r.t, err, os.WriteFile(described, regexp.MustCompile(`"cluster": *"`).ReplaceAll(b, []byte(`"cluster": "other-`)), 0o600))
+	r.setSecret(foreign)
+	p.awaitLog("is for cluster other-")
 
 	r.setSecret(r.login("other"))
 	p.awaitLog("keep the old credential valid")

@@ -165,9 +165,16 @@ func (h *Host) attachExternal(ctx context.Context, r *pb.AttachVolumeRequest) *p
 			return refused(err)
 		}
 	}
-	v, err := h.serveOrUndo(ctx, r.Volume, func() (*gateway.Volume, error) {
+	attach := func() (*gateway.Volume, error) {
 		return h.gw.AttachFor(ctx, r.Volume, r.Client, r.AfterEpoch, r.Takeover)
-	})
+	}
+	var v *gateway.Volume
+	var err error
+	if r.AfterEpoch == 0 {
+		v, err = h.serveOrUndo(ctx, r.Volume, attach)
+	} else if v, err = attach(); err == nil { // undoing a failover would take the volume from a client that is using it
+		v, err = h.gw.Serve(ctx, v, nil)
+	}
 	if err != nil {
 		return refused(err)
 	}
