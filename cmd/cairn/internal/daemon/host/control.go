@@ -67,6 +67,7 @@ func (c *control) AttachVolume(ctx context.Context, r *pb.AttachVolumeRequest) (
 
 // attach attaches a volume until it is explicitly detached, and waits until it is being served.
 func (h *Host) attach(ctx context.Context, name string, takeover bool) (*gateway.Volume, error) {
+	h.leftovers.claim(name)
 	h.fetchBorrowed(ctx, name)
 	return h.serveOrUndo(ctx, name, func() (*gateway.Volume, error) { return h.gw.Attach(ctx, name, takeover) })
 }
@@ -406,6 +407,7 @@ type vmVolumes struct{ h *Host }
 // Attach implements agent.Volumes.
 func (d vmVolumes) Attach(ctx context.Context, name string) (string, error) {
 	if _, err := d.h.attach(ctx, name, false); err != nil {
+		d.h.leftovers.add(name)
 		return "", err
 	}
 	return d.h.uri(name), nil
@@ -415,5 +417,16 @@ func (d vmVolumes) Attach(ctx context.Context, name string) (string, error) {
 func (d vmVolumes) Detach(ctx context.Context, name string) error {
 	d.h.gw.Unexpect(name)
 	used := d.h.nbd.Using(ctx, func(export string) bool { return export == name }) // by other clients, since the VM has exited
-	return d.h.gw.Release(ctx, name, len(used) > 0)
+	err := d.h.gw.Release(ctx, name, len(used) > 0)
+	if status.Of(err) == status.NotFound {
+		select {
+		case <-d.h.adopted:
+			return err
+		default: // the gateway may be about to reattach it
+		}
+	}
+	if err != nil {
+		d.h.leftovers.add(name)
+	}
+	return err
 }

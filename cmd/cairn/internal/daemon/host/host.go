@@ -86,6 +86,7 @@ type Host struct {
 	gone                chan struct{}  // signals that there is garbage to collect
 	hardwareChecks      hardwareChecks // VMs with an earlier layout that need no update
 	vmDirs              vmDirs
+	leftovers           leftoverDisks
 	adopted             chan struct{}   // closed when the VMs of the previous process have been adopted
 	cleanups            []func() error  // cleanup functions, which Close runs in reverse order
 	ctx                 context.Context // ends at Close; for background work that a VM's exit starts
@@ -372,6 +373,7 @@ func (h *Host) serveControl(ctx context.Context) error {
 	}
 	h.background(h.retryGate)
 	h.background(h.adopt)
+	h.background(h.releaseLeftoverDisks)
 	h.background(h.keepVMDirs)
 	h.background(h.watchPlatform)
 	h.background(h.keeper.Run)

@@ -259,6 +259,7 @@ func onlyHosts(p keyring.Peer) error {
 
 // Expect implements agent.Volumes.
 func (d vmVolumes) Expect(name, from string, size uint64) string {
+	d.h.leftovers.claim(name)
 	d.h.gw.Expect(name, size, d.h.readThrough(name, from, false))
 	return d.h.uri(name)
 }
@@ -284,9 +285,13 @@ func (h *Host) readThrough(name, from string, armed bool) gateway.ReadThrough {
 
 // TakeBack implements agent.Volumes.
 func (d vmVolumes) TakeBack(ctx context.Context, name string) error {
+	d.h.leftovers.claim(name)
 	v, err := d.h.gw.Attach(ctx, name, true)
 	if err == nil {
 		_, err = d.h.gw.Serve(ctx, v, nil)
+	}
+	if err != nil {
+		d.h.leftovers.add(name)
 	}
 	return err
 }

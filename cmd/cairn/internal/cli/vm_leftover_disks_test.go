@@ -1,0 +1,59 @@
+package cli
+
+import (
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+)
+
+// A host that returns without its VMs releases their disks, so that they can start elsewhere. It
+// keeps the disk of a running VM, and one that a user has attached.
+func TestHostReleasesDisksOfVMsThatItLost(t *testing.T) {
+	t.Parallel()
+	m := threeVMHosts(t)
+	m.ok("place", "policy", "--restart-after", "1h", "--rebalance", "off")
+	pids := map[string]int64{}
+	for _, name := range []string{"unrecorded", "stopped", "survivor", "idle"} {
+		m.ok("volume", "create", name, "--size", "64M")
+		m.ok("vm", "create", name, "--volume", name, "--memory", "32M")
+		if name != "idle" {
+			defer m.cairn("vm", "stop", name, "--force")
+			m.ok("vm", "start", name, "--host", "host-1")
+			pids[name] = m.vmOn(name).Pid
+		}
+	}
+	m.ok("volume", "attach", "idle", "--host", "host-1")
+	volume := func(name string) health.Volume {
+		return decodeJSON[health.Volume](t, m.ok("volume", "show", name, "-o", "json"))
+	}
+
+	m.stop("host-1", syscall.SIGKILL)
+	for _, name := range []string{"unrecorded", "stopped"} {
+		if err := syscall.Kill(int(pids[name]), syscall.SIGKILL); err != nil {
+			t.Fatal(err)
+		}
+		until(t, "QEMU ended", func() bool { return !isAlive(pids[name]) })
+	}
+	if err := os.Remove(filepath.Join(m.dir, "host-1", "vm", "unrecorded", "machine.json")); err != nil { // as a reinstall does
+		t.Fatal(err)
+	}
+	until(t, "the VM marked as stopped", func() bool { return m.cairn("vm", "stop", "stopped", "--force").status == 0 })
+	m.start("host-1")
+
+	for _, name := range []string{"unrecorded", "stopped"} {
+		until(t, "volume "+name+" released", func() bool { return volume(name).Holder == "" })
+	}
+	m.ok("vm", "migrate", "unrecorded", "--to", "host-2", "--cold")
+	m.vmOn("unrecorded", "host-1")
+	for _, name := range []string{"survivor", "idle"} {
+		if v := volume(name); v.Holder != "host-1" || v.Borrowed {
+			t.Errorf("volume %s is attached on %q, temporarily: %v", name, v.Holder, v.Borrowed)
+		}
+	}
+	if pid := m.vmOn("survivor").Pid; pid != pids["survivor"] {
+		t.Errorf("the surviving VM was restarted: pid %d, was %d", pid, pids["survivor"])
+	}
+}
