@@ -103,7 +103,7 @@ type Gateway struct {
 	volumes    map[string]*Volume
 	expected   map[string]*arrival         // volumes that other gateways will hand over
 	shown      map[string]*Volume          // attached snapshots, by VOLUME@SNAPSHOT; ≤ maxShown
-	maintained map[string]*Volume          // under maintenance and not exported; nil: being attached
+	maintained map[string]*repairSession   // under maintenance and not exported
 	recovering map[*Volume]bool            // under recovery and not exported
 	flattening map[string]bool             // cross-tenant clones being flattened (clone_cross_tenant.go)
 	hints      map[uint64]*pb.VolumeWishes // placement hints from the last heartbeat, by volume, for new maintenance sessions
@@ -134,7 +134,7 @@ func withoutHeartbeat(cfg Config) *Gateway {
 	var id [8]byte
 	_, _ = rand.Read(id[:]) // never fails
 	g := &Gateway{cfg: cfg, session: hex.EncodeToString(id[:]), log: cfg.Log, kick: make(chan struct{}, 1), wakeTicks: make(chan struct{}, 1),
-		volumes: map[string]*Volume{}, expected: map[string]*arrival{}, maintained: map[string]*Volume{}, recovering: map[*Volume]bool{}, flattening: map[string]bool{}, shown: map[string]*Volume{}, attaching: map[string]chan struct{}{}, recovered: make(chan struct{})}
+		volumes: map[string]*Volume{}, expected: map[string]*arrival{}, maintained: map[string]*repairSession{}, recovering: map[*Volume]bool{}, flattening: map[string]bool{}, shown: map[string]*Volume{}, attaching: map[string]chan struct{}{}, recovered: make(chan struct{})}
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	cfg.Copies = cmp.Or(cfg.Copies, defaultCopyBudget)
 	g.budget = &copyBudget{perSecond: float64(cfg.Copies)}

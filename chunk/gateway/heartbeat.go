@@ -71,6 +71,9 @@ func (g *Gateway) renew() (lease time.Duration, err error) {
 	if g.cfg.FillRenew != nil {
 		g.cfg.FillRenew(req)
 	}
+	g.mu.Lock()
+	req.RepairsActive = g.activeRepairs()
+	g.mu.Unlock()
 	byID := map[ids.VolumeID]*Volume{}
 	for _, v := range append(g.withoutExports(), g.Volumes()...) { // if a volume is in both lists, the attached one wins
 		if v.State() != volume.Ended {

@@ -1,12 +1,14 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/volume"
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -14,11 +16,53 @@ import (
 // This file implements maintenance sessions, which repair detached volumes: they resync members,
 // rebuild replicas and merge deleted layers. A session is an ordinary attach without an export, and
 // any other attach ends it. The metadata leader decides which volumes need one.
+//
+// A repair may be impossible for a long time, for example while no store can take a replica. Its
+// session then stays, so that it continues as soon as it can, but does not hold up other volumes.
 const (
-	maintainAtOnce = 2                // sessions per host
+	maintainAtOnce = 2                // active sessions per host
+	maintainKept   = 64               // sessions per host, including the stalled ones
+	maintainStall  = 5 * time.Second  // time without progress after which a session is stalled
 	maintainLook   = time.Second      // interval of checks whether the repair is complete
 	maintainMost   = 20 * time.Minute // maximum duration, so that other volumes get a turn
 )
+
+// repairSession is one maintenance session. Gateway.mu guards its fields.
+type repairSession struct {
+	v        *Volume            // nil while it is being attached
+	advanced time.Duration      // when it began or last made progress
+	end      context.CancelFunc // nil once it has been asked to make room
+}
+
+// attached returns the volume of a session, or nil.
+func (s *repairSession) attached() *Volume {
+	if s == nil {
+		return nil
+	}
+	return s.v
+}
+
+// activeRepairs counts the sessions that are not stalled. The caller holds g.mu.
+func (g *Gateway) activeRepairs() (n uint32) {
+	now := linux.SinceBoot()
+	for _, s := range g.maintained {
+		if now-s.advanced < maintainStall {
+			n++
+		}
+	}
+	return n
+}
+
+// makeRoomForRepair ends the session that has been stalled longest, if no more can be kept. The
+// caller holds g.mu.
+func (g *Gateway) makeRoomForRepair() {
+	kept := slices.DeleteFunc(slices.Collect(maps.Values(g.maintained)), func(s *repairSession) bool { return s.end == nil })
+	if len(kept) >= maintainKept {
+		s := slices.MinFunc(kept, func(a, b *repairSession) int { return cmp.Compare(a.advanced, b.advanced) })
+		s.end()
+		s.end = nil
+	}
+}
 
 // keepHints stores the placement hints for sessions that start later.
 func (g *Gateway) keepHints(ws []*pb.VolumeWishes) {
@@ -36,22 +80,24 @@ func (g *Gateway) maintain(names []string) {
 		g.mu.Lock()
 		v := g.volumes[name] // a fenced volume stays listed, so that its clients get an error
 		attached := v != nil && v.State() != volume.Ended || g.attaching[name] != nil
-		begin := !g.closed && len(g.maintained) < maintainAtOnce && !attached
-		if _, ok := g.maintained[name]; ok {
-			begin = false
-		}
-		if begin {
-			g.maintained[name] = nil
-			g.wg.Go(func() { g.maintainOne(name) })
+		if !g.closed && !attached && g.maintained[name] == nil && g.activeRepairs() < maintainAtOnce {
+			g.makeRoomForRepair()
+			ctx, end := context.WithTimeout(g.ctx, maintainMost)
+			s := &repairSession{advanced: linux.SinceBoot(), end: end}
+			g.maintained[name] = s
+			g.wg.Go(func() {
+				defer end()
+				g.maintainOne(ctx, name, s)
+			})
 		}
 		g.mu.Unlock()
 	}
 }
 
-func (g *Gateway) maintainOne(name string) {
-	err := g.repair(name)
+func (g *Gateway) maintainOne(ctx context.Context, name string, s *repairSession) {
+	err := g.repair(ctx, name, s)
 	g.mu.Lock()
-	v := g.maintained[name]
+	v := s.v
 	delete(g.maintained, name)
 	g.mu.Unlock()
 	if v != nil {
@@ -63,15 +109,13 @@ func (g *Gateway) maintainOne(name string) {
 }
 
 // repair attaches a volume, waits until nothing is left to do, and releases it.
-func (g *Gateway) repair(name string) error {
-	ctx, cancel := context.WithTimeout(g.ctx, maintainMost)
-	defer cancel()
+func (g *Gateway) repair(ctx context.Context, name string, s *repairSession) error {
 	v, err := g.becomeWriter(ctx, &pb.Attach{Volume: name, Maintenance: true}, nil)
 	if err != nil {
 		return err
 	}
 	g.mu.Lock()
-	g.maintained[name] = v
+	s.v = v
 	hints := g.hints[uint64(v.id)]
 	g.mu.Unlock()
 	if hints != nil {
@@ -79,14 +123,22 @@ func (g *Gateway) repair(name string) error {
 	}
 	g.log.Info("repairing a detached volume", "volume", name, "epoch", v.epoch)
 	v.verifyKeys(ctx)
-	for ctx.Err() == nil {
+	for done := uint64(0); ctx.Err() == nil; {
 		select {
 		case <-v.ended: // another attach has taken it
 			return nil
 		case <-ctx.Done():
 		case <-time.After(maintainLook):
-			if in := v.Info(); in.State == volume.Serving && in.Repairing == "" && (!in.Merging || in.MergeWhy != "") {
+			in := v.Info()
+			merging := in.Merging && in.MergeWhy == ""
+			if in.State == volume.Serving && in.Repairing == "" && !merging {
 				return g.endMaintenance(v)
+			}
+			if in.Stats.RepairSteps != done || merging && in.State == volume.Serving {
+				done = in.Stats.RepairSteps
+				g.mu.Lock()
+				s.advanced = linux.SinceBoot()
+				g.mu.Unlock()
 			}
 		}
 	}
@@ -113,6 +165,11 @@ func (g *Gateway) endMaintenance(v *Volume) error {
 func (g *Gateway) withoutExports() []*Volume {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	out := slices.AppendSeq(slices.Collect(maps.Keys(g.recovering)), maps.Values(g.maintained))
-	return slices.DeleteFunc(out, func(v *Volume) bool { return v == nil })
+	out := slices.Collect(maps.Keys(g.recovering))
+	for _, s := range g.maintained {
+		if s.v != nil {
+			out = append(out, s.v)
+		}
+	}
+	return out
 }

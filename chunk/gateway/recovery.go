@@ -12,7 +12,7 @@ import (
 // report, it marks them in sync again. The returned report is nil if none was produced.
 func (g *Gateway) RecoverCopies(ctx context.Context, name string, r *volume.Recovery) (*pb.RecoveryReport, error) {
 	g.mu.Lock()
-	attached, other := g.volumes[name], g.maintained[name]
+	attached, other := g.volumes[name], g.maintained[name].attached()
 	g.mu.Unlock()
 	if attached != nil && attached.State() != volume.Ended {
 		return nil, status.Errorf(status.Held, "volume %s is attached on host %s; stop its VM or run `cairn volume detach %s --force`, then retry", name, g.cfg.Host, name)

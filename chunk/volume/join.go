@@ -260,6 +260,7 @@ func (e *Engine) joinCatchUp(r *replica, jn *join) *catchUp {
 		copied: func(n uint64) { r.joinedBytes += n },
 		done: func() {
 			jn.active--
+			e.stats.RepairSteps++
 			must(jn.active >= 0, "join finished more chunks than it started")
 			e.stepJoin(r, jn)
 		}}

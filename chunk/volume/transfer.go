@@ -193,6 +193,7 @@ func (e *Engine) install(t *transfer, es []wire.Entry, data []byte) {
 	landed := func() {
 		e.runDone(t)
 		t.bytes += uint64(len(data))
+		e.stats.RepairSteps++
 		e.runTransfer(t)
 	}
 	if len(es) == 0 || len(t.to) == 0 { // a read-only transfer

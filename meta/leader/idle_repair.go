@@ -16,6 +16,7 @@ type maintenance struct {
 	mu    sync.Mutex        // guards all fields
 	after map[string]uint64 // by host, the last volume examined; a shared position could skip the same volumes each time
 	asked map[uint64]repairRequest
+	queue map[string][]uint64 // by host, the volumes that wait for a session there, so that each gets a turn
 }
 
 // repairRequest records that a host was asked to repair a volume.
@@ -35,55 +36,93 @@ func (m *maintenance) has(volume uint64, host string, now time.Duration) bool {
 
 const (
 	maintainLooked = 64 // volumes examined per heartbeat
-	maintainAsked  = 2  // volumes assigned per heartbeat
+	maintainAsked  = 2  // repairs that a host runs at once, and other work assigned per heartbeat
 	maintainAgain  = 30 * time.Second
 )
 
+// chore is the kind of work that a host is asked to do on a detached volume.
+type chore int
+
+const (
+	noChore chore = iota
+	choreRepair
+	choreVerify // a maintenance session that only verifies keys
+	chorePart
+	choreRekey
+)
+
 // find returns work for a host: volumes to repair or whose keys to verify, cross-tenant clones to
-// copy, and rekeys to finish. held reports whether a maintenance session's epoch is alive,
-// hinted whether placement wants to move any of a volume's replicas, and up whether a host is up.
-func (m *maintenance) find(kv state.KV, host string, now time.Duration, held func(*pb.Volume) bool, hinted func(uint64) bool, up func(string) bool) (repair, part, rekey []string) {
+// copy, and rekeys to finish. active is the number of repairs that the host is busy with. held
+// reports whether a maintenance session's epoch is alive, hinted whether placement wants to move
+// any of a volume's replicas, and up whether a host is up.
+func (m *maintenance) find(kv state.KV, host string, active int, now time.Duration, held func(*pb.Volume) bool, hinted func(uint64) bool, up func(string) bool) (repair, part, rekey []string) {
 	if state.TakesNothing(state.HostByName(kv, host)) {
 		return nil, nil, nil
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.asked == nil {
-		m.after, m.asked = map[string]uint64{}, map[uint64]repairRequest{}
+		m.after, m.asked, m.queue = map[string]uint64{}, map[uint64]repairRequest{}, map[string][]uint64{}
 	}
 	vs := state.VolumesAfter(kv, m.after[host], maintainLooked)
 	delete(m.after, host)
 	if len(vs) == maintainLooked {
 		m.after[host] = vs[len(vs)-1].Id
 	}
+	queue := m.queue[host]
 	for _, v := range vs {
-		last, ok := m.asked[v.Id]
-		idle := v.HolderSession == "" || v.Maintenance && !held(v)
-		// A shrink postpones the flatten, because undoing it needs the origin. Repairs must not wait.
-		parts := v.Parting && v.Origin.GetSizeBytes() <= v.SizeBytes && state.MayOpen(kv, v, host)
-		open := idle && v.DeletedUnixNs == 0
-		repairs := open && mayRepair(kv, v, host, up) && (state.NeedsMaintenance(kv, v) || hinted(v.Id) || behindInMerges(v))
-		verifies := open && v.KeysUnverified && v.RestoredUnixNs == 0 && hasGood(v, host)
-		rekeys := open && v.Rekeying && v.RestoredUnixNs == 0 && state.MayOpen(kv, v, host)
-		switch {
-		case !open || !parts && !repairs && !verifies && !rekeys:
-			if ok && (now-last.at >= maintainAgain || last.keys && !v.KeysUnverified && !v.Rekeying) {
-				delete(m.asked, v.Id)
+		switch c := m.due(kv, v, host, now, held, hinted, up); {
+		case c == choreRepair || c == choreVerify:
+			if !slices.Contains(queue, v.Id) {
+				queue = append(queue, v.Id)
 			}
-		case len(repair)+len(part)+len(rekey) < maintainAsked && (!ok || now-last.at >= maintainAgain):
-			ask := repairRequest{host: host, at: now}
-			switch {
-			case parts: // the host that copies it is its writer, and also repairs it
-				part = append(part, v.Name)
-			case rekeys && !(repairs && last.keys): // alternate rekey and repair, because either may be stuck
-				rekey, ask.keys = append(rekey, v.Name), true
-			default:
-				repair, ask.keys = append(repair, v.Name), !repairs
-			}
-			m.asked[v.Id] = ask
+		case len(part)+len(rekey) == maintainAsked:
+		case c == chorePart:
+			part, m.asked[v.Id] = append(part, v.Name), repairRequest{host: host, at: now}
+		case c == choreRekey:
+			rekey, m.asked[v.Id] = append(rekey, v.Name), repairRequest{host: host, at: now, keys: true}
 		}
 	}
+	for looked := 0; len(queue) > 0 && active+len(repair) < maintainAsked && looked < maintainLooked; looked++ {
+		v := state.VolumeByID(kv, queue[0])
+		if queue = queue[1:]; v == nil {
+			continue
+		}
+		if c := m.due(kv, v, host, now, held, hinted, up); c == choreRepair || c == choreVerify {
+			repair, m.asked[v.Id] = append(repair, v.Name), repairRequest{host: host, at: now, keys: c == choreVerify}
+		}
+	}
+	m.queue[host] = queue
 	return repair, part, rekey
+}
+
+// due returns what a host can be asked to do on a volume now, and forgets a request that is over.
+// The caller holds m.mu.
+func (m *maintenance) due(kv state.KV, v *pb.Volume, host string, now time.Duration, held func(*pb.Volume) bool, hinted func(uint64) bool, up func(string) bool) chore {
+	last, ok := m.asked[v.Id]
+	idle := v.HolderSession == "" || v.Maintenance && !held(v)
+	// A shrink postpones the flatten, because undoing it needs the origin. Repairs must not wait.
+	parts := v.Parting && v.Origin.GetSizeBytes() <= v.SizeBytes && state.MayOpen(kv, v, host)
+	open := idle && v.DeletedUnixNs == 0
+	repairs := open && mayRepair(kv, v, host, up) && (state.NeedsMaintenance(kv, v) || hinted(v.Id) || behindInMerges(v))
+	verifies := open && v.KeysUnverified && v.RestoredUnixNs == 0 && hasGood(v, host)
+	rekeys := open && v.Rekeying && v.RestoredUnixNs == 0 && state.MayOpen(kv, v, host)
+	switch {
+	case !open || !parts && !repairs && !verifies && !rekeys:
+		if ok && (now-last.at >= maintainAgain || last.keys && !v.KeysUnverified && !v.Rekeying) {
+			delete(m.asked, v.Id)
+		}
+		return noChore
+	case ok && now-last.at < maintainAgain:
+		return noChore
+	case parts: // the host that copies it is its writer, and also repairs it
+		return chorePart
+	case rekeys && !(repairs && last.keys): // alternate rekey and repair, because either may be stuck
+		return choreRekey
+	case repairs:
+		return choreRepair
+	}
+	return choreVerify
 }
 
 // mergeBacklog is the number of deleted snapshots for which a detached volume is attached to merge

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -25,7 +26,7 @@ func TestMaintenanceAssignsInterruptedRekey(t *testing.T) {
 	do(&pb.Command{Op: &pb.Command_Allocate{Allocate: &pb.Allocate{VolumeId: v.Id, Epoch: v.Epoch, Revision: v.Revision, Indices: []uint32{0}, Chunks: []*pb.Chunk{chunk}}}})
 	do(&pb.Command{Op: &pb.Command_BeginRekey{BeginRekey: &pb.BeginRekey{VolumeId: v.Id, Epoch: v.Epoch, WrappedBy: "new"}}})
 	asked := func(host string) string {
-		repair, _, rekey := new(maintenance).find(kv, host, 0, func(*pb.Volume) bool { return true }, func(uint64) bool { return false }, func(string) bool { return true })
+		repair, _, rekey := new(maintenance).find(kv, host, 0, 0, func(*pb.Volume) bool { return true }, func(uint64) bool { return false }, func(string) bool { return true })
 		return fmt.Sprint("verify ", repair, ", finish ", rekey)
 	}
 	if got := asked("h1"); got != "verify [], finish []" {
@@ -67,7 +68,7 @@ func TestMaintenanceAsksHostWithoutReplicaOnlyIfNeeded(t *testing.T) {
 		want int
 	}{{[]string{"h1", "h2"}, 0}, {[]string{"h1"}, 1}, {nil, 0}} {
 		up := func(host string) bool { return slices.Contains(c.up, host) }
-		if repair, _, _ := new(maintenance).find(kv, "h3", 0, nil, func(uint64) bool { return false }, up); len(repair) != c.want {
+		if repair, _, _ := new(maintenance).find(kv, "h3", 0, 0, nil, func(uint64) bool { return false }, up); len(repair) != c.want {
 			t.Errorf("with %v up, h3 is asked to repair %v", c.up, repair)
 		}
 	}
@@ -79,7 +80,7 @@ func TestStoreDrainsWhileItsHostIsInMaintenance(t *testing.T) {
 	do(&pb.Command{Op: &pb.Command_MaintainHost{MaintainHost: &pb.MaintainHost{Host: "h1", Seconds: 600}}})
 	for _, drained := range []bool{true, false} {
 		do(&pb.Command{Op: &pb.Command_RetireStore{RetireStore: &pb.RetireStore{Store: storeID(1), Retired: drained}}})
-		repair, _, _ := new(maintenance).find(kv, "h3", 0, nil, func(uint64) bool { return true }, func(host string) bool { return host != "h2" })
+		repair, _, _ := new(maintenance).find(kv, "h3", 0, 0, nil, func(uint64) bool { return true }, func(host string) bool { return host != "h2" })
 		if (len(repair) == 1) != drained {
 			t.Errorf("store drained: %v, and h3 is asked to repair %v", drained, repair)
 		}
@@ -94,7 +95,7 @@ func TestMaintenanceShowsEveryVolumeToEveryHost(t *testing.T) {
 	var m maintenance
 	var asked []string
 	for _, host := range []string{"h1", "h3", "h1", "h3"} {
-		repair, _, _ := m.find(kv, host, 0, nil, func(uint64) bool { return false }, func(string) bool { return true })
+		repair, _, _ := m.find(kv, host, 0, 0, nil, func(uint64) bool { return false }, func(string) bool { return true })
 		asked = append(asked, repair...)
 	}
 	if !slices.Equal(asked, []string{last}) {
@@ -109,7 +110,7 @@ func TestMaintenanceRepairsFromHostsInMaintenance(t *testing.T) {
 		do(&pb.Command{Op: &pb.Command_MaintainHost{MaintainHost: &pb.MaintainHost{Host: host, Seconds: 3600}}})
 	}
 	asked := func(up bool) []string {
-		repair, _, _ := new(maintenance).find(kv, "h3", 0, nil, func(uint64) bool { return true }, func(string) bool { return up })
+		repair, _, _ := new(maintenance).find(kv, "h3", 0, 0, nil, func(uint64) bool { return true }, func(string) bool { return up })
 		return repair
 	}
 	if got := asked(true); got != nil {
@@ -121,5 +122,42 @@ func TestMaintenanceRepairsFromHostsInMaintenance(t *testing.T) {
 	}
 	if got := asked(false); got != nil {
 		t.Errorf("h3 is asked to repair %v, of which no replica is reachable", got)
+	}
+}
+
+// repairsFor returns the repairs that a host is given if placement wants every volume moved.
+func repairsFor(m *maintenance, kv state.KV, host string, active int, now time.Duration) []string {
+	repair, _, _ := m.find(kv, host, active, now, nil, func(uint64) bool { return true }, func(string) bool { return true })
+	return repair
+}
+
+// The busy host's heartbeat always comes first.
+func TestMaintenanceAsksHostThatHasRoom(t *testing.T) {
+	kv, _ := detachedOn(t, 3)
+	var m maintenance
+	for _, c := range []struct {
+		host   string
+		active int
+		want   []string
+	}{{"h1", 2, nil}, {"h2", 1, []string{"v0"}}, {"h1", 0, []string{"v1", "v2"}}, {"h2", 0, nil}} {
+		if got := repairsFor(&m, kv, c.host, c.active, 0); !slices.Equal(got, c.want) {
+			t.Errorf("%s with %d active sessions is asked to repair %v, want %v", c.host, c.active, got, c.want)
+		}
+	}
+}
+
+// No repair succeeds, and the first volumes are due again before the last ones were asked for.
+func TestMaintenanceGivesEveryVolumeATurn(t *testing.T) {
+	const volumes = maintainLooked + 6
+	kv, _ := detachedOn(t, volumes)
+	var m maintenance
+	asked := map[string]bool{}
+	for i := range time.Duration(volumes) {
+		for _, name := range repairsFor(&m, kv, "h1", 0, i*maintainAgain/4) {
+			asked[name] = true
+		}
+	}
+	if len(asked) != volumes {
+		t.Errorf("only %d of %d volumes got a turn", len(asked), volumes)
 	}
 }

@@ -10994,6 +10994,7 @@ type RenewRequest struct {
 	Running        []*RunningVM           `protobuf:"bytes,1100,rep,name=running,proto3" json:"running,omitempty"`                                     // describes the machines
 	ShuttingDown   bool                   `protobuf:"varint,1400,opt,name=shutting_down,json=shuttingDown,proto3" json:"shutting_down,omitempty"`      // its machine is shutting down or rebooting, so it takes no VMs
 	Evacuate       bool                   `protobuf:"varint,1401,opt,name=evacuate,proto3" json:"evacuate,omitempty"`                                  // with shutting_down: its VMs should migrate live
+	RepairsActive  uint32                 `protobuf:"varint,1840,opt,name=repairs_active,json=repairsActive,proto3" json:"repairs_active,omitempty"`   // its maintenance sessions that are making progress
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -11145,6 +11146,13 @@ func (x *RenewRequest) GetEvacuate() bool {
 		return x.Evacuate
 	}
 	return false
+}
+
+func (x *RenewRequest) GetRepairsActive() uint32 {
+	if x != nil {
+		return x.RepairsActive
+	}
+	return 0
 }
 
 // MachineReports describes all QEMU processes of a host.
@@ -13783,7 +13791,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\vnot_serving\x18\x02 \x01(\tR\n" +
 	"notServing\x12 \n" +
 	"\vunreachable\x18\x03 \x03(\fR\vunreachable\x12\x14\n" +
-	"\x05epoch\x18\x04 \x01(\rR\x05epoch\"\x91\x05\n" +
+	"\x05epoch\x18\x04 \x01(\rR\x05epoch\"\xb9\x05\n" +
 	"\fRenewRequest\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x18\n" +
 	"\asession\x18\x02 \x01(\tR\asession\x12'\n" +
@@ -13804,7 +13812,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\rshutting_down\x18\xf8\n" +
 	" \x01(\bR\fshuttingDown\x12\x1b\n" +
 	"\bevacuate\x18\xf9\n" +
-	" \x01(\bR\bevacuate\"E\n" +
+	" \x01(\bR\bevacuate\x12&\n" +
+	"\x0erepairs_active\x18\xb0\x0e \x01(\rR\rrepairsActive\"E\n" +
 	"\x0eMachineReports\x123\n" +
 	"\bmachines\x18\x01 \x03(\v2\x17.cairn.v1.MachineReportR\bmachines\"h\n" +
 	"\rMachineReport\x12\x0e\n" +

@@ -544,6 +544,9 @@ func volumeHealth(v Volume, away map[string]offlineStore, r domainCount) []Findi
 			continue
 		}
 		name := fmt.Sprintf("%s on %s", m.Store[:min(8, len(m.Store))], m.Host)
+		if m.Older {
+			name += ", which may have been restored from an older image"
+		}
 		switch {
 		case gone:
 			name += ": " + a.why
@@ -555,9 +558,6 @@ func volumeHealth(v Volume, away map[string]offlineStore, r domainCount) []Findi
 		case v.Holder != "":
 			name += ": healthy, but unreachable from " + v.Holder
 			unreached = append(unreached, m.Host)
-		}
-		if m.Older {
-			name += ", which may have been restored from an older image"
 		}
 		missing, expected = append(missing, name), expected && a.expected
 		at := m.OutUnixNs
