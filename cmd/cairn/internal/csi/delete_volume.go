@@ -77,20 +77,27 @@ func (d *driver) abandon(ctx context.Context, v found) error {
 	if !needed {
 		return d.removeVolume(ctx, v)
 	}
+	tags := deletedNow()
+	tags[keepTag] = units.Span(d.keepOf(v.Volume)) // the driver of another Kubernetes cluster may sweep it
 	return d.s.Volumes().Update(ctx, admin.UpdateVolume{Name: byID(v.Volume), IfTags: map[string]string{nodeTag: v.Tags[nodeTag]},
-		SetTags: deletedNow(), RemoveTags: publishTags})
+		SetTags: tags, RemoveTags: publishTags})
 }
 
 func deletedNow() map[string]string {
 	return map[string]string{deletedTag: units.Time(time.Now().UnixNano())}
 }
 
+// keepOf returns for how long v can be undeleted.
+func (d *driver) keepOf(v *pb.Volume) time.Duration {
+	if keep, err := units.ParseSpan(v.Tags[keepTag]); err == nil {
+		return keep
+	}
+	return d.cfg.Keep
+}
+
 // removeVolume deletes a volume that nothing needs.
 func (d *driver) removeVolume(ctx context.Context, v found) error {
-	keep, err := units.ParseSpan(v.Tags[keepTag])
-	if err != nil || v.Tags[keepTag] == "" {
-		keep = d.cfg.Keep
-	}
+	keep := d.keepOf(v.Volume)
 	unfinished := v.Tags[nameTag] == "" && v.Tags[adoptedTag] == "" && v.WriterHost == "" && v.Origin != nil
 	if unfinished || v.cluster == "" && v.Origin != nil { // before `cairn upgrade finish`, a deleted clone would block the deletion of its parent
 		keep = 0

@@ -33,7 +33,9 @@ func TestControllerLifecycle(t *testing.T) {
 		{"crowded parent", crowdedParent}, {"generations", generations}, {"undelete", undeleteClaim}, {"static volume", staticVolume},
 		{"late unpublish", lateUnpublish}, {"racing publish", racingPublish}, {"snapshot during deletion", snapshotDuringDeletion}, {"paging", paging},
 		{"interrupted group deletion", func(f fixture) { interrupt(f, "delete a group", killAndRepeat) }},
-		{"leftovers", leftovers},
+		{"leftovers", leftovers}, {"read-only publish", readOnlyPublish}, {"undelete of an adopted claim", undeleteAdopted},
+		{"failed undelete", failedUndelete}, {"another driver's sweep", sweepOfAnotherDriver},
+		{"tenant's login", tenantsLogin},
 	} {
 		f.run(c.name, func(f fixture) {
 			c.test(f)
@@ -239,6 +241,28 @@ func staticVolume(f fixture) {
 	if f.get(id).DeletedUnixNs == 0 {
 		f.Error("a volume that was handed over is not deleted")
 	}
+}
+
+func readOnlyPublish(f fixture) {
+	r := &csi.ControllerPublishVolumeRequest{VolumeId: f.create(""), NodeId: f.node("a"), VolumeCapability: rawBlock, Readonly: true}
+	for range 2 {
+		rep, err := f.d.ControllerPublishVolume(f.Context(), r)
+		f.must(err)
+		s, err := parseStaging(&csi.NodeStageVolumeRequest{VolumeId: r.VolumeId, VolumeCapability: rawBlock, PublishContext: rep.PublishContext})
+		if f.must(err); !s.options.readOnly() {
+			f.Errorf("the node may write with the context %v", rep.PublishContext)
+		}
+	}
+}
+
+func tenantsLogin(f fixture) {
+	f.cairn("tenant", "set", "acme", "--logical", "1G")
+	var err error
+	f.login, err = admin.NewLogin(f.Context(), f.cairn("user", "add", "driver", "--tenant", "acme"), f.TempDir()+"/login")
+	f.must(err)
+	ctx, cancel := context.WithTimeout(f.Context(), callWait)
+	defer cancel()
+	f.refused(codes.PermissionDenied, errOf(f.driver().CreateVolume(ctx, f.request(""))))
 }
 
 // between makes a call once for each of its steps, and runs other at that step. try sets both up,

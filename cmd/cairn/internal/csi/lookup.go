@@ -34,7 +34,7 @@ const (
 	formatTag    = "csi-format"        // what its claim asked for: ext4, xfs or block
 	clusterTag   = "csi-cluster"       // the cluster's ID, if the driver has never issued a bare handle for it
 	sourceTag    = "csi-source"        // its content source
-	keepTag      = "csi-keep"          // for how long it can be undeleted, if its StorageClass says so
+	keepTag      = "csi-keep"          // for how long it can be undeleted, if its StorageClass says so or it was abandoned
 	flattenTag   = "csi-flatten"       // it is a clone that must become independent of its parent
 	adoptedTag   = "csi-adopted"       // the driver did not make it, but a user has allowed it to delete it
 	nodeTag      = "csi-node"          // the node to which it is published

@@ -68,7 +68,11 @@ func Manifest(ctx context.Context, s *admin.Session, r Static) (string, error) {
 	}
 	namespace, claim, _ := strings.Cut(cmp.Or(r.Claim, claimOf(v.Volume)), "/")
 	if r.Delete {
-		if err := s.Volumes().Update(ctx, admin.UpdateVolume{Name: byID(v.Volume), SetTags: map[string]string{adoptedTag: "true"}}); err != nil {
+		tags := map[string]string{adoptedTag: "true", formatTag: r.Format} // Undelete needs the format and the claim
+		if claim != "" {
+			tags[namespaceTag], tags[claimTag] = shortened(namespace, maxTagBytes-len(namespaceTag)), shortened(claim, maxTagBytes-len(claimTag))
+		}
+		if err := s.Volumes().Update(ctx, admin.UpdateVolume{Name: byID(v.Volume), SetTags: tags}); err != nil {
 			return "", err
 		}
 	}
@@ -78,7 +82,7 @@ func Manifest(ctx context.Context, s *admin.Session, r Static) (string, error) {
 	return out.String(), err
 }
 
-// claimOf returns NAMESPACE/NAME of the claim for which the driver has made v, or "".
+// claimOf returns NAMESPACE/NAME of the claim for which the driver has made or adopted v, or "".
 func claimOf(v *pb.Volume) string {
 	if v.Tags[claimTag] == "" {
 		return ""
@@ -96,6 +100,7 @@ func Undelete(ctx context.Context, s *admin.Session, which string) (string, erro
 	// A deleted clone needs its parents, which become abandoned volumes again.
 	chain := []*pb.Volume{v}
 	for c := v; c.DeletedUnixNs > 0 && c.Origin != nil; {
+		var err error
 		c, err = s.Meta.Volume(ctx, handle{volume: c.Origin.VolumeId}.ref())
 		if err != nil && status.Of(err) != status.NotFound { // NotFound: another tenant's
 			return "", err
@@ -105,19 +110,23 @@ func Undelete(ctx context.Context, s *admin.Session, which string) (string, erro
 		}
 		chain = append(chain, c)
 	}
+	var parents []*pb.Volume // that have been undeleted
 	for _, c := range slices.Backward(chain) {
-		if c.DeletedUnixNs > 0 {
-			if err := s.Volumes().Undelete(ctx, byID(c), ""); err != nil {
-				return "", err
+		if err == nil && c.DeletedUnixNs > 0 {
+			if err = s.Volumes().Undelete(ctx, byID(c), ""); err == nil && c != v {
+				parents = append(parents, c)
 			}
 		}
 	}
-	for _, parent := range chain[1:] {
+	for _, parent := range parents { // also after a failure, or nothing would delete them again
 		if cmp.Or(parent.Tags[nameTag], parent.Tags[adoptedTag]) == "" {
 			s.Say("volume %s is undeleted too, because the claim is a clone of it", parent.Name)
-		} else if err := s.Volumes().Update(ctx, admin.UpdateVolume{Name: byID(parent), SetTags: deletedNow()}); err != nil {
-			return "", err
+		} else {
+			err = cmp.Or(err, s.Volumes().Update(ctx, admin.UpdateVolume{Name: byID(parent), SetTags: deletedNow()}))
 		}
+	}
+	if err != nil {
+		return "", err
 	}
 	return byID(v), s.Volumes().Update(ctx, admin.UpdateVolume{Name: byID(v), RemoveTags: append([]string{deletedTag}, publishTags...)})
 }

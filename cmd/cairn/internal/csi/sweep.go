@@ -2,7 +2,9 @@
 // longer, and the leftovers of interrupted calls.
 //
 // A listing only suggests what to remove. The metadata service checks each deletion again, so a listing
-// that is out of date, or a second controller, cannot make the driver remove what is needed.
+// that is out of date, or a second controller, cannot make the driver remove what a snapshot, a clone or
+// a client needs. It does not check the tag: a volume that is undeleted between the sweep's last read and
+// its command is deleted, and has to be undeleted again.
 
 package csi
 

@@ -106,6 +106,9 @@ func (d *driver) cluster(ctx context.Context) (string, error) {
 		for _, n := range d.s.Meta.Nodes(ctx) { // the nodes that reply within a second
 			id = cmp.Or(id, n.Cluster)
 		}
+		if id == "" && d.s.Meta.ForTenant() { // the nodes do not tell a tenant
+			return "", status.Errorf(status.Permission, "a tenant's login cannot manage Kubernetes volumes: use one with the role operator")
+		}
 		if linux.Sleep(ctx, 10*time.Millisecond) != nil {
 			return "", status.Errorf(status.Unavailable, "no metadata node is reachable")
 		}
