@@ -17,3 +17,5 @@ runtimeRequestTimeout: 10m
 featureGates: {KubeletCrashLoopBackOffMax: true}
 crashLoopBackOff: {maxContainerRestartPeriod: 5s}
 nodeLeaseDurationSeconds: 12
+# kubelet notices a resized claim when it next syncs the pod.
+syncFrequency: 15s
