@@ -45,7 +45,11 @@ func (r rig) containerOn(n node, app, name string) container {
 // signalContainer sends a signal to a container's first process.
 func (r rig) signalContainer(c container, signal string) {
 	r.t.Helper()
-	r.on(c.node, fmt.Sprintf("kill -%s $(cat /run/containerd/io.containerd.runtime.v2.task/k8s.io/%s/init.pid)", signal, c.id))
+	r.on(c.node, c.killCommand(signal))
+}
+
+func (c container) killCommand(signal string) string {
+	return fmt.Sprintf("kill -%s $(cat /run/containerd/io.containerd.runtime.v2.task/k8s.io/%s/init.pid)", signal, c.id)
 }
 
 // logWatch reads what is appended to some log files.

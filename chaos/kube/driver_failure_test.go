@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/cairnstore/cairn/chaos/kube/workload"
@@ -51,9 +52,14 @@ func (r rig) interruptedCalls() {
 	})
 	pv := r.persistentVolume(name)
 
-	// The limit of 1 IOPS keeps the node busy with the new file system.
-	r.interruptController("ControllerPublishVolume", func() { r.apply(r.podManifest(pod{name: name, node: n}, "Always")) })
+	// The limit of 1 IOPS keeps the node busy with the new file system. Its driver is paused until the
+	// controller has been killed.
 	driver := r.containerOn(n, nodeApp, "driver")
+	r.interruptController("ControllerPublishVolume", func() {
+		r.signalContainer(driver, "STOP")
+		r.apply(r.podManifest(pod{name: name, node: n}, "Always"))
+	})
+	r.signalContainer(driver, "CONT")
 	r.await("the node writes the file system", func() error {
 		_, err := r.tryOn(n, `for d in /sys/block/nbd*/pid; do read reads writes <${d%pid}inflight; [ $writes = 0 ] || exit 0; done; exit 1`)
 		return err
@@ -110,7 +116,12 @@ func (r rig) interruptController(call string, trigger func()) {
 	file := logs.await(cmp.Or(logged, `method="/csi.v1.Controller/`+call+`"`))
 	for _, c := range drivers {
 		if strings.Contains(file, c.pod) {
-			r.killInCall(c, call, resume)
+			// A sidecar would notice only at its next call, and exit without making it.
+			var sidecars []container
+			for _, name := range []string{"provisioner", "attacher", "resizer", "snapshotter"} {
+				sidecars = append(sidecars, r.containerOn(c.node, controllerApp, name))
+			}
+			r.killInCall(c, call, resume, sidecars...)
 			return
 		}
 	}
@@ -131,17 +142,21 @@ func (r rig) interruptNode(n node, call string, trigger func()) {
 }
 
 // killInCall ends a driver at once, with SIGQUIT. Its last words are the stacks of its goroutines,
-// which prove that it was in the call.
-func (r rig) killInCall(c container, call string, resume func()) {
+// which prove that it was in the call. The other containers end after it.
+func (r rig) killInCall(c container, call string, resume func(), others ...container) {
 	r.t.Helper()
 	logs := r.watchLogs(c.node.name + "/pods/*_" + c.pod + "_*/driver/*.log")
 	r.signalContainer(c, "QUIT")
 	logs.await("SIGQUIT")
 	resume()
 	logs.await("_" + call + "_Handler")
-	r.await("the driver has restarted", func() error {
-		if strings.Contains(r.kubectl("-n", "kube-system", "get", "pod", c.pod, "-o", "jsonpath={.status.containerStatuses[?(@.ready==true)].containerID}"), c.id) {
-			return errors.New("the pod's status has the old container")
+	for _, o := range others {
+		_, _ = r.tryOn(o.node, o.killCommand("KILL")) // it may have exited
+	}
+	r.await("the containers have restarted", func() error {
+		ready := r.kubectl("-n", "kube-system", "get", "pod", c.pod, "-o", "jsonpath={.status.containerStatuses[?(@.ready==true)].containerID}")
+		if slices.ContainsFunc(append(others, c), func(old container) bool { return strings.Contains(ready, old.id) }) {
+			return errors.New("the pod's status has an old container")
 		}
 		return nil
 	})
