@@ -130,12 +130,17 @@ func (k *kubelet) call(ctx context.Context, f nodeCall) error {
 	return f(ctx, csi.NewNodeClient(conn))
 }
 
+// isOpen reports whether a call's error leaves its outcome open.
+func isOpen(err error) bool {
+	return gstatus.Code(err) == codes.Aborted || gstatus.Code(err) == codes.Unavailable
+}
+
 // try repeats a call while its outcome is open.
 func (k *kubelet) try(f nodeCall) (err error) {
 	k.Helper()
 	k.await("a final result", func() bool {
 		err = k.call(k.Context(), f)
-		return gstatus.Code(err) != codes.Aborted && gstatus.Code(err) != codes.Unavailable
+		return !isOpen(err)
 	})
 	return err
 }

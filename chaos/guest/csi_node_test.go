@@ -146,7 +146,7 @@ func interruptedFormat(k *kubelet) {
 	k.must(err)
 	clone, raw := k.claim("xfs", 2<<30, c, unlimited), k.claim("block", 1<<30, c, unlimited)
 	c.assign()
-	for _, c := range []*claim{c, clone, raw} {
+	for _, c := range []*claim{clone, raw, c} { // the driver reads all chunks that a clone's origin has
 		k.do(c.stage, c.publish, c.filled)
 		k.must(c.write(c.id))
 		if c != raw {
@@ -303,6 +303,9 @@ func (k *kubelet) interrupt(f nodeCall, after time.Duration, killing bool) bool 
 	go func() { done <- k.call(ctx, f) }()
 	select {
 	case err := <-done:
+		if isOpen(err) { // the device service is still undoing an earlier call
+			return false
+		}
 		k.must(err)
 		return true
 	case <-time.After(after):
