@@ -270,8 +270,9 @@ func TestExternalClientAttachIsExclusive(t *testing.T) {
 	}
 	one.mayNotTake(volumeName)
 	two.ok("device", "detach", volumeName, "--force", "--service", two.dir)
-	if v, err := c.ShowVolume(t.Context(), volumeName); err != nil || v.Holder != "" {
-		t.Errorf("after its own client has detached it, it is on %q, %v", v.Holder, err)
+	var v struct{ Client string } // a host may hold it by now, to repair it
+	if err := c.Query(t.Context(), &v, "volume", "show", volumeName); err != nil || v.Client != "" {
+		t.Errorf("after its own client has detached it, it is attached for %q, %v", v.Client, err)
 	}
 }
 

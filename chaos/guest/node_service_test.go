@@ -33,6 +33,7 @@ func TestLongNodeServiceInGuest(t *testing.T) {
 			t.Log(out, err)
 		}
 	})
+	r.sh("echo 1 > /proc/sys/kernel/printk") // or the messages about dead connections mix with the output of commands
 	r.sh("mkdir -p /run/secret /run/srv /run/root/lib && ln -s /usr/lib/uml/modules /run/root/lib/ && rmmod nbd")
 	r.sh("mount --bind -o ro /run/home/.config/cairn/logins/* /run/secret")
 	const healthy = "busybox wget -qO- http://127.0.0.1:9809/healthz"
@@ -43,7 +44,7 @@ func TestLongNodeServiceInGuest(t *testing.T) {
 		t.Fatalf("detaching a device that is mounted in another namespace: %q", out)
 	}
 	r.sh("(while [ ! -e /run/stop ] && cp /run/data /run/srv/f && sync /run/srv/f && dd if=/run/srv/f iflag=direct bs=1M 2>/dev/null | cmp - /run/data; " +
-		"do echo >> /run/rounds; done; touch /run/ended) &")
+		"do echo >> /run/rounds; sleep 0.2; done; touch /run/ended) &")
 	progress := func(when string) {
 		t.Helper()
 		r.sh(": > /run/rounds")
