@@ -76,7 +76,7 @@ func (a *apply) deleteVolume(op *pb.DeleteVolume) (*pb.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := a.checkNotInUse(v); err != nil {
+	if err := cmp.Or(a.checkIfTags(v, op.IfTags), a.checkNotInUse(v)); err != nil {
 		return nil, err
 	}
 	purgeable := a.purgeableClones(v)

@@ -7209,8 +7209,9 @@ type DeleteVolume struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	KeepSeconds   int64                  `protobuf:"varint,40,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"`
-	Discard       bool                   `protobuf:"varint,1620,opt,name=discard,proto3" json:"discard,omitempty"`                            // the command that has just created it has failed; if it is new and unused, no minimum period applies
-	AfterClones   bool                   `protobuf:"varint,1760,opt,name=after_clones,json=afterClones,proto3" json:"after_clones,omitempty"` // deleted clones do not prevent it: it is purged after them; from state version 7 on
+	Discard       bool                   `protobuf:"varint,1620,opt,name=discard,proto3" json:"discard,omitempty"`                                                                                      // the command that has just created it has failed; if it is new and unused, no minimum period applies
+	AfterClones   bool                   `protobuf:"varint,1760,opt,name=after_clones,json=afterClones,proto3" json:"after_clones,omitempty"`                                                           // deleted clones do not prevent it: it is purged after them; from state version 7 on
+	IfTags        map[string]string      `protobuf:"bytes,1761,rep,name=if_tags,json=ifTags,proto3" json:"if_tags,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // as in UpdateVolume
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7271,6 +7272,13 @@ func (x *DeleteVolume) GetAfterClones() bool {
 		return x.AfterClones
 	}
 	return false
+}
+
+func (x *DeleteVolume) GetIfTags() map[string]string {
+	if x != nil {
+		return x.IfTags
+	}
+	return nil
 }
 
 // SetRetention sets the cluster's minimum undelete period. From state version 7 on.
@@ -13441,12 +13449,16 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fResizeVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\"\x88\x01\n" +
+	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\"\x81\x02\n" +
 	"\fDeleteVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12!\n" +
 	"\fkeep_seconds\x18( \x01(\x03R\vkeepSeconds\x12\x19\n" +
 	"\adiscard\x18\xd4\f \x01(\bR\adiscard\x12\"\n" +
-	"\fafter_clones\x18\xe0\r \x01(\bR\vafterClones\"7\n" +
+	"\fafter_clones\x18\xe0\r \x01(\bR\vafterClones\x12<\n" +
+	"\aif_tags\x18\xe1\r \x03(\v2\".cairn.v1.DeleteVolume.IfTagsEntryR\x06ifTags\x1a9\n" +
+	"\vIfTagsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"7\n" +
 	"\fSetRetention\x12'\n" +
 	"\x0fminimum_seconds\x18\x01 \x01(\x03R\x0eminimumSeconds\"\x92\x03\n" +
 	"\x06Attach\x12\x16\n" +
@@ -13994,7 +14006,7 @@ func file_proto_pb_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 134)
+var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 135)
 var file_proto_pb_meta_proto_goTypes = []any{
 	(ChunkState)(0),              // 0: cairn.v1.ChunkState
 	(VolumeHealth_Cause)(0),      // 1: cairn.v1.VolumeHealth.Cause
@@ -14132,106 +14144,107 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	nil,                          // 133: cairn.v1.UpdateVolume.SetTagsEntry
 	nil,                          // 134: cairn.v1.UpdateVolume.IfTagsEntry
 	nil,                          // 135: cairn.v1.CreateVolume.TagsEntry
-	nil,                          // 136: cairn.v1.QueryReply.KeyFingerprintsEntry
-	(*Disk)(nil),                 // 137: cairn.v1.Disk
-	(*HostPromise)(nil),          // 138: cairn.v1.HostPromise
-	(*HostPlatform)(nil),         // 139: cairn.v1.HostPlatform
-	(*ReplicaMark)(nil),          // 140: cairn.v1.ReplicaMark
-	(*Layer)(nil),                // 141: cairn.v1.Layer
-	(*Origin)(nil),               // 142: cairn.v1.Origin
-	(*VMNeeds)(nil),              // 143: cairn.v1.VMNeeds
-	(*VMQueue)(nil),              // 144: cairn.v1.VMQueue
-	(*NIC)(nil),                  // 145: cairn.v1.NIC
-	(*VMHardware)(nil),           // 146: cairn.v1.VMHardware
-	(*TaskAttempt)(nil),          // 147: cairn.v1.TaskAttempt
-	(*TaskProgress)(nil),         // 148: cairn.v1.TaskProgress
-	(*PrepareSnapshot)(nil),      // 149: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),        // 150: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),       // 151: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),          // 152: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),       // 153: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),        // 154: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),           // 155: cairn.v1.PruneLayer
-	(*KeepLayer)(nil),            // 156: cairn.v1.KeepLayer
-	(*BindVM)(nil),               // 157: cairn.v1.BindVM
-	(*SetPlacement)(nil),         // 158: cairn.v1.SetPlacement
-	(*DescribeStore)(nil),        // 159: cairn.v1.DescribeStore
-	(*ChangeTrust)(nil),          // 160: cairn.v1.ChangeTrust
-	(*SetRole)(nil),              // 161: cairn.v1.SetRole
-	(*RevokeKey)(nil),            // 162: cairn.v1.RevokeKey
-	(*RecordKeyUse)(nil),         // 163: cairn.v1.RecordKeyUse
-	(*PutNetwork)(nil),           // 164: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),        // 165: cairn.v1.DeleteNetwork
-	(*UpdateSnapshot)(nil),       // 166: cairn.v1.UpdateSnapshot
-	(*CreateTask)(nil),           // 167: cairn.v1.CreateTask
-	(*UpdateTask)(nil),           // 168: cairn.v1.UpdateTask
-	(*CancelTask)(nil),           // 169: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),          // 170: cairn.v1.ResumeTasks
-	(*AssignTasks)(nil),          // 171: cairn.v1.AssignTasks
-	(*PutRepository)(nil),        // 172: cairn.v1.PutRepository
-	(*DeleteRepository)(nil),     // 173: cairn.v1.DeleteRepository
-	(*SweepRepository)(nil),      // 174: cairn.v1.SweepRepository
-	(*PutPolicy)(nil),            // 175: cairn.v1.PutPolicy
-	(*DeletePolicy)(nil),         // 176: cairn.v1.DeletePolicy
-	(*RequestRun)(nil),           // 177: cairn.v1.RequestRun
-	(*ReportRun)(nil),            // 178: cairn.v1.ReportRun
-	(*SchedulePolicy)(nil),       // 179: cairn.v1.SchedulePolicy
-	(*Join)(nil),                 // 180: cairn.v1.Join
-	(*KeyChange)(nil),            // 181: cairn.v1.KeyChange
-	(*Trust)(nil),                // 182: cairn.v1.Trust
-	(*Cut)(nil),                  // 183: cairn.v1.Cut
-	(*Grant)(nil),                // 184: cairn.v1.Grant
-	(*Task)(nil),                 // 185: cairn.v1.Task
-	(*Protection)(nil),           // 186: cairn.v1.Protection
-	(*ProtectionPolicy)(nil),     // 187: cairn.v1.ProtectionPolicy
-	(*LayersOf)(nil),             // 188: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),        // 189: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),            // 190: cairn.v1.TaskQuery
-	(*TaskCall)(nil),             // 191: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),      // 192: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),          // 193: cairn.v1.PolicyQuery
-	(*Credential)(nil),           // 194: cairn.v1.Credential
-	(*VolumeLayers)(nil),         // 195: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),          // 196: cairn.v1.PlaceAnswer
-	(*Network)(nil),              // 197: cairn.v1.Network
-	(*Repository)(nil),           // 198: cairn.v1.Repository
-	(*PolicyReport)(nil),         // 199: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),     // 200: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),            // 201: cairn.v1.Witnesses
-	(*DiskHealth)(nil),           // 202: cairn.v1.DiskHealth
-	(*VolumeHeat)(nil),           // 203: cairn.v1.VolumeHeat
-	(*RunningVM)(nil),            // 204: cairn.v1.RunningVM
-	(*VolumeWishes)(nil),         // 205: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),          // 206: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),     // 207: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),            // 208: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),       // 209: cairn.v1.ChangeKeyReply
+	nil,                          // 136: cairn.v1.DeleteVolume.IfTagsEntry
+	nil,                          // 137: cairn.v1.QueryReply.KeyFingerprintsEntry
+	(*Disk)(nil),                 // 138: cairn.v1.Disk
+	(*HostPromise)(nil),          // 139: cairn.v1.HostPromise
+	(*HostPlatform)(nil),         // 140: cairn.v1.HostPlatform
+	(*ReplicaMark)(nil),          // 141: cairn.v1.ReplicaMark
+	(*Layer)(nil),                // 142: cairn.v1.Layer
+	(*Origin)(nil),               // 143: cairn.v1.Origin
+	(*VMNeeds)(nil),              // 144: cairn.v1.VMNeeds
+	(*VMQueue)(nil),              // 145: cairn.v1.VMQueue
+	(*NIC)(nil),                  // 146: cairn.v1.NIC
+	(*VMHardware)(nil),           // 147: cairn.v1.VMHardware
+	(*TaskAttempt)(nil),          // 148: cairn.v1.TaskAttempt
+	(*TaskProgress)(nil),         // 149: cairn.v1.TaskProgress
+	(*PrepareSnapshot)(nil),      // 150: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),        // 151: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),       // 152: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),          // 153: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),       // 154: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),        // 155: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),           // 156: cairn.v1.PruneLayer
+	(*KeepLayer)(nil),            // 157: cairn.v1.KeepLayer
+	(*BindVM)(nil),               // 158: cairn.v1.BindVM
+	(*SetPlacement)(nil),         // 159: cairn.v1.SetPlacement
+	(*DescribeStore)(nil),        // 160: cairn.v1.DescribeStore
+	(*ChangeTrust)(nil),          // 161: cairn.v1.ChangeTrust
+	(*SetRole)(nil),              // 162: cairn.v1.SetRole
+	(*RevokeKey)(nil),            // 163: cairn.v1.RevokeKey
+	(*RecordKeyUse)(nil),         // 164: cairn.v1.RecordKeyUse
+	(*PutNetwork)(nil),           // 165: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),        // 166: cairn.v1.DeleteNetwork
+	(*UpdateSnapshot)(nil),       // 167: cairn.v1.UpdateSnapshot
+	(*CreateTask)(nil),           // 168: cairn.v1.CreateTask
+	(*UpdateTask)(nil),           // 169: cairn.v1.UpdateTask
+	(*CancelTask)(nil),           // 170: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),          // 171: cairn.v1.ResumeTasks
+	(*AssignTasks)(nil),          // 172: cairn.v1.AssignTasks
+	(*PutRepository)(nil),        // 173: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),     // 174: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),      // 175: cairn.v1.SweepRepository
+	(*PutPolicy)(nil),            // 176: cairn.v1.PutPolicy
+	(*DeletePolicy)(nil),         // 177: cairn.v1.DeletePolicy
+	(*RequestRun)(nil),           // 178: cairn.v1.RequestRun
+	(*ReportRun)(nil),            // 179: cairn.v1.ReportRun
+	(*SchedulePolicy)(nil),       // 180: cairn.v1.SchedulePolicy
+	(*Join)(nil),                 // 181: cairn.v1.Join
+	(*KeyChange)(nil),            // 182: cairn.v1.KeyChange
+	(*Trust)(nil),                // 183: cairn.v1.Trust
+	(*Cut)(nil),                  // 184: cairn.v1.Cut
+	(*Grant)(nil),                // 185: cairn.v1.Grant
+	(*Task)(nil),                 // 186: cairn.v1.Task
+	(*Protection)(nil),           // 187: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),     // 188: cairn.v1.ProtectionPolicy
+	(*LayersOf)(nil),             // 189: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),        // 190: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),            // 191: cairn.v1.TaskQuery
+	(*TaskCall)(nil),             // 192: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),      // 193: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),          // 194: cairn.v1.PolicyQuery
+	(*Credential)(nil),           // 195: cairn.v1.Credential
+	(*VolumeLayers)(nil),         // 196: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),          // 197: cairn.v1.PlaceAnswer
+	(*Network)(nil),              // 198: cairn.v1.Network
+	(*Repository)(nil),           // 199: cairn.v1.Repository
+	(*PolicyReport)(nil),         // 200: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),     // 201: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),            // 202: cairn.v1.Witnesses
+	(*DiskHealth)(nil),           // 203: cairn.v1.DiskHealth
+	(*VolumeHeat)(nil),           // 204: cairn.v1.VolumeHeat
+	(*RunningVM)(nil),            // 205: cairn.v1.RunningVM
+	(*VolumeWishes)(nil),         // 206: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),          // 207: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 208: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 209: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 210: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
-	137, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
+	138, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
 	128, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
-	138, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
+	139, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
 	129, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
-	139, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
-	140, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
+	140, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
+	141, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
 	0,   // 6: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
 	7,   // 7: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
 	5,   // 8: cairn.v1.Volume.members:type_name -> cairn.v1.Member
 	130, // 9: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
 	11,  // 10: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	141, // 11: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	142, // 12: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	142, // 11: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	143, // 12: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
 	10,  // 13: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
 	9,   // 14: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
 	11,  // 15: cairn.v1.Volume.own_qos:type_name -> cairn.v1.Qos
 	1,   // 16: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
-	143, // 17: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	144, // 18: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	145, // 19: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	144, // 17: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	145, // 18: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	146, // 19: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
 	131, // 20: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
 	17,  // 21: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
 	132, // 22: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
-	146, // 23: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
+	147, // 23: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
 	16,  // 24: cairn.v1.VM.sata:type_name -> cairn.v1.SATADevice
 	15,  // 25: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
 	19,  // 26: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
@@ -14241,8 +14254,8 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	24,  // 30: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
 	25,  // 31: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
 	25,  // 32: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	147, // 33: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
-	148, // 34: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
+	148, // 33: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
+	149, // 34: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
 	59,  // 35: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
 	60,  // 36: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
 	62,  // 37: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
@@ -14276,33 +14289,33 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	77,  // 65: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
 	78,  // 66: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
 	75,  // 67: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	149, // 68: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	150, // 69: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	151, // 70: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	152, // 71: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	153, // 72: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	154, // 73: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	155, // 74: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	156, // 75: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
+	150, // 68: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	151, // 69: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	152, // 70: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	153, // 71: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	154, // 72: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	155, // 73: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	156, // 74: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	157, // 75: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
 	82,  // 76: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
-	157, // 77: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	158, // 78: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	158, // 77: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	159, // 78: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
 	33,  // 79: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
 	34,  // 80: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
 	65,  // 81: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	159, // 82: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
+	160, // 82: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
 	67,  // 83: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
 	74,  // 84: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
 	31,  // 85: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
 	80,  // 86: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
 	32,  // 87: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
 	53,  // 88: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	160, // 89: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	161, // 90: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
-	162, // 91: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
-	163, // 92: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
-	164, // 93: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	165, // 94: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	161, // 89: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	162, // 90: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
+	163, // 91: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
+	164, // 92: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
+	165, // 93: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	166, // 94: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
 	29,  // 95: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
 	30,  // 96: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
 	28,  // 97: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
@@ -14310,31 +14323,31 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	50,  // 99: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
 	51,  // 100: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
 	61,  // 101: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	166, // 102: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
-	167, // 103: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	168, // 104: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	169, // 105: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	170, // 106: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	171, // 107: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
+	167, // 102: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
+	168, // 103: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	169, // 104: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	170, // 105: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	171, // 106: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	172, // 107: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
 	88,  // 108: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
 	89,  // 109: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
 	90,  // 110: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
 	91,  // 111: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
 	87,  // 112: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
-	172, // 113: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	173, // 114: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	174, // 115: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	175, // 116: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
-	176, // 117: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
-	177, // 118: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
-	178, // 119: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
-	179, // 120: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
+	173, // 113: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	174, // 114: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	175, // 115: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	176, // 116: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
+	177, // 117: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
+	178, // 118: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
+	179, // 119: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
+	180, // 120: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
 	22,  // 121: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
 	64,  // 122: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
 	41,  // 123: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	180, // 124: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	181, // 125: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	182, // 126: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	181, // 124: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	182, // 125: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	183, // 126: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
 	46,  // 127: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
 	133, // 128: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
 	11,  // 129: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
@@ -14342,7 +14355,7 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	52,  // 131: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
 	57,  // 132: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
 	56,  // 133: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	141, // 134: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	142, // 134: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
 	6,   // 135: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
 	4,   // 136: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
 	3,   // 137: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
@@ -14351,146 +14364,147 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	135, // 140: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
 	11,  // 141: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
 	66,  // 142: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	147, // 143: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
-	73,  // 144: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	6,   // 145: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	140, // 146: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	75,  // 147: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	157, // 148: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	2,   // 149: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	76,  // 150: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	140, // 151: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	140, // 152: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	6,   // 153: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	6,   // 154: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
-	6,   // 155: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
-	6,   // 156: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
-	140, // 157: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	83,  // 158: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	15,  // 159: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	150, // 160: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	183, // 161: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	152, // 162: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	66,  // 163: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	48,  // 164: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	85,  // 165: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
-	8,   // 166: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	6,   // 167: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	94,  // 168: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	15,  // 169: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	8,   // 170: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	184, // 171: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	185, // 172: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	18,  // 173: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
-	20,  // 174: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	186, // 175: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	187, // 176: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
-	97,  // 177: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	98,  // 178: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	99,  // 179: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	188, // 180: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	189, // 181: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	96,  // 182: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	92,  // 183: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	190, // 184: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	191, // 185: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	192, // 186: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	193, // 187: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	147, // 188: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	184, // 189: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	8,   // 190: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	6,   // 191: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	107, // 192: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	15,  // 193: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	21,  // 194: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	115, // 195: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	12,  // 196: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	13,  // 197: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	14,  // 198: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	194, // 199: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
-	46,  // 200: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	195, // 201: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	104, // 202: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	196, // 203: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	103, // 204: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	101, // 205: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	182, // 206: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	184, // 207: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	197, // 208: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	18,  // 209: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
-	20,  // 210: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	185, // 211: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	198, // 212: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	199, // 213: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	200, // 214: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	201, // 215: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	136, // 216: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	6,   // 217: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	8,   // 218: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	6,   // 219: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	137, // 220: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
-	202, // 221: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
-	3,   // 222: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	105, // 223: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	4,   // 224: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	106, // 225: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	108, // 226: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	108, // 227: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	105, // 228: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	203, // 229: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	109, // 230: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	147, // 231: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	111, // 232: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
-	204, // 233: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
-	112, // 234: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
-	108, // 235: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	8,   // 236: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	15,  // 237: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	205, // 238: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	182, // 239: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	184, // 240: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	108, // 241: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	147, // 242: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	5,   // 243: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	115, // 244: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	115, // 245: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	23,  // 246: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
-	116, // 247: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	120, // 248: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	118, // 249: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	115, // 250: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	147, // 251: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	26,  // 252: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	95,  // 253: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	95,  // 254: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	110, // 255: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	114, // 256: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	117, // 257: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	121, // 258: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	122, // 259: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	123, // 260: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	124, // 261: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	206, // 262: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	207, // 263: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	126, // 264: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	93,  // 265: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	100, // 266: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	102, // 267: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	113, // 268: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	115, // 269: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	119, // 270: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	125, // 271: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	125, // 272: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	125, // 273: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	125, // 274: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	208, // 275: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	209, // 276: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	127, // 277: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	265, // [265:278] is the sub-list for method output_type
-	252, // [252:265] is the sub-list for method input_type
-	252, // [252:252] is the sub-list for extension type_name
-	252, // [252:252] is the sub-list for extension extendee
-	0,   // [0:252] is the sub-list for field type_name
+	136, // 143: cairn.v1.DeleteVolume.if_tags:type_name -> cairn.v1.DeleteVolume.IfTagsEntry
+	148, // 144: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	73,  // 145: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	6,   // 146: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	141, // 147: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	75,  // 148: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	158, // 149: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	2,   // 150: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	76,  // 151: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	141, // 152: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	141, // 153: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	6,   // 154: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	6,   // 155: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
+	6,   // 156: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
+	6,   // 157: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
+	141, // 158: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	83,  // 159: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	15,  // 160: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	151, // 161: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	184, // 162: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	153, // 163: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	66,  // 164: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	48,  // 165: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	85,  // 166: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	8,   // 167: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	6,   // 168: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	94,  // 169: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	15,  // 170: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	8,   // 171: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	185, // 172: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	186, // 173: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	18,  // 174: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
+	20,  // 175: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
+	187, // 176: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	188, // 177: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	97,  // 178: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	98,  // 179: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	99,  // 180: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	189, // 181: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	190, // 182: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	96,  // 183: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	92,  // 184: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	191, // 185: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	192, // 186: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	193, // 187: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	194, // 188: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	148, // 189: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	185, // 190: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	8,   // 191: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	6,   // 192: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	107, // 193: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	15,  // 194: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	21,  // 195: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	115, // 196: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	12,  // 197: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	13,  // 198: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	14,  // 199: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	195, // 200: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
+	46,  // 201: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	196, // 202: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	104, // 203: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	197, // 204: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	103, // 205: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	101, // 206: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	183, // 207: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	185, // 208: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	198, // 209: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	18,  // 210: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	20,  // 211: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	186, // 212: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	199, // 213: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	200, // 214: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	201, // 215: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	202, // 216: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	137, // 217: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	6,   // 218: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	8,   // 219: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	6,   // 220: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	138, // 221: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
+	203, // 222: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
+	3,   // 223: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	105, // 224: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	4,   // 225: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	106, // 226: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	108, // 227: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	108, // 228: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	105, // 229: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	204, // 230: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	109, // 231: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	148, // 232: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	111, // 233: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
+	205, // 234: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
+	112, // 235: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
+	108, // 236: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	8,   // 237: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	15,  // 238: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	206, // 239: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	183, // 240: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	185, // 241: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	108, // 242: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	148, // 243: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	5,   // 244: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	115, // 245: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	115, // 246: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	23,  // 247: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
+	116, // 248: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	120, // 249: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	118, // 250: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	115, // 251: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	148, // 252: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	26,  // 253: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	95,  // 254: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	95,  // 255: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	110, // 256: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	114, // 257: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	117, // 258: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	121, // 259: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	122, // 260: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	123, // 261: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	124, // 262: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	207, // 263: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	208, // 264: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	126, // 265: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	93,  // 266: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	100, // 267: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	102, // 268: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	113, // 269: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	115, // 270: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	119, // 271: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	125, // 272: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	125, // 273: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	125, // 274: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	125, // 275: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	209, // 276: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	210, // 277: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	127, // 278: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	266, // [266:279] is the sub-list for method output_type
+	253, // [253:266] is the sub-list for method input_type
+	253, // [253:253] is the sub-list for extension type_name
+	253, // [253:253] is the sub-list for extension extendee
+	0,   // [0:253] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -14651,7 +14665,7 @@ func file_proto_pb_meta_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_meta_proto_rawDesc), len(file_proto_pb_meta_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   134,
+			NumMessages:   135,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

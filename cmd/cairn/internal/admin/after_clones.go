@@ -11,7 +11,8 @@ import (
 )
 
 // RemoveUnneeded deletes a volume, which can be undeleted for keep and as long as its deleted clones.
-// The error is status.Conflict if the volume has a user's snapshot or a clone that is not deleted.
+// The error is status.Conflict if the volume has a user's snapshot or a clone that is not deleted, or if
+// one of v's tags has changed since it was read.
 // discard is for a volume that was never handed to a user, to which no minimum period applies.
 func (s VolumeService) RemoveUnneeded(ctx context.Context, v *pb.Volume, keep time.Duration, discard bool) error {
 	if len(v.Layers) > 0 && v.HolderHost == "" { // a client may be reading its snapshots
@@ -19,7 +20,7 @@ func (s VolumeService) RemoveUnneeded(ctx context.Context, v *pb.Volume, keep ti
 			return err
 		}
 	}
-	op := &pb.DeleteVolume{Volume: byID(v.Id), KeepSeconds: units.Seconds(keep), Discard: discard, AfterClones: true}
+	op := &pb.DeleteVolume{Volume: byID(v.Id), KeepSeconds: units.Seconds(keep), Discard: discard, AfterClones: true, IfTags: v.Tags}
 	return s.Do(ctx, &pb.Command{Op: &pb.Command_DeleteVolume{DeleteVolume: op}})
 }
 

@@ -35,6 +35,7 @@ func TestControllerLifecycle(t *testing.T) {
 		{"interrupted group deletion", func(f fixture) { interrupt(f, "delete a group", killAndRepeat) }},
 		{"leftovers", leftovers}, {"read-only publish", readOnlyPublish}, {"undelete of an adopted claim", undeleteAdopted},
 		{"failed undelete", failedUndelete}, {"another driver's sweep", sweepOfAnotherDriver},
+		{"undelete during a sweep", undeleteDuringSweep},
 		{"tenant's login", tenantsLogin},
 	} {
 		f.run(c.name, func(f fixture) {
@@ -221,6 +222,21 @@ func undeleteClaim(f fixture) {
 	f.cairn("volume", "undelete", "id:"+parent) // which must not be swept again
 	f.must(f.d.sweep(f.Context(), future()))
 	f.expect(parent, 1)
+}
+
+// A sweep has read an abandoned volume, which is undeleted before the sweep deletes it.
+func undeleteDuringSweep(f fixture) {
+	id := f.written(1)
+	snapshot := f.snapshot(id)
+	f.remove(id)
+	stale, err := f.d.read(f.Context(), "id:"+id)
+	f.must(err)
+	f.cairn("csi", "undelete", "id:"+id)
+	f.remove(snapshot)
+	if err := f.d.releaseAndRemove(f.Context(), stale); err == nil {
+		f.Fatal("the undeleted volume is deleted")
+	}
+	f.expect(id, 1)
 }
 
 func staticVolume(f fixture) {
