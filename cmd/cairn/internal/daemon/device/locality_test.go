@@ -19,7 +19,8 @@ func TestNearestGateway(t *testing.T) {
 	host := func(name, addr, zone string) *pb.HostState {
 		return &pb.HostState{Up: true, Host: &pb.Host{Name: name, ControlAddr: addr + ":7111", Labels: map[string]string{"zone": zone}}}
 	}
-	hosts := []*pb.HostState{host("far", "192.0.2.1", "b"), host("near", "192.0.2.2", "a"), host("replica", "192.0.2.3", "a"), host("here", "127.0.0.1", "a")}
+	// The test machine itself may have an address of a documentation range, so these are reserved ones.
+	hosts := []*pb.HostState{host("far", "240.0.0.1", "b"), host("near", "240.0.0.2", "a"), host("replica", "240.0.0.3", "a"), host("here", "127.0.0.1", "a")}
 	v := &pb.Volume{Members: []*pb.Member{{Host: "far", InSync: true}, {Host: "near"}, {Host: "replica", InSync: true}}}
 	if got := (&locator{nodeZone: "a"}).locate(t.Context(), hosts[:3]).nearest(hosts[:3], v); got != hosts[2] {
 		t.Errorf("a node in zone a that is not a host gets %v", got)

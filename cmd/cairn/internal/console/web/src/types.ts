@@ -709,6 +709,7 @@ export interface SlowRequest {
 export interface Snapshot {
   clones: string[];
   created: string;
+  description?: string;
   holds?: string[];
   layer: number;
   name: string;
