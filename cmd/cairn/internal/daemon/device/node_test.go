@@ -46,7 +46,8 @@ func shortDir(t *testing.T) string {
 }
 
 func newRig(t *testing.T, hosts int) *rig {
-	c, err := cluster.Start(t.Context(), cluster.Config{Bin: testenv.Binary(t), Hosts: hosts})
+	// Stores that are larger than the machine's free space would look unevenly full, and placement would avoid some.
+	c, err := cluster.Start(t.Context(), cluster.Config{Bin: testenv.Binary(t), Hosts: hosts, Args: []string{"--store-size", "2G"}})
 	must(t, err)
 	t.Cleanup(func() { must(t, c.Close()) })
 	r := &rig{c, t, t.TempDir()}
