@@ -48,7 +48,7 @@ func (a *apply) checkUnneeded(v *pb.Volume) error {
 func (a *apply) checkIfTags(v *pb.Volume, want map[string]string) error {
 	for _, k := range slices.Sorted(maps.Keys(want)) {
 		if v.Tags[k] != want[k] && FormatOf(a.kv) >= afterClonesFormat {
-			return status.Errorf(status.Conflict, "tag %.40q of volume %s has just been changed by somebody else: retry", k, v.Name)
+			return status.Errorf(status.Conflict, "tag %.40q of volume %s was changed by a concurrent request: retry", k, v.Name)
 		}
 	}
 	return nil
