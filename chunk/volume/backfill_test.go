@@ -306,14 +306,15 @@ func TestRebuildStartsAfterGracePeriod(t *testing.T) {
 // A member's time out of sync accumulates across attaches, and each attach leaves it time to join.
 func TestRebuildGracePeriodSpansAttaches(t *testing.T) {
 	const began = int64(1000 * time.Hour)
-	for _, c := range []struct{ away, left time.Duration }{{-1, 10 * time.Minute}, {0, 10 * time.Minute}, {6 * time.Minute, 4 * time.Minute}, {9 * time.Hour, time.Minute}} {
+	for _, c := range []struct{ grace, away, left time.Duration }{{0, -1, 10 * time.Minute}, {0, 0, 10 * time.Minute}, {0, 6 * time.Minute, 4 * time.Minute},
+		{0, 9 * time.Hour, time.Minute}, {100 * time.Second, 9 * time.Hour, 10 * time.Second}, {2 * time.Hour, 9 * time.Hour, time.Minute}} {
 		w := newWorld(t, 1)
 		v := w.known()
 		v.Epoch, v.AttachedClockNs, v.Members[2].InSync = 1, began, false
 		if c.away >= 0 { // otherwise the time is unknown
 			v.Members[2].OutClockNs = began - int64(c.away)
 		}
-		e, err := New(w.now, Config{Host: "host-1", Volume: v}, &w.out)
+		e, err := New(w.now, Config{Host: "host-1", Volume: v, Grace: c.grace}, &w.out)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -323,6 +324,26 @@ func TestRebuildGracePeriodSpansAttaches(t *testing.T) {
 		if early || !e.mustReplace(e.replicas[2]) || e.mustReplace(e.replicas[1]) {
 			t.Errorf("a member that was out for %v is not replaced after %v more", c.away, c.left)
 		}
+	}
+}
+
+// A join that fails at the same place again and again must not look like a repair that advances.
+func TestRepeatedJoinIsNoProgress(t *testing.T) {
+	w := filled(t, 1, 4)
+	w.fall(2)
+	w.write(1, 77)
+	w.until("excluded", func() bool { return !w.vol.Members[2].InSync && w.idle() })
+	w.stores[2].tamper = func(_ *wire.Request, r *wire.Reply) {
+		if jn := w.e.replicas[2].join; jn != nil && jn.phase == joinSettling {
+			r.Status = status.IO
+		}
+	}
+	w.fall(2)
+	w.until("two joins have failed", func() bool { return w.e.replicas[2].joinTries >= 2 })
+	steps := w.e.Info().Stats.RepairSteps
+	w.until("two more have failed", func() bool { return w.e.replicas[2].joinTries >= 4 })
+	if now := w.e.Info().Stats.RepairSteps; steps == 0 || now != steps {
+		t.Errorf("%d steps after two joins, and %d after four", steps, now)
 	}
 }
 

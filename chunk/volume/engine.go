@@ -197,7 +197,7 @@ type Stats struct {
 	MaxHold                time.Duration // longest time that a snapshot freeze held writes
 	Excluded, Joined       uint64
 	Repaired               uint64 // blocks rewritten from a good replica
-	RepairSteps            uint64 // runs of blocks copied between replicas, and chunks that a join has caught up
+	RepairSteps            uint64 // runs of blocks copied between replicas, and chunks that a join's first try has caught up
 	Stale                  uint64 // silently lost blocks that the comparison found and repaired
 	ReadBlocks             uint64 // blocks that replicas returned for client reads
 	LocalBlocks            uint64 // the part of ReadBlocks served by this host's replica

@@ -260,7 +260,9 @@ func (e *Engine) joinCatchUp(r *replica, jn *join) *catchUp {
 		copied: func(n uint64) { r.joinedBytes += n },
 		done: func() {
 			jn.active--
-			e.stats.RepairSteps++
+			if r.joinTries == 0 { // a retry compares the same chunks again
+				e.stats.RepairSteps++
+			}
 			must(jn.active >= 0, "join finished more chunks than it started")
 			e.stepJoin(r, jn)
 		}}

@@ -57,7 +57,8 @@ func (e *Engine) noteVolume(v *pb.Volume) {
 }
 
 // countAway credits members with the time that they were out of sync before this epoch. A member
-// that has returned since still has the last tenth of the grace period to join.
+// that has returned since still has the last tenth of the grace period to join, but at most a
+// minute: a maintenance session may not last much longer.
 func (e *Engine) countAway(v *pb.Volume) {
 	for _, m := range v.Members {
 		away := time.Duration(v.AttachedClockNs - m.OutClockNs)
@@ -66,7 +67,7 @@ func (e *Engine) countAway(v *pb.Volume) {
 		}
 		for _, r := range e.replicas {
 			if bytes.Equal(m.Store, r.store[:]) {
-				r.outSince = e.now - min(away, e.cfg.Grace-e.cfg.Grace/10)
+				r.outSince = e.now - min(away, e.cfg.Grace-min(e.cfg.Grace/10, time.Minute))
 			}
 		}
 	}
