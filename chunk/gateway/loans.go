@@ -36,7 +36,8 @@ type holding struct {
 	maker *pb.TaskAttempt
 
 	noting sync.Mutex // held while metadata is being updated
-	noted  bool       // metadata records the volume as borrowed; guarded by noting
+	noted  bool       // metadata records the volume as borrowed; guarded by noting, like unsure
+	unsure bool       // the last update failed, but may have been committed
 }
 
 // Loan is a volume or snapshot that a command has borrowed. It must be passed to Return.
@@ -240,14 +241,12 @@ func (g *Gateway) Borrowers(name string) (by []string) {
 func (g *Gateway) recordBorrowed(ctx context.Context, v *Volume, borrowed bool) error {
 	v.noting.Lock()
 	defer v.noting.Unlock()
-	if v.noted == borrowed {
+	if v.noted == borrowed && !v.unsure {
 		return nil
 	}
 	_, err := g.cfg.Meta.Do(ctx, &pb.Command{Op: &pb.Command_LendVolume{LendVolume: &pb.LendVolume{
 		VolumeId: uint64(v.id), Epoch: uint32(v.epoch), Borrowed: borrowed}}})
-	if err == nil {
-		v.noted = borrowed
-	}
+	v.noted, v.unsure = borrowed, err != nil
 	return err
 }
 

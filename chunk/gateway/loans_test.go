@@ -262,3 +262,26 @@ func TestReturnWaitsOnlyForTheCommandsOwnClients(t *testing.T) {
 		t.Errorf("the clients were counted %d times", polls)
 	}
 }
+
+// If the metadata still said "borrowed", another host could take a running VM's disk without a takeover.
+func TestKeptVolumeIsNotBorrowedAfterAnUnansweredRelease(t *testing.T) {
+	r := newRig(t, "", state.Format)
+	r.attach()
+	l, err := r.g.Borrow(r.patience(), "v", "a test") // it stays attached meanwhile
+	r.must(err)
+	r.inject(faults{applied: func(cmd *pb.Command) error {
+		if cmd.GetLendVolume().GetBorrowed() {
+			return status.New(status.Timeout, "no reply")
+		}
+		return nil
+	}})
+	r.must(r.g.Release(r.patience(), "v", true))
+	if !r.volume().Borrowed {
+		t.Fatal("the release was not committed")
+	}
+	r.attach()
+	r.must(r.g.Return(r.patience(), l))
+	if v := r.volume(); v.Borrowed || v.HolderHost == "" {
+		t.Errorf("the volume is attached on %q, temporarily: %v", v.HolderHost, v.Borrowed)
+	}
+}
