@@ -15,7 +15,7 @@ import (
 // one of v's tags has changed since it was read.
 // discard is for a volume that was never handed to a user, to which no minimum period applies.
 func (s VolumeService) RemoveUnneeded(ctx context.Context, v *pb.Volume, keep time.Duration, discard bool) error {
-	if len(v.Layers) > 0 && v.HolderHost == "" { // a client may be reading its snapshots
+	if len(v.Layers) > 0 && isDetached(v) { // a client may be reading its snapshots
 		if err := s.Meta.Unused(ctx, v.Name, ""); err != nil {
 			return err
 		}

@@ -53,7 +53,7 @@ func (s VMService) removeOwn(ctx context.Context, vm *pb.VM, disk string, keep t
 	if err != nil {
 		return err
 	}
-	if err = s.Volumes().Remove(ctx, disk, keep, false); status.Of(err) == status.Held && v.HolderHost == "" && len(v.Layers) > 0 { // as by a clone of the VM
+	if err = s.Volumes().Remove(ctx, disk, keep, false); status.Of(err) == status.Held && isDetached(v) && len(v.Layers) > 0 { // as by a clone of the VM
 		s.Say("keeping volume %s, which you can remove later with `cairn volume rm %[1]s`: %s", disk, status.Plain(err))
 		return nil
 	}

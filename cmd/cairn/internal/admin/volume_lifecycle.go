@@ -144,6 +144,9 @@ func (s VolumeService) UndoShrink(ctx context.Context, name string, forget bool)
 	return s.awaitNewSize(ctx, res.Volume)
 }
 
+// isDetached reports whether no host holds a volume, other than to repair it.
+func isDetached(v *pb.Volume) bool { return v.HolderHost == "" || v.Maintenance }
+
 // removeRetries limits the attempts to remove a volume that a host is copying in the background.
 const removeRetries = 10
 
@@ -151,7 +154,7 @@ const removeRetries = 10
 // client is reading one of the volume's snapshots or the volume is attached on a lost host.
 func (s VolumeService) Remove(ctx context.Context, name string, keep time.Duration, force bool) error {
 	v, err := s.Meta.Volume(ctx, name)
-	if err == nil && len(v.Layers) > 0 && v.HolderHost == "" && !force { // a client may be reading its snapshots
+	if err == nil && len(v.Layers) > 0 && isDetached(v) && !force { // a client may be reading its snapshots
 		err = s.Meta.Unused(ctx, name, "")
 	}
 	if err != nil {
