@@ -175,6 +175,9 @@ func (g *Gateway) detachPending(ctx context.Context, name string) error {
 	return g.giveBack(ctx, v)
 }
 
+// Recovered returns a channel that is closed when Recover has ended.
+func (g *Gateway) Recovered() <-chan struct{} { return g.recovered }
+
 // Keeps reports whether a volume is attached here for a user or VM, or may be about to be
 // attached again after a restart.
 func (g *Gateway) Keeps(name string) bool {

@@ -5,7 +5,9 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
+	"time"
 
+	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 )
 
@@ -55,5 +57,32 @@ func TestHostReleasesDisksOfVMsThatItLost(t *testing.T) {
 	}
 	if pid := m.vmOn("survivor").Pid; pid != pids["survivor"] {
 		t.Errorf("the surviving VM was restarted: pid %d, was %d", pid, pids["survivor"])
+	}
+}
+
+// QEMU waits up to 16 s between attempts to reconnect. A host that cannot tell whether a machine
+// still runs must not release its disk before that.
+func TestLongHostKeepsTheDiskOfAMachineThatItCannotAdopt(t *testing.T) {
+	testenv.Long(t)
+	m := threeVMHosts(t)
+	m.ok("place", "policy", "--restart-after", "1h", "--rebalance", "off")
+	m.ok("volume", "create", "v", "--size", "64M")
+	m.ok("vm", "create", "v", "--volume", "v", "--memory", "32M")
+	m.ok("vm", "start", "v", "--host", "host-1")
+	pid := m.vmOn("v").Pid
+	m.stop("host-1", syscall.SIGKILL)
+	if err := syscall.Kill(int(pid), syscall.SIGKILL); err != nil { // to the host, the same as one that has yet to reconnect
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join(m.dir, "host-1", "vm", "v", "machine.json"), []byte("{"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	started := time.Now()
+	m.start("host-1")
+	until(t, "the volume released", func() bool {
+		return decodeJSON[health.Volume](t, m.ok("volume", "show", "v", "-o", "json")).Holder == ""
+	})
+	if waited := time.Since(started); waited < 16*time.Second { // a slow machine only waits longer
+		t.Errorf("the disk was released after %v", waited)
 	}
 }

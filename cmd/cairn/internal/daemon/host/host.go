@@ -88,6 +88,7 @@ type Host struct {
 	vmDirs              vmDirs
 	leftovers           leftoverDisks
 	adopted             chan struct{}   // closed when the VMs of the previous process have been adopted
+	adoptionFailed      bool            // a machine may run that this process does not know; set before adopted is closed
 	cleanups            []func() error  // cleanup functions, which Close runs in reverse order
 	ctx                 context.Context // ends at Close; for background work that a VM's exit starts
 
@@ -401,7 +402,7 @@ func (h *Host) serveControl(ctx context.Context) error {
 func (h *Host) adopt(ctx context.Context) {
 	defer close(h.adopted)
 	found, err := h.vms.Adopt(ctx)
-	if err != nil && ctx.Err() == nil {
+	if h.adoptionFailed = err != nil; err != nil && ctx.Err() == nil {
 		h.log.Error("cannot adopt running VMs", "err", err)
 	}
 	if len(found) == 0 {

@@ -25,6 +25,8 @@ const (
 	// leftoverLooks is how often a volume is found released before it is forgotten. An attach that
 	// was interrupted may still be committed.
 	leftoverLooks = 15
+	// qemuReconnectWait exceeds the longest pause, 16 s, between QEMU's attempts to reconnect.
+	qemuReconnectWait = 20 * time.Second
 )
 
 // leftoverDisks lists the volumes that may be attached here for nobody. The zero value is empty.
@@ -112,12 +114,28 @@ func (h *Host) releaseLeftoverDisks(ctx context.Context) {
 		}
 	}
 	h.leftovers.inherit(names)
-	if (&control{h: h}).ready(ctx) != nil || linux.Sleep(ctx, leftoverEvery) != nil { // machines are adopted, and clients reconnect
+	if h.awaitClients(ctx) != nil {
 		return
 	}
 	for linux.Sleep(ctx, linux.UntilNext(leftoverEvery)) == nil {
 		h.leftovers.sweep(func(name string) bool { return h.releaseLeftover(ctx, name) })
 	}
+}
+
+// awaitClients waits until the machines of the previous process have been adopted, and other clients
+// have had time to reconnect.
+func (h *Host) awaitClients(ctx context.Context) error {
+	for _, done := range []<-chan struct{}{h.adopted, h.gw.Recovered()} {
+		select {
+		case <-done:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	if h.adoptionFailed {
+		return linux.Sleep(ctx, qemuReconnectWait)
+	}
+	return linux.Sleep(ctx, leftoverEvery)
 }
 
 // heldVMDisks returns the volumes that this host holds and that are disks of VMs that should run.
