@@ -2898,6 +2898,7 @@ func (x *HandOverVolumeRequest) GetArmed() bool {
 type HostStatusRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	MachinesOnly  bool                   `protobuf:"varint,1400,opt,name=machines_only,json=machinesOnly,proto3" json:"machines_only,omitempty"` // only host, machines, knows_machines and shutting_down are needed
+	WithIo        bool                   `protobuf:"varint,1850,opt,name=with_io,json=withIo,proto3" json:"with_io,omitempty"`                   // also send the latency histograms and the counters of the stores' devices
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2935,6 +2936,13 @@ func (*HostStatusRequest) Descriptor() ([]byte, []int) {
 func (x *HostStatusRequest) GetMachinesOnly() bool {
 	if x != nil {
 		return x.MachinesOnly
+	}
+	return false
+}
+
+func (x *HostStatusRequest) GetWithIo() bool {
+	if x != nil {
+		return x.WithIo
 	}
 	return false
 }
@@ -3054,12 +3062,14 @@ type AttachmentStatus struct {
 	Error           string                 `protobuf:"bytes,114,opt,name=error,proto3" json:"error,omitempty"`                                   // the error of the last failure
 	LostChunks      uint64                 `protobuf:"varint,150,opt,name=lost_chunks,json=lostChunks,proto3" json:"lost_chunks,omitempty"`      // chunks without an in-sync replica, which cannot be read or written
 	// Client I/O since the attach, with its total latency.
-	ReadOps       uint64 `protobuf:"varint,151,opt,name=read_ops,json=readOps,proto3" json:"read_ops,omitempty"`
-	ReadBytes     uint64 `protobuf:"varint,152,opt,name=read_bytes,json=readBytes,proto3" json:"read_bytes,omitempty"`
-	ReadUs        uint64 `protobuf:"varint,153,opt,name=read_us,json=readUs,proto3" json:"read_us,omitempty"`
-	WriteOps      uint64 `protobuf:"varint,154,opt,name=write_ops,json=writeOps,proto3" json:"write_ops,omitempty"`
-	WriteBytes    uint64 `protobuf:"varint,155,opt,name=write_bytes,json=writeBytes,proto3" json:"write_bytes,omitempty"`
-	WriteUs       uint64 `protobuf:"varint,156,opt,name=write_us,json=writeUs,proto3" json:"write_us,omitempty"`
+	ReadOps       uint64           `protobuf:"varint,151,opt,name=read_ops,json=readOps,proto3" json:"read_ops,omitempty"`
+	ReadBytes     uint64           `protobuf:"varint,152,opt,name=read_bytes,json=readBytes,proto3" json:"read_bytes,omitempty"`
+	ReadUs        uint64           `protobuf:"varint,153,opt,name=read_us,json=readUs,proto3" json:"read_us,omitempty"`
+	WriteOps      uint64           `protobuf:"varint,154,opt,name=write_ops,json=writeOps,proto3" json:"write_ops,omitempty"`
+	WriteBytes    uint64           `protobuf:"varint,155,opt,name=write_bytes,json=writeBytes,proto3" json:"write_bytes,omitempty"`
+	WriteUs       uint64           `protobuf:"varint,156,opt,name=write_us,json=writeUs,proto3" json:"write_us,omitempty"`
+	ReadLatency   []*LatencyBucket `protobuf:"bytes,1850,rep,name=read_latency,json=readLatency,proto3" json:"read_latency,omitempty"` // only with with_io; the buckets that are not empty, in order
+	WriteLatency  []*LatencyBucket `protobuf:"bytes,1851,rep,name=write_latency,json=writeLatency,proto3" json:"write_latency,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3276,6 +3286,20 @@ func (x *AttachmentStatus) GetWriteUs() uint64 {
 	return 0
 }
 
+func (x *AttachmentStatus) GetReadLatency() []*LatencyBucket {
+	if x != nil {
+		return x.ReadLatency
+	}
+	return nil
+}
+
+func (x *AttachmentStatus) GetWriteLatency() []*LatencyBucket {
+	if x != nil {
+		return x.WriteLatency
+	}
+	return nil
+}
+
 type VolumeUsage struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	VolumeId      uint64                 `protobuf:"varint,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
@@ -3358,6 +3382,7 @@ type HostStatusReply struct {
 	MachineReports    *MachineReports        `protobuf:"bytes,1500,opt,name=machine_reports,json=machineReports,proto3" json:"machine_reports,omitempty"` // as in RenewRequest
 	ShuttingDown      bool                   `protobuf:"varint,1400,opt,name=shutting_down,json=shuttingDown,proto3" json:"shutting_down,omitempty"`      // its machine is shutting down or rebooting
 	AuditTroubles     []*AuditTrouble        `protobuf:"bytes,1640,rep,name=audit_troubles,json=auditTroubles,proto3" json:"audit_troubles,omitempty"`
+	Devices           []*DeviceCounters      `protobuf:"bytes,1850,rep,name=devices,proto3" json:"devices,omitempty"` // only with with_io
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -3588,6 +3613,106 @@ func (x *HostStatusReply) GetAuditTroubles() []*AuditTrouble {
 	return nil
 }
 
+func (x *HostStatusReply) GetDevices() []*DeviceCounters {
+	if x != nil {
+		return x.Devices
+	}
+	return nil
+}
+
+// The kernel's counters of the block device that holds a store, since the machine's boot.
+type DeviceCounters struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Store         []byte                 `protobuf:"bytes,1,opt,name=store,proto3" json:"store,omitempty"`
+	ReadOps       uint64                 `protobuf:"varint,2,opt,name=read_ops,json=readOps,proto3" json:"read_ops,omitempty"`
+	ReadBytes     uint64                 `protobuf:"varint,3,opt,name=read_bytes,json=readBytes,proto3" json:"read_bytes,omitempty"`
+	ReadUs        uint64                 `protobuf:"varint,4,opt,name=read_us,json=readUs,proto3" json:"read_us,omitempty"`
+	WriteOps      uint64                 `protobuf:"varint,5,opt,name=write_ops,json=writeOps,proto3" json:"write_ops,omitempty"`
+	WriteBytes    uint64                 `protobuf:"varint,6,opt,name=write_bytes,json=writeBytes,proto3" json:"write_bytes,omitempty"`
+	WriteUs       uint64                 `protobuf:"varint,7,opt,name=write_us,json=writeUs,proto3" json:"write_us,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeviceCounters) Reset() {
+	*x = DeviceCounters{}
+	mi := &file_proto_pb_host_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeviceCounters) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeviceCounters) ProtoMessage() {}
+
+func (x *DeviceCounters) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_host_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeviceCounters.ProtoReflect.Descriptor instead.
+func (*DeviceCounters) Descriptor() ([]byte, []int) {
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{43}
+}
+
+func (x *DeviceCounters) GetStore() []byte {
+	if x != nil {
+		return x.Store
+	}
+	return nil
+}
+
+func (x *DeviceCounters) GetReadOps() uint64 {
+	if x != nil {
+		return x.ReadOps
+	}
+	return 0
+}
+
+func (x *DeviceCounters) GetReadBytes() uint64 {
+	if x != nil {
+		return x.ReadBytes
+	}
+	return 0
+}
+
+func (x *DeviceCounters) GetReadUs() uint64 {
+	if x != nil {
+		return x.ReadUs
+	}
+	return 0
+}
+
+func (x *DeviceCounters) GetWriteOps() uint64 {
+	if x != nil {
+		return x.WriteOps
+	}
+	return 0
+}
+
+func (x *DeviceCounters) GetWriteBytes() uint64 {
+	if x != nil {
+		return x.WriteBytes
+	}
+	return 0
+}
+
+func (x *DeviceCounters) GetWriteUs() uint64 {
+	if x != nil {
+		return x.WriteUs
+	}
+	return 0
+}
+
 type SurveyRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	VolumeId      uint64                 `protobuf:"varint,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
@@ -3599,7 +3724,7 @@ type SurveyRequest struct {
 
 func (x *SurveyRequest) Reset() {
 	*x = SurveyRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[43]
+	mi := &file_proto_pb_host_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3611,7 +3736,7 @@ func (x *SurveyRequest) String() string {
 func (*SurveyRequest) ProtoMessage() {}
 
 func (x *SurveyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[43]
+	mi := &file_proto_pb_host_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3624,7 +3749,7 @@ func (x *SurveyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SurveyRequest.ProtoReflect.Descriptor instead.
 func (*SurveyRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{43}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SurveyRequest) GetVolumeId() uint64 {
@@ -3659,7 +3784,7 @@ type SurveyReply struct {
 
 func (x *SurveyReply) Reset() {
 	*x = SurveyReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[44]
+	mi := &file_proto_pb_host_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3671,7 +3796,7 @@ func (x *SurveyReply) String() string {
 func (*SurveyReply) ProtoMessage() {}
 
 func (x *SurveyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[44]
+	mi := &file_proto_pb_host_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3684,7 +3809,7 @@ func (x *SurveyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SurveyReply.ProtoReflect.Descriptor instead.
 func (*SurveyReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{44}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SurveyReply) GetStatus() uint32 {
@@ -3721,7 +3846,7 @@ type StoreSurvey struct {
 
 func (x *StoreSurvey) Reset() {
 	*x = StoreSurvey{}
-	mi := &file_proto_pb_host_proto_msgTypes[45]
+	mi := &file_proto_pb_host_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3733,7 +3858,7 @@ func (x *StoreSurvey) String() string {
 func (*StoreSurvey) ProtoMessage() {}
 
 func (x *StoreSurvey) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[45]
+	mi := &file_proto_pb_host_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3746,7 +3871,7 @@ func (x *StoreSurvey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreSurvey.ProtoReflect.Descriptor instead.
 func (*StoreSurvey) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{45}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *StoreSurvey) GetDurable() uint64 {
@@ -3788,7 +3913,7 @@ type ChunkSurvey struct {
 
 func (x *ChunkSurvey) Reset() {
 	*x = ChunkSurvey{}
-	mi := &file_proto_pb_host_proto_msgTypes[46]
+	mi := &file_proto_pb_host_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3800,7 +3925,7 @@ func (x *ChunkSurvey) String() string {
 func (*ChunkSurvey) ProtoMessage() {}
 
 func (x *ChunkSurvey) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[46]
+	mi := &file_proto_pb_host_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3813,7 +3938,7 @@ func (x *ChunkSurvey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkSurvey.ProtoReflect.Descriptor instead.
 func (*ChunkSurvey) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{46}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ChunkSurvey) GetId() uint64 {
@@ -3851,7 +3976,7 @@ type LayerSurvey struct {
 
 func (x *LayerSurvey) Reset() {
 	*x = LayerSurvey{}
-	mi := &file_proto_pb_host_proto_msgTypes[47]
+	mi := &file_proto_pb_host_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3863,7 +3988,7 @@ func (x *LayerSurvey) String() string {
 func (*LayerSurvey) ProtoMessage() {}
 
 func (x *LayerSurvey) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[47]
+	mi := &file_proto_pb_host_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3876,7 +4001,7 @@ func (x *LayerSurvey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LayerSurvey.ProtoReflect.Descriptor instead.
 func (*LayerSurvey) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{47}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *LayerSurvey) GetId() uint32 {
@@ -3925,7 +4050,7 @@ type FindHeaderReply struct {
 
 func (x *FindHeaderReply) Reset() {
 	*x = FindHeaderReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[48]
+	mi := &file_proto_pb_host_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3937,7 +4062,7 @@ func (x *FindHeaderReply) String() string {
 func (*FindHeaderReply) ProtoMessage() {}
 
 func (x *FindHeaderReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[48]
+	mi := &file_proto_pb_host_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3950,7 +4075,7 @@ func (x *FindHeaderReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindHeaderReply.ProtoReflect.Descriptor instead.
 func (*FindHeaderReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{48}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *FindHeaderReply) GetStatus() uint32 {
@@ -3987,7 +4112,7 @@ type Retry struct {
 
 func (x *Retry) Reset() {
 	*x = Retry{}
-	mi := &file_proto_pb_host_proto_msgTypes[49]
+	mi := &file_proto_pb_host_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3999,7 +4124,7 @@ func (x *Retry) String() string {
 func (*Retry) ProtoMessage() {}
 
 func (x *Retry) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[49]
+	mi := &file_proto_pb_host_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4012,7 +4137,7 @@ func (x *Retry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retry.ProtoReflect.Descriptor instead.
 func (*Retry) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{49}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Retry) GetKind() string {
@@ -4055,7 +4180,7 @@ type KeyTrouble struct {
 
 func (x *KeyTrouble) Reset() {
 	*x = KeyTrouble{}
-	mi := &file_proto_pb_host_proto_msgTypes[50]
+	mi := &file_proto_pb_host_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4067,7 +4192,7 @@ func (x *KeyTrouble) String() string {
 func (*KeyTrouble) ProtoMessage() {}
 
 func (x *KeyTrouble) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[50]
+	mi := &file_proto_pb_host_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4080,7 +4205,7 @@ func (x *KeyTrouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyTrouble.ProtoReflect.Descriptor instead.
 func (*KeyTrouble) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{50}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *KeyTrouble) GetName() string {
@@ -4115,7 +4240,7 @@ type BadCount struct {
 
 func (x *BadCount) Reset() {
 	*x = BadCount{}
-	mi := &file_proto_pb_host_proto_msgTypes[51]
+	mi := &file_proto_pb_host_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4127,7 +4252,7 @@ func (x *BadCount) String() string {
 func (*BadCount) ProtoMessage() {}
 
 func (x *BadCount) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[51]
+	mi := &file_proto_pb_host_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4140,7 +4265,7 @@ func (x *BadCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BadCount.ProtoReflect.Descriptor instead.
 func (*BadCount) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{51}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *BadCount) GetStore() []byte {
@@ -4175,7 +4300,7 @@ type CutRequest struct {
 
 func (x *CutRequest) Reset() {
 	*x = CutRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[52]
+	mi := &file_proto_pb_host_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4187,7 +4312,7 @@ func (x *CutRequest) String() string {
 func (*CutRequest) ProtoMessage() {}
 
 func (x *CutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[52]
+	mi := &file_proto_pb_host_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4200,7 +4325,7 @@ func (x *CutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutRequest.ProtoReflect.Descriptor instead.
 func (*CutRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{52}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CutRequest) GetVolume() string {
@@ -4243,7 +4368,7 @@ type CutReply struct {
 
 func (x *CutReply) Reset() {
 	*x = CutReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[53]
+	mi := &file_proto_pb_host_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4255,7 +4380,7 @@ func (x *CutReply) String() string {
 func (*CutReply) ProtoMessage() {}
 
 func (x *CutReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[53]
+	mi := &file_proto_pb_host_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4268,7 +4393,7 @@ func (x *CutReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutReply.ProtoReflect.Descriptor instead.
 func (*CutReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{53}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *CutReply) GetStatus() uint32 {
@@ -4359,7 +4484,7 @@ type DiffRequest struct {
 
 func (x *DiffRequest) Reset() {
 	*x = DiffRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[54]
+	mi := &file_proto_pb_host_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4371,7 +4496,7 @@ func (x *DiffRequest) String() string {
 func (*DiffRequest) ProtoMessage() {}
 
 func (x *DiffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[54]
+	mi := &file_proto_pb_host_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4384,7 +4509,7 @@ func (x *DiffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRequest.ProtoReflect.Descriptor instead.
 func (*DiffRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{54}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DiffRequest) GetVolume() string {
@@ -4420,7 +4545,7 @@ type DiffReply struct {
 
 func (x *DiffReply) Reset() {
 	*x = DiffReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[55]
+	mi := &file_proto_pb_host_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4432,7 +4557,7 @@ func (x *DiffReply) String() string {
 func (*DiffReply) ProtoMessage() {}
 
 func (x *DiffReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[55]
+	mi := &file_proto_pb_host_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4445,7 +4570,7 @@ func (x *DiffReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffReply.ProtoReflect.Descriptor instead.
 func (*DiffReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{55}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DiffReply) GetStatus() uint32 {
@@ -4480,7 +4605,7 @@ type Range struct {
 
 func (x *Range) Reset() {
 	*x = Range{}
-	mi := &file_proto_pb_host_proto_msgTypes[56]
+	mi := &file_proto_pb_host_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4492,7 +4617,7 @@ func (x *Range) String() string {
 func (*Range) ProtoMessage() {}
 
 func (x *Range) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[56]
+	mi := &file_proto_pb_host_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4505,7 +4630,7 @@ func (x *Range) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Range.ProtoReflect.Descriptor instead.
 func (*Range) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{56}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Range) GetOffset() uint64 {
@@ -4540,7 +4665,7 @@ type LatencyBucket struct {
 
 func (x *LatencyBucket) Reset() {
 	*x = LatencyBucket{}
-	mi := &file_proto_pb_host_proto_msgTypes[57]
+	mi := &file_proto_pb_host_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4552,7 +4677,7 @@ func (x *LatencyBucket) String() string {
 func (*LatencyBucket) ProtoMessage() {}
 
 func (x *LatencyBucket) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[57]
+	mi := &file_proto_pb_host_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4565,7 +4690,7 @@ func (x *LatencyBucket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LatencyBucket.ProtoReflect.Descriptor instead.
 func (*LatencyBucket) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{57}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *LatencyBucket) GetMaxUs() uint64 {
@@ -4600,7 +4725,7 @@ type OpStats struct {
 
 func (x *OpStats) Reset() {
 	*x = OpStats{}
-	mi := &file_proto_pb_host_proto_msgTypes[58]
+	mi := &file_proto_pb_host_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4612,7 +4737,7 @@ func (x *OpStats) String() string {
 func (*OpStats) ProtoMessage() {}
 
 func (x *OpStats) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[58]
+	mi := &file_proto_pb_host_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4625,7 +4750,7 @@ func (x *OpStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpStats.ProtoReflect.Descriptor instead.
 func (*OpStats) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{58}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *OpStats) GetOp() string {
@@ -4713,7 +4838,7 @@ type VolumeStatsReply struct {
 
 func (x *VolumeStatsReply) Reset() {
 	*x = VolumeStatsReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[59]
+	mi := &file_proto_pb_host_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4725,7 +4850,7 @@ func (x *VolumeStatsReply) String() string {
 func (*VolumeStatsReply) ProtoMessage() {}
 
 func (x *VolumeStatsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[59]
+	mi := &file_proto_pb_host_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4738,7 +4863,7 @@ func (x *VolumeStatsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeStatsReply.ProtoReflect.Descriptor instead.
 func (*VolumeStatsReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{59}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *VolumeStatsReply) GetStatus() uint32 {
@@ -4804,7 +4929,7 @@ type SlowLeg struct {
 
 func (x *SlowLeg) Reset() {
 	*x = SlowLeg{}
-	mi := &file_proto_pb_host_proto_msgTypes[60]
+	mi := &file_proto_pb_host_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4816,7 +4941,7 @@ func (x *SlowLeg) String() string {
 func (*SlowLeg) ProtoMessage() {}
 
 func (x *SlowLeg) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[60]
+	mi := &file_proto_pb_host_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4829,7 +4954,7 @@ func (x *SlowLeg) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowLeg.ProtoReflect.Descriptor instead.
 func (*SlowLeg) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{60}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *SlowLeg) GetHost() string {
@@ -4888,7 +5013,7 @@ type SlowRequest struct {
 
 func (x *SlowRequest) Reset() {
 	*x = SlowRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[61]
+	mi := &file_proto_pb_host_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4900,7 +5025,7 @@ func (x *SlowRequest) String() string {
 func (*SlowRequest) ProtoMessage() {}
 
 func (x *SlowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[61]
+	mi := &file_proto_pb_host_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4913,7 +5038,7 @@ func (x *SlowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowRequest.ProtoReflect.Descriptor instead.
 func (*SlowRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{61}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *SlowRequest) GetOp() string {
@@ -5004,7 +5129,7 @@ type SlowRequestsReply struct {
 
 func (x *SlowRequestsReply) Reset() {
 	*x = SlowRequestsReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[62]
+	mi := &file_proto_pb_host_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5016,7 +5141,7 @@ func (x *SlowRequestsReply) String() string {
 func (*SlowRequestsReply) ProtoMessage() {}
 
 func (x *SlowRequestsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[62]
+	mi := &file_proto_pb_host_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5029,7 +5154,7 @@ func (x *SlowRequestsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowRequestsReply.ProtoReflect.Descriptor instead.
 func (*SlowRequestsReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{62}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *SlowRequestsReply) GetStatus() uint32 {
@@ -5062,7 +5187,7 @@ type NetRequest struct {
 
 func (x *NetRequest) Reset() {
 	*x = NetRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[63]
+	mi := &file_proto_pb_host_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5074,7 +5199,7 @@ func (x *NetRequest) String() string {
 func (*NetRequest) ProtoMessage() {}
 
 func (x *NetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[63]
+	mi := &file_proto_pb_host_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5087,7 +5212,7 @@ func (x *NetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetRequest.ProtoReflect.Descriptor instead.
 func (*NetRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{63}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *NetRequest) GetAfter() uint64 {
@@ -5108,7 +5233,7 @@ type NetReply struct {
 
 func (x *NetReply) Reset() {
 	*x = NetReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[64]
+	mi := &file_proto_pb_host_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5120,7 +5245,7 @@ func (x *NetReply) String() string {
 func (*NetReply) ProtoMessage() {}
 
 func (x *NetReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[64]
+	mi := &file_proto_pb_host_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5133,7 +5258,7 @@ func (x *NetReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetReply.ProtoReflect.Descriptor instead.
 func (*NetReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{64}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *NetReply) GetStatus() uint32 {
@@ -5166,7 +5291,7 @@ type RouteRequest struct {
 
 func (x *RouteRequest) Reset() {
 	*x = RouteRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[65]
+	mi := &file_proto_pb_host_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5178,7 +5303,7 @@ func (x *RouteRequest) String() string {
 func (*RouteRequest) ProtoMessage() {}
 
 func (x *RouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[65]
+	mi := &file_proto_pb_host_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5191,7 +5316,7 @@ func (x *RouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRequest.ProtoReflect.Descriptor instead.
 func (*RouteRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{65}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RouteRequest) GetRoute() string {
@@ -5214,7 +5339,7 @@ type RekeyRequest struct {
 
 func (x *RekeyRequest) Reset() {
 	*x = RekeyRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[66]
+	mi := &file_proto_pb_host_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5226,7 +5351,7 @@ func (x *RekeyRequest) String() string {
 func (*RekeyRequest) ProtoMessage() {}
 
 func (x *RekeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[66]
+	mi := &file_proto_pb_host_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5239,7 +5364,7 @@ func (x *RekeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RekeyRequest.ProtoReflect.Descriptor instead.
 func (*RekeyRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{66}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *RekeyRequest) GetVolume() string {
@@ -5283,7 +5408,7 @@ type ExecVMRequest struct {
 
 func (x *ExecVMRequest) Reset() {
 	*x = ExecVMRequest{}
-	mi := &file_proto_pb_host_proto_msgTypes[67]
+	mi := &file_proto_pb_host_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5295,7 +5420,7 @@ func (x *ExecVMRequest) String() string {
 func (*ExecVMRequest) ProtoMessage() {}
 
 func (x *ExecVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[67]
+	mi := &file_proto_pb_host_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5308,7 +5433,7 @@ func (x *ExecVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecVMRequest.ProtoReflect.Descriptor instead.
 func (*ExecVMRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{67}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ExecVMRequest) GetVm() string {
@@ -5361,7 +5486,7 @@ type ExecVMReply struct {
 
 func (x *ExecVMReply) Reset() {
 	*x = ExecVMReply{}
-	mi := &file_proto_pb_host_proto_msgTypes[68]
+	mi := &file_proto_pb_host_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5373,7 +5498,7 @@ func (x *ExecVMReply) String() string {
 func (*ExecVMReply) ProtoMessage() {}
 
 func (x *ExecVMReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_host_proto_msgTypes[68]
+	mi := &file_proto_pb_host_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5386,7 +5511,7 @@ func (x *ExecVMReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecVMReply.ProtoReflect.Descriptor instead.
 func (*ExecVMReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_host_proto_rawDescGZIP(), []int{68}
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ExecVMReply) GetStatus() uint32 {
@@ -5695,10 +5820,11 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\asession\x18\x03 \x01(\tR\asession\x12\x15\n" +
 	"\x05force\x18\xbe\x01 \x01(\bR\x05force\x12\x1b\n" +
 	"\bborrowed\x18\xbf\x01 \x01(\bR\bborrowed\x12\x15\n" +
-	"\x05armed\x18\xd2\x01 \x01(\bR\x05armed\"9\n" +
+	"\x05armed\x18\xd2\x01 \x01(\bR\x05armed\"S\n" +
 	"\x11HostStatusRequest\x12$\n" +
 	"\rmachines_only\x18\xf8\n" +
-	" \x01(\bR\fmachinesOnly\"\xd1\x01\n" +
+	" \x01(\bR\fmachinesOnly\x12\x18\n" +
+	"\awith_io\x18\xba\x0e \x01(\bR\x06withIo\"\xd1\x01\n" +
 	"\rReplicaStatus\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x14\n" +
@@ -5709,7 +5835,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\n" +
 	"all_chunks\x18\x06 \x01(\x04R\tallChunks\x12\x1d\n" +
 	"\n" +
-	"joining_ms\x18\a \x01(\x04R\tjoiningMs\"\x8c\x06\n" +
+	"joining_ms\x18\a \x01(\x04R\tjoiningMs\"\x88\a\n" +
 	"\x10AttachmentStatus\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x14\n" +
@@ -5742,11 +5868,13 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\twrite_ops\x18\x9a\x01 \x01(\x04R\bwriteOps\x12 \n" +
 	"\vwrite_bytes\x18\x9b\x01 \x01(\x04R\n" +
 	"writeBytes\x12\x1a\n" +
-	"\bwrite_us\x18\x9c\x01 \x01(\x04R\awriteUs\"I\n" +
+	"\bwrite_us\x18\x9c\x01 \x01(\x04R\awriteUs\x12;\n" +
+	"\fread_latency\x18\xba\x0e \x03(\v2\x17.cairn.v1.LatencyBucketR\vreadLatency\x12=\n" +
+	"\rwrite_latency\x18\xbb\x0e \x03(\v2\x17.cairn.v1.LatencyBucketR\fwriteLatency\"I\n" +
 	"\vVolumeUsage\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x1d\n" +
 	"\n" +
-	"live_bytes\x18\x02 \x01(\x04R\tliveBytes\"\x8e\b\n" +
+	"live_bytes\x18\x02 \x01(\x04R\tliveBytes\"\xc3\b\n" +
 	"\x0fHostStatusReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
@@ -5778,7 +5906,18 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x0fmachine_reports\x18\xdc\v \x01(\v2\x18.cairn.v1.MachineReportsR\x0emachineReports\x12$\n" +
 	"\rshutting_down\x18\xf8\n" +
 	" \x01(\bR\fshuttingDown\x12>\n" +
-	"\x0eaudit_troubles\x18\xe8\f \x03(\v2\x16.cairn.v1.AuditTroubleR\rauditTroubles\"c\n" +
+	"\x0eaudit_troubles\x18\xe8\f \x03(\v2\x16.cairn.v1.AuditTroubleR\rauditTroubles\x123\n" +
+	"\adevices\x18\xba\x0e \x03(\v2\x18.cairn.v1.DeviceCountersR\adevices\"\xd2\x01\n" +
+	"\x0eDeviceCounters\x12\x14\n" +
+	"\x05store\x18\x01 \x01(\fR\x05store\x12\x19\n" +
+	"\bread_ops\x18\x02 \x01(\x04R\areadOps\x12\x1d\n" +
+	"\n" +
+	"read_bytes\x18\x03 \x01(\x04R\treadBytes\x12\x17\n" +
+	"\aread_us\x18\x04 \x01(\x04R\x06readUs\x12\x1b\n" +
+	"\twrite_ops\x18\x05 \x01(\x04R\bwriteOps\x12\x1f\n" +
+	"\vwrite_bytes\x18\x06 \x01(\x04R\n" +
+	"writeBytes\x12\x19\n" +
+	"\bwrite_us\x18\a \x01(\x04R\awriteUs\"c\n" +
 	"\rSurveyRequest\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05store\x18\x02 \x01(\fR\x05store\x12\x1f\n" +
@@ -6016,7 +6155,7 @@ func file_proto_pb_host_proto_rawDescGZIP() []byte {
 	return file_proto_pb_host_proto_rawDescData
 }
 
-var file_proto_pb_host_proto_msgTypes = make([]protoimpl.MessageInfo, 71)
+var file_proto_pb_host_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
 var file_proto_pb_host_proto_goTypes = []any{
 	(*FormatStoreRequest)(nil),     // 0: cairn.v1.FormatStoreRequest
 	(*DiskProblem)(nil),            // 1: cairn.v1.DiskProblem
@@ -6061,222 +6200,226 @@ var file_proto_pb_host_proto_goTypes = []any{
 	(*AttachmentStatus)(nil),       // 40: cairn.v1.AttachmentStatus
 	(*VolumeUsage)(nil),            // 41: cairn.v1.VolumeUsage
 	(*HostStatusReply)(nil),        // 42: cairn.v1.HostStatusReply
-	(*SurveyRequest)(nil),          // 43: cairn.v1.SurveyRequest
-	(*SurveyReply)(nil),            // 44: cairn.v1.SurveyReply
-	(*StoreSurvey)(nil),            // 45: cairn.v1.StoreSurvey
-	(*ChunkSurvey)(nil),            // 46: cairn.v1.ChunkSurvey
-	(*LayerSurvey)(nil),            // 47: cairn.v1.LayerSurvey
-	(*FindHeaderReply)(nil),        // 48: cairn.v1.FindHeaderReply
-	(*Retry)(nil),                  // 49: cairn.v1.Retry
-	(*KeyTrouble)(nil),             // 50: cairn.v1.KeyTrouble
-	(*BadCount)(nil),               // 51: cairn.v1.BadCount
-	(*CutRequest)(nil),             // 52: cairn.v1.CutRequest
-	(*CutReply)(nil),               // 53: cairn.v1.CutReply
-	(*DiffRequest)(nil),            // 54: cairn.v1.DiffRequest
-	(*DiffReply)(nil),              // 55: cairn.v1.DiffReply
-	(*Range)(nil),                  // 56: cairn.v1.Range
-	(*LatencyBucket)(nil),          // 57: cairn.v1.LatencyBucket
-	(*OpStats)(nil),                // 58: cairn.v1.OpStats
-	(*VolumeStatsReply)(nil),       // 59: cairn.v1.VolumeStatsReply
-	(*SlowLeg)(nil),                // 60: cairn.v1.SlowLeg
-	(*SlowRequest)(nil),            // 61: cairn.v1.SlowRequest
-	(*SlowRequestsReply)(nil),      // 62: cairn.v1.SlowRequestsReply
-	(*NetRequest)(nil),             // 63: cairn.v1.NetRequest
-	(*NetReply)(nil),               // 64: cairn.v1.NetReply
-	(*RouteRequest)(nil),           // 65: cairn.v1.RouteRequest
-	(*RekeyRequest)(nil),           // 66: cairn.v1.RekeyRequest
-	(*ExecVMRequest)(nil),          // 67: cairn.v1.ExecVMRequest
-	(*ExecVMReply)(nil),            // 68: cairn.v1.ExecVMReply
-	nil,                            // 69: cairn.v1.VMReply.TransportsEntry
-	nil,                            // 70: cairn.v1.InspectVMReply.SaysEntry
-	(*Disk)(nil),                   // 71: cairn.v1.Disk
-	(*StoreUsage)(nil),             // 72: cairn.v1.StoreUsage
-	(*NICState)(nil),               // 73: cairn.v1.NICState
-	(*VM)(nil),                     // 74: cairn.v1.VM
-	(*RunningVM)(nil),              // 75: cairn.v1.RunningVM
-	(*MachineReports)(nil),         // 76: cairn.v1.MachineReports
-	(*AuditTrouble)(nil),           // 77: cairn.v1.AuditTrouble
-	(*VolumeLayers)(nil),           // 78: cairn.v1.VolumeLayers
-	(*Header)(nil),                 // 79: cairn.v1.Header
-	(*ReplicaMark)(nil),            // 80: cairn.v1.ReplicaMark
-	(*NICRequest)(nil),             // 81: cairn.v1.NICRequest
-	(*RenewSeedRequest)(nil),       // 82: cairn.v1.RenewSeedRequest
-	(*PermitKeyRequest)(nil),       // 83: cairn.v1.PermitKeyRequest
-	(*KeyPermit)(nil),              // 84: cairn.v1.KeyPermit
-	(*AddStoreRequest)(nil),        // 85: cairn.v1.AddStoreRequest
-	(*GrowStoreRequest)(nil),       // 86: cairn.v1.GrowStoreRequest
-	(*RepositoryCall)(nil),         // 87: cairn.v1.RepositoryCall
-	(*RenewSeedReply)(nil),         // 88: cairn.v1.RenewSeedReply
-	(*PermitKeyReply)(nil),         // 89: cairn.v1.PermitKeyReply
-	(*FetchKeyReply)(nil),          // 90: cairn.v1.FetchKeyReply
-	(*AddStoreReply)(nil),          // 91: cairn.v1.AddStoreReply
-	(*GrowStoreReply)(nil),         // 92: cairn.v1.GrowStoreReply
-	(*RepositoryReply)(nil),        // 93: cairn.v1.RepositoryReply
+	(*DeviceCounters)(nil),         // 43: cairn.v1.DeviceCounters
+	(*SurveyRequest)(nil),          // 44: cairn.v1.SurveyRequest
+	(*SurveyReply)(nil),            // 45: cairn.v1.SurveyReply
+	(*StoreSurvey)(nil),            // 46: cairn.v1.StoreSurvey
+	(*ChunkSurvey)(nil),            // 47: cairn.v1.ChunkSurvey
+	(*LayerSurvey)(nil),            // 48: cairn.v1.LayerSurvey
+	(*FindHeaderReply)(nil),        // 49: cairn.v1.FindHeaderReply
+	(*Retry)(nil),                  // 50: cairn.v1.Retry
+	(*KeyTrouble)(nil),             // 51: cairn.v1.KeyTrouble
+	(*BadCount)(nil),               // 52: cairn.v1.BadCount
+	(*CutRequest)(nil),             // 53: cairn.v1.CutRequest
+	(*CutReply)(nil),               // 54: cairn.v1.CutReply
+	(*DiffRequest)(nil),            // 55: cairn.v1.DiffRequest
+	(*DiffReply)(nil),              // 56: cairn.v1.DiffReply
+	(*Range)(nil),                  // 57: cairn.v1.Range
+	(*LatencyBucket)(nil),          // 58: cairn.v1.LatencyBucket
+	(*OpStats)(nil),                // 59: cairn.v1.OpStats
+	(*VolumeStatsReply)(nil),       // 60: cairn.v1.VolumeStatsReply
+	(*SlowLeg)(nil),                // 61: cairn.v1.SlowLeg
+	(*SlowRequest)(nil),            // 62: cairn.v1.SlowRequest
+	(*SlowRequestsReply)(nil),      // 63: cairn.v1.SlowRequestsReply
+	(*NetRequest)(nil),             // 64: cairn.v1.NetRequest
+	(*NetReply)(nil),               // 65: cairn.v1.NetReply
+	(*RouteRequest)(nil),           // 66: cairn.v1.RouteRequest
+	(*RekeyRequest)(nil),           // 67: cairn.v1.RekeyRequest
+	(*ExecVMRequest)(nil),          // 68: cairn.v1.ExecVMRequest
+	(*ExecVMReply)(nil),            // 69: cairn.v1.ExecVMReply
+	nil,                            // 70: cairn.v1.VMReply.TransportsEntry
+	nil,                            // 71: cairn.v1.InspectVMReply.SaysEntry
+	(*Disk)(nil),                   // 72: cairn.v1.Disk
+	(*StoreUsage)(nil),             // 73: cairn.v1.StoreUsage
+	(*NICState)(nil),               // 74: cairn.v1.NICState
+	(*VM)(nil),                     // 75: cairn.v1.VM
+	(*RunningVM)(nil),              // 76: cairn.v1.RunningVM
+	(*MachineReports)(nil),         // 77: cairn.v1.MachineReports
+	(*AuditTrouble)(nil),           // 78: cairn.v1.AuditTrouble
+	(*VolumeLayers)(nil),           // 79: cairn.v1.VolumeLayers
+	(*Header)(nil),                 // 80: cairn.v1.Header
+	(*ReplicaMark)(nil),            // 81: cairn.v1.ReplicaMark
+	(*NICRequest)(nil),             // 82: cairn.v1.NICRequest
+	(*RenewSeedRequest)(nil),       // 83: cairn.v1.RenewSeedRequest
+	(*PermitKeyRequest)(nil),       // 84: cairn.v1.PermitKeyRequest
+	(*KeyPermit)(nil),              // 85: cairn.v1.KeyPermit
+	(*AddStoreRequest)(nil),        // 86: cairn.v1.AddStoreRequest
+	(*GrowStoreRequest)(nil),       // 87: cairn.v1.GrowStoreRequest
+	(*RepositoryCall)(nil),         // 88: cairn.v1.RepositoryCall
+	(*RenewSeedReply)(nil),         // 89: cairn.v1.RenewSeedReply
+	(*PermitKeyReply)(nil),         // 90: cairn.v1.PermitKeyReply
+	(*FetchKeyReply)(nil),          // 91: cairn.v1.FetchKeyReply
+	(*AddStoreReply)(nil),          // 92: cairn.v1.AddStoreReply
+	(*GrowStoreReply)(nil),         // 93: cairn.v1.GrowStoreReply
+	(*RepositoryReply)(nil),        // 94: cairn.v1.RepositoryReply
 }
 var file_proto_pb_host_proto_depIdxs = []int32{
-	71, // 0: cairn.v1.DiskProblem.disk:type_name -> cairn.v1.Disk
-	72, // 1: cairn.v1.StoreReply.usage:type_name -> cairn.v1.StoreUsage
-	5,  // 2: cairn.v1.StoreReply.scrub:type_name -> cairn.v1.ScrubState
-	6,  // 3: cairn.v1.StoreReply.bad:type_name -> cairn.v1.BadBlock
-	41, // 4: cairn.v1.StoreReply.volumes:type_name -> cairn.v1.VolumeUsage
-	20, // 5: cairn.v1.RecoverVolumeReply.report:type_name -> cairn.v1.RecoveryReport
-	21, // 6: cairn.v1.RecoveryReport.copies:type_name -> cairn.v1.RecoveryCopy
-	56, // 7: cairn.v1.RecoveryReport.lost:type_name -> cairn.v1.Range
-	56, // 8: cairn.v1.RecoveryReport.unlike:type_name -> cairn.v1.Range
-	30, // 9: cairn.v1.VMReply.migration:type_name -> cairn.v1.VMMigration
-	73, // 10: cairn.v1.VMReply.nics:type_name -> cairn.v1.NICState
-	69, // 11: cairn.v1.VMReply.transports:type_name -> cairn.v1.VMReply.TransportsEntry
-	70, // 12: cairn.v1.InspectVMReply.says:type_name -> cairn.v1.InspectVMReply.SaysEntry
-	74, // 13: cairn.v1.ReceiveVMRequest.vm:type_name -> cairn.v1.VM
-	75, // 14: cairn.v1.ReceiveVMRequest.running:type_name -> cairn.v1.RunningVM
-	74, // 15: cairn.v1.LandVMRequest.vm:type_name -> cairn.v1.VM
-	30, // 16: cairn.v1.LandVMRequest.so_far:type_name -> cairn.v1.VMMigration
-	39, // 17: cairn.v1.AttachmentStatus.replicas:type_name -> cairn.v1.ReplicaStatus
-	40, // 18: cairn.v1.HostStatusReply.attachments:type_name -> cairn.v1.AttachmentStatus
-	72, // 19: cairn.v1.HostStatusReply.stores:type_name -> cairn.v1.StoreUsage
-	41, // 20: cairn.v1.HostStatusReply.volumes:type_name -> cairn.v1.VolumeUsage
-	1,  // 21: cairn.v1.HostStatusReply.disk_problems:type_name -> cairn.v1.DiskProblem
-	51, // 22: cairn.v1.HostStatusReply.bad:type_name -> cairn.v1.BadCount
-	50, // 23: cairn.v1.HostStatusReply.keys:type_name -> cairn.v1.KeyTrouble
-	49, // 24: cairn.v1.HostStatusReply.retries:type_name -> cairn.v1.Retry
-	76, // 25: cairn.v1.HostStatusReply.machine_reports:type_name -> cairn.v1.MachineReports
-	77, // 26: cairn.v1.HostStatusReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
-	45, // 27: cairn.v1.SurveyReply.survey:type_name -> cairn.v1.StoreSurvey
-	78, // 28: cairn.v1.StoreSurvey.layers:type_name -> cairn.v1.VolumeLayers
-	46, // 29: cairn.v1.StoreSurvey.chunks:type_name -> cairn.v1.ChunkSurvey
-	47, // 30: cairn.v1.ChunkSurvey.layers:type_name -> cairn.v1.LayerSurvey
-	79, // 31: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
-	80, // 32: cairn.v1.CutReply.marks:type_name -> cairn.v1.ReplicaMark
-	56, // 33: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
-	57, // 34: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
-	58, // 35: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
-	60, // 36: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
-	61, // 37: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
-	14, // 38: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
-	8,  // 39: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
-	16, // 40: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
-	12, // 41: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
-	7,  // 42: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
-	7,  // 43: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
-	10, // 44: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
-	9,  // 45: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
-	9,  // 46: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
-	9,  // 47: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
-	9,  // 48: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
-	9,  // 49: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
-	9,  // 50: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
-	81, // 51: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
-	81, // 52: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
-	82, // 53: cairn.v1.HostControl.RenewSeed:input_type -> cairn.v1.RenewSeedRequest
-	9,  // 54: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
-	9,  // 55: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
-	25, // 56: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
-	26, // 57: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
-	28, // 58: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
-	67, // 59: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
-	31, // 60: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
-	9,  // 61: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
-	34, // 62: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
-	9,  // 63: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
-	9,  // 64: cairn.v1.HostControl.ExplainArrival:input_type -> cairn.v1.VMRef
-	33, // 65: cairn.v1.HostControl.CancelMigration:input_type -> cairn.v1.CancelMigrationRequest
-	9,  // 66: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
-	35, // 67: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
-	37, // 68: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
-	38, // 69: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
-	63, // 70: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
-	63, // 71: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
-	65, // 72: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
-	65, // 73: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
-	52, // 74: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
-	52, // 75: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
-	52, // 76: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
-	18, // 77: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
-	7,  // 78: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
-	66, // 79: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
-	66, // 80: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
-	83, // 81: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
-	84, // 82: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
-	7,  // 83: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
-	43, // 84: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
-	7,  // 85: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
-	54, // 86: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
-	7,  // 87: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
-	7,  // 88: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
-	2,  // 89: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
-	3,  // 90: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
-	0,  // 91: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
-	85, // 92: cairn.v1.HostControl.AddStore:input_type -> cairn.v1.AddStoreRequest
-	86, // 93: cairn.v1.HostControl.GrowStore:input_type -> cairn.v1.GrowStoreRequest
-	2,  // 94: cairn.v1.HostControl.ReleaseStore:input_type -> cairn.v1.StoreRef
-	87, // 95: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
-	87, // 96: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
-	87, // 97: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
-	15, // 98: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
-	11, // 99: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
-	17, // 100: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
-	13, // 101: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
-	11, // 102: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
-	11, // 103: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
-	11, // 104: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
-	11, // 105: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
-	11, // 106: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
-	11, // 107: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
-	11, // 108: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
-	11, // 109: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
-	22, // 110: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
-	11, // 111: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
-	11, // 112: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
-	88, // 113: cairn.v1.HostControl.RenewSeed:output_type -> cairn.v1.RenewSeedReply
-	23, // 114: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
-	24, // 115: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
-	11, // 116: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
-	27, // 117: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
-	29, // 118: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
-	68, // 119: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
-	32, // 120: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
-	11, // 121: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
-	11, // 122: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
-	11, // 123: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
-	11, // 124: cairn.v1.HostControl.ExplainArrival:output_type -> cairn.v1.HostReply
-	11, // 125: cairn.v1.HostControl.CancelMigration:output_type -> cairn.v1.HostReply
-	11, // 126: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
-	36, // 127: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
-	11, // 128: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
-	42, // 129: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
-	64, // 130: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
-	64, // 131: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
-	11, // 132: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
-	11, // 133: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
-	53, // 134: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
-	53, // 135: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
-	53, // 136: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
-	19, // 137: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
-	11, // 138: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
-	11, // 139: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
-	11, // 140: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
-	89, // 141: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
-	90, // 142: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
-	48, // 143: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
-	44, // 144: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
-	11, // 145: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
-	55, // 146: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
-	59, // 147: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
-	62, // 148: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
-	4,  // 149: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
-	11, // 150: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
-	4,  // 151: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
-	91, // 152: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
-	92, // 153: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
-	11, // 154: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
-	93, // 155: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
-	93, // 156: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
-	93, // 157: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
-	98, // [98:158] is the sub-list for method output_type
-	38, // [38:98] is the sub-list for method input_type
-	38, // [38:38] is the sub-list for extension type_name
-	38, // [38:38] is the sub-list for extension extendee
-	0,  // [0:38] is the sub-list for field type_name
+	72,  // 0: cairn.v1.DiskProblem.disk:type_name -> cairn.v1.Disk
+	73,  // 1: cairn.v1.StoreReply.usage:type_name -> cairn.v1.StoreUsage
+	5,   // 2: cairn.v1.StoreReply.scrub:type_name -> cairn.v1.ScrubState
+	6,   // 3: cairn.v1.StoreReply.bad:type_name -> cairn.v1.BadBlock
+	41,  // 4: cairn.v1.StoreReply.volumes:type_name -> cairn.v1.VolumeUsage
+	20,  // 5: cairn.v1.RecoverVolumeReply.report:type_name -> cairn.v1.RecoveryReport
+	21,  // 6: cairn.v1.RecoveryReport.copies:type_name -> cairn.v1.RecoveryCopy
+	57,  // 7: cairn.v1.RecoveryReport.lost:type_name -> cairn.v1.Range
+	57,  // 8: cairn.v1.RecoveryReport.unlike:type_name -> cairn.v1.Range
+	30,  // 9: cairn.v1.VMReply.migration:type_name -> cairn.v1.VMMigration
+	74,  // 10: cairn.v1.VMReply.nics:type_name -> cairn.v1.NICState
+	70,  // 11: cairn.v1.VMReply.transports:type_name -> cairn.v1.VMReply.TransportsEntry
+	71,  // 12: cairn.v1.InspectVMReply.says:type_name -> cairn.v1.InspectVMReply.SaysEntry
+	75,  // 13: cairn.v1.ReceiveVMRequest.vm:type_name -> cairn.v1.VM
+	76,  // 14: cairn.v1.ReceiveVMRequest.running:type_name -> cairn.v1.RunningVM
+	75,  // 15: cairn.v1.LandVMRequest.vm:type_name -> cairn.v1.VM
+	30,  // 16: cairn.v1.LandVMRequest.so_far:type_name -> cairn.v1.VMMigration
+	39,  // 17: cairn.v1.AttachmentStatus.replicas:type_name -> cairn.v1.ReplicaStatus
+	58,  // 18: cairn.v1.AttachmentStatus.read_latency:type_name -> cairn.v1.LatencyBucket
+	58,  // 19: cairn.v1.AttachmentStatus.write_latency:type_name -> cairn.v1.LatencyBucket
+	40,  // 20: cairn.v1.HostStatusReply.attachments:type_name -> cairn.v1.AttachmentStatus
+	73,  // 21: cairn.v1.HostStatusReply.stores:type_name -> cairn.v1.StoreUsage
+	41,  // 22: cairn.v1.HostStatusReply.volumes:type_name -> cairn.v1.VolumeUsage
+	1,   // 23: cairn.v1.HostStatusReply.disk_problems:type_name -> cairn.v1.DiskProblem
+	52,  // 24: cairn.v1.HostStatusReply.bad:type_name -> cairn.v1.BadCount
+	51,  // 25: cairn.v1.HostStatusReply.keys:type_name -> cairn.v1.KeyTrouble
+	50,  // 26: cairn.v1.HostStatusReply.retries:type_name -> cairn.v1.Retry
+	77,  // 27: cairn.v1.HostStatusReply.machine_reports:type_name -> cairn.v1.MachineReports
+	78,  // 28: cairn.v1.HostStatusReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
+	43,  // 29: cairn.v1.HostStatusReply.devices:type_name -> cairn.v1.DeviceCounters
+	46,  // 30: cairn.v1.SurveyReply.survey:type_name -> cairn.v1.StoreSurvey
+	79,  // 31: cairn.v1.StoreSurvey.layers:type_name -> cairn.v1.VolumeLayers
+	47,  // 32: cairn.v1.StoreSurvey.chunks:type_name -> cairn.v1.ChunkSurvey
+	48,  // 33: cairn.v1.ChunkSurvey.layers:type_name -> cairn.v1.LayerSurvey
+	80,  // 34: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
+	81,  // 35: cairn.v1.CutReply.marks:type_name -> cairn.v1.ReplicaMark
+	57,  // 36: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
+	58,  // 37: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
+	59,  // 38: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
+	61,  // 39: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
+	62,  // 40: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
+	14,  // 41: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
+	8,   // 42: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
+	16,  // 43: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
+	12,  // 44: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
+	7,   // 45: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
+	7,   // 46: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
+	10,  // 47: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
+	9,   // 48: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
+	9,   // 49: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
+	9,   // 50: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
+	9,   // 51: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
+	9,   // 52: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
+	9,   // 53: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
+	82,  // 54: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
+	82,  // 55: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
+	83,  // 56: cairn.v1.HostControl.RenewSeed:input_type -> cairn.v1.RenewSeedRequest
+	9,   // 57: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
+	9,   // 58: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
+	25,  // 59: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
+	26,  // 60: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
+	28,  // 61: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
+	68,  // 62: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
+	31,  // 63: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
+	9,   // 64: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
+	34,  // 65: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
+	9,   // 66: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
+	9,   // 67: cairn.v1.HostControl.ExplainArrival:input_type -> cairn.v1.VMRef
+	33,  // 68: cairn.v1.HostControl.CancelMigration:input_type -> cairn.v1.CancelMigrationRequest
+	9,   // 69: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
+	35,  // 70: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
+	37,  // 71: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
+	38,  // 72: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
+	64,  // 73: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
+	64,  // 74: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
+	66,  // 75: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
+	66,  // 76: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
+	53,  // 77: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
+	53,  // 78: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
+	53,  // 79: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
+	18,  // 80: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
+	7,   // 81: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
+	67,  // 82: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
+	67,  // 83: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
+	84,  // 84: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
+	85,  // 85: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
+	7,   // 86: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
+	44,  // 87: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
+	7,   // 88: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
+	55,  // 89: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
+	7,   // 90: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
+	7,   // 91: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
+	2,   // 92: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
+	3,   // 93: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
+	0,   // 94: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
+	86,  // 95: cairn.v1.HostControl.AddStore:input_type -> cairn.v1.AddStoreRequest
+	87,  // 96: cairn.v1.HostControl.GrowStore:input_type -> cairn.v1.GrowStoreRequest
+	2,   // 97: cairn.v1.HostControl.ReleaseStore:input_type -> cairn.v1.StoreRef
+	88,  // 98: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
+	88,  // 99: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
+	88,  // 100: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
+	15,  // 101: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
+	11,  // 102: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
+	17,  // 103: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
+	13,  // 104: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
+	11,  // 105: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
+	11,  // 106: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
+	11,  // 107: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
+	11,  // 108: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
+	11,  // 109: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
+	11,  // 110: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
+	11,  // 111: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
+	11,  // 112: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
+	22,  // 113: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
+	11,  // 114: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
+	11,  // 115: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
+	89,  // 116: cairn.v1.HostControl.RenewSeed:output_type -> cairn.v1.RenewSeedReply
+	23,  // 117: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
+	24,  // 118: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
+	11,  // 119: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
+	27,  // 120: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
+	29,  // 121: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
+	69,  // 122: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
+	32,  // 123: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
+	11,  // 124: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
+	11,  // 125: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
+	11,  // 126: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
+	11,  // 127: cairn.v1.HostControl.ExplainArrival:output_type -> cairn.v1.HostReply
+	11,  // 128: cairn.v1.HostControl.CancelMigration:output_type -> cairn.v1.HostReply
+	11,  // 129: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
+	36,  // 130: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
+	11,  // 131: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
+	42,  // 132: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
+	65,  // 133: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
+	65,  // 134: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
+	11,  // 135: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
+	11,  // 136: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
+	54,  // 137: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
+	54,  // 138: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
+	54,  // 139: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
+	19,  // 140: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
+	11,  // 141: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
+	11,  // 142: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
+	11,  // 143: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
+	90,  // 144: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
+	91,  // 145: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
+	49,  // 146: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
+	45,  // 147: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
+	11,  // 148: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
+	56,  // 149: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
+	60,  // 150: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
+	63,  // 151: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
+	4,   // 152: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
+	11,  // 153: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
+	4,   // 154: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
+	92,  // 155: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
+	93,  // 156: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
+	11,  // 157: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
+	94,  // 158: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
+	94,  // 159: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
+	94,  // 160: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
+	101, // [101:161] is the sub-list for method output_type
+	41,  // [41:101] is the sub-list for method input_type
+	41,  // [41:41] is the sub-list for extension type_name
+	41,  // [41:41] is the sub-list for extension extendee
+	0,   // [0:41] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_host_proto_init() }
@@ -6291,15 +6434,15 @@ func file_proto_pb_host_proto_init() {
 	file_proto_pb_migration_proto_init()
 	file_proto_pb_disk_proto_init()
 	file_proto_pb_repository_proto_init()
-	file_proto_pb_host_proto_msgTypes[46].OneofWrappers = []any{}
-	file_proto_pb_host_proto_msgTypes[52].OneofWrappers = []any{}
+	file_proto_pb_host_proto_msgTypes[47].OneofWrappers = []any{}
+	file_proto_pb_host_proto_msgTypes[53].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_host_proto_rawDesc), len(file_proto_pb_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   71,
+			NumMessages:   72,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

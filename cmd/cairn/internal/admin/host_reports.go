@@ -21,7 +21,7 @@ type hostReports struct {
 }
 
 // pollStatus requests the status of the gateway and the stores of each host that is up.
-func (s HostService) pollStatus(ctx context.Context, hosts []*pb.HostState) *hostReports {
+func (s HostService) pollStatus(ctx context.Context, hosts []*pb.HostState, ask *pb.HostStatusRequest) *hostReports {
 	x := &hostReports{at: time.Now(), replies: map[string]*pb.HostStatusReply{}, clocks: map[string]int64{}}
 	var mu sync.Mutex // guards x
 	var wg sync.WaitGroup
@@ -35,7 +35,7 @@ func (s HostService) pollStatus(ctx context.Context, hosts []*pb.HostState) *hos
 			defer func() { <-turns }()
 			ctx, cancel := context.WithTimeout(ctx, health.HostWait)
 			defer cancel()
-			rep, err := callPooled(ctx, s.Session, h.Host, pb.HostControlClient.HostStatus, &pb.HostStatusRequest{})
+			rep, err := callPooled(ctx, s.Session, h.Host, pb.HostControlClient.HostStatus, ask)
 			if err != nil {
 				rep = nil
 			}
@@ -50,7 +50,7 @@ func (s HostService) pollStatus(ctx context.Context, hosts []*pb.HostState) *hos
 }
 
 // collectReports is pollStatus plus the VM definitions and the network's problems.
-func (s HostService) collectReports(ctx context.Context, hosts []*pb.HostState) (*hostReports, error) {
+func (s HostService) collectReports(ctx context.Context, hosts []*pb.HostState, ask *pb.HostStatusRequest) (*hostReports, error) {
 	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Vms{Vms: true}})
 	if err != nil {
 		return nil, err
@@ -58,7 +58,7 @@ func (s HostService) collectReports(ctx context.Context, hosts []*pb.HostState) 
 	var wg sync.WaitGroup
 	var network *Network
 	wg.Go(func() { network, err = s.Routing().Show(ctx) })
-	x := s.pollStatus(ctx, hosts)
+	x := s.pollStatus(ctx, hosts, ask)
 	if wg.Wait(); err != nil {
 		return nil, err
 	}

@@ -1,15 +1,11 @@
-// This file collects I/O statistics, for one volume and for the whole cluster.
+// This file collects the I/O statistics of one volume.
 
 package admin
 
 import (
 	"context"
-	"fmt"
-	"strings"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
 	metaclient "github.com/cairnstore/cairn/meta/client"
-	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -70,66 +66,4 @@ func (s VolumeService) Stats(ctx context.Context, name string) (*VolumeStats, er
 		w.Ops = append(w.Ops, v)
 	}
 	return w, nil
-}
-
-// Activity holds the cumulative I/O counters of the attached volumes, and the replicas that are not
-// in sync. Hosts that do not reply in time are omitted.
-type Activity struct {
-	Counts   map[string]history.Counts // by history.Key
-	Attached map[string]bool           // by name
-	Out      []history.Copy
-	Stores   []history.Store
-}
-
-// Activity polls all hosts for their current activity.
-func (s ClusterService) Activity(ctx context.Context) (*Activity, error) {
-	all, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Hosts{Hosts: true}, WithPlaced: true})
-	if err != nil {
-		return nil, err
-	}
-	s.Conns.keep(all.Hosts)
-	out := &Activity{Counts: map[string]history.Counts{}, Attached: map[string]bool{}}
-	for _, h := range all.Hosts {
-		for _, st := range h.Stores {
-			x := history.Store{Host: h.Host.Name, ID: fmt.Sprintf("%x", st.Store.Id), Leaves: h.Host.Drained || st.Store.Retired, Live: st.Usage.GetLiveBytes()}
-			switch {
-			case !st.Up && h.LastSeenMs < 0 && !st.Replaced && st.PlacedBytes > 0, st.Up && st.Usage == nil: // a new leader has no heartbeat from it yet
-				x.Unknown = true
-			case !st.Up:
-				x.Lost, x.Leaves, x.Live = true, st.Replaced, st.PlacedBytes
-			}
-			out.Stores = append(out.Stores, x)
-		}
-	}
-	var heard *hostReports
-	if s.Conns == nil || len(all.Hosts) <= manyHosts {
-		heard = s.Hosts().pollStatus(ctx, all.Hosts)
-	} else if heard, err = s.Hosts().collectReports(ctx, all.Hosts); err != nil {
-		return nil, err
-	} else {
-		s.Conns.reports.Store(heard)
-	}
-	for _, rep := range heard.replies {
-		out.add(rep)
-	}
-	return out, nil
-}
-
-func (a *Activity) add(rep *pb.HostStatusReply) {
-	for _, v := range rep.GetAttachments() {
-		if strings.HasPrefix(v.State, "ended") { // a host keeps listing a fenced attachment
-			continue
-		}
-		key := history.Key(v.VolumeId)
-		if ids.IsSnapshot(v.Volume) { // it counts for the cluster, but not for its volume
-			key += " " + v.Volume
-		}
-		a.Attached[v.Volume] = true
-		a.Counts[key] = history.Counts{ReadOps: v.ReadOps, ReadBytes: v.ReadBytes, ReadUs: v.ReadUs, WriteOps: v.WriteOps, WriteBytes: v.WriteBytes, WriteUs: v.WriteUs}
-		for _, r := range v.Replicas {
-			if r.State != "in-sync" && r.State != "origin" {
-				a.Out = append(a.Out, history.Copy{Volume: v.Volume, Host: r.Host, Store: fmt.Sprintf("%x", r.Store), Joining: r.State == "joining", Bytes: r.JoinedBytes, Left: r.LeftChunks, All: r.AllChunks, Ms: r.JoiningMs})
-			}
-		}
-	}
 }

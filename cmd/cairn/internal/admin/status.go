@@ -105,7 +105,7 @@ func (s ClusterService) statusFrom(ctx context.Context, heard *hostReports) (*he
 		return nil, err
 	}
 	if heard == nil {
-		if heard, err = s.Hosts().collectReports(ctx, hosts); err != nil {
+		if heard, err = s.Hosts().collectReports(ctx, hosts, &pb.HostStatusRequest{}); err != nil {
 			return nil, err
 		}
 	}

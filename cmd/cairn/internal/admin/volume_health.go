@@ -35,13 +35,13 @@ func assessed(v *pb.Volume) *pb.Volume {
 	return v
 }
 
-// AttachedHealth returns the health of each volume that is attached, by name.
-func (s VolumeService) AttachedHealth(ctx context.Context) (map[string]string, error) {
-	out := map[string]string{}
-	return out, s.Each(ctx, AssessedVolumes(), func(v *pb.Volume) error {
+// Attached returns the volumes that are attached, with their health.
+func (s VolumeService) Attached(ctx context.Context) (out []*pb.Volume, err error) {
+	err = s.Each(ctx, AssessedVolumes(), func(v *pb.Volume) error {
 		if v.HolderSession != "" && !v.Maintenance {
-			out[v.Name] = v.Health.State
+			out = append(out, v)
 		}
 		return nil
 	})
+	return out, err
 }

@@ -4,18 +4,18 @@ package api
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"encoding/hex"
 	"errors"
 	"net/http"
 	"os"
 	"path/filepath"
-	"strconv"
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
 	"github.com/cairnstore/cairn/proto/linux"
-	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -68,7 +68,7 @@ func (s *Server) sampleActivity() {
 		ctx, cancel := context.WithTimeout(s.ctx, history.FineStep*time.Second)
 		if now, err := sess.Cluster().Activity(ctx); err == nil { // on error the history has a gap
 			at := time.Now()
-			s.rates.Take(float64(at.UnixMilli())/1000, now.Counts)
+			s.rates.Take(float64(at.UnixMilli())/1000, now.Sample)
 			s.rates.Copies(at.Unix(), now.Out, func(volume string) bool { return now.Attached[volume] })
 			s.rates.Stores(at.Unix(), now.Stores)
 		}
@@ -78,7 +78,7 @@ func (s *Server) sampleActivity() {
 
 const historySeconds = 3600 // default time range
 
-// history serves the read and write rates of a volume or of the whole cluster.
+// history serves the rates of a volume, a store, a host or the whole cluster.
 func (s *Server) history(w http.ResponseWriter, r *http.Request) {
 	who := s.authenticate(w, r)
 	if who == nil {
@@ -86,28 +86,54 @@ func (s *Server) history(w http.ResponseWriter, r *http.Request) {
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), readWait)
 	defer cancel()
-	volume, seconds := r.URL.Query().Get("volume"), int64(historySeconds)
-	var v *pb.Volume
-	var err error
-	if text := r.URL.Query().Get("seconds"); text != "" {
-		if seconds, err = strconv.ParseInt(text, 10, 64); err != nil || seconds <= 0 {
-			err = status.Errorf(status.Invalid, "%q is not a valid number of seconds", text)
-		}
+	var in historyRequest
+	if err := parseRequest(r, &in); err != nil {
+		writeError(w, err)
+		return
 	}
-	if err == nil && volume != "" { // the metadata service decides whether the caller may see the volume
-		v, err = who.meta.Volume(ctx, volume)
-	} else if err == nil {
-		err = (&op{requires: seeCluster}).allowed(who.peer)
+	if in.Seconds == 0 && r.URL.Query().Get("seconds") != "" {
+		writeError(w, status.Errorf(status.Invalid, "0 is not a valid number of seconds"))
+		return
 	}
+	points, err := s.points(ctx, who, in)
 	if err != nil {
 		writeError(w, err)
 		return
 	}
-	if now := time.Now().Unix(); v == nil {
-		writeJSON(w, http.StatusOK, s.rates.Points("", now, seconds))
-	} else {
-		writeJSON(w, http.StatusOK, s.rates.VolumePoints(v.Id, v.Name, v.CreatedUnixNs/1e9, now, seconds))
+	writeResult(w, r, points)
+}
+
+type historyRequest struct {
+	Volume  string `json:"-" query:"volume" doc:"return the history of this volume"`
+	Host    string `json:"-" query:"host" doc:"return the history of this host: the I/O of the volumes that it serves, and the space of its stores"`
+	Store   string `json:"-" query:"store" doc:"return the history of this store: the I/O of its block device, and its space"`
+	Seconds uint32 `json:"-" query:"seconds" doc:"time range in seconds; default 3600"`
+}
+
+func (s *Server) points(ctx context.Context, who *caller, in historyRequest) ([]history.Rate, error) {
+	now, seconds := time.Now().Unix(), int64(cmp.Or(in.Seconds, historySeconds))
+	if all := in.Volume + in.Host + in.Store; all != cmp.Or(in.Volume, in.Host, in.Store) {
+		return nil, status.Errorf(status.Invalid, "give only one of volume, host and store")
 	}
+	if in.Volume != "" { // the metadata service decides whether the caller may see the volume
+		v, err := who.meta.Volume(ctx, in.Volume)
+		if err != nil {
+			return nil, err
+		}
+		return s.rates.VolumePoints(v.Id, v.Name, v.CreatedUnixNs/1e9, now, seconds), nil
+	}
+	if err := (&op{requires: seeCluster}).allowed(who.peer); err != nil {
+		return nil, err
+	}
+	switch {
+	case in.Host != "":
+		_, err := who.meta.Host(ctx, in.Host)
+		return s.rates.HostPoints(in.Host, now, seconds), err
+	case in.Store != "":
+		st, err := session(who, nil, nil).Stores().Find(ctx, in.Store)
+		return s.rates.DiskPoints(hex.EncodeToString(st.GetId()), now, seconds), err
+	}
+	return s.rates.Points("", now, seconds), nil
 }
 
 // rebuilds serves the replica resyncs, store drains and store rebuilds that this node has observed.

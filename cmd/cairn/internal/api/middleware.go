@@ -111,3 +111,15 @@ func writeJSON(w http.ResponseWriter, code int, v any) {
 func errNoRoute(r *http.Request) error {
 	return status.Errorf(status.NotFound, "there is no operation %s %s: see %s/openapi.json", r.Method, r.URL.Path, prefix)
 }
+
+// writeResult writes a successful response. The console gets it without indentation, which takes a
+// third of a long list.
+func writeResult(w http.ResponseWriter, r *http.Request, v any) {
+	if r.Header.Get(secretHeader) == "" {
+		writeJSON(w, http.StatusOK, v)
+		return
+	}
+	w.Header().Set("Content-Type", "application/json")
+	w.Header().Set("Cache-Control", "no-store")
+	_ = json.NewEncoder(w).Encode(v) // fails only if the client has disconnected
+}

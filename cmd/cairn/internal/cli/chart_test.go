@@ -18,7 +18,7 @@ func TestChartFollowsItsVolumeAndNotTheName(t *testing.T) {
 	n.interrupt()
 	saved, file := history.NewLog(), &bytes.Buffer{} // instead of waiting for samples
 	for i := range int64(3) {
-		saved.Take(float64(time.Now().Unix()+(i-3)*history.FineStep), map[string]history.Counts{history.Key(id): {ReadOps: uint64(i)}})
+		saved.Take(float64(time.Now().Unix()+(i-3)*history.FineStep), history.Sample{Volumes: map[string]history.Counts{history.Key(id): {ReadOps: uint64(i)}}})
 	}
 	n.must(saved.Save(file))
 	n.must(os.WriteFile(filepath.Join(n.dir, "meta-1", "history.gz"), file.Bytes(), 0o600))

@@ -31,6 +31,7 @@ type hereView struct {
 
 type topLine struct {
 	Volume string `json:"volume"`
+	Host   string `json:"host"`
 	Health string `json:"health"`
 	history.Rate
 }

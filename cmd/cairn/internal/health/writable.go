@@ -44,6 +44,14 @@ func SpaceOf(hosts []Host) Space {
 	return out
 }
 
+// usualReplicas is the default number of replicas in a cluster with enough hosts.
+const usualReplicas = 3
+
+// UsualSpace returns the space for volumes with the default number of replicas.
+func UsualSpace(hosts []Host) ReplicaSpace {
+	return SpaceAt(hosts, max(1, min(len(usableByDomain(hosts, "")), usualReplicas)), "")
+}
+
 // SpaceAt returns the space for volumes with these replicas and this kind of failure domain.
 func SpaceAt(hosts []Host, replicas int, domain string) ReplicaSpace {
 	usable, room := map[string]uint64{}, map[string]uint64{}

@@ -1,5 +1,5 @@
-// Package history records the I/O rates of volumes and the progress of rebuilds, for the console's
-// charts.
+// Package history records the I/O rates and the space of volumes, disks, hosts and the cluster, and
+// the progress of rebuilds, for the console's charts.
 //
 // It computes rates between samples and keeps them in fixed-size ring buffers. The caller supplies
 // the samples and the time.
@@ -13,43 +13,14 @@ import (
 	"sync"
 )
 
-// Counts are a volume's I/O counters since it was attached.
-type Counts struct {
-	ReadOps, ReadBytes, ReadUs    uint64
-	WriteOps, WriteBytes, WriteUs uint64
-}
-
-// Rate is the average I/O per second over an interval.
-type Rate struct {
-	At         int64   `json:"at"`      // end of the interval, in Unix seconds
-	Seconds    float32 `json:"seconds"` // length of the interval
-	Reads      float32 `json:"readsPerSecond"`
-	Writes     float32 `json:"writesPerSecond"`
-	ReadBytes  float32 `json:"readBytesPerSecond"`
-	WriteBytes float32 `json:"writeBytesPerSecond"`
-	ReadUs     float32 `json:"readUs"` // mean latency
-	WriteUs    float32 `json:"writeUs"`
-}
-
-// Since returns the rate since an earlier sample. Counters that decreased were reset in between.
-func (c Counts) Since(o Counts, at int64, seconds float64) Rate {
-	if c.ReadOps < o.ReadOps || c.WriteOps < o.WriteOps {
-		o = Counts{}
-	}
-	each := func(now, before uint64) float32 { return float32(float64(now-before) / max(seconds, 0.001)) }
-	mean := func(us, ops uint64) float32 { return float32(float64(us) / float64(max(ops, 1))) }
-	return Rate{At: at, Seconds: float32(seconds), Reads: each(c.ReadOps, o.ReadOps), Writes: each(c.WriteOps, o.WriteOps),
-		ReadBytes: each(c.ReadBytes, o.ReadBytes), WriteBytes: each(c.WriteBytes, o.WriteBytes),
-		ReadUs: mean(c.ReadUs-o.ReadUs, c.ReadOps-o.ReadOps), WriteUs: mean(c.WriteUs-o.WriteUs, c.WriteOps-o.WriteOps)}
-}
-
 // Intervals between points, in seconds, and the number of points kept at each resolution: a day and
-// a month for the cluster, an hour and a day for a volume.
+// a month for the cluster, an hour and a day for the rest.
 const (
 	FineStep, CoarseStep     = 10, 300
 	clusterFine, clusterMany = 24 * 3600 / FineStep, 30 * 24 * 3600 / CoarseStep
 	volumeFine, volumeMany   = 3600 / FineStep, 24 * 3600 / CoarseStep
-	maxVolumes               = 500 // volumes with their own chart, at 27 KiB each; the cluster's chart covers all
+	maxVolumes               = 500  // volumes with their own chart, at 41 KiB each; the cluster's chart covers all
+	maxDisks                 = 1000 // likewise
 )
 
 // ring keeps the most recent points at both resolutions.
@@ -80,83 +51,80 @@ func (x *ring) add(r Rate) {
 	}
 }
 
-// mean merges several points into one. Latencies are weighted by the number of requests.
-func mean(rs []Rate) Rate {
-	var out Rate
-	for _, r := range rs {
-		out.At, out.Seconds = r.At, out.Seconds+r.Seconds
-		out.Reads, out.Writes = out.Reads+r.Reads*r.Seconds, out.Writes+r.Writes*r.Seconds
-		out.ReadBytes, out.WriteBytes = out.ReadBytes+r.ReadBytes*r.Seconds, out.WriteBytes+r.WriteBytes*r.Seconds
-		out.ReadUs, out.WriteUs = out.ReadUs+r.ReadUs*r.Reads*r.Seconds, out.WriteUs+r.WriteUs*r.Writes*r.Seconds
-	}
-	out.ReadUs, out.WriteUs = out.ReadUs/max(out.Reads, 1), out.WriteUs/max(out.Writes, 1)
-	for _, v := range []*float32{&out.Reads, &out.Writes, &out.ReadBytes, &out.WriteBytes} {
-		*v /= max(out.Seconds, 0.001)
-	}
-	return out
-}
-
-// series is the history of one volume.
+// series is the history of one volume, disk or host.
 type series struct {
 	ring
 	busy int64 // when it last had I/O
 }
 
+// charts are the series of one kind of object.
+type charts map[string]*series
+
 // Log is the history of a cluster. It is safe for concurrent use.
 type Log struct {
 	mu       sync.Mutex // guards the fields below
 	all      ring
-	by       map[string]*series // at most maxVolumes entries
-	last     map[string]Counts  // the last sample of every volume
-	lastAt   float64            // in Unix seconds
-	rebuilds []Rebuild          // oldest first
+	by       charts // of volumes; at most maxVolumes entries
+	disks    charts // at most maxDisks entries
+	hosts    charts
+	last     Sample
+	lastAt   float64   // in Unix seconds
+	rebuilds []Rebuild // oldest first
 }
 
 // NewLog returns an empty Log.
 func NewLog() *Log {
-	return &Log{all: ring{fines: clusterFine, many: clusterMany}, by: map[string]*series{}}
+	return &Log{all: ring{fines: clusterFine, many: clusterMany}, by: charts{}, disks: charts{}, hosts: charts{}}
 }
 
 // Key returns the key of a volume's chart. Unlike a name, it is never given to another volume.
 func Key(volume uint64) string { return fmt.Sprintf("id:%d", volume) }
 
-// Take records a sample of all attached volumes, by Key, at a time in Unix seconds. It retains counts.
-func (l *Log) Take(now float64, counts map[string]Counts) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	sum := Rate{At: int64(now)}
-	readUs, writeUs := float32(0), float32(0)
-	without := map[string]Rate{} // volumes that have no chart yet
-	for name, c := range counts {
-		before, seen := l.last[name]
-		if !seen {
-			continue
-		}
-		r := c.Since(before, int64(now), now-l.lastAt)
-		if s := l.by[name]; s != nil {
-			s.take(r)
-		} else if r.busy() || len(l.by)+len(without) < maxVolumes {
-			without[name] = r
-		}
-		sum.Seconds = max(sum.Seconds, r.Seconds)
-		sum.Reads, sum.Writes, sum.ReadBytes, sum.WriteBytes = sum.Reads+r.Reads, sum.Writes+r.Writes, sum.ReadBytes+r.ReadBytes, sum.WriteBytes+r.WriteBytes
-		readUs, writeUs = readUs+r.ReadUs*r.Reads, writeUs+r.WriteUs*r.Writes
-	}
-	if sum.Seconds == 0 {
-		sum.Seconds = FineStep
-	}
-	if sum.Reads > 0 {
-		sum.ReadUs = readUs / sum.Reads
-	}
-	if sum.Writes > 0 {
-		sum.WriteUs = writeUs / sum.Writes
-	}
-	l.all.add(sum)
-	l.begin(without, int64(now))
-	l.last, l.lastAt = counts, now
+// Sample holds what the hosts that replied have reported at one time.
+type Sample struct {
+	Volumes map[string]Counts // the attached ones, by Key
+	Disks   map[string]Counts // by store ID
+	Hosts   map[string]Space  // by name
+	Cluster Space             // for volumes with the default number of replicas
 }
 
-func (r Rate) busy() bool { return r.Reads+r.Writes > 0 }
+// Take records a sample at a time in Unix seconds. It retains the sample's maps.
+func (l *Log) Take(now float64, s Sample) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	at, seconds := int64(now), now-l.lastAt
+	if l.lastAt == 0 {
+		seconds = FineStep
+	}
+	all, hosts := Counts{Space: s.Cluster}, map[string]Counts{}
+	for name, space := range s.Hosts {
+		hosts[name] = Counts{Space: space}
+	}
+	volumes := since(s.Volumes, l.last.Volumes)
+	for _, c := range volumes {
+		all.Add(c)
+		if sum, known := hosts[c.Host]; known {
+			sum.Add(c)
+			hosts[c.Host] = sum
+		}
+	}
+	l.all.add(all.Rate(at, seconds))
+	l.by.take(volumes, at, seconds, maxVolumes)
+	l.disks.take(since(s.Disks, l.last.Disks), at, seconds, maxDisks)
+	l.hosts.take(hosts, at, seconds, maxDisks)
+	l.last, l.lastAt = s, now
+}
+
+// since returns the I/O of the objects that are in both samples.
+func since(now, before map[string]Counts) map[string]Counts {
+	out := map[string]Counts{}
+	for name, c := range now {
+		if was, seen := before[name]; seen {
+			out[name] = c.Minus(was)
+		}
+	}
+	return out
+}
 
 func (s *series) take(r Rate) {
 	if s.add(r); r.busy() {
@@ -164,20 +132,28 @@ func (s *series) take(r Rate) {
 	}
 }
 
-// begin starts charts for volumes. Beyond maxVolumes, an active volume replaces the one that has
-// been idle longest; a volume that is active now is never replaced.
-func (l *Log) begin(first map[string]Rate, now int64) {
-	quiet := slices.SortedFunc(maps.Keys(l.by), func(a, b string) int { return cmp.Compare(l.by[a].busy, l.by[b].busy) })
+// take adds the I/O of an interval. Beyond most charts, an active object replaces the one that has
+// been idle longest; an object that is active now is never replaced.
+func (cs charts) take(counts map[string]Counts, now int64, seconds float64, most int) {
+	first := map[string]Rate{} // of objects that have no chart yet
+	for name, c := range counts {
+		if s := cs[name]; s != nil {
+			s.take(c.Rate(now, seconds))
+		} else if c.ReadOps+c.WriteOps > 0 || len(cs)+len(first) < most {
+			first[name] = c.Rate(now, seconds)
+		}
+	}
+	quiet := slices.SortedFunc(maps.Keys(cs), func(a, b string) int { return cmp.Compare(cs[a].busy, cs[b].busy) })
 	for name, r := range first {
-		if len(l.by) >= maxVolumes {
-			if !r.busy() || len(quiet) == 0 || l.by[quiet[0]].busy == now {
+		if len(cs) >= most {
+			if !r.busy() || len(quiet) == 0 || cs[quiet[0]].busy == now {
 				continue
 			}
-			delete(l.by, quiet[0])
+			delete(cs, quiet[0])
 			quiet = quiet[1:]
 		}
-		l.by[name] = &series{ring: ring{fines: volumeFine, many: volumeMany}}
-		l.by[name].take(r)
+		cs[name] = &series{ring: ring{fines: volumeFine, many: volumeMany}}
+		cs[name].take(r)
 	}
 }
 
@@ -192,22 +168,42 @@ func (l *Log) VolumePoints(id uint64, name string, created, now, seconds int64) 
 }
 
 // Points returns the points of the last seconds for a volume's Key, or for the cluster if volume is "".
-// It uses the fine resolution if that covers the period.
 func (l *Log) Points(volume string, now, seconds int64) []Rate {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	r := &l.all
-	if volume != "" {
-		s := l.by[volume]
-		if s == nil {
-			return []Rate{}
-		}
-		r = &s.ring
+	if volume == "" {
+		return l.all.points(now, seconds)
 	}
-	from, points := now-seconds, r.fine
-	if seconds > int64(r.fines*FineStep) {
-		points = r.coarse
+	return l.by.points(volume, now, seconds)
+}
+
+// HostPoints returns the points of the last seconds for the volumes that a host serves.
+func (l *Log) HostPoints(host string, now, seconds int64) []Rate {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.hosts.points(host, now, seconds)
+}
+
+// DiskPoints returns the points of the last seconds for the device of a store.
+func (l *Log) DiskPoints(store string, now, seconds int64) []Rate {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.disks.points(store, now, seconds)
+}
+
+func (cs charts) points(name string, now, seconds int64) []Rate {
+	if s := cs[name]; s != nil {
+		return s.points(now, seconds)
 	}
-	i, _ := slices.BinarySearchFunc(points, from, func(p Rate, at int64) int { return cmp.Compare(p.At, at) })
+	return []Rate{}
+}
+
+// points uses the fine resolution if that covers the period.
+func (x *ring) points(now, seconds int64) []Rate {
+	points := x.fine
+	if seconds > int64(x.fines*FineStep) {
+		points = x.coarse
+	}
+	i, _ := slices.BinarySearchFunc(points, now-seconds, func(p Rate, at int64) int { return cmp.Compare(p.At, at) })
 	return append([]Rate{}, points[i:]...)
 }

@@ -10,10 +10,10 @@ import (
 func TestRates(t *testing.T) {
 	l := NewLog()
 	c := Counts{ReadOps: 100, ReadBytes: 4096, ReadUs: 500}
-	l.Take(1000, map[string]Counts{"v": c})
+	l.Take(1000, Sample{Volumes: map[string]Counts{"v": c}})
 	c.ReadOps, c.ReadBytes, c.ReadUs, c.WriteOps = 150, 8192, 1500, 10
-	l.Take(1010, map[string]Counts{"v": c, "w": {}})
-	l.Take(1020, map[string]Counts{"v": {WriteOps: 20, WriteUs: 40}})
+	l.Take(1010, Sample{Volumes: map[string]Counts{"v": c, "w": {}}})
+	l.Take(1020, Sample{Volumes: map[string]Counts{"v": {WriteOps: 20, WriteUs: 40}}})
 	ps := l.Points("v", 1020, 60)
 	if len(ps) != 2 || ps[0].Reads != 5 || ps[0].ReadBytes != 409.6 || ps[0].ReadUs != 20 || ps[0].Writes != 1 || ps[1].Writes != 2 || ps[1].Reads != 0 || ps[1].WriteUs != 2 {
 		t.Errorf("points: %+v", ps)
@@ -30,7 +30,7 @@ func TestRates(t *testing.T) {
 func TestRetention(t *testing.T) {
 	l := NewLog()
 	for i := range 3 * clusterFine {
-		l.Take(float64(i*FineStep), map[string]Counts{"v": {WriteOps: uint64(i * 20), WriteUs: uint64(i * 60)}})
+		l.Take(float64(i*FineStep), Sample{Volumes: map[string]Counts{"v": {WriteOps: uint64(i * 20), WriteUs: uint64(i * 60)}}})
 	}
 	end := int64(3 * clusterFine * FineStep)
 	if fine := l.Points("", end, clusterFine*FineStep); len(fine) != clusterFine {
@@ -54,7 +54,7 @@ func TestManyVolumes(t *testing.T) {
 		for i := range 4 * maxVolumes {
 			counts[fmt.Sprint(i)] = Counts{WriteOps: ops(i)}
 		}
-		l.Take(at, counts)
+		l.Take(at, Sample{Volumes: counts})
 	}
 	for n := range uint64(3) {
 		look(float64(1000+10*n), func(int) uint64 { return 10 * n })
@@ -165,7 +165,7 @@ func TestRebuilds(t *testing.T) {
 func TestSavedAndLoaded(t *testing.T) {
 	l := NewLog()
 	for i := range 40 {
-		l.Take(float64(1000+10*i), map[string]Counts{"v": {WriteOps: uint64(20 * i)}})
+		l.Take(float64(1000+10*i), Sample{Volumes: map[string]Counts{"v": {WriteOps: uint64(20 * i)}}})
 	}
 	l.Copies(1400, []Copy{{Volume: "v", Store: "s", Joining: true}}, func(string) bool { return true })
 	var b bytes.Buffer
@@ -176,8 +176,8 @@ func TestSavedAndLoaded(t *testing.T) {
 	if err := again.Load(&b); err != nil {
 		t.Fatal(err)
 	}
-	again.Take(5000, map[string]Counts{"v": {WriteOps: 1e6}})
-	again.Take(5010, map[string]Counts{"v": {WriteOps: 1e6 + 10}})
+	again.Take(5000, Sample{Volumes: map[string]Counts{"v": {WriteOps: 1e6}}})
+	again.Take(5010, Sample{Volumes: map[string]Counts{"v": {WriteOps: 1e6 + 10}}})
 	ps := again.Points("v", 5010, 3*3600)
 	if fine := again.Points("v", 5010, 3600); len(fine) != 1 || fine[0].Writes != 1 || len(ps) != 1 || ps[0].Writes != 2 {
 		t.Errorf("points: %+v, %+v", fine, ps)

@@ -8,7 +8,7 @@ import (
 func TestChartBelongsToTheVolumesID(t *testing.T) {
 	old := NewLog() // as earlier releases kept it
 	for at := range uint64(6) {
-		old.Take(float64(100+10*at), map[string]Counts{"db": {ReadOps: at}})
+		old.Take(float64(100+10*at), Sample{Volumes: map[string]Counts{"db": {ReadOps: at}}})
 	}
 	var file bytes.Buffer
 	l := NewLog()
@@ -19,7 +19,7 @@ func TestChartBelongsToTheVolumesID(t *testing.T) {
 		t.Fatal(err)
 	}
 	for at := range uint64(3) {
-		l.Take(float64(200+10*at), map[string]Counts{Key(1): {ReadOps: at}})
+		l.Take(float64(200+10*at), Sample{Volumes: map[string]Counts{Key(1): {ReadOps: at}}})
 	}
 	for what, c := range map[string]struct {
 		id      uint64

@@ -19,6 +19,8 @@ type saved struct {
 	All      savedRing
 	Volumes  map[string]savedRing
 	Rebuilds []Rebuild
+
+	Disks, Hosts map[string]savedRing // earlier releases ignore them
 }
 
 type savedRing struct {
@@ -33,14 +35,27 @@ func (s savedRing) ring(fines, many int) ring {
 	return ring{fine: last(s.Fine, fines), coarse: last(s.Coarse, many), since: last(s.Since, CoarseStep/FineStep-1), fines: fines, many: many}
 }
 
+func (cs charts) saved() map[string]savedRing {
+	out := map[string]savedRing{}
+	for name, s := range cs {
+		out[name] = s.saved(s.busy)
+	}
+	return out
+}
+
+func (cs charts) load(rings map[string]savedRing, most int) {
+	for name, r := range rings {
+		if len(cs) < most {
+			cs[name] = &series{ring: r.ring(volumeFine, volumeMany), busy: r.Busy}
+		}
+	}
+}
+
 // Save writes the history.
 func (l *Log) Save(w io.Writer) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	s := saved{Version: saveVersion, All: l.all.saved(0), Volumes: map[string]savedRing{}, Rebuilds: l.rebuilds}
-	for name, v := range l.by {
-		s.Volumes[name] = v.saved(v.busy)
-	}
+	s := saved{Version: saveVersion, All: l.all.saved(0), Volumes: l.by.saved(), Disks: l.disks.saved(), Hosts: l.hosts.saved(), Rebuilds: l.rebuilds}
 	z := gzip.NewWriter(w)
 	return errors.Join(gob.NewEncoder(z).Encode(s), z.Close())
 }
@@ -61,11 +76,9 @@ func (l *Log) Load(r io.Reader) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.all = s.All.ring(clusterFine, clusterMany)
-	for name, v := range s.Volumes {
-		if len(l.by) < maxVolumes {
-			l.by[name] = &series{ring: v.ring(volumeFine, volumeMany), busy: v.Busy}
-		}
-	}
+	l.by.load(s.Volumes, maxVolumes)
+	l.disks.load(s.Disks, maxDisks)
+	l.hosts.load(s.Hosts, maxDisks)
 	for _, r := range s.Rebuilds {
 		if r.State == "running" { // its end was not observed
 			r.State = "unknown"

@@ -3,12 +3,9 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"os"
-	"slices"
 	"strings"
 	"time"
 
@@ -24,27 +21,30 @@ import (
 	"github.com/cairnstore/cairn/proto/linux"
 )
 
-// topLine is one volume in the JSON output of `cairn top`.
-type topLine struct {
-	Volume string `json:"volume"`
-	Health string `json:"health"`
-	history.Rate
-}
-
 // Top returns `cairn top`.
 func Top(c *command.Cluster) *cobra.Command {
 	var out output.Flag
 	var every time.Duration
 	var chunks bool
+	var view topView
 	cmd := out.On(&cobra.Command{
-		Use: "top [--chunks [VOLUME]]", Short: "Show live IOPS, throughput and latency of attached volumes", Args: cobra.MaximumNArgs(1),
-		Long: `Show the IOPS, throughput and latency of attached volumes, busiest first, until you press q or
-Ctrl-C. With -o json, or if standard output is not a terminal, the command prints one sample
-and exits.
+		Use: "top [--chunks [VOLUME]]", Short: "Show live IOPS, throughput and latency of attached volumes or hosts", Args: cobra.MaximumNArgs(1),
+		Long: `Show the IOPS, throughput and latency of attached volumes, busiest first. With --hosts, each line
+is a host, with the sum of the volumes that it serves. LATENCY is the mean, and P99 the 99th percentile
+of reads or writes, whichever is higher. These keys change the view:
+
+  h   switch between volumes and hosts
+  i   sort by IOPS
+  t   sort by throughput
+  l   sort by latency
+  n   sort by name
+  q   quit
+
+With -o json, or if standard output is not a terminal, the command prints one sample and exits.
 
 With --chunks, it lists the hottest chunks of the busiest volumes, or of one volume. The figures are
 bytes read and written, with a half-life of ten minutes.`,
-		Example: "  cairn top\n  cairn top -o json | jq '.[0]'\n  cairn top --chunks db",
+		Example: "  cairn top\n  cairn top --hosts --sort latency\n  cairn top -o json | jq '.[0]'\n  cairn top --chunks db",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if chunks {
 				return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
@@ -54,17 +54,29 @@ bytes read and written, with a half-life of ten minutes.`,
 			if len(args) > 0 {
 				return command.Usagef("a volume name requires --chunks; for one volume's statistics, run `cairn volume stats %s`", ids.ShellWord(args[0]))
 			}
-			live := !out.JSON() && term.IsTerminal(int(os.Stdout.Fd()))
+			if topOrders[view.order] == nil {
+				return command.Usagef("--sort %s: valid orders are iops, throughput, latency and name", ids.ShellWord(view.order))
+			}
 			return c.Forever(cmd.Context(), func(ctx context.Context, s *admin.Session) error {
-				if !live {
-					return top(ctx, s, &out, every, false)
+				sampler := &topSampler{s: s, every: max(every, 100*time.Millisecond)}
+				if !out.JSON() && term.IsTerminal(int(os.Stdout.Fd())) {
+					return withKeys(ctx, func(ctx context.Context, keys <-chan byte) error { return view.follow(ctx, sampler, keys) })
 				}
-				return untilQuitKey(ctx, func(ctx context.Context) error { return top(ctx, s, &out, every, true) })
+				sample, err := sampler.next(ctx)
+				if err != nil {
+					return err
+				}
+				lines := view.lines(sample)
+				return out.Show(lines, view.header(), view.rows(lines))
 			})
 		},
 	})
 	units.SpanVar(cmd.Flags(), &every, "every", 2*time.Second, "sampling interval")
 	cmd.Flags().BoolVar(&chunks, "chunks", false, "list the hottest chunks instead")
+	cmd.Flags().BoolVar(&view.hosts, "hosts", false, "list hosts instead of volumes")
+	cmd.Flags().StringVar(&view.order, "sort", "iops", "order of the lines: iops, throughput, latency or name")
+	cmd.MarkFlagsMutuallyExclusive("chunks", "hosts")
+	cmd.MarkFlagsMutuallyExclusive("chunks", "sort")
 	return cmd
 }
 
@@ -85,69 +97,71 @@ func showHeat(ctx context.Context, s *admin.Session, volume string, out *output.
 	return out.Show(heat, []string{"VOLUME", "OFFSET", "READ", "WRITTEN"}, rows)
 }
 
-func top(ctx context.Context, s *admin.Session, out *output.Flag, every time.Duration, live bool) error {
-	before, err := s.Cluster().Activity(ctx)
-	for at := time.Now(); err == nil; {
-		if err := linux.Sleep(ctx, max(every, 100*time.Millisecond)); err != nil {
-			return err
-		}
-		var now *admin.Activity
-		if now, err = s.Cluster().Activity(ctx); err != nil {
-			return err
-		}
-		took := time.Since(at)
-		at = time.Now()
-		var health map[string]string
-		if health, err = s.Volumes().AttachedHealth(ctx); err != nil {
-			return err
-		}
-		lines := busiest(health, before.Counts, now.Counts, took)
-		if before = now; !live {
-			return out.Show(lines, topHeader, topRows(lines, len(lines)))
-		}
-		_, height, terr := term.GetSize(int(os.Stdout.Fd()))
-		if terr != nil {
-			return terr
-		}
-		fmt.Print("\x1b[H\x1b[J") // clear the screen
-		sum := total(lines)
-		fmt.Printf("%s  %s in use  reads %.0f/s %s/s  writes %.0f/s %s/s\n\n", at.Format(time.TimeOnly), units.Count(len(lines), "volume"), sum.Reads, ids.FormatSize(uint64(sum.ReadBytes)), sum.Writes, ids.FormatSize(uint64(sum.WriteBytes)))
-		err = output.Table(topHeader, topRows(lines, max(0, height-5)))
-	}
-	return err
+// topLine is a volume or a host in the JSON output of `cairn top`.
+type topLine struct {
+	Volume string `json:"volume,omitempty"`
+	Host   string `json:"host"`
+	Health string `json:"health"` // of a host: up or down
+	history.Rate
 }
 
-var topHeader = []string{"VOLUME", "READS/S", "READ", "LATENCY", "WRITES/S", "WRITTEN", "LATENCY", "HEALTH"}
-
-func topRows(lines []topLine, most int) (rows [][]string) {
-	for _, l := range lines[:min(most, len(lines))] {
-		rows = append(rows, []string{l.Volume, fmt.Sprintf("%.0f", l.Reads), ids.FormatSize(uint64(l.ReadBytes)) + "/s", command.FormatMicroseconds(uint64(l.ReadUs)),
-			fmt.Sprintf("%.0f", l.Writes), ids.FormatSize(uint64(l.WriteBytes)) + "/s", command.FormatMicroseconds(uint64(l.WriteUs)), l.Health})
-	}
-	return rows
+// topSample is the I/O of one interval.
+type topSample struct {
+	volumes, hosts []topLine
+	total          history.Rate
 }
 
-func total(lines []topLine) (sum history.Rate) {
-	for _, l := range lines {
-		sum.Reads, sum.Writes = sum.Reads+l.Reads, sum.Writes+l.Writes
-		sum.ReadBytes, sum.WriteBytes = sum.ReadBytes+l.ReadBytes, sum.WriteBytes+l.WriteBytes
-	}
-	return sum
+// topSampler measures consecutive intervals.
+type topSampler struct {
+	s      *admin.Session
+	every  time.Duration
+	before *admin.Activity
+	at     time.Time
 }
 
-// busiest returns the attached volumes, sorted by IOPS in descending order. A volume whose host is
-// unreachable is listed with its health and no requests.
-func busiest(health map[string]string, before, now map[string]history.Counts, took time.Duration) []topLine {
-	lines := []topLine{}
-	for _, name := range slices.Sorted(maps.Keys(health)) {
-		was, seen := before[name]
-		if !seen {
-			was = now[name] // attached since the previous sample
+// next waits for the end of an interval. A volume whose host is unreachable is listed with its health
+// and no requests.
+func (t *topSampler) next(ctx context.Context) (sample topSample, err error) {
+	if t.before == nil {
+		if t.before, err = t.s.Cluster().Activity(ctx); err != nil {
+			return sample, err
 		}
-		lines = append(lines, topLine{name, health[name], now[name].Since(was, time.Now().Unix(), took.Seconds())})
+		t.at = time.Now()
 	}
-	slices.SortStableFunc(lines, func(a, b topLine) int {
-		return cmp.Or(cmp.Compare(b.Reads+b.Writes, a.Reads+a.Writes), strings.Compare(a.Volume, b.Volume))
-	})
-	return lines
+	if err := linux.Sleep(ctx, t.every); err != nil {
+		return sample, err
+	}
+	now, err := t.s.Cluster().Activity(ctx)
+	if err != nil {
+		return sample, err
+	}
+	before, seconds := t.before, time.Since(t.at).Seconds()
+	t.before, t.at = now, time.Now()
+	volumes, err := t.s.Volumes().Attached(ctx)
+	if err != nil {
+		return sample, err
+	}
+	var total history.Counts
+	byHost := map[string]history.Counts{}
+	for _, v := range volumes {
+		var io history.Counts
+		if was, seen := before.Volumes[history.Key(v.Id)]; seen { // otherwise it was attached during the interval
+			io = now.Volumes[history.Key(v.Id)].Minus(was)
+		}
+		sum := byHost[v.HolderHost]
+		sum.Add(io)
+		byHost[v.HolderHost] = sum
+		total.Add(io)
+		sample.volumes = append(sample.volumes, topLine{v.Name, v.HolderHost, v.Health.State, io.Rate(t.at.Unix(), seconds)})
+	}
+	hosts, err := t.s.Hosts().List(ctx)
+	for _, h := range hosts {
+		state := "down"
+		if h.Up {
+			state = "up"
+		}
+		sample.hosts = append(sample.hosts, topLine{"", h.Name, state, byHost[h.Name].Rate(t.at.Unix(), seconds)})
+	}
+	sample.total = total.Rate(t.at.Unix(), seconds)
+	return sample, err
 }

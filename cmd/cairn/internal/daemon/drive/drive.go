@@ -26,15 +26,27 @@ type Drive struct{ Device, Model, Serial string }
 // Under returns the drives under a device, a file, or a file that is yet to be created. It looks
 // through partitions, logical volumes and software RAID.
 func Under(path string) []Drive {
+	if device := DeviceOf(path); device != "" {
+		return collect(nil, string(device))
+	}
+	return nil
+}
+
+// Device is the directory of a block device in sysfs.
+type Device string
+
+// DeviceOf returns the device at a path, or that of the path's file system. It returns "" if neither
+// the path nor its directory exists.
+func DeviceOf(path string) Device {
 	var st unix.Stat_t
 	if unix.Stat(path, &st) != nil && unix.Stat(filepath.Dir(path), &st) != nil {
-		return nil
+		return ""
 	}
 	dev := st.Dev
 	if st.Mode&unix.S_IFMT == unix.S_IFBLK {
 		dev = st.Rdev
 	}
-	return collect(nil, fmt.Sprintf("/sys/dev/block/%d:%d", unix.Major(dev), unix.Minor(dev)))
+	return Device(fmt.Sprintf("/sys/dev/block/%d:%d", unix.Major(dev), unix.Minor(dev)))
 }
 
 // collect appends the drives under a block device, given by its directory in sysfs.

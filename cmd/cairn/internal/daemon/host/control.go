@@ -343,12 +343,15 @@ func (c *control) HostStatus(ctx context.Context, r *pb.HostStatusRequest) (*pb.
 		rep.Keys = append(rep.Keys, &pb.KeyTrouble{Name: t.Key, Why: t.Why, SinceUnixNs: t.Since.UnixNano()})
 	}
 	for _, v := range c.h.gw.Volumes() {
-		rep.Attachments = append(rep.Attachments, c.attachment(v.Name()))
+		rep.Attachments = append(rep.Attachments, c.attachment(v.Name(), r.GetWithIo()))
 	}
 	rep.AttachedSnapshots = uint32(len(c.h.gw.Shown()))
 	live := map[ids.VolumeID]uint64{}
 	for _, s := range c.h.stores {
 		rep.Bad = append(rep.Bad, badCounts(s)...)
+		if r.GetWithIo() {
+			rep.Devices = append(rep.Devices, s.deviceCounters()...)
+		}
 		for id, n := range s.Volumes() {
 			live[id] += n
 		}
@@ -371,7 +374,7 @@ func badCounts(s *hostStore) (out []*pb.BadCount) {
 	return out
 }
 
-func (c *control) attachment(name string) *pb.AttachmentStatus {
+func (c *control) attachment(name string, withLatency bool) *pb.AttachmentStatus {
 	v, err := c.h.gw.Volume(name)
 	if err != nil {
 		return &pb.AttachmentStatus{Volume: name, State: err.Error()}
@@ -385,6 +388,9 @@ func (c *control) attachment(name string) *pb.AttachmentStatus {
 	reads, writes := &x.Ops[nbd.ClassRead], &x.Ops[nbd.ClassWrite]
 	a.ReadOps, a.ReadBytes, a.ReadUs = reads.Done, reads.Bytes, reads.Latency.SumUs
 	a.WriteOps, a.WriteBytes, a.WriteUs = writes.Done, writes.Bytes, writes.Latency.SumUs
+	if withLatency {
+		a.ReadLatency, a.WriteLatency = latencyBuckets(&reads.Latency), latencyBuckets(&writes.Latency)
+	}
 	if x.Errors > 0 {
 		a.Errors, a.ErrorUnixNs, a.Error = x.Errors, time.Now().Add(-x.ErrorAgo).UnixNano(), x.Error.String()
 	}

@@ -267,7 +267,7 @@ func (h *Host) open(d *hostDisk) error {
 	if err := s.Unstaged(); err != nil {
 		h.log.Warn("a store has no staging area, so each write waits for its disk: make room in "+mount.StageDir+" and restart the host", "store", s.ID().Short(), "err", err)
 	}
-	d.store = &hostStore{Store: s, class: d.table.Class, drives: drive.Under(d.cfg.Path)}
+	d.store = &hostStore{Store: s, class: d.table.Class, drives: drive.Under(d.cfg.Path), device: drive.DeviceOf(d.cfg.Path)}
 	return nil
 }
 

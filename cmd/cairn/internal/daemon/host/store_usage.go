@@ -32,3 +32,13 @@ func (h *Host) usageOf(s *hostStore) *pb.StoreUsage {
 	}
 	return out
 }
+
+// deviceCounters returns the counters of the store's device, if it has any.
+func (s *hostStore) deviceCounters() []*pb.DeviceCounters {
+	c, id := s.device.Counters(), s.ID()
+	if c == nil {
+		return nil
+	}
+	c.Store = id[:]
+	return []*pb.DeviceCounters{c}
+}

@@ -31,6 +31,7 @@ type hostStore struct {
 
 	visitors sync.RWMutex // read-locked by Host.stores; locked permanently when the store is released
 
+	device    drive.Device                     // that holds it
 	drives    []drive.Drive                    // as found when it was opened
 	health    atomic.Pointer[[]*pb.DiskHealth] // one for each drive
 	checked   time.Time                        // when watchDrives last started smartctl

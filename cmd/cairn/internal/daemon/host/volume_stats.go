@@ -30,12 +30,7 @@ func (c *control) VolumeStats(_ context.Context, r *pb.VolumeRef) (*pb.VolumeSta
 		}
 		l := &o.Latency
 		p := &pb.OpStats{Op: class.String(), Done: o.Done, Failed: o.Failed, Bytes: o.Bytes, SumUs: l.SumUs, MaxUs: l.MaxUs,
-			P50Us: l.QuantileUs(0.5), P99Us: l.QuantileUs(0.99), P999Us: l.QuantileUs(0.999)}
-		for i, n := range l.Counts {
-			if n > 0 {
-				p.Buckets = append(p.Buckets, &pb.LatencyBucket{MaxUs: nbd.BucketMaxUs(i), Count: n})
-			}
-		}
+			P50Us: l.QuantileUs(0.5), P99Us: l.QuantileUs(0.99), P999Us: l.QuantileUs(0.999), Buckets: latencyBuckets(l)}
 		rep.Ops = append(rep.Ops, p)
 	}
 	return rep, nil
@@ -107,3 +102,13 @@ func (h *Host) reportIOErrors(ctx context.Context) {
 }
 
 func us(d time.Duration) uint64 { return uint64(max(d.Microseconds(), 0)) }
+
+// latencyBuckets returns the buckets of a histogram that are not empty.
+func latencyBuckets(h *nbd.Histogram) (buckets []*pb.LatencyBucket) {
+	for i, n := range h.Counts {
+		if n > 0 {
+			buckets = append(buckets, &pb.LatencyBucket{MaxUs: nbd.BucketMaxUs(i), Count: n})
+		}
+	}
+	return buckets
+}

@@ -586,11 +586,17 @@ export interface QoS {
 
 export interface Rate {
   at: number;
+  capacityBytes?: number;
   readBytesPerSecond: number;
+  readP50Us?: number;
+  readP99Us?: number;
   readUs: number;
   readsPerSecond: number;
   seconds: number;
+  usedBytes?: number;
   writeBytesPerSecond: number;
+  writeP50Us?: number;
+  writeP99Us?: number;
   writeUs: number;
   writesPerSecond: number;
 }

@@ -9,18 +9,18 @@ import (
 )
 
 func TestActivityIgnoresAFencedAttachment(t *testing.T) {
-	a := &Activity{Counts: map[string]history.Counts{}, Attached: map[string]bool{}}
+	a := newActivity()
 	a.add(&pb.HostStatusReply{Attachments: []*pb.AttachmentStatus{{Volume: "v", State: "serving", ReadOps: 7}}})
 	a.add(&pb.HostStatusReply{Attachments: []*pb.AttachmentStatus{{Volume: "v", State: volume.Ended.String() + ": fenced", ReadOps: 1, Replicas: []*pb.ReplicaStatus{{State: "lost"}}}}})
-	if a.Counts[history.Key(0)].ReadOps != 7 || len(a.Out) != 0 {
+	if a.Volumes[history.Key(0)].ReadOps != 7 || len(a.Out) != 0 {
 		t.Errorf("%+v", a)
 	}
 }
 
 func TestActivityTellsVolumesOfOneNameApart(t *testing.T) {
-	a := &Activity{Counts: map[string]history.Counts{}, Attached: map[string]bool{}}
+	a := newActivity()
 	a.add(&pb.HostStatusReply{Attachments: []*pb.AttachmentStatus{{VolumeId: 1, Volume: "v", ReadOps: 1}, {VolumeId: 2, Volume: "v", ReadOps: 2}, {VolumeId: 2, Volume: "v@s", ReadOps: 3}}})
-	if len(a.Counts) != 3 || a.Counts[history.Key(1)].ReadOps != 1 || a.Counts[history.Key(2)].ReadOps != 2 {
-		t.Errorf("%+v", a.Counts)
+	if len(a.Volumes) != 3 || a.Volumes[history.Key(1)].ReadOps != 1 || a.Volumes[history.Key(2)].ReadOps != 2 {
+		t.Errorf("%+v", a.Volumes)
 	}
 }

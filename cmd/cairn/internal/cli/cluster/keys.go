@@ -1,4 +1,4 @@
-// This file lets the key q end a live view.
+// This file passes keys to a live view.
 
 package cluster
 
@@ -13,11 +13,11 @@ import (
 
 var errQuit = errors.New("q was pressed")
 
-// untilQuitKey runs view, and cancels it when the user presses q. It leaves standard input alone
-// unless that is a terminal with this process in the foreground.
-func untilQuitKey(ctx context.Context, view func(context.Context) error) error {
+// withKeys runs view with the keys that the user presses, and cancels it at q. It leaves standard input
+// alone unless that is a terminal with this process in the foreground.
+func withKeys(ctx context.Context, view func(context.Context, <-chan byte) error) error {
 	if group, err := unix.IoctlGetInt(unix.Stdin, unix.TIOCGPGRP); err != nil || group != unix.Getpgrp() {
-		return view(ctx)
+		return view(ctx, nil)
 	}
 	before, err := unix.IoctlGetTermios(unix.Stdin, unix.TCGETS)
 	if err != nil {
@@ -31,12 +31,18 @@ func untilQuitKey(ctx context.Context, view func(context.Context) error) error {
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+	pressed := make(chan byte)
 	go func() { // ends with the process at the latest
-		if _, err := bufio.NewReader(os.Stdin).ReadBytes('q'); err == nil {
-			cancel(errQuit)
+		in := bufio.NewReader(os.Stdin)
+		for key, err := in.ReadByte(); err == nil; key, err = in.ReadByte() {
+			if key == 'q' {
+				cancel(errQuit)
+				return
+			}
+			pressed <- key
 		}
 	}()
-	if err = view(ctx); errors.Is(context.Cause(ctx), errQuit) {
+	if err = view(ctx, pressed); errors.Is(context.Cause(ctx), errQuit) {
 		err = nil
 	}
 	return errors.Join(err, unix.IoctlSetTermios(unix.Stdin, unix.TCSETS, before))
