@@ -88,6 +88,22 @@ func TestTrimJustBeforeADetachReturnsQuota(t *testing.T) {
 	r.awaitCharged(0)
 }
 
+// A flatten allocates a chunk before it knows that the origin has only a trimmed block there.
+func TestFlattenThatCopiesNothingReturnsQuota(t *testing.T) {
+	r, v := quotaRig(t, "", 4)
+	r.snapshot("full")
+	r.trim(v, 0)
+	r.snapshot("empty")
+	r.meta.ok(&pb.Command{Op: &pb.Command_CloneVolume{CloneVolume: &pb.CloneVolume{Volume: "v", Snapshot: "empty", Name: "c"}}})
+	r.must(r.attachClone().flatten(r.patience()))
+	r.until("the clone is charged for nothing", func() bool {
+		r.meta.mu.Lock()
+		defer r.meta.mu.Unlock()
+		c := state.VolumeByName(r.meta.kv, "c")
+		return len(c.EmptyRuns) > 0 && state.AllocatedBytes(c) == 0
+	})
+}
+
 func TestSnapshotKeepsATrimmedChunkCharged(t *testing.T) {
 	r, v := quotaRig(t, "", 1)
 	r.snapshot("a")

@@ -45,9 +45,10 @@ type measured struct {
 	empty bool
 }
 
-// noteTrim queues the chunk of a finished job that may have removed data.
+// noteTrim queues the chunk of a finished job that may have removed data, or that was never issued:
+// its chunk may have been allocated for it, and it may have voided a measurement.
 func (e *Engine) noteTrim(j *job) {
-	if s := &e.empties; s.on && j.zero() && !s.queued[j.c] {
+	if s := &e.empties; s.on && (j.zero() || j.version == 0) && !s.queued[j.c] {
 		if s.queued == nil {
 			s.queued = map[*chunk]bool{}
 		}
@@ -114,7 +115,7 @@ func (e *Engine) scanEmpties(n int) bool {
 }
 
 // measure asks a replica whether a chunk has data. A chunk with jobs cannot be found empty, since
-// the reply might not reflect them: a write leaves data, and a trim queues the chunk again.
+// the reply might not reflect them: a write leaves data, and any other job queues the chunk again.
 func (e *Engine) measure(c *chunk) {
 	s := &e.empties
 	if c.id == 0 || c.index == ids.HeaderChunk || s.unwritten[c] {

@@ -25,7 +25,8 @@ const (
 	OpRenew // rewrites whole blocks unchanged, encrypted with the current key
 )
 
-// copyBlocks is the unit of OpCopy. If an origin has any block of a unit, the whole unit is copied.
+// copyBlocks is the unit of OpCopy. If an origin has any block of a unit, the whole unit is copied,
+// unless it is all zeros.
 const copyBlocks = 16
 
 // Op is one client operation. The engine owns the Op and its Data until the Op appears in Out.Done.

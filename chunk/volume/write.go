@@ -168,7 +168,7 @@ func (e *Engine) edgeRead(rd *read, data []byte, k status.Kind) {
 		return
 	}
 	if j.op.Kind == OpCopy {
-		if rd.shown {
+		if rd.shown && !allZero(j.merged) { // zeros need no copy: without the origin, a hole reads the same
 			e.issue(j)
 		} else {
 			e.finish(j, status.OK)
