@@ -37,6 +37,17 @@ type Finding struct {
 	Since    string `json:"since,omitempty"` // when it began, or a note that this is unknown
 	Means    string `json:"means,omitempty"` // the impact, and the affected volumes
 	Next     string `json:"next,omitempty"`  // what happens automatically, or what to do
+
+	Object string `json:"object,omitempty"` // what it is about: a kind, such as tenants, or one object, such as hosts/host-1
+	Cause  string `json:"cause,omitempty"`  // the host or store whose failure it reports or results from, in the same form
+}
+
+// about sets the object of the findings that have none.
+func about(object string, fs ...Finding) []Finding {
+	for i := range fs {
+		fs[i].Object = cmp.Or(fs[i].Object, object)
+	}
+	return fs
 }
 
 // sentence formats the finding as one line.
@@ -58,10 +69,10 @@ func NoMetadata(err error) Finding {
 	if errors.Is(err, status.Permission) {
 		return Finding{Severity: Critical, What: "you are not permitted to read the cluster's state", Next: err.Error()}
 	}
-	return Finding{Critical, "the metadata service is unreachable: " + strings.TrimPrefix(err.Error(), "the metadata service is unavailable: "), "",
-		"guests can still read, and write to allocated space, while all their replicas respond; attaching, " +
+	return Finding{Severity: Critical, What: "the metadata service is unreachable: " + strings.TrimPrefix(err.Error(), "the metadata service is unavailable: "), Object: "meta",
+		Means: "guests can still read, and write to allocated space, while all their replicas respond; attaching, " +
 			"allocating, excluding a replica and all other changes are blocked",
-		"it recovers automatically when a majority of its nodes is up"}
+		Next: "it recovers automatically when a majority of its nodes is up"}
 }
 
 // Thresholds for the free space on a metadata node's disk, in bytes.
@@ -74,48 +85,40 @@ const (
 func Findings(w *Cluster, now time.Time) (out []Finding) {
 	w.domainCounts = map[string]domainCount{}
 	defer func() { w.domainCounts = nil }()
-	out = append(out, metaHealth(w)...)
-	out = append(out, metaNodeHealth(w)...)
-	out = append(out, privilegeHealth(w)...)
-	out = append(out, clockHealth(w)...)
-	out = append(out, versionHealth(w)...)
-	out = append(out, upgradeHealth(w)...)
-	out = append(out, keyHealth(w)...)
-	out = append(out, retryHealth(w)...)
-	out = append(out, auditHealth(w)...)
+	out = about("meta", slices.Concat(metaHealth(w), metaNodeHealth(w), privilegeHealth(w), clockHealth(w), versionHealth(w), upgradeHealth(w))...)
+	out = append(out, about("hosts", slices.Concat(keyHealth(w), retryHealth(w))...)...)
+	out = append(out, about("audit", auditHealth(w)...)...)
 	if len(w.Hosts) == 0 {
-		out = append(out, Finding{Severity: Warning, What: "no host has joined the cluster yet", Means: "no volume can be created", Next: "start `cairn host run` on each host; if one is already running, its log shows what it is waiting for"})
+		out = append(out, Finding{Severity: Warning, What: "no host has joined the cluster yet", Object: "hosts", Means: "no volume can be created", Next: "start the service cairn-host on each host; if one is already running, its log shows what it is waiting for"})
 	}
-	out = append(out, accessHealth(w)...)
+	out = append(out, about("users", accessHealth(w)...)...)
 	for _, h := range w.Hosts {
-		out = append(out, hostHealth(w, h, now)...)
+		out = append(out, about("hosts/"+h.Name, hostHealth(w, h, now)...)...)
 	}
-	out = append(out, diskHealth(w)...)
-	out = append(out, witnessHealth(w)...)
+	out = append(out, about("stores", diskHealth(w)...)...)
+	out = append(out, about("hosts", witnessHealth(w)...)...)
 	if len(w.Unguarded) > 0 && len(w.Hosts) > 1 {
-		out = append(out, Finding{Severity: Info, What: "VMs run on hosts without a fencing agent (guard): " + units.Some(w.Unguarded),
+		out = append(out, Finding{Severity: Info, What: "VMs run on hosts without a fencing agent (guard): " + units.Some(w.Unguarded), Object: "hosts",
 			Means: "if such a host hangs, its VMs restart elsewhere after 30 s while the old guests may still run; " +
 				"their disks are fenced, but their network traffic is not",
 			Next: "set `guard` in host.toml; `cairn up --processes` starts fencing agents automatically"})
 	}
-	out = append(out, spaceHealth(w)...)
-	out = append(out, replicaCountHealth(w)...)
-	out = append(out, limitHealth(w)...)
-	out = append(out, volumeFindings(w, now)...)
-	out = append(out, taskHealth(w, now)...)
-	out = append(out, w.Protection.Findings()...)
+	out = append(out, about("stores", spaceHealth(w)...)...)
+	out = append(out, about("volumes", slices.Concat(replicaCountHealth(w), limitHealth(w), volumeFindings(w, now))...)...)
+	out = append(out, about("tasks", taskHealth(w, now)...)...)
+	out = append(out, about("policies", w.Protection.Findings()...)...)
 	for _, d := range w.DownVMs {
-		out = append(out, d.finding())
+		out = append(out, about("vms/"+d.Name, d.finding())...)
 	}
-	out = append(out, w.Uncounted...)
+	out = append(out, about("vms", w.Uncounted...)...)
 	for _, t := range w.Tenants {
 		for _, q := range []struct {
-			what        string
+			what, flag  string
 			used, quota uint64
-		}{{"sizes", t.Logical, t.LogicalQuota}, {"space", t.Physical, t.PhysicalQuota}} {
+		}{{"sizes", "--logical", t.Logical, t.LogicalQuota}, {"space", "--physical", t.Physical, t.PhysicalQuota}} {
 			if q.quota > 0 && q.used*100 >= q.quota*state.PoolCritical {
 				out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("tenant %s has used %s of its quota of %s", t.Name, OfQuota(q.used, q.quota), q.what),
-					Means: "at the quota, it cannot create or grow volumes, or write to unallocated space", Next: "remove volumes, or raise the quota with `cairn tenant set`"})
+					Means: "at the quota, it cannot create or grow volumes, or write to unallocated space", Next: "remove volumes, or raise the quota with `cairn tenant set " + t.Name + " " + q.flag + " SIZE`", Object: "tenants"})
 			}
 		}
 	}
@@ -135,7 +138,7 @@ func metaHealth(w *Cluster) (out []Finding) {
 	for _, m := range ms {
 		name := cmp.Or(m.Name, m.Addr)
 		if m.Role == "learner" {
-			out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("metadata node %s is a learner and does not vote yet", name), Next: "`cairn meta add` finishes when it has caught up"})
+			out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("metadata node %s is a learner and does not vote yet", name), Next: "it votes once it has caught up; if its addition was interrupted, run `cairn meta add --api " + m.Addr + "`"})
 			continue
 		}
 		voters++
@@ -152,8 +155,8 @@ func metaHealth(w *Cluster) (out []Finding) {
 			older = append(older, fmt.Sprintf("%s (%d)", name, m.Knows))
 		}
 		if o, ok := at[m.Applied]; ok && o.StateHash != m.StateHash {
-			out = append(out, Finding{Critical, fmt.Sprintf("metadata nodes %s and %s have different states after the same command %d", o.Name, name, m.Applied), "",
-				"one of the two is wrong", "stop the one that is not the leader, move its directory away and start it again; it resyncs from the others"})
+			out = append(out, Finding{Severity: Critical, What: fmt.Sprintf("metadata nodes %s and %s have different states after the same command %d", o.Name, name, m.Applied),
+				Means: "one of the two is wrong", Next: "stop the one that is not the leader, move its directory away and start it again; it resyncs from the others"})
 		}
 		at[m.Applied] = m
 		if m.FreeBytes > 0 && m.FreeBytes < metaDiskWarning {
@@ -161,13 +164,13 @@ func metaHealth(w *Cluster) (out []Finding) {
 			if m.FreeBytes < metaDiskCritical {
 				sev = Critical
 			}
-			out = append(out, Finding{sev, fmt.Sprintf("metadata node %s has %s left on its disk", name, ids.FormatSize(m.FreeBytes)), "",
-				"below 64 MiB it refuses to create objects, and below 16 MiB it refuses all changes", "free space on that disk; the node resumes automatically"})
+			out = append(out, Finding{Severity: sev, What: fmt.Sprintf("metadata node %s has %s left on its disk", name, ids.FormatSize(m.FreeBytes)),
+				Means: "below 64 MiB it refuses to create objects, and below 16 MiB it refuses all changes", Next: "free space on that disk; the node resumes automatically"})
 		}
 	}
 	if len(older) > 0 {
-		out = append(out, Finding{Notice, fmt.Sprintf("metadata nodes run different versions: the newest supports state version %d, and %s support older ones", newest, strings.Join(older, ", ")), "",
-			fmt.Sprintf("the cluster uses version %d; newer features are refused, and the upgraded nodes can still be downgraded", uses), "upgrade the remaining nodes with `cairn upgrade`, then run `cairn upgrade finish`"})
+		out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("metadata nodes run different versions: the newest supports state version %d, and %s support older ones", newest, strings.Join(older, ", ")),
+			Means: fmt.Sprintf("the cluster uses version %d; newer features are refused, and the upgraded nodes can still be downgraded", uses), Next: "upgrade the remaining nodes with `cairn upgrade`, then run `cairn upgrade finish`"})
 	}
 	if len(silent) > 0 {
 		left := up - voters/2 - 1
@@ -179,7 +182,7 @@ func metaHealth(w *Cluster) (out []Finding) {
 			means = "the quorum is lost and no change is possible; guests keep running while all their replicas respond"
 		}
 		f := Finding{Severity: sev, What: fmt.Sprintf("metadata node %s is unreachable: %d of %d are up", strings.Join(silent, ", "), up, voters), Since: strings.Join(since, ", "), Means: means,
-			Next: "restart it; if its machine is lost, replace it with `cairn meta add --replace`"}
+			Next: "restart it; if its machine is lost, get a token with `cairn meta token`, and run `cairn meta join TOKEN --replace " + silent[0] + "` on a new machine"}
 		if announced && left >= 0 {
 			f.Severity, f.What, f.Next = Notice, f.What+"; its machine is in maintenance", "it rejoins when its machine is back; take no other machine down until then"
 		}
@@ -222,9 +225,9 @@ func hostHealth(w *Cluster, h Host, now time.Time) (out []Finding) {
 		}
 		if len(held) > 0 {
 			means += fmt.Sprintf("; attached there and not served: %s", units.Some(held))
-			next += "; `cairn volume attach --takeover` serves a volume elsewhere"
+			next += "; a VM restarts on another host, and `cairn volume attach " + held[0] + " --takeover` serves any other volume there"
 		}
-		f := Finding{Warning, "host " + h.Name + " is down", since, means + h.devices(), next}
+		f := Finding{Severity: Warning, What: "host " + h.Name + " is down", Since: since, Means: means + h.devices(), Next: next, Cause: "hosts/" + h.Name}
 		if why, wayOut := w.authProblem("host", h.Name, h.Control); why != "" {
 			f.What, f.Next = f.What+": "+why, wayOut
 		}
@@ -242,18 +245,18 @@ func hostHealth(w *Cluster, h Host, now time.Time) (out []Finding) {
 	for _, s := range h.Stores {
 		switch {
 		case s.Retired:
-			out = append(out, retiredHealth(w, h, s)...)
+			out = append(out, about("stores/"+s.ID, retiredHealth(w, h, s)...)...)
 		case s.State != "ok" && !s.noRoom(): // spaceHealth reports full stores
-			out = append(out, storeHealth(w, h, s))
+			out = append(out, about("stores/"+s.ID, storeHealth(w, h, s))...)
 		default:
-			out = append(out, driveHealth(s)...)
+			out = append(out, about("stores/"+s.ID, driveHealth(s)...)...)
 		}
 	}
 	return out
 }
 
 func storeHealth(w *Cluster, h Host, s Store) Finding {
-	f := Finding{Severity: Warning, What: fmt.Sprintf("store %s on host %s: %s", s.ID[:8], h.Name, s.State), Means: "it holds no replicas",
+	f := Finding{Severity: Warning, What: fmt.Sprintf("store %s on host %s: %s", s.ID[:8], h.Name, s.State), Means: "it holds no replicas", Cause: "stores/" + s.ID,
 		Next: replaceAdvice(s.ID) + fmt.Sprintf(", or run `cairn store drain %s` to do without it; its data is rebuilt from the other replicas", s.ID[:8])}
 	if s.State == "down" {
 		f.What = fmt.Sprintf("store %s: host %s is up but has not opened it", s.ID[:8], h.Name)
@@ -281,7 +284,7 @@ func storeHealth(w *Cluster, h Host, s Store) Finding {
 // removed is not reported.
 func retiredHealth(w *Cluster, h Host, s Store) []Finding {
 	copies := w.CopiesOn(s.ID)
-	f := Finding{Severity: Notice, What: fmt.Sprintf("store %s on host %s is retired: it receives no new data", s.ID[:8], h.Name), Means: "it holds no data", Next: "remove it with `cairn store rm` before you pull its disk"}
+	f := Finding{Severity: Notice, What: fmt.Sprintf("store %s on host %s is retired: it receives no new data", s.ID[:8], h.Name), Means: "it holds no data", Next: "remove it with `cairn store rm " + s.ID[:8] + "` before you pull its disk"}
 	switch {
 	case len(copies) > 0:
 		f.Means, f.Next = "it still holds replicas of "+units.Some(copies), "they move to other stores automatically if those have free space"
@@ -293,7 +296,7 @@ func retiredHealth(w *Cluster, h Host, s Store) []Finding {
 		f.What = fmt.Sprintf("store %s on host %s is retired: it receives new data only if no other store can", s.ID[:8], h.Name)
 		f.Means += fmt.Sprintf("; new chunks of %s are still placed there, so that writes succeed", units.Some(short))
 		f.Next = fmt.Sprintf("it cannot be emptied: these volumes need more failure domains than the %s in service; add a store, "+
-			"or lower the replica count (`cairn volume set --replicas`)", in)
+			"or lower the replica count (`cairn volume set %s --replicas COUNT`)", in, short[0])
 	}
 	if f.What += s.on(); s.Successor != "" {
 		f.Means += "; store " + s.Successor[:8] + " replaces it"
@@ -314,7 +317,7 @@ func damageHealth(w *Cluster, v Volume, away map[string]offlineStore) (out []Fin
 		if m.BadBlocks == 0 {
 			continue
 		}
-		f := Finding{Severity: Warning, What: fmt.Sprintf("volume %s: its replica on host %s (store %s) has %s", v.Name, m.Host, m.Store[:8], units.Count(int(m.BadBlocks), "damaged block")),
+		f := Finding{Severity: Warning, Cause: "stores/" + m.Store, What: fmt.Sprintf("volume %s: its replica on host %s (store %s) has %s", v.Name, m.Host, m.Store[:8], units.Count(int(m.BadBlocks), "damaged block")),
 			Means: "they are read from the other replicas; a block that is damaged on all replicas returns an I/O error",
 			Next: "the gateway repairs them from a good replica within a minute; a block without one stays damaged " +
 				"until it is overwritten. If this recurs, retire the disk: `cairn store drain " + m.Store[:8] + "`"}
@@ -381,14 +384,14 @@ func drainHealth(w *Cluster, h Host) Finding {
 	}
 	f.Means, f.Next = "still there: "+strings.Join(left, "; "), "replicas move to other hosts automatically; `cairn host resume "+h.Name+"` ends the drain"
 	if len(held) > 0 {
-		f.Next += fmt.Sprintf("; manually attached volumes stay until you move them: `cairn volume attach %s --host … --hand-over`", held[0])
+		f.Next += fmt.Sprintf("; manually attached volumes stay until you move them: `cairn volume attach %s --host HOST --hand-over`", held[0])
 	}
 	if len(short) > 0 {
 		f.Means += fmt.Sprintf("; new chunks of %s are still placed there, so that writes succeed", units.Some(short))
 	}
 	if len(stuck) > 0 {
 		f.Next = fmt.Sprintf("the drain cannot finish: %s need more failure domains than the %s in service; add a host, or lower "+
-			"the replica count (`cairn volume set --replicas`); `cairn host resume %s` ends the drain", units.Some(stuck), in, h.Name)
+			"the replica count (`cairn volume set %s --replicas COUNT`); `cairn host resume %s` ends the drain", units.Some(stuck), in, stuck[0], h.Name)
 	}
 	return f
 }
@@ -456,7 +459,7 @@ const errorWindow = time.Hour
 func serviceHealth(v Volume, r domainCount, now time.Time) (out []Finding) {
 	if at := time.Unix(0, v.lastErrorAt); v.errorCount > 0 && now.Sub(at) < errorWindow {
 		f := Finding{Severity: Critical, What: fmt.Sprintf("volume %s: client requests failed with I/O errors (%d in total, the last at %s: %s)", v.Name, v.errorCount, units.Time(v.lastErrorAt), v.lastError),
-			Means: "the guest saw the errors and may have remounted its file systems read-only", Next: "if a block has no good replica, `cairn store scrub` lists it; overwrite it from a backup. Requests " +
+			Means: "the guest saw the errors and may have remounted its file systems read-only", Next: "if a block has no good replica, `cairn store show STORE` lists it; overwrite it from a backup. Requests " +
 				"for intact blocks succeed. This finding expires after an hour"}
 		if why, ok := strings.CutPrefix(v.gatewayState, "serving: "); ok {
 			f.Next = why
@@ -467,7 +470,7 @@ func serviceHealth(v Volume, r domainCount, now time.Time) (out []Finding) {
 				"`cairn df` and `cairn tenant ls`. Writes succeed again when there is space. This finding expires after an hour"
 			if r.domains < int(v.Replicas) {
 				f.Next = fmt.Sprintf("it needs %d failure domains, and stores are in service in %s: add stores, or lower the replica "+
-					"count (`cairn volume set --replicas`). Otherwise ", v.Replicas, r) + f.Next
+					"count (`cairn volume set %s --replicas COUNT`). Otherwise ", v.Replicas, r, v.Name) + f.Next
 			}
 		}
 		out = append(out, f)

@@ -101,7 +101,7 @@ var hostCases = []findingCase{
 		}
 		w.Hosts[1].WrongKeys = []string{"acme"}
 	}, Warning, []string{"key acme on host-2 is not the cluster's", "Do not overwrite", "old_files", "from host-1"}},
-	{"no host yet", func(w *Cluster) { w.Hosts, w.Volumes = nil, nil }, Warning, []string{"no host has joined", "no volume can be created", "`cairn host run`"}},
+	{"no host yet", func(w *Cluster) { w.Hosts, w.Volumes = nil, nil }, Warning, []string{"no host has joined", "no volume can be created", "cairn-host"}},
 	{"a host down", func(w *Cluster) { w.Hosts[0].Up, w.Hosts[0].LastSeenMs = false, 65_000 }, Warning,
 		[]string{"host-1 is down", units.Time(now.Add(-65 * time.Second).UnixNano()), "with a replica offline: v;", "not served: v", "replace_after", "--takeover"}},
 	{"a host down as announced", func(w *Cluster) {
@@ -164,7 +164,7 @@ var storeCases = []findingCase{
 	{"a retired store with no other place", func(w *Cluster) { w.Hosts[1].Stores[0].Retired = true }, Warning, []string{"new data only if no other", "new chunks of v are still placed there", "cannot be emptied", "the 2 hosts in service", "cairn store resume 22222222"}},
 	{"an empty retired store", func(w *Cluster) {
 		w.Hosts[1].Stores = append(w.Hosts[1].Stores, Store{ID: strings.Repeat("7", 32), State: "ok", Retired: true})
-	}, Notice, []string{"store 77777777", "`cairn store rm` before you pull its disk"}},
+	}, Notice, []string{"store 77777777", "`cairn store rm 77777777` before you pull its disk"}},
 	{"a store at 76 %", func(w *Cluster) { w.Hosts[1].Stores[0].Used = 76 << 30 }, Notice, []string{"76 % full", "usage is not growing"}},
 	{"a store at 86 % that fills", func(w *Cluster) {
 		s := &w.Hosts[1].Stores[0]
@@ -232,7 +232,7 @@ var volumeCases = []findingCase{
 	{"errors of a guest", func(w *Cluster) {
 		v := &w.Volumes[0]
 		v.errorCount, v.lastErrorAt, v.lastError = 3, now.UnixNano(), status.Corrupt.String()
-	}, Critical, []string{"volume v: client requests failed", "3 in total, the last at " + units.Time(now.UnixNano()), "store scrub"}},
+	}, Critical, []string{"volume v: client requests failed", "3 in total, the last at " + units.Time(now.UnixNano()), "store show"}},
 	{"errors with a reason", func(w *Cluster) {
 		v := &w.Volumes[0]
 		v.errorCount, v.lastErrorAt, v.lastError, v.gatewayState = 3, now.UnixNano(), status.IO.String(), "serving: it is encrypted"

@@ -59,14 +59,14 @@ func limitHealth(w *Cluster) (out []Finding) {
 			out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("volumes near the limit of %d %s: %s", limit, what, units.Some(volumes)), Means: means, Next: next})
 		}
 	}
-	add(users, "snapshots", state.MaxSnapshots, "at the limit, new snapshots are refused; backups and rollbacks still work", "delete some with `cairn snapshot rm`")
+	add(users, "snapshots", state.MaxSnapshots, "at the limit, new snapshots are refused; backups and rollbacks still work", "delete some with `cairn snapshot rm VOLUME@SNAPSHOT`")
 	add(clones, "snapshots taken for clones", state.MaxCloneSnapshots, "at the limit, only existing snapshots can be cloned", "flatten or remove some of their clones")
-	next := "delete some with `cairn snapshot rm`; `cairn volume show` counts the deleted ones that are not merged yet"
+	next := "delete some with `cairn snapshot rm VOLUME@SNAPSHOT`; `cairn volume show VOLUME` counts the deleted ones that are not merged yet"
 	if limit < wire.MaxLayers {
 		next += fmt.Sprintf("; upgrading all hosts and metadata nodes raises the limit to %d", state.MaxSnapshots)
 	}
 	add(all, "snapshots of all owners, including deleted ones", room, "at the limit, new snapshots are refused, and soon after that backups", next)
-	add(held, "holds on one snapshot", state.MaxHolds, "at the limit, new holds are refused", "release some with `cairn snapshot release`")
-	add(deep, "levels of clones", state.MaxCloneDepth, "at the limit, their snapshots cannot be cloned", "run `cairn volume flatten` on them before you take their next snapshot")
+	add(held, "holds on one snapshot", state.MaxHolds, "at the limit, new holds are refused", "release some with `cairn snapshot release VOLUME@SNAPSHOT`")
+	add(deep, "levels of clones", state.MaxCloneDepth, "at the limit, their snapshots cannot be cloned", "run `cairn volume flatten VOLUME` on them before you take their next snapshot")
 	return append(out, clusterLimitHealth(w)...)
 }

@@ -33,7 +33,7 @@ func clusterLimitHealth(w *Cluster) (out []Finding) {
 		attached[h.Name] = h.snapshots
 	}
 	const refused = "at the limit, new ones are refused"
-	const endTasks, removePolicies = "see `cairn task ls`, and cancel some with `cairn task cancel`", "merge some, or remove some with `cairn protect rm`"
+	const endTasks, removePolicies = "see `cairn task ls`, and cancel some with `cairn task cancel ID`", "merge some, or remove some with `cairn protect rm POLICY`"
 	all := func(n, limit int, what, next string) {
 		if near(n, limit) {
 			out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("the cluster is near the limit of %d %s: it has %d", limit, what, n), Means: refused, Next: next})
@@ -57,7 +57,7 @@ func clusterLimitHealth(w *Cluster) (out []Finding) {
 	all(total(keys), state.MaxIdentities, "keys of users and machines", "revoked keys still count, so log in and rotate keys less often")
 	each("users and machines", keys, state.MaxOwnKeys, "keys that they add themselves", "further keys need a token from an administrator")
 	each("hosts", attached, state.MaxAttachedSnapshots, "attached snapshots", "detach some with `cairn volume detach VOLUME@SNAPSHOT`")
-	all(w.Repositories, state.MaxRepositories, "repositories", "remove some with `cairn repo rm`")
+	all(w.Repositories, state.MaxRepositories, "repositories", "remove some with `cairn repo rm REPOSITORY`")
 	all(w.Networks, state.MaxNetworks, "networks", "remove those that no VM uses")
 	return append(out, tableHealth(w)...)
 }

@@ -70,14 +70,14 @@ func (w *Protection) Findings() (out []Finding) {
 			Means: "no snapshots or backups are made, and none expire", Next: "if no other copy of this cluster is running, resume them with `cairn task resume`"})
 	}
 	for _, p := range w.Policies {
-		out = append(out, p.findings()...)
+		out = append(out, about("policies/"+p.Name, p.findings()...)...)
 	}
 	if n := w.UnprotectedCount; n > 0 {
 		names := strings.Join(w.Unprotected[:min(len(w.Unprotected), 5)], ", ")
 		if n > 5 {
 			names += fmt.Sprintf(" and %d more", n-5)
 		}
-		out = append(out, Finding{Severity: Info, What: "volumes without a policy: " + names, Next: "select them with `cairn protect set`, if they hold data that you need"})
+		out = append(out, Finding{Severity: Info, What: "volumes without a policy: " + names, Next: "select them with `cairn protect set POLICY --volume VOLUMES`, if they hold data that you need"})
 	}
 	return out
 }
@@ -102,7 +102,7 @@ func (p Policy) findings() (out []Finding) {
 	}
 	if len(p.Missing) > 0 {
 		out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("policy %s names what does not exist: %s", p.Name, units.Some(p.Missing)),
-			Means: "a volume or VM that was renamed is no longer protected", Next: fmt.Sprintf("correct the names with `cairn protect set %s`", p.Name)})
+			Means: "a volume or VM that was renamed is no longer protected", Next: fmt.Sprintf("correct the names with `cairn protect set %s --volume VOLUMES --vm VMS`", p.Name)})
 	}
 	if p.Paused {
 		out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("policy %s is paused", p.Name), Means: "it makes no snapshots or backups, and none expire",

@@ -66,6 +66,6 @@ func versionHealth(w *Cluster) []Finding {
 		each = append(each, p+" on "+units.Some(who))
 	}
 	slices.Sort(each)
-	return []Finding{{Notice, "daemons run different versions: " + strings.Join(each, "; "), "", "an upgrade is incomplete",
-		"upgrade the remaining machines with `cairn upgrade`"}}
+	return []Finding{{Severity: Notice, What: "daemons run different versions: " + strings.Join(each, "; "), Means: "an upgrade is incomplete",
+		Next: "upgrade the remaining machines with `cairn upgrade`"}}
 }

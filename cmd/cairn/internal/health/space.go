@@ -77,7 +77,7 @@ func spaceHealth(w *Cluster) (out []Finding) {
 			used, live, capacity, rate = used+s.Used, live+s.Live, capacity+s.Capacity, rate+s.FillRate
 			over := time.Duration(s.WatchedMs) * time.Millisecond
 			watched = max(watched, over)
-			out = append(out, storeSpaceHealth(h, s, over)...)
+			out = append(out, about("stores/"+s.ID, storeSpaceHealth(h, s, over)...)...)
 		}
 	}
 	if capacity == 0 {
@@ -88,8 +88,8 @@ func spaceHealth(w *Cluster) (out []Finding) {
 		if m := w.Mark; m.GetUnixNs() > 0 && level(uint64(m.Percent)) == sev {
 			since = units.Time(m.UnixNs)
 		}
-		out = append(out, Finding{sev, fmt.Sprintf("the pool is %d %% full: %s of %s", used*100/capacity, ids.FormatSize(used), ids.FormatSize(capacity)), since,
-			"the replicas of a lost host may not fit on the remaining stores", whenFull(capacity-min(used, capacity), rate, watched) + reclaimableText(used, live, capacity) + "; add hosts or stores, or purge deleted volumes"})
+		out = append(out, Finding{Severity: sev, What: fmt.Sprintf("the pool is %d %% full: %s of %s", used*100/capacity, ids.FormatSize(used), ids.FormatSize(capacity)), Since: since,
+			Means: "the replicas of a lost host may not fit on the remaining stores", Next: whenFull(capacity-min(used, capacity), rate, watched) + reclaimableText(used, live, capacity) + "; add hosts or stores, or purge deleted volumes"})
 	}
 	return out
 }

@@ -64,6 +64,7 @@ func (w *Cluster) Headline() string {
 func volumeFindings(w *Cluster, now time.Time) []Finding {
 	type group struct {
 		health, reason, severity string
+		failed                   string // see causeOf
 		cause                    pb.VolumeHealth_Cause
 	}
 	var order []group
@@ -74,13 +75,17 @@ func volumeFindings(w *Cluster, now time.Time) []Finding {
 	}
 	for _, v := range w.Volumes {
 		own := slices.Concat(serviceHealth(v, w.domainsFor(v), now), damageHealth(w, v, away), volumeHealth(v, away, w.domainsFor(v)))
-		details = append(details, own...)
+		cause := causeOf(v, away, down)
+		for _, f := range own {
+			f.Object, f.Cause = "volumes/"+v.Name, cmp.Or(f.Cause, cause)
+			details = append(details, f)
+		}
 		h := v.assessed
 		if h.GetState() == Unknown && down[v.Holder] { // this much is known without the leader
 			h = &pb.VolumeHealth{State: state.Unavailable, Cause: pb.VolumeHealth_UNSERVED, Reason: "attached on " + v.Holder + ", which is down"}
 		}
 		if severity := severityOf(h, own); severity != "" {
-			g := group{h.State, h.Reason, severity, h.Cause}
+			g := group{h.State, h.Reason, severity, cause, h.Cause}
 			if names[g] == nil {
 				order = append(order, g)
 			}
@@ -89,7 +94,7 @@ func volumeFindings(w *Cluster, now time.Time) []Finding {
 	}
 	var out []Finding
 	for _, g := range order {
-		f := Finding{Severity: g.severity, What: fmt.Sprintf("%s %s: %s", units.Count(len(names[g]), "volume"), g.health, g.reason), Next: remedy(g.cause, names[g][0])}
+		f := Finding{Severity: g.severity, What: fmt.Sprintf("%s %s: %s", units.Count(len(names[g]), "volume"), g.health, g.reason), Next: remedy(g.cause, names[g][0]), Cause: g.failed}
 		switch g.health {
 		case state.Unavailable:
 			f.Means = "reads or writes wait or fail: " + units.Some(names[g])
@@ -128,10 +133,10 @@ func severityOf(h *pb.VolumeHealth, details []Finding) string {
 // remedy returns the advice for a cause, with one of the volumes as the example.
 func remedy(cause pb.VolumeHealth_Cause, volume string) string {
 	return cmp.Or(map[pb.VolumeHealth_Cause]string{
-		pb.VolumeHealth_UNSERVED: "service resumes when the cause is gone; `cairn volume attach " + volume + " --takeover --host HOST` serves it on another host",
+		pb.VolumeHealth_UNSERVED: "service resumes when the cause is gone; `cairn volume attach " + volume + " --takeover` serves it on another host",
 		pb.VolumeHealth_KEY:      "start a host that has the key, or add it to a running host as a [[key]]",
 		pb.VolumeHealth_ORIGIN:   "a clone reads from its origin's replicas: bring those back; `cairn volume show " + volume + "` names the origin",
-		pb.VolumeHealth_DAMAGE:   "`cairn volume show " + volume + "` names the stores, and `cairn store show` lists their damaged blocks",
+		pb.VolumeHealth_DAMAGE:   "`cairn volume show " + volume + "` names the stores, and `cairn store show STORE` lists their damaged blocks",
 		pb.VolumeHealth_SHARED_DOMAIN: "a disk has moved, or a host's labels have changed: once a failure domain without a replica has a store, " +
 			"empty one of the two with `cairn store drain ID`, then run `cairn store resume ID`",
 	}[cause], "replicas resync automatically while their stores are up; `cairn volume show "+volume+"` lists them")

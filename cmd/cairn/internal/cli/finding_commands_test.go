@@ -1,0 +1,59 @@
+package cli
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// literalText returns the text of a string literal or concatenation, with 1 for each variable part.
+func literalText(n ast.Node) (text string, is bool) {
+	switch n := n.(type) {
+	case *ast.BasicLit:
+		text, err := strconv.Unquote(n.Value)
+		return text, err == nil
+	case *ast.BinaryExpr:
+		left, hasLeft := literalText(n.X)
+		right, hasRight := literalText(n.Y)
+		return left + right, n.Op == token.ADD && (hasLeft || hasRight)
+	}
+	return "1", false
+}
+
+// Every command that a finding suggests has all its arguments and flags. What the user has to
+// choose is in capitals, and the console offers no copy of such a command.
+func TestFindingsSuggestCompleteCommands(t *testing.T) {
+	files, err := filepath.Glob("../health/*.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	suggestion, variable := regexp.MustCompile("`cairn ([^`]+)`"), regexp.MustCompile(`%(\[\d\])?[sd]|\b(COUNT|SIZE|ID)\b`)
+	checked := 0
+	for _, name := range files {
+		file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.SkipObjectResolution)
+		if err != nil {
+			t.Fatal(err)
+		}
+		ast.Inspect(file, func(n ast.Node) bool {
+			text, is := literalText(n)
+			if !is || strings.HasSuffix(name, "_test.go") {
+				return true
+			}
+			for _, m := range suggestion.FindAllStringSubmatch(text, -1) {
+				line := variable.ReplaceAllString(strings.Replace(m[1], "%s token", "host token", 1), "1")
+				if checked++; parseCommand(line) != nil {
+					t.Errorf("%s suggests %s: %v", name, m[0], parseCommand(line))
+				}
+			}
+			return false
+		})
+	}
+	if checked < 50 {
+		t.Errorf("only %d suggestions were found", checked)
+	}
+}

@@ -1,0 +1,134 @@
+// This file groups findings by their cause, for an overview whose size does not depend on the number
+// of volumes.
+
+package health
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/state"
+)
+
+// causeOf returns the host or store that explains a volume's trouble, or "". Of several it names the
+// one that matters most: the host that should serve the volume, then what is offline, then what resyncs.
+func causeOf(v Volume, away map[string]offlineStore, down map[string]bool) (cause string) {
+	if down[v.Holder] {
+		return "hosts/" + v.Holder
+	}
+	for _, m := range v.Members {
+		switch a, offline := away[m.Store]; {
+		case down[m.Host]:
+			return "hosts/" + m.Host
+		case offline && !a.full:
+			return "stores/" + m.Store
+		case !m.InSync:
+			cause = cmp.Or(cause, "hosts/"+m.Host)
+		}
+	}
+	return cause
+}
+
+// Problem is a finding together with those that it causes.
+type Problem struct {
+	Finding               // its severity is that of the worst of them all
+	Effects     []Finding `json:"effects"` // the worst first
+	EffectCount int       `json:"effectCount"`
+	Unavailable Names     `json:"unavailable"`
+	Degraded    Names     `json:"degraded"`
+}
+
+// Names is the beginning of a list of names.
+type Names struct {
+	Count int      `json:"count"`
+	First []string `json:"first"`
+}
+
+// listed is the number of names and effects that an overview lists of each kind.
+const listed = 20
+
+// Add appends a name.
+func (n *Names) Add(name string) {
+	if n.Count++; len(n.First) < listed {
+		n.First = append(n.First, name)
+	}
+}
+
+// ByCause groups the cluster's findings, and returns the worst problems first.
+func (w *Cluster) ByCause(now time.Time) []Problem {
+	out, groups := []Problem{}, map[string][]Finding{}
+	var order []string
+	for i, f := range w.Evidence {
+		key := cmp.Or(f.Cause, fmt.Sprint(i))
+		if groups[key] == nil {
+			order = append(order, key)
+		}
+		groups[key] = append(groups[key], f)
+	}
+	at := map[string]int{}
+	for i, key := range order {
+		at[key], out = i, append(out, problemOf(groups[key]))
+	}
+	away, down := w.offlineStores(now), map[string]bool{}
+	for _, h := range w.Hosts {
+		down[h.Name] = !h.Up
+	}
+	for _, v := range w.Volumes {
+		switch i, known := at[causeOf(v, away, down)]; {
+		case known && v.Health == state.Unavailable:
+			out[i].Unavailable.Add(v.Name)
+		case known && v.Health == state.Degraded:
+			out[i].Degraded.Add(v.Name)
+		}
+	}
+	slices.SortStableFunc(out, func(a, b Problem) int { return Rank(b.Severity) - Rank(a.Severity) })
+	return out
+}
+
+// problemOf combines findings with the same cause.
+func problemOf(fs []Finding) (p Problem) {
+	slices.SortStableFunc(fs, func(a, b Finding) int { return Rank(b.Severity) - Rank(a.Severity) })
+	worst := fs[0]
+	switch root := slices.IndexFunc(fs, func(f Finding) bool { return f.Object == f.Cause }); {
+	case root >= 0:
+		p.Finding = fs[root]
+		fs = slices.Delete(fs, root, root+1)
+	case len(fs) == 1:
+		p.Finding, fs = worst, nil
+	default: // the host or store itself is well again
+		kind, name, _ := strings.Cut(worst.Cause, "/")
+		if kind == "stores" {
+			name = name[:min(len(name), 8)]
+		}
+		p.Finding = Finding{What: fmt.Sprintf("%s concern the replicas on %s %s", units.Count(len(fs), "finding"), strings.TrimSuffix(kind, "s"), name),
+			Since: worst.Since, Object: worst.Cause, Cause: worst.Cause}
+	}
+	p.Severity, p.Effects, p.EffectCount = worst.Severity, fs[:min(len(fs), listed)], len(fs)
+	return p
+}
+
+// recentBackup is the age up to which a backup counts as recent, unless its policy makes fewer.
+const recentBackup = 48 * time.Hour
+
+// LastBackup returns the time of a volume's newest good backup by a policy, or "", and whether that is
+// recent. w may be nil.
+func (w *Protection) LastBackup(volume uint64) (created string, recent bool) {
+	if w == nil {
+		return "", false
+	}
+	v := w.Volume(volume)
+	if v == nil || v.Backup == nil {
+		return "", false
+	}
+	limit := int64(recentBackup / time.Second)
+	for _, p := range w.Policies {
+		if p.Repository != "" && slices.Contains(v.Policies, p.Name) {
+			limit = max(limit, 2*cmp.Or(p.BackupEverySeconds, p.EverySeconds))
+		}
+	}
+	return v.Backup.Created, v.Backup.AgeSeconds <= limit
+}
