@@ -96,6 +96,14 @@ func (o *opener) isRaw(rep *response, tail []byte) bool {
 	return err == nil && (o.Format == Raw || o.Format == "" && recognise(head, tail, rep.ContentLength).name == Raw)
 }
 
+// StartsRaw reports whether the beginning of a file of the given size is that of a raw image. It reads
+// nothing from the returned reader, which replaces r.
+func StartsRaw(r io.Reader, size int64) (bool, io.Reader) {
+	in := bufio.NewReaderSize(r, headBytes)
+	head, _ := in.Peek(headBytes) // the caller meets the error again
+	return recognise(head, nil, size).name == Raw, in
+}
+
 // versionOf identifies a file's content, or returns "". It covers the location after redirects, because
 // two files can have the same validator. The query is left out: it often holds a signature that expires.
 func versionOf(rep *response) string {

@@ -5,6 +5,7 @@ package admin
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -42,7 +43,8 @@ type importArgs struct {
 	Format    string `json:"format,omitempty"`
 	SHA256    []byte `json:"sha256,omitempty"`
 
-	onlyTask bool // this process must not read the image itself
+	onlyTask bool   // this process must not read the image itself
+	from     string // the name of an uploaded file
 }
 
 // importCursor is the cursor of stepCopy.
@@ -158,7 +160,7 @@ func importSteps(ctx context.Context, run *TaskRun, args importArgs, src image.S
 			return err
 		}
 	}
-	return run.Images().finishImage(ctx, args.Name, src.Path)
+	return run.Images().finishImage(ctx, args.Name, cmp.Or(args.from, src.Path))
 }
 
 // importImage creates the volume op from an image. If op has no size, the volume is as large as the

@@ -75,3 +75,6 @@ func (s MetaNodeService) reportQuorum(nodes []*pb.NodeReply) {
 		s.Say("an even number of nodes tolerates no more failures than one node fewer: add or remove a node")
 	}
 }
+
+// MembershipWait is the timeout for adding or removing a node, which may have to catch up first.
+const MembershipWait = 2 * time.Minute

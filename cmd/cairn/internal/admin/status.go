@@ -134,7 +134,7 @@ func (s ClusterService) statusFrom(ctx context.Context, heard *hostReports) (*he
 	}
 	fs := health.Findings(w, time.Now())
 	for _, p := range heard.network {
-		fs = append(fs, health.Finding{Severity: health.Warning, What: p, Means: "traffic uses the remaining paths; if a host has none left, its replicas go offline",
+		fs = append(fs, health.Finding{Severity: health.Warning, What: p, Object: "network", Means: "traffic uses the remaining paths; if a host has none left, its replicas go offline",
 			Next: "run `cairn net show` for details; a path that recovers is used again automatically"})
 	}
 	slices.SortStableFunc(fs, func(a, b health.Finding) int { return health.Rank(b.Severity) - health.Rank(a.Severity) })

@@ -37,8 +37,8 @@ const (
 
 // shares is what the callers use of the server.
 type shares struct {
-	rate                     share.Pacer
-	changes, consoles, joins share.Pool
+	rate                              share.Pacer
+	changes, consoles, joins, uploads share.Pool
 	// Clients without a login have totals of their own, because one of them may have many addresses.
 	authenticated, anonymous requestPools
 }
@@ -51,7 +51,7 @@ type visit struct {
 	err     error
 	session *loginSession // nil: the request has none
 	owner   share.Owner
-	yield   func() // stops counting an ordinary request as running; nil for other requests
+	yield   func() // stops counting an ordinary request as running
 }
 
 type visitKey struct{}
@@ -72,7 +72,7 @@ func (s *Server) identify(r *http.Request) (v *visit, done func()) {
 	if session != nil && r.Header.Get(idleHeader) == "" {
 		s.sessions.touch(session)
 	}
-	return &visit{who: who, session: session, owner: who.owner()}, release
+	return &visit{who: who, session: session, owner: who.owner(), yield: func() {}}, release
 }
 
 // admit passes a request to mux once its caller's share allows it.
@@ -84,8 +84,15 @@ func (s *Server) admit(mux *http.ServeMux) http.Handler {
 			w.Header().Set("Connection", "close")
 		}
 		r = r.WithContext(context.WithValue(r.Context(), visitKey{}, v))
+		_, route := mux.Handler(r)
+		uploading := v.who != nil && route == uploadRoute
+		if !uploading {
+			r.Body = http.MaxBytesReader(w, r.Body, maxBody)
+		}
 		var err error
-		switch _, route := mux.Handler(r); {
+		switch {
+		case uploading:
+			err = s.admitStream(w, r, mux, &s.shares.uploads, uploadLimit)
 		case v.who != nil && route == changesRoute:
 			err = s.admitStream(w, r, mux, &s.shares.changes, changesLimit)
 		case v.who != nil && route == consoleRoute:

@@ -46,7 +46,6 @@ func (s *Server) protect(next http.Handler) http.Handler {
 			writeError(w, status.Errorf(status.Permission, "unknown host name %q: use the node's IP address, or add the name to http_names in its configuration", r.Host))
 			return
 		}
-		r.Body = http.MaxBytesReader(w, r.Body, maxBody)
 		inner.ServeHTTP(w, r)
 	})
 }
@@ -115,7 +114,7 @@ func errNoRoute(r *http.Request) error {
 // writeResult writes a successful response. The console gets it without indentation, which takes a
 // third of a long list.
 func writeResult(w http.ResponseWriter, r *http.Request, v any) {
-	if r.Header.Get(secretHeader) == "" {
+	if v = withoutNulls(v); r.Header.Get(secretHeader) == "" {
 		writeJSON(w, http.StatusOK, v)
 		return
 	}

@@ -3,14 +3,11 @@
 package api
 
 import (
-	"cmp"
-	"encoding/json"
-	"fmt"
-	"maps"
+	"net/http"
 	"reflect"
+	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/build"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
@@ -22,69 +19,132 @@ type object = map[string]any
 // Document returns the OpenAPI document. It is generated from the operation table and the request
 // and response types, so it cannot disagree with them.
 var Document = sync.OnceValue(func() object {
-	d := &document{object{}, map[string]reflect.Type{}}
-	paths := object{}
-	add := func(method, path string, what object) {
-		if paths[path] == nil {
-			paths[path] = object{}
-		}
-		paths[path].(object)[strings.ToLower(method)] = what
-	}
+	d := newDocument()
 	for _, o := range table {
-		add(o.method, o.path, d.operation(&o))
+		d.add(o.method, o.path, d.operation(&o))
 	}
-	answer := func(name, does string, out any) object {
-		return object{"operationId": name, "summary": does, "responses": d.responses(reflect.TypeOf(out), false)}
+	d.addSessions()
+	d.addTasksAndHistory()
+	d.addStreams()
+	var tags []any
+	for _, g := range groups {
+		tags = append(tags, object{"name": g.name, "description": g.description})
 	}
-	login := answer("login", "Log in and set the session cookie", Me{})
-	login["requestBody"], login["security"] = d.body(reflect.TypeFor[Login]()), []any{}
-	add("POST", "/login", login)
-	add("POST", "/logout", answer("logout", "End the session and clear its cookie", none{}))
-	me := answer("me", "Show the caller's identity and permissions", Me{})
-	me["parameters"] = []any{object{"name": "maybe", "in": "query", "description": "return an empty role instead of 401 if the caller is not logged in", "schema": object{"type": "boolean"}}}
-	add("GET", "/me", me)
-	list := answer("tasks", "List the cluster's tasks and this node's requests, newest first", []Task{})
-	list["x-command"] = "cairn task ls -o json"
-	add("GET", "/tasks", list)
-	task := answer("task", "Show a task", Task{})
-	task["x-command"], task["parameters"] = "cairn task show 1 -o json", []any{object{"name": "id", "in": "path", "required": true, "schema": object{"type": "integer"}}}
-	add("GET", "/tasks/{id}", task)
-	past := answer("history", "Show the I/O history of a volume or of the cluster; gaps are periods without samples", []history.Rate{})
-	past["parameters"] = []any{object{"name": "volume", "in": "query", "schema": object{"type": "string"}}, object{"name": "seconds", "in": "query", "description": "time range in seconds; default 3600", "schema": object{"type": "integer"}}}
-	add("GET", "/history", past)
-	add("GET", "/rebuilds", answer("rebuilds", "List replica resyncs, store drains and store rebuilds, with estimated and actual durations", []history.Rebuild{}))
-	stream := func(name, does string) object {
-		return object{"operationId": name, "summary": does, "responses": object{"200": object{"description": "a stream that lasts until the connection is closed", "content": object{"text/event-stream": object{"schema": object{"type": "string"}}}}}}
-	}
-	add("GET", "/changes", stream("changes", "Stream live updates as server-sent events: happened (an event log entry) and tasks"))
-	reach := stream("reachVM", "Stream a VM's serial console or display in base64; the ready event carries the ID for /typed")
-	reach["parameters"] = []any{pathParam("name", nil), pathParam("part", []any{"console", "display"})}
-	add("GET", "/vms/{name}/reach/{part}", reach)
-	typed := answer("typed", "Send input to a console that the caller has open", none{})
-	typed["parameters"], typed["requestBody"] = []any{pathParam("id", nil)}, d.body(reflect.TypeFor[Typed]())
-	add("POST", "/typed/{id}", typed)
-	return object{"openapi": "3.1.0", "info": object{"title": "cairn", "version": build.Release}, "servers": []any{object{"url": prefix}}, "paths": paths,
-		"security":   []any{object{"token": []any{}}, object{"cookie": []any{}}},
-		"components": object{"schemas": d.schemas, "securitySchemes": object{"token": object{"type": "http", "scheme": "bearer"}, "cookie": object{"type": "apiKey", "in": "cookie", "name": "cairn-…"}}}}
+	return object{"openapi": "3.1.0", "servers": []any{object{"url": prefix}}, "paths": d.paths, "tags": tags,
+		"info": object{"title": "cairn", "version": build.Release, "license": object{"name": "Apache 2.0", "identifier": "Apache-2.0"},
+			"description": "Distributed block storage for virtual machines. Every metadata node serves this API. Version 1 keeps its operations and fields, and may gain new ones."},
+		"security": []any{object{"token": []any{}}, object{"cookie": []any{}}},
+		"components": object{"schemas": d.schemas, "securitySchemes": object{
+			"token":  object{"type": "http", "scheme": "bearer", "description": "A token from `cairn api token`."},
+			"cookie": object{"type": "apiKey", "in": "cookie", "name": "cairn-…", "description": "The session cookie that /login sets."}}}}
 })
 
-func pathParam(name string, among []any) object {
-	s := object{"type": "string"}
-	if among != nil {
-		s["enum"] = among
-	}
-	return object{"name": name, "in": "path", "required": true, "schema": s}
+// groups are the document's tags, each with the first elements of its paths. The last takes all others.
+var groups = []struct{ name, description, paths string }{
+	{"Volumes", "Volumes, their snapshots, and base images.", "volumes volume-rows closed-volumes snapshots retention images"},
+	{"VMs", "Virtual machines, their networks and their placement.", "vms vm-snapshots deleted-vms typed networks placement moves"},
+	{"Backups", "Repositories, backups and protection policies.", "backups repositories policies recovery-points"},
+	{"Machines", "Hosts, their disks and routes, and metadata nodes.", "hosts host-tokens witnesses stores network routes meta upgrade"},
+	{"Access", "Sessions, users, tenants, keys and the audit log.", "login logout me users login-tokens api-tokens credentials tenants authentication keys audit"},
+	{"Cluster", "Status, history, events and tasks.", ""},
 }
 
-type document struct {
-	schemas object
-	types   map[string]reflect.Type // the Go type of each schema
+func (d *document) add(method, path string, operation object) {
+	first, _, _ := strings.Cut(path[1:], "/")
+	for _, g := range groups {
+		if operation["tags"] = []any{g.name}; slices.Contains(strings.Fields(g.paths), first) {
+			break
+		}
+	}
+	operation["description"] = operation["summary"].(string) + "."
+	if line, _ := operation["x-command"].(string); line != "" {
+		operation["description"] = operation["description"].(string) + " The equivalent command is `" + line + "`."
+	}
+	if d.paths[path] == nil {
+		d.paths[path] = object{}
+	}
+	d.paths[path].(object)[strings.ToLower(method)] = operation
+}
+
+// plain describes an operation that is not in the table. in gives its parameters.
+func (d *document) plain(name, summary string, in, out any) object {
+	o := object{"operationId": name, "summary": summary, "responses": d.responses(reflect.TypeOf(out), false)}
+	if params, _ := d.parameters(reflect.TypeOf(in)); len(params) > 0 {
+		o["parameters"] = params
+	}
+	return o
+}
+
+func (d *document) addSessions() {
+	login := d.plain("login", "Log in and set the session cookie", none{}, Me{})
+	login["requestBody"], login["security"] = d.body(reflect.TypeFor[Login]()), []any{}
+	d.add(http.MethodPost, "/login", login)
+	d.add(http.MethodPost, "/logout", d.plain("logout", "End the session and clear its cookie", none{}, none{}))
+	d.add(http.MethodGet, "/me", d.plain("me", "Show the caller's identity and permissions", struct {
+		Maybe bool `json:"-" query:"maybe" doc:"return an empty role instead of 401 if the caller is not logged in"`
+	}{}, Me{}))
+}
+
+func (d *document) addTasksAndHistory() {
+	list := d.plain("tasks", "List the cluster's tasks and this node's requests, newest first", none{}, []Task{})
+	list["x-command"] = "cairn task ls -o json"
+	d.add(http.MethodGet, "/tasks", list)
+	task := d.plain("task", "Show a task", taskID{}, Task{})
+	task["x-command"] = "cairn task show 1 -o json"
+	d.add(http.MethodGet, "/tasks/{id}", task)
+	d.add(http.MethodGet, "/history", d.plain("history", "Show the I/O and the space of the cluster, a volume, a host or a store over time; gaps are periods without samples", historyRequest{}, []history.Rate{}))
+	d.add(http.MethodGet, "/rebuilds", d.plain("rebuilds", "List replica resyncs, store drains and store rebuilds, with estimated and actual durations", none{}, []history.Rebuild{}))
+}
+
+func (d *document) addStreams() {
+	stream := func(name, summary string, in any) object {
+		o := d.plain(name, summary, in, none{})
+		o["responses"].(object)["200"] = object{"description": "A stream that lasts until the connection is closed.", "content": object{"text/event-stream": object{"schema": object{"type": "string"}}}}
+		return o
+	}
+	d.add(http.MethodGet, "/changes", stream("changes", "Stream live updates as server-sent events: happened (an event log entry) and tasks", struct {
+		After uint64 `json:"-" query:"after" doc:"begin after the event with this sequence number"`
+	}{}))
+	d.add(http.MethodGet, "/vms/{name}/reach/{part}", stream("reachVM", "Stream a VM's serial console or display in base64; the ready event carries the ID for /typed", struct {
+		named
+		Part string `json:"-" path:"part" enum:"console,display" doc:"what to connect to"`
+	}{}))
+	typed := d.plain("typed", "Send input to a console that the caller has open", struct {
+		ID string `json:"-" path:"id" doc:"ID from the stream's ready event"`
+	}{}, none{})
+	typed["requestBody"] = d.body(reflect.TypeFor[Typed]())
+	d.add(http.MethodPost, "/typed/{id}", typed)
 }
 
 func (d *document) operation(o *op) object {
-	out := object{"operationId": o.name, "summary": o.summary, "x-command": o.commandLine(sample(o.in)), "responses": d.responses(o.out, o.method != "GET")}
-	params, body := []any{}, false
-	for _, f := range reflect.VisibleFields(o.in) {
+	changes, result := o.method != http.MethodGet, o.out
+	if result == reflect.TypeFor[none]() {
+		result = reflect.TypeFor[Done]()
+	}
+	out := object{"operationId": o.name, "summary": o.summary, "responses": d.responses(result, changes)}
+	if line := o.commandLine(sample(o.in, false)); line != "" {
+		out["x-command"] = line
+	}
+	params, body := d.parameters(o.in)
+	if changes {
+		params = append(params, object{"name": "only", "in": "query", "description": "Changes nothing. The response is then an object whose field command is the equivalent command line.",
+			"schema": object{"type": "string", "enum": []any{"command"}}})
+	}
+	if len(params) > 0 {
+		out["parameters"] = params
+	}
+	if body {
+		out["requestBody"] = d.body(o.in)
+	}
+	if _, is := reflect.New(o.in).Interface().(upload); is {
+		out["requestBody"] = object{"required": true, "content": object{"application/octet-stream": object{}}}
+	}
+	return out
+}
+
+// parameters returns those of an input, and whether it has other fields, which are in the body.
+func (d *document) parameters(in reflect.Type) (params []any, body bool) {
+	for _, f := range reflect.VisibleFields(in) {
 		where, name := "path", f.Tag.Get("path")
 		if name == "" {
 			where, name = "query", f.Tag.Get("query")
@@ -93,131 +153,25 @@ func (d *document) operation(o *op) object {
 			body = body || !f.Anonymous && f.Tag.Get("json") != "-"
 			continue
 		}
-		params = append(params, object{"name": name, "in": where, "required": where == "path", "description": f.Tag.Get("doc"), "schema": d.schema(f.Type)})
+		params = append(params, object{"name": name, "in": where, "required": where == "path", "description": sentence(f.Tag.Get("doc")), "schema": withEnum(d.schema(f.Type), f)})
 	}
-	if o.method != "GET" {
-		params = append(params, object{"name": "only", "in": "query", "description": "command: dry run that returns the equivalent command line", "schema": object{"type": "string", "enum": []any{"command"}}})
-	}
-	if len(params) > 0 {
-		out["parameters"] = params
-	}
-	if body {
-		out["requestBody"] = d.body(o.in)
-	}
-	return out
+	return params, body
 }
 
 func (d *document) body(t reflect.Type) object {
-	return object{"required": true, "content": object{"application/json": object{"schema": d.fields(t)}}}
+	schema := d.fields(t, t)
+	schema["additionalProperties"] = false
+	return object{"required": schema["required"] != nil, "content": object{"application/json": object{"schema": schema}}}
 }
 
 func (d *document) responses(t reflect.Type, task bool) object {
 	is := func(what string, t reflect.Type) object {
 		return object{"description": what, "content": object{"application/json": object{"schema": d.schema(t)}}}
 	}
-	out := object{"200": is("done", t), "default": is("refused or failed", reflect.TypeFor[Failure]())}
+	failure := reflect.TypeFor[Failure]()
+	out := object{"200": is("Done.", t), "4XX": is("Refused: the request is invalid, not permitted or conflicts with the cluster's state.", failure), "default": is("Failed.", failure)}
 	if task {
-		out["202"] = is("still running: poll /tasks for the result", reflect.TypeFor[Task]())
+		out["202"] = is("Still running: poll /tasks/{id} for the result.", reflect.TypeFor[Task]())
 	}
 	return out
-}
-
-// schema returns the JSON schema of a type.
-func (d *document) schema(t reflect.Type) object {
-	if t == reflect.TypeFor[time.Time]() {
-		return object{"type": "string", "format": "date-time"}
-	}
-	switch t.Kind() {
-	case reflect.Pointer:
-		return d.schema(t.Elem())
-	case reflect.Bool:
-		return object{"type": "boolean"}
-	case reflect.String:
-		return object{"type": "string"}
-	case reflect.Float64, reflect.Float32:
-		return object{"type": "number"}
-	case reflect.Slice:
-		if t == reflect.TypeFor[json.RawMessage]() {
-			return object{}
-		}
-		if t.Elem().Kind() == reflect.Uint8 {
-			return object{"type": "string", "contentEncoding": "base64"}
-		}
-		return object{"type": "array", "items": d.schema(t.Elem())}
-	case reflect.Map:
-		return object{"type": "object", "additionalProperties": d.schema(t.Elem())}
-	case reflect.Struct:
-		if t.Name() == "" || t == reflect.TypeFor[none]() {
-			return d.fields(t)
-		}
-		if of := d.types[t.Name()]; of == nil {
-			d.types[t.Name()] = t // registered first, because the type may be recursive
-			d.schemas[t.Name()] = d.fields(t)
-		} else if of != t {
-			panic(fmt.Sprintf("%v and %v would have the same name in the document", of, t)) // a programming error
-		}
-		return object{"$ref": "#/components/schemas/" + t.Name()}
-	}
-	return object{"type": "integer"}
-}
-
-// fields returns the schema of a struct, including the fields of its embedded structs.
-func (d *document) fields(t reflect.Type) object {
-	props, required := object{}, []any{}
-	for i := range t.NumField() {
-		f := t.Field(i)
-		name, options, _ := strings.Cut(f.Tag.Get("json"), ",")
-		switch {
-		case f.Anonymous && name == "":
-			in := d.fields(f.Type)
-			maps.Copy(props, in["properties"].(object))
-			if r, ok := in["required"].([]any); ok {
-				required = append(required, r...)
-			}
-			continue
-		case name == "-" || name == "" || !f.IsExported():
-			continue
-		}
-		s := d.schema(f.Type)
-		if doc := f.Tag.Get("doc"); doc != "" {
-			s["description"] = doc
-		}
-		if props[name] = s; !strings.Contains(options, "omitempty") {
-			required = append(required, name)
-		}
-	}
-	out := object{"type": "object", "properties": props}
-	if len(required) > 0 {
-		out["required"] = required
-	}
-	return out
-}
-
-// sample returns an input with an example value in every field.
-func sample(t reflect.Type) any {
-	in := reflect.New(t)
-	for _, f := range reflect.VisibleFields(t) {
-		text := f.Tag.Get("sample")
-		if text == "" {
-			text = strings.ToUpper(cmp.Or(f.Tag.Get("path"), f.Tag.Get("query"), strings.Split(f.Tag.Get("json"), ",")[0]))
-		}
-		switch v := in.Elem().FieldByIndex(f.Index); v.Kind() {
-		case reflect.String:
-			v.SetString(text)
-		case reflect.Bool:
-			v.SetBool(true)
-		case reflect.Uint32, reflect.Uint64:
-			v.SetUint(1)
-			if strings.Contains(text, "BYTES") {
-				v.SetUint(1 << 30)
-			}
-		case reflect.Slice:
-			v.Set(reflect.ValueOf([]string{text}))
-		case reflect.Map:
-			if m := reflect.ValueOf(map[string]string{"NAME": "VALUE"}); m.Type() == v.Type() {
-				v.Set(m)
-			}
-		}
-	}
-	return in.Interface()
 }

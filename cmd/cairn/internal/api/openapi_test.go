@@ -42,6 +42,9 @@ func typescript(s object, indent string) string {
 	if ref, ok := s["$ref"].(string); ok {
 		return ref[strings.LastIndexByte(ref, '/')+1:]
 	}
+	if nullable, ok := s["oneOf"].([]any); ok {
+		return typescript(nullable[0].(object), indent) + " | null"
+	}
 	switch s["type"] {
 	case "string", "boolean", "number":
 		return s["type"].(string)
@@ -96,8 +99,8 @@ func TestAPIv1StaysCompatible(t *testing.T) {
 		for method, o := range methods.(object) {
 			what := strings.ToUpper(method) + " " + path
 			lines = append(lines, what)
-			if body, ok := o.(object)["requestBody"].(object); ok {
-				add(what+" takes", body["content"].(object)["application/json"].(object)["schema"].(object))
+			if schema := bodySchema(o.(object)); schema != nil {
+				add(what+" takes", schema)
 			}
 		}
 	}
@@ -123,6 +126,61 @@ func TestAPIv1StaysCompatible(t *testing.T) {
 	for line := range strings.Lines(string(b)) {
 		if line = strings.TrimSpace(line); !slices.Contains(lines, line) {
 			t.Errorf("programs rely on this: %s", line)
+		}
+	}
+}
+
+// bodySchema returns the schema of an operation's JSON body, or nil.
+func bodySchema(o object) object {
+	for _, key := range []string{"requestBody", "content", "application/json", "schema"} {
+		o, _ = o[key].(object)
+	}
+	return o
+}
+
+// Every type, field and parameter has a description, and fields.txt describes nothing else.
+func TestDocumentDescribesEverything(t *testing.T) {
+	present := map[string]bool{}
+	var check func(what string, s object)
+	check = func(what string, s object) {
+		properties, _ := s["properties"].(object)
+		for name, p := range properties {
+			present[what+"."+name], present["."+name] = true, true
+			if p.(object)["description"] == "" {
+				t.Errorf("%s.%s has no description", what, name)
+			}
+			check(what+"."+name, p.(object))
+		}
+	}
+	for name, s := range Document()["components"].(object)["schemas"].(object) {
+		if present[name] = true; s.(object)["description"] == "" {
+			t.Errorf("%s has no description in fields.txt", name)
+		}
+		check(name, s.(object))
+	}
+	for path, methods := range Document()["paths"].(object) {
+		for _, o := range methods.(object) {
+			check(path, bodySchema(o.(object)))
+			params, _ := o.(object)["parameters"].([]any)
+			for _, p := range params {
+				if p.(object)["description"] == "" {
+					t.Errorf("parameter %s of %s has no description", p.(object)["name"], path)
+				}
+			}
+		}
+	}
+	for key, text := range newDocument().descriptions {
+		if text != "" && !present[key] && key != "*" && !strings.HasPrefix(key, "#") {
+			t.Errorf("fields.txt describes %s, which is not in the document", key)
+		}
+	}
+}
+
+// The document's commands do the usual thing. An optional flag may reverse or endanger it.
+func TestDocumentedCommandsHaveNoOptionalFlags(t *testing.T) {
+	for operation, want := range map[string]string{"drainHost": "cairn host drain NAME", "retireStore": "cairn store retire NAME", "resizeVolume": "cairn volume resize NAME --size 1G"} {
+		if got := SampleCommands()[operation][0]; got != want {
+			t.Errorf("%s is `%s`", operation, got)
 		}
 	}
 }

@@ -1,26 +1,18 @@
-// This file defines an API operation, and how a request is decoded, authorized and dispatched to
-// it.
+// This file defines an API operation, and how a request is authorized and dispatched to it.
 
 package api
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
-	"fmt"
-	"io"
-	"mime"
 	"net/http"
 	"reflect"
-	"regexp"
-	"strconv"
 	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/netplane/keyring"
-	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -73,30 +65,6 @@ func (o *op) allowed(p keyring.Peer) error {
 	return errors.Join(errs...)
 }
 
-// plainFlag matches a flag that needs no shell quoting.
-var plainFlag = regexp.MustCompile(`^--?[a-z][a-z0-9-]*(=[\w.-]+)?$`)
-
-// sizeWord formats a size as a command-line argument, such as 10G.
-func sizeWord(n uint64) string {
-	for i, unit := range []string{"T", "G", "M", "K"} {
-		if shift := 40 - 10*i; n > 0 && n%(1<<shift) == 0 {
-			return fmt.Sprint(n>>shift) + unit
-		}
-	}
-	return fmt.Sprint(n)
-}
-
-// commandLine returns the equivalent command, quoted for a shell.
-func (o *op) commandLine(in any) string {
-	words := append([]string{"cairn"}, o.command(in)...)
-	for i, w := range words {
-		if !plainFlag.MatchString(w) {
-			words[i] = ids.ShellWord(w)
-		}
-	}
-	return strings.Join(words, " ")
-}
-
 // session returns an admin session that uses the caller's credential.
 func session(who *caller, say func(string, ...any), progress func(string, int64) admin.Progress) *admin.Session {
 	return &admin.Session{Meta: who.meta, Who: "console", Say: say, Progress: progress}
@@ -123,6 +91,12 @@ func (s *Server) serveOp(w http.ResponseWriter, r *http.Request, o op) {
 			return
 		}
 	}
+	if in, is := in.(upload); is {
+		if err := in.receive(w, r, who); err != nil {
+			writeError(w, err)
+			return
+		}
+	}
 	if o.method != http.MethodGet {
 		s.runTask(w, r, who, o, in)
 		return
@@ -138,13 +112,13 @@ func (s *Server) serveOp(w http.ResponseWriter, r *http.Request, o op) {
 		writeError(w, err)
 		return
 	}
-	writeJSON(w, http.StatusOK, out)
+	writeResult(w, r, out)
 }
 
 // resolveVolume replaces id:N in a volume's path by its name, except for the operations that
 // find deleted volumes too.
 func (o *op) resolveVolume(ctx context.Context, who *caller, in any) error {
-	if !strings.HasPrefix(o.path, "/volumes/{name}") || o.name == "volume" || o.name == "undeleteVolume" {
+	if !strings.HasPrefix(o.path, "/volumes/{name}") || o.name == "volume" || o.name == "undeleteVolume" || o.name == "purgeVolume" {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, readWait)
@@ -156,72 +130,3 @@ func (o *op) resolveVolume(ctx context.Context, who *caller, in any) error {
 }
 
 func (n *named) pathName() *string { return &n.Name }
-
-// parseRequest fills in the fields tagged `path` or `query` from the URL, and the others from the
-// body.
-func parseRequest(r *http.Request, in any) error {
-	if r.Method != http.MethodGet {
-		if err := decode(r, in); err != nil {
-			return err
-		}
-	}
-	v := reflect.ValueOf(in).Elem()
-	for _, f := range reflect.VisibleFields(v.Type()) {
-		text := ""
-		switch {
-		case f.Tag.Get("path") != "":
-			text = r.PathValue(f.Tag.Get("path"))
-		case f.Tag.Get("query") != "":
-			text = r.URL.Query().Get(f.Tag.Get("query"))
-		}
-		if text == "" {
-			continue
-		}
-		if err := setField(v.FieldByIndex(f.Index), text); err != nil {
-			return status.Errorf(status.Invalid, "%q is not a valid value for %s", text, f.Tag.Get("path")+f.Tag.Get("query"))
-		}
-	}
-	return nil
-}
-
-func setField(f reflect.Value, text string) error {
-	switch f.Kind() {
-	case reflect.String:
-		f.SetString(text)
-	case reflect.Bool:
-		b, err := strconv.ParseBool(text)
-		f.SetBool(b)
-		return err
-	case reflect.Uint64, reflect.Uint32:
-		n, err := strconv.ParseUint(text, 10, f.Type().Bits())
-		f.SetUint(n)
-		return err
-	default:
-		return strconv.ErrSyntax
-	}
-	return nil
-}
-
-// decode reads a JSON body. An empty body is equivalent to {}.
-func decode(r *http.Request, in any) error {
-	if r.ContentLength == 0 {
-		return nil
-	}
-	if kind, _, err := mime.ParseMediaType(r.Header.Get("Content-Type")); err != nil || kind != "application/json" {
-		return status.Errorf(status.Invalid, "the body must be JSON, with Content-Type: application/json")
-	}
-	dec := json.NewDecoder(r.Body)
-	dec.DisallowUnknownFields()
-	err := dec.Decode(in)
-	if err == nil && dec.More() {
-		err = errors.New("unexpected data after the JSON value")
-	}
-	var big *http.MaxBytesError
-	switch {
-	case errors.As(err, &big):
-		return status.Errorf(status.TooBig, "the request body exceeds the limit of %s", ids.FormatSize(maxBody))
-	case err != nil && !errors.Is(err, io.EOF):
-		return status.Errorf(status.Invalid, "the body does not match the schema in openapi.json: %w", err)
-	}
-	return nil
-}

@@ -17,6 +17,7 @@ type rpc struct {
 
 func commandRPC(op any) rpc   { return rpc{"/cairn.v1.Meta/Do", command(op)} }
 func queryRPC(q any) rpc      { return rpc{"/cairn.v1.Meta/Query", query(q)} }
+func metaRPC(name string) rpc { return rpc{"/cairn.v1.Meta/" + name, nil} }
 func hostRPC(name string) rpc { return rpc{"/cairn.v1.HostControl/" + name, nil} }
 
 // command wraps a variant of the oneof in a pb.Command. query does the same for a pb.QueryRequest.

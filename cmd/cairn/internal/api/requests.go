@@ -61,6 +61,11 @@ type rename struct {
 	New string `json:"name" doc:"new name"`
 }
 
+type undeletion struct {
+	named
+	New string `json:"name,omitempty" flag:"name" doc:"new name of the volume; default: its old name"`
+}
+
 type removal struct {
 	named
 	Keep  string `json:"-" query:"keep" sample:"24h" doc:"how long the volume can be undeleted, such as 12h or 7d; default 24h"`

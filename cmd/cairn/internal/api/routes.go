@@ -1,30 +1,54 @@
 package api
 
 import (
+	"context"
 	"slices"
+	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // table lists all operations except logins, streams and reading tasks. Nothing else is exposed. Permission
 // to run an operation follows from the cluster calls that it makes.
-var table = slices.Concat(clusterOps, volumeOps, snapshotOps, backupOps, repositoryOps, vmOps, vmCreateOps, networkOps, imageOps, vmSnapshotOps, vmBackupOps, policyOps, hostOps, taskOps)
+var table = slices.Concat(clusterOps, volumeOps, snapshotOps, backupOps, repositoryOps, vmOps, vmCreateOps, networkOps, imageOps, vmSnapshotOps, vmBackupOps, policyOps, hostOps, taskOps,
+	storeOps, metaOps, placementOps, routingOps, securityOps, tenantOps, userOps, vmControlOps, volumeSettingOps, volumeRescueOps, []op{uploadImage})
 
 // Cluster calls that several operations require.
 var (
 	seeCluster = []rpc{queryRPC(&pb.QueryRequest_Cluster{Cluster: true})}
 	seeVolumes = []rpc{queryRPC(&pb.QueryRequest_Volumes{Volumes: true})}
 	seeVMs     = []rpc{queryRPC(&pb.QueryRequest_Vms{Vms: true})}
+	seeTenants = []rpc{queryRPC(&pb.QueryRequest_Tenants{Tenants: true})}
+	seeTokens  = []rpc{queryRPC(&pb.QueryRequest_Tokens{Tokens: true})} // only administrators may
 	seeHosts   = []rpc{queryRPC(&pb.QueryRequest_Hosts{Hosts: true})}
 )
 
-// fixedCommand returns a command line that does not depend on the request.
-func fixedCommand[In any](w ...string) func(In) []string { return func(In) []string { return w } }
+var errNothingToChange = status.Errorf(status.Invalid, "nothing to change: give at least one of the fields that openapi.json lists for this operation")
 
-// appendIf appends words to cmd if given is true.
-func appendIf(cmd []string, given bool, words ...string) []string {
-	if given {
-		return append(cmd, words...)
+// seconds converts a request's number of seconds.
+func seconds(n uint32) time.Duration { return time.Duration(n) * time.Second }
+
+// byName adapts a service call that takes only a name.
+func byName[Service any](service func(*admin.Session) Service, call func(Service, context.Context, string) error) func(context.Context, *admin.Session, named) (none, error) {
+	return func(ctx context.Context, s *admin.Session, in named) (none, error) {
+		return none{}, call(service(s), ctx, in.Name)
 	}
-	return cmd
+}
+
+// valueOr returns the value of an optional field.
+func valueOr[T any](given *T, otherwise T) T {
+	if given == nil {
+		return otherwise
+	}
+	return *given
+}
+
+// anyFlag reports whether an input has any of its fields that are tagged `flag`.
+func anyFlag(in any) bool {
+	for range givenFlags(in) {
+		return true
+	}
+	return false
 }

@@ -8,7 +8,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
-	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -18,6 +18,10 @@ var clusterOps = []op{
 			return s.Cluster().Status(ctx)
 		}),
 	get("/summary", "summary", "Show the cluster's status with volume counts instead of the volume list", seeCluster, fixedCommand[none]("status"), summary),
+	get("/overview", "overview", "Show the cluster's problems by cause, its space with the trend, and the volumes without a recent backup", seeCluster, fixedCommand[withHistory]("status"),
+		func(ctx context.Context, s *admin.Session, in withHistory) (*admin.Overview, error) {
+			return s.Cluster().Overview(ctx, in.past)
+		}),
 	get("/df", "df", "Show space usage", seeCluster, fixedCommand[none]("df", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) (*admin.Pool, error) { return s.Cluster().Pool(ctx) }),
 	get("/events", "events", "List the event log", []rpc{queryRPC(&pb.QueryRequest_Events{Events: &pb.Events{}})},
@@ -25,15 +29,6 @@ var clusterOps = []op{
 			cmd := appendIf([]string{"events", "-o", "json"}, in.After > 0, "--after", fmt.Sprint(in.After))
 			return appendIf(cmd, in.Last > 0, "--last", fmt.Sprint(in.Last))
 		}, events),
-	get("/network", "network", "Show the storage network's paths between hosts", []rpc{hostRPC("NetReport")}, fixedCommand[none]("net", "show", "-o", "json"),
-		func(ctx context.Context, s *admin.Session, _ none) (*admin.Network, error) {
-			return s.Routing().Show(ctx)
-		}),
-	get("/moves", "moves", "List the suggested moves that would bring VMs closer to their data, with their cost", []rpc{queryRPC(&pb.QueryRequest_Place{Place: &pb.PlaceQuestion{}})}, fixedCommand[none]("place", "rebalance", "--dry-run", "-o", "json"),
-		func(ctx context.Context, s *admin.Session, _ none) ([]*pb.PlaceMove, error) {
-			ans, err := s.Placement().Query(ctx, &pb.PlaceQuestion{Rebalance: true})
-			return append([]*pb.PlaceMove{}, ans.GetMoves()...), err
-		}),
 	get("/heat", "heat", "List the most active chunks, of the most active volumes or of one volume", []rpc{queryRPC(&pb.QueryRequest_Place{Place: &pb.PlaceQuestion{}})},
 		func(in ofVolume) []string {
 			return append(appendIf([]string{"top", "--chunks"}, in.Volume != "", in.Volume), "-o", "json")
@@ -45,16 +40,6 @@ var clusterOps = []op{
 		func(ctx context.Context, s *admin.Session, _ none) ([]admin.Incident, error) {
 			return s.Cluster().Incidents(ctx)
 		}),
-	get("/meta", "metaNodes", "List the metadata nodes and the leader", seeCluster, fixedCommand[none]("meta", "ls", "-o", "json"),
-		func(ctx context.Context, s *admin.Session, _ none) ([]health.MetaNode, error) {
-			return s.MetaNodes().List(ctx), nil
-		}),
-	get("/tenants", "tenants", "List the tenants and their quotas", []rpc{queryRPC(&pb.QueryRequest_Tenants{Tenants: true})}, fixedCommand[none]("tenant", "ls", "-o", "json"),
-		func(ctx context.Context, s *admin.Session, _ none) ([]health.Tenant, error) {
-			return s.Tenants().List(ctx)
-		}),
-	get("/users", "users", "List the users", seeCluster, fixedCommand[none]("user", "ls", "-o", "json"),
-		func(ctx context.Context, s *admin.Session, _ none) ([]admin.User, error) { return s.Users().List(ctx) }),
 }
 
 func events(ctx context.Context, s *admin.Session, in eventsAfter) ([]admin.Event, error) {
@@ -73,19 +58,19 @@ type Summary struct {
 	Evidence []health.Finding  `json:"evidence"`
 	Meta     []health.MetaNode `json:"meta"`
 	Hosts    []health.Host     `json:"hosts"`
-	Volumes  Counts            `json:"volumes"`
+	Volumes  admin.Counts      `json:"volumes"`
 	Space    health.Space      `json:"space"`
 	AgeMs    int64             `json:"ageMs"` // age of the hosts' reports; greater than 0 in large clusters
 }
 
-// Counts holds the number of volumes by state.
-type Counts struct {
-	All         int    `json:"all"`
-	Attached    int    `json:"attached"`
-	Healthy     int    `json:"healthy"`
-	Degraded    int    `json:"degraded"`
-	Unavailable int    `json:"unavailable"`
-	Logical     uint64 `json:"logicalBytes"`
+// withHistory is an input that receives this node's history.
+type withHistory struct {
+	past *history.Log `json:"-"`
+}
+
+func (in *withHistory) configure(s *Server) error {
+	in.past = s.rates
+	return nil
 }
 
 func summary(ctx context.Context, s *admin.Session, _ none) (*Summary, error) {
@@ -94,13 +79,6 @@ func summary(ctx context.Context, s *admin.Session, _ none) (*Summary, error) {
 		return nil, err
 	}
 	out := &Summary{Cluster: w.Cluster, Problems: w.Problems, Evidence: w.Evidence, Meta: w.Meta, Hosts: w.Hosts, Space: health.SpaceOf(w.Hosts), AgeMs: age.Milliseconds()}
-	for _, v := range w.Volumes {
-		out.Volumes.All++
-		out.Volumes.Logical += v.SizeBytes
-		if v.Holder != "" {
-			out.Volumes.Attached++
-		}
-	}
-	out.Volumes.Healthy, out.Volumes.Degraded, out.Volumes.Unavailable = w.Count(state.Healthy), w.Count(state.Degraded), w.Count(state.Unavailable)
+	out.Volumes = admin.CountVolumes(w)
 	return out, nil // if the metadata service is unavailable, the summary reports that as a problem
 }

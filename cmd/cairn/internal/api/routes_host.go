@@ -1,8 +1,9 @@
-// This file defines the host and store operations.
+// This file defines the host operations.
 
 package api
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 
@@ -13,9 +14,21 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// JoinToken admits one new host, and expires after a day.
+// JoinToken admits a new machine.
 type JoinToken struct {
 	Token string `json:"token"`
+}
+
+type newHostToken struct {
+	Uses   uint32   `json:"uses,omitempty" flag:"uses" doc:"number of hosts that may join with the token; default 1"`
+	Valid  uint32   `json:"validSeconds,omitempty" flag:"valid,seconds" doc:"lifetime of the token; default: a day"`
+	Host   string   `json:"for,omitempty" flag:"for" doc:"existing host that gets a new key"`
+	Keys   []string `json:"keys,omitempty" flag:"keys" doc:"encryption keys that the hosts may fetch, instead of the usual ones"`
+	NoKeys bool     `json:"noKeys,omitempty" flag:"no-keys" doc:"let the hosts fetch no encryption key"`
+}
+
+type lostWitnesses struct {
+	Hosts []string `json:"hosts" flag:"lost" doc:"witnesses whose machines are powered off; one that is merely partitioned could let a VM run twice"`
 }
 
 var hostOps = []op{
@@ -25,9 +38,12 @@ var hostOps = []op{
 		func(ctx context.Context, s *admin.Session, in named) (*admin.HostDetail, error) {
 			return s.Hosts().Show(ctx, in.Name)
 		}),
-	mutate(http.MethodPost, "/hosts/token", "hostToken", "Create a join token for a new host", []rpc{commandRPC(&pb.Command_MakeToken{MakeToken: &pb.MakeToken{}})}, fixedCommand[none]("host", "token"),
-		func(ctx context.Context, s *admin.Session, _ none) (*JoinToken, error) {
-			token, err := s.Hosts().CreateToken(ctx, admin.CreateHostToken{Uses: 1, Valid: admin.DefaultTokenValidity})
+	mutate(http.MethodPost, "/hosts/token", "hostToken", "Create a join token for a new host", makeToken, withFlags[newHostToken]("host token"),
+		func(ctx context.Context, s *admin.Session, in newHostToken) (*JoinToken, error) {
+			if in.NoKeys && len(in.Keys) > 0 {
+				return nil, status.Errorf(status.Invalid, "give either keys or noKeys")
+			}
+			token, err := s.Hosts().CreateToken(ctx, admin.CreateHostToken{Uses: cmp.Or(in.Uses, 1), Valid: cmp.Or(seconds(in.Valid), admin.DefaultTokenValidity), Host: in.Host, Keys: in.Keys, NoKeys: in.NoKeys})
 			return &JoinToken{token}, err
 		}),
 	get("/hosts/{name}/without", "withoutHost", "Show the redundancy that each volume would have left if a host failed now", seeCluster, func(in named) []string { return []string{"host", "show", in.Name, "--if-lost", "-o", "json"} },
@@ -63,18 +79,26 @@ var hostOps = []op{
 		func(ctx context.Context, s *admin.Session, in named) (none, error) {
 			return none{}, s.Hosts().Remove(ctx, in.Name)
 		}),
-	get("/stores/{name}", "store", "Show a store: its disk, contents and last scrub", []rpc{hostRPC("ShowStore")}, func(in named) []string { return []string{"store", "show", in.Name, "-o", "json"} },
-		func(ctx context.Context, s *admin.Session, in named) (*admin.StoreDetail, error) {
-			return s.Stores().Show(ctx, in.Name)
-		}),
-	mutate(http.MethodPost, "/stores/{name}/retire", "retireStore", "Drain a store: move its replicas to other stores", []rpc{commandRPC(&pb.Command_RetireStore{RetireStore: &pb.RetireStore{}})},
-		func(in retire) []string { return appendIf([]string{"store", "retire", in.Name}, in.Undo, "--undo") },
-		func(ctx context.Context, s *admin.Session, in retire) (none, error) {
-			return none{}, s.Stores().Retire(ctx, in.Name, in.Undo)
-		}),
-	mutate(http.MethodDelete, "/stores/{name}", "removeStore", "Remove a drained store from its host and from the cluster", []rpc{commandRPC(&pb.Command_RemoveStore{RemoveStore: &pb.RemoveStore{}})},
-		func(in named) []string { return []string{"store", "rm", in.Name} },
+	mutate(http.MethodPost, "/hosts/{name}/ban", "banHost", "Permanently ban a compromised host, and serve its volumes elsewhere", changeTrust,
+		withFlags[named]("host ban {Name}"), byName((*admin.Session).Hosts, admin.HostService.Ban)),
+	mutate(http.MethodDelete, "/host-tokens/{name}", "revokeHostToken", "Revoke a join token by its ID from the event log, or all tokens", []rpc{commandRPC(&pb.Command_RevokeToken{RevokeToken: &pb.RevokeToken{}})},
+		withFlags[named]("host token --revoke {Name}"),
 		func(ctx context.Context, s *admin.Session, in named) (none, error) {
-			return none{}, s.Stores().Remove(ctx, in.Name)
+			if in.Name == "-" {
+				return none{}, status.Errorf(status.Invalid, "name the token by its ID, or give all")
+			}
+			return none{}, s.Hosts().RevokeToken(ctx, in.Name)
+		}),
+	get("/witnesses", "witnesses", "List the hosts that vote on VM failover", seeCluster, fixedCommand[none]("host", "witnesses", "-o", "json"),
+		func(ctx context.Context, s *admin.Session, _ none) ([]admin.Witness, error) {
+			return s.Hosts().Witnesses(ctx)
+		}),
+	mutate(http.MethodPost, "/witnesses/lost", "loseWitnesses", "Declare witnesses permanently off, so that the others continue without them",
+		[]rpc{commandRPC(&pb.Command_LoseWitnesses{LoseWitnesses: &pb.LoseWitnesses{}})}, withFlags[lostWitnesses]("host witnesses"),
+		func(ctx context.Context, s *admin.Session, in lostWitnesses) (none, error) {
+			if len(in.Hosts) == 0 {
+				return none{}, status.Errorf(status.Invalid, "hosts is empty: name the witnesses whose machines are permanently off")
+			}
+			return none{}, s.Hosts().LoseWitnesses(ctx, in.Hosts)
 		}),
 }

@@ -22,11 +22,11 @@ import (
 // repositoryAccess is how a repository is reached. The equivalent command takes it from the
 // environment, so that it appears in no log.
 type repositoryAccess struct {
-	Endpoint     string `json:"endpoint,omitempty" doc:"of the S3 service; default: AWS"`
-	Region       string `json:"region,omitempty"`
-	AccessKey    string `json:"accessKey,omitempty"`
-	SecretKey    string `json:"secretKey,omitempty"`
-	SessionToken string `json:"sessionToken,omitempty"`
+	Endpoint     string `json:"endpoint,omitempty" doc:"endpoint of the S3 service; default: AWS"`
+	Region       string `json:"region,omitempty" doc:"region of the S3 service"`
+	AccessKey    string `json:"accessKey,omitempty" doc:"S3 access key"`
+	SecretKey    string `json:"secretKey,omitempty" doc:"S3 secret key"`
+	SessionToken string `json:"sessionToken,omitempty" doc:"S3 session token"`
 	Passphrase   string `json:"passphrase,omitempty" doc:"opens an existing repository, or protects a new one; the recovery phrase also opens one"`
 }
 
@@ -42,16 +42,16 @@ type addRepository struct {
 	Tenant      string   `json:"tenant,omitempty"`
 	LockSeconds uint32   `json:"lockSeconds,omitempty" doc:"period for which S3 Object Lock makes each backup undeletable"`
 	Key         string   `json:"credentialsKey,omitempty" doc:"the hosts' key that protects the stored credentials"`
-	Unencrypted bool     `json:"unencrypted,omitempty"`
+	Unencrypted bool     `json:"unencrypted,omitempty" doc:"do not encrypt a new repository"`
 	repositoryAccess
 }
 
 type setRepository struct {
 	named
-	Hosts       []string `json:"hosts,omitempty"`
+	Hosts       []string `json:"hosts,omitempty" doc:"hosts that can reach it, or all"`
 	Tenant      *string  `json:"tenant,omitempty" doc:"an empty string for none"`
-	LockSeconds uint32   `json:"lockSeconds,omitempty"`
-	Key         string   `json:"credentialsKey,omitempty"`
+	LockSeconds uint32   `json:"lockSeconds,omitempty" doc:"period for which S3 Object Lock makes each new backup undeletable"`
+	Key         string   `json:"credentialsKey,omitempty" doc:"the hosts' key that protects the stored credentials"`
 	URL         string   `json:"url,omitempty" doc:"new location of the same repository; needs its endpoint, credentials and passphrase again"`
 	repositoryAccess
 }

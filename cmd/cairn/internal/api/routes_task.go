@@ -110,6 +110,9 @@ func (s *Server) showTask(w http.ResponseWriter, r *http.Request) {
 		rows = append(rows, t)
 	}
 	if all := merged(requests, rows); len(all) > 0 {
+		if len(requests) > 0 && requests[0].err == nil && requests[0].by == who.peer.Key {
+			all[0].Result = requests[0].out
+		}
 		writeJSON(w, http.StatusOK, all[0])
 	} else {
 		writeError(w, state.NoTask(id))

@@ -21,15 +21,16 @@ type vmRemoval struct {
 
 type newDevice struct {
 	newDisk
-	Role      string `json:"as,omitempty" doc:"role in which the volume replaces a stopped VM's own: tpm, firmware, seed or cdrom"`
-	Transport string `json:"transport,omitempty" sample:"vhost-user" doc:"transport of the disk: nbd or vhost-user; default nbd"`
-	Bus       string `json:"bus,omitempty" sample:"virtio" doc:"bus of the disk: virtio, or sata if the VM is stopped; default virtio"`
+	Role      string `json:"as,omitempty" enum:"tpm,firmware,seed,cdrom" doc:"role in which the volume replaces a stopped VM's own: tpm, firmware, seed or cdrom"`
+	Transport string `json:"transport,omitempty" enum:"nbd,vhost-user" doc:"transport of the disk: nbd or vhost-user; default nbd"`
+	Bus       string `json:"bus,omitempty" enum:"virtio,sata" doc:"bus of the disk: virtio, or sata if the VM is stopped; default virtio"`
 }
 
 type diskChange struct {
 	named
 	Volume    string `json:"-" path:"volume" doc:"volume of the disk"`
-	Transport string `json:"transport" sample:"vhost-user" doc:"transport of the disk: nbd or vhost-user"`
+	Transport string `json:"transport,omitempty" flag:"transport" typical:"true" enum:"nbd,vhost-user" doc:"new transport of the disk"`
+	Bus       string `json:"bus,omitempty" flag:"bus" enum:"virtio,sata" doc:"new bus of the disk"`
 }
 
 var putVM = []rpc{commandRPC(&pb.Command_PutVm{PutVm: &pb.PutVM{}})}
@@ -72,12 +73,13 @@ var vmOps = []op{
 		func(ctx context.Context, s *admin.Session, in newDevice) (none, error) {
 			return none{}, s.VMs().AddDisk(ctx, in.Name, in.Volume, in.Role, in.Transport, in.Bus)
 		}),
-	mutate(http.MethodPost, "/vms/{name}/disks/{volume}/transport", "setDiskTransport", "Change the transport of a VM's disk, from the VM's next start", putVM,
-		func(in diskChange) []string {
-			return []string{"vm", "disk", "set", in.Name, in.Volume, "--transport", in.Transport}
-		},
+	mutate(http.MethodPost, "/vms/{name}/disks/{volume}/transport", "setDiskTransport", "Change the transport or the bus of a VM's disk, from the VM's next start", putVM,
+		withFlags[diskChange]("vm disk set {Name} {Volume}"),
 		func(ctx context.Context, s *admin.Session, in diskChange) (none, error) {
-			return none{}, s.VMs().SetDisk(ctx, in.Name, in.Volume, in.Transport, "")
+			if in.Transport+in.Bus == "" {
+				return none{}, errNothingToChange
+			}
+			return none{}, s.VMs().SetDisk(ctx, in.Name, in.Volume, in.Transport, in.Bus)
 		}),
 	mutate(http.MethodDelete, "/vms/{name}/disks/{volume}", "removeDisk", "Remove a disk from a VM, even while it is running, and keep the volume", putVM,
 		func(in oldDisk) []string { return []string{"vm", "disk", "rm", in.Name, in.Volume} },

@@ -22,23 +22,23 @@ type newVM struct {
 	Memory  uint64   `json:"memoryBytes,omitempty" doc:"memory in bytes; default 512 MiB"`
 	Display bool     `json:"display,omitempty" doc:"add a VNC display"`
 
-	Transport string   `json:"transport,omitempty" sample:"vhost-user" doc:"transport of all its disks: nbd or vhost-user; default nbd"`
+	Transport string   `json:"transport,omitempty" enum:"nbd,vhost-user" doc:"transport of all its disks: nbd or vhost-user; default nbd"`
 	NICs      []string `json:"nics,omitempty" sample:"network=lan" doc:"NICs, each as in cairn vm nic add, such as network=lan,allow=tcp:22"`
-	Firmware  string   `json:"firmware,omitempty" sample:"uefi" doc:"uefi, or uefi-secure for Secure Boot; default BIOS"`
+	Firmware  string   `json:"firmware,omitempty" enum:"uefi,uefi-secure" doc:"uefi, or uefi-secure for Secure Boot; default BIOS"`
 	TPM       bool     `json:"tpm,omitempty" doc:"add a TPM 2.0 device"`
 	CDROMs    []string `json:"cdroms,omitempty" doc:"an ISO image for each CD-ROM drive, or - for an empty drive"`
 	Tenant    string   `json:"tenant,omitempty" doc:"tenant that owns the VM and its new volumes"`
 
-	Bus      string   `json:"bus,omitempty" sample:"sata" doc:"bus of all its disks: virtio or sata; default virtio"`
+	Bus      string   `json:"bus,omitempty" enum:"virtio,sata" doc:"bus of all its disks: virtio or sata; default virtio"`
 	Boot     []string `json:"boot,omitempty" sample:"nic0" doc:"volumes, CD-ROM drives and NICs to boot from first"`
-	Profile  string   `json:"profile,omitempty" sample:"windows" doc:"guest profile: windows"`
+	Profile  string   `json:"profile,omitempty" enum:"windows" doc:"guest profile: windows"`
 	Timezone string   `json:"timezone,omitempty" sample:"Europe/Paris" doc:"time zone of the hardware clock; default UTC"`
 
 	CPUModel    string `json:"cpuModel,omitempty" sample:"host" doc:"CPU model: one of QEMU's, or host; default: the best that all hosts support"`
 	MachineType string `json:"machineType,omitempty" sample:"pc-q35-7.2" doc:"QEMU machine type; default: the newest that all hosts support"`
 	Queues      uint32 `json:"queues,omitempty" doc:"number of queues of each virtio disk and NIC; default: the number of vCPUs at the first start"`
 
-	Image    string   `json:"image,omitempty" doc:"image to clone as the first disk, which gets the VM's name"`
+	Image    string   `json:"image,omitempty" typical:"true" doc:"image to clone as the first disk, which gets the VM's name"`
 	Size     uint64   `json:"sizeBytes,omitempty" doc:"with image: size of the first disk; default: the image's"`
 	Replicas uint32   `json:"replicas,omitempty" doc:"with image: number of replicas of the new volumes"`
 	Key      string   `json:"encryptedWith,omitempty" doc:"with image: encrypt the new volumes; the name of the key, such as default"`
@@ -62,14 +62,6 @@ var vmCreateOps = []op{
 		func(in seedChange) []string {
 			return appendIf(appendIf([]string{"vm", "set", in.Name}, in.SSHKeys != nil, "--ssh-key", keysFile), in.UserData != nil, "--user-data", userDataFile)
 		}, setSeed),
-}
-
-// appendEach appends a flag for each of its values.
-func appendEach(cmd []string, flag string, values []string) []string {
-	for _, v := range values {
-		cmd = append(cmd, flag, v)
-	}
-	return cmd
 }
 
 // split returns the first disk, if that exists already, and the others.

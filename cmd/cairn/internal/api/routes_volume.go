@@ -79,9 +79,9 @@ var volumeOps = []op{
 			return appendIf(appendIf([]string{"volume", "rm", in.Name}, in.Keep != "", "--keep", in.Keep), in.Force, "--force")
 		}, remove),
 	mutate(http.MethodPost, "/volumes/{name}/undelete", "undeleteVolume", "Undelete a volume", []rpc{commandRPC(&pb.Command_UndeleteVolume{UndeleteVolume: &pb.UndeleteVolume{}})},
-		func(in named) []string { return []string{"volume", "undelete", in.Name} },
-		func(ctx context.Context, s *admin.Session, in named) (none, error) {
-			return none{}, s.Volumes().Undelete(ctx, in.Name, "")
+		withFlags[undeletion]("volume undelete {Name}"),
+		func(ctx context.Context, s *admin.Session, in undeletion) (none, error) {
+			return none{}, s.Volumes().Undelete(ctx, in.Name, in.New)
 		}),
 }
 

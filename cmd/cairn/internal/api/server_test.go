@@ -16,6 +16,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/api"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/api/apitest"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	metaclient "github.com/cairnstore/cairn/meta/client"
@@ -66,6 +67,9 @@ func up(t *testing.T, insecure bool) *cluster {
 	return nil
 }
 
+// checked validates every response against the OpenAPI document.
+var checked = apitest.NewTransport(api.Document())
+
 // browser is one API client. It authenticates with a login cookie or a token.
 type browser struct {
 	t     *testing.T
@@ -80,7 +84,7 @@ func (c *cluster) browser(t *testing.T, token string) *browser {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &browser{t, c.url + "api/v1", token, http.Client{Jar: jar, Timeout: time.Minute}}
+	return &browser{t, c.url + "api/v1", token, http.Client{Transport: checked, Jar: jar, Timeout: time.Minute}}
 }
 
 // ask sends a request, decodes the response into into, and returns the status code.

@@ -16,6 +16,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
 	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/meta/audit"
+	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/share"
 	"github.com/cairnstore/cairn/proto/status"
@@ -51,8 +52,12 @@ type Task struct {
 	// request that only this node runs.
 	Cluster *admin.TaskView `json:"cluster,omitempty"`
 
-	told    bool   // the caller knows the ID
-	tenant  string // see tenantID
+	// Result is the response that the request would have had. Only the credential that made it gets it.
+	Result any `json:"result,omitempty"`
+
+	by      keyring.Key // the request's credential
+	told    bool        // the caller knows the ID
+	tenant  string      // see tenantID
 	owner   share.Owner
 	release func() // returns the task to its owner's share
 	out     any
@@ -138,7 +143,10 @@ func (ts *tasks) finish(t *Task, out any, err error) {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	t.release()
-	t.out, t.err, t.State, t.TookMs = out, err, "done", time.Since(t.Began).Milliseconds()
+	if out == any(none{}) {
+		out = Done{slices.Clone(t.Log)}
+	}
+	t.out, t.err, t.State, t.TookMs = withoutNulls(out), err, "done", time.Since(t.Began).Milliseconds()
 	if err != nil {
 		t.State, t.Error = "failed", status.Plain(err)
 	}
@@ -228,7 +236,7 @@ func (t *Task) snapshot() Task {
 // runTask starts an operation as a task. It responds with the result, or with the running task
 // after answerWait.
 func (s *Server) runTask(w http.ResponseWriter, r *http.Request, who *caller, o op, in any) {
-	t := &Task{Who: access.Who(who.peer, "console"), What: o.summary, Command: o.commandLine(in), owner: who.owner()}
+	t := &Task{Who: access.Who(who.peer, "console"), What: o.summary, Command: o.commandLine(in), owner: who.owner(), by: who.peer.Key}
 	if r.URL.Query().Get("only") == "command" {
 		writeJSON(w, http.StatusOK, Line{t.Command})
 		return
@@ -242,18 +250,21 @@ func (s *Server) runTask(w http.ResponseWriter, r *http.Request, who *caller, o 
 		writeError(w, err)
 		return
 	}
+	parent, late := s.ctx, time.After(answerWait)
+	if _, is := in.(upload); is { // it reads from the request
+		parent, late = r.Context(), nil
+		defer func() { <-t.end }()
+	}
 	done := s.callers.retain(who) // the task may outlive the request
 	s.tasks.wg.Go(func() {
 		defer done()
-		ctx, cancel := context.WithTimeout(audit.KeepClient(s.ctx, r.Context()), taskWait)
+		ctx, cancel := context.WithTimeout(audit.KeepClient(parent, r.Context()), taskWait)
 		defer cancel()
 		sess := session(who, t.say, t.progress)
 		sess.TaskOptions = admin.TaskOptions{Keep: true, Started: t.link} // the cluster's tasks outlive this node
 		out, err := o.run(ctx, sess, in)
 		s.tasks.finish(t, out, err)
 	})
-	late := time.NewTimer(answerWait)
-	defer late.Stop()
 	select {
 	case <-t.end:
 		if t.err != nil {
@@ -262,12 +273,17 @@ func (s *Server) runTask(w http.ResponseWriter, r *http.Request, who *caller, o 
 		}
 		w.Header().Set("Cairn-Task", fmt.Sprint(t.ID))
 		writeJSON(w, http.StatusOK, t.out)
-	case <-late.C:
+	case <-late:
 		running := s.tasks.one(t)
 		w.Header().Set("Cairn-Task", fmt.Sprint(running.ID))
 		writeJSON(w, http.StatusAccepted, running)
 	case <-r.Context().Done():
 	}
+}
+
+// Done is the response of an operation that has no other result.
+type Done struct {
+	Messages []string `json:"messages"`
 }
 
 // Line is the response to a dry run: the equivalent command line.

@@ -3,32 +3,41 @@ package cli
 import (
 	"bufio"
 	"encoding/base64"
+	"errors"
 	"io"
 	"net/http"
 	"strings"
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/api"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/api/apitest"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
 )
 
-// Every equivalent command that the web console shows exists and accepts its flags and arguments.
+// The responses that tests get from the API must match its OpenAPI document.
+func init() { http.DefaultClient.Transport = apitest.NewTransport(api.Document()) }
+
+// parseCommand returns an error unless a command exists, accepts its flags and arguments, and needs no more.
+func parseCommand(line string) error {
+	cmd, args, err := RootCommand().Find(strings.Fields(line))
+	if err != nil {
+		return err
+	}
+	if cmd.RunE == nil {
+		return errors.New("it has only subcommands")
+	}
+	if err := cmd.ParseFlags(args); err != nil {
+		return err
+	}
+	return errors.Join(cmd.ValidateArgs(cmd.Flags().Args()), cmd.ValidateRequiredFlags())
+}
+
+// Every equivalent command that the web console can show is valid, with the fewest and with all its flags.
 func TestAPIEquivalentCommandsExist(t *testing.T) {
-	for path, methods := range api.Document()["paths"].(map[string]any) {
-		for method, o := range methods.(map[string]any) {
-			line, _ := o.(map[string]any)["x-command"].(string)
-			if line == "" {
-				continue
-			}
-			cmd, args, err := RootCommand().Find(strings.Fields(line)[1:])
-			if err == nil {
-				err = cmd.ParseFlags(args)
-			}
-			if err == nil {
-				err = cmd.ValidateArgs(cmd.Flags().Args())
-			}
-			if err != nil || cmd.RunE == nil {
-				t.Errorf("%s %s is said to be `%s`: %v", method, path, line, err)
+	for operation, lines := range api.SampleCommands() {
+		for _, line := range lines {
+			if err := parseCommand(strings.TrimPrefix(line, "cairn ")); err != nil {
+				t.Errorf("%s is said to be `%s`: %v", operation, line, err)
 			}
 		}
 	}

@@ -16,19 +16,11 @@ var withoutRoute = map[string][]string{
 		"bench", "chaos", "config", "csi", "demo", "device", "down", "guard", "host here", "host join", "host run", "host set-address", "meta join",
 		"libvirt", "login", "logout", "manual", "meta audit", "meta backup", "meta restore", "meta run", "net lab",
 		"net run", "place simulate", "repo encrypt", "repo passphrase", "repo recovery", "repo upgrade",
-		"store dump", "store verify", "support", "up", "upgrade", "version",
+		"store dump", "support", "up", "upgrade rollback", "version",
 		"volume backup export", "volume export", "volume import",
 	},
-	"a client polls GET /tasks/{id}":          {"task wait"},
-	"served by a login or streaming endpoint": {"api token", "vm console", "vm display"},
-	"no route yet": {
-		"host ban", "host witnesses", "key", "meta add", "meta remove", "meta token",
-		"place explain", "place policy", "route", "secure", "store add", "store replace", "store format", "store grow", "store ls", "store resume", "store scrub",
-		"tenant rm", "tenant set", "user add", "user revoke", "user rm", "user set", "vm exec", "vm logs", "vm pause",
-		"vm reset", "vm resume", "vm xml",
-		"volume diff", "volume purge", "volume recover", "volume retention", "volume trust",
-		"volume undo-shrink", "volume xml",
-	},
+	"a client polls GET /tasks/{id}": {"task wait"},
+	"served by a streaming endpoint": {"vm console", "vm display"},
 }
 
 // TestEveryCommandHasHTTPRouteOrReason keeps the HTTP API from silently falling behind the

@@ -30,11 +30,14 @@ import (
 var httpRoles = map[string]string{
 	"me": "any", "tasks": "any", "typed": "any", // they concern only what the caller has started or may see
 	"changes": "viewer,tenant", "reachVM": "operator,tenant",
-	"history": "viewer", "rebuilds": "viewer", "df": "viewer", "heat": "viewer", "incidents": "viewer", "users": "viewer", // of the whole cluster
+	"history": "viewer", "rebuilds": "viewer", "df": "viewer", "heat": "viewer", "incidents": "viewer", // of the whole cluster
 	"backups": "viewer", "backupVolume": "operator", "restoreVolume": "operator", // the node's repository holds everybody's backups
 	"importImage":  "admin",                                                            // a host downloads the URL
 	"attachVolume": "operator,tenant,attach", "detachVolume": "operator,tenant,attach", // the host restricts the role attach
 	"volume": "viewer,tenant", "withoutHost": "viewer", // they list more than their commands do
+	"audit": "admin", "loginTokens": "admin", "revokeCredential": "any", // everybody may revoke their own
+	"setPlacement": "admin", "setRetention": "admin", "loseWitnesses": "admin", "rebalance": "operator", // their commands also only show
+	"finishUpgrade": "admin", "trustVolume": "admin", "trustAllVolumes": "admin", // their commands need a cluster in another state
 }
 
 var pathParameter = regexp.MustCompile(`\{\w+\}`)

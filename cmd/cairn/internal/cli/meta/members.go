@@ -15,11 +15,8 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 )
 
-// Timeouts of commands that transfer the whole metadata state.
-const (
-	changeWait = 2 * time.Minute  // a new metadata node catches up
-	backupWait = 30 * time.Minute // a backup is written and verified
-)
+// backupWait is the timeout for writing and verifying a backup of the metadata.
+const backupWait = 30 * time.Minute
 
 func metaAddCommand(c *command.Cluster) *cobra.Command {
 	var api, replace string
@@ -41,7 +38,7 @@ For a node that is already a member, the command records its new address.`,
 			if err := config.CheckAddr("--api", api); err != nil {
 				return command.Usagef("%w", err)
 			}
-			return c.With(cmd.Context(), changeWait, func(ctx context.Context, s *admin.Session) error {
+			return c.With(cmd.Context(), admin.MembershipWait, func(ctx context.Context, s *admin.Session) error {
 				if replace == "" {
 					return s.MetaNodes().Add(ctx, api)
 				}
@@ -65,7 +62,7 @@ func metaRemoveCommand(c *command.Cluster) *cobra.Command {
 of the other nodes are reachable. The node's directory cannot be used again.`,
 		Example: "  cairn meta remove meta-2",
 		Args:    cobra.ExactArgs(1),
-		RunE: c.Run(changeWait, func(ctx context.Context, s *admin.Session, args []string) error {
+		RunE: c.Run(admin.MembershipWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			return s.MetaNodes().Remove(ctx, args[0])
 		}),
 	}

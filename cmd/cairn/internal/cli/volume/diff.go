@@ -14,25 +14,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/pb"
 )
-
-// diffView is the JSON output of `cairn volume diff`.
-type diffView struct {
-	Volume    string      `json:"volume"`
-	From      string      `json:"from"` // snapshot; empty to list all data
-	To        string      `json:"to"`   // snapshot; empty for the volume's current state
-	FromBytes uint64      `json:"fromSizeBytes"`
-	ToBytes   uint64      `json:"toSizeBytes"`
-	Changed   uint64      `json:"changedBytes"` // total length of the ranges
-	Ranges    []rangeView `json:"ranges"`
-}
-
-type rangeView struct {
-	Offset uint64 `json:"offset"`
-	Length uint64 `json:"length"`
-	Zero   bool   `json:"zero"` // the range now reads as zeros
-}
 
 // Diff returns `cairn volume diff`.
 func Diff(c *command.Cluster) *cobra.Command {
@@ -46,7 +28,7 @@ The command reads no data, only the layers' indexes. A block that was overwritte
 data therefore counts as changed.`,
 		Example: "  cairn volume diff db@monday db@tuesday\n  cairn volume diff db@monday db -o json\n  cairn volume diff db@monday",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			v := diffView{Ranges: []rangeView{}}
+			var v admin.CompareVolume
 			v.Volume, v.To = ids.ParseName(args[len(args)-1])
 			if len(args) == 2 {
 				of, from, err := admin.WantSnapshot(args[0])
@@ -57,41 +39,23 @@ data therefore counts as changed.`,
 					return command.Usagef("%s and %s belong to different volumes; only snapshots of one volume can be compared", args[0], args[1])
 				}
 			}
-			return c.With(cmd.Context(), admin.ImageWait, func(ctx context.Context, s *admin.Session) error { return showDiff(ctx, s, &v, &out) })
+			return c.With(cmd.Context(), admin.ImageWait, func(ctx context.Context, s *admin.Session) error { return showDiff(ctx, s, v, &out) })
 		},
 	})
 }
 
-func showDiff(ctx context.Context, s *admin.Session, v *diffView, out *output.Flag) error {
-	of, err := s.Meta.Volume(ctx, v.Volume)
+func showDiff(ctx context.Context, s *admin.Session, ask admin.CompareVolume, out *output.Flag) error {
+	v, err := s.Volumes().Changes(ctx, ask)
 	if err != nil {
 		return err
 	}
-	v.ToBytes = of.SizeBytes
-	for _, l := range of.Layers {
-		if l.State != pb.LayerState_LAYER_STATE_SNAPSHOT {
-			continue
-		}
-		if l.Name == v.From {
-			v.FromBytes = l.SizeBytes
-		}
-		if l.Name == v.To {
-			v.ToBytes = l.SizeBytes
-		}
-	}
 	var rows [][]string
-	err = s.Volumes().Diff(ctx, &pb.DiffRequest{Volume: v.Volume, From: v.From, To: v.To}, func(r *pb.Range) error {
-		v.Ranges = append(v.Ranges, rangeView{r.Offset, r.Length, r.Zero})
-		v.Changed += r.Length
+	for _, r := range v.Ranges {
 		what := "data"
 		if r.Zero {
 			what = "zeros"
 		}
 		rows = append(rows, []string{fmt.Sprint(r.Offset), fmt.Sprint(r.Length), what})
-		return nil
-	})
-	if err != nil {
-		return err
 	}
 	if v.From != "" && v.FromBytes != v.ToBytes {
 		command.Say("the size changed from %d to %d bytes", v.FromBytes, v.ToBytes)

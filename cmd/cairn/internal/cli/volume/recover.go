@@ -15,60 +15,14 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
-	"github.com/cairnstore/cairn/proto/pb"
 )
 
 // recoverWait is the timeout for comparing all replicas of a volume, which reads every block that
 // differs.
 const recoverWait = 24 * time.Hour
 
-// recoveryView is the JSON output of `cairn volume recover`.
-type recoveryView struct {
-	Volume    string             `json:"volume"`
-	Token     string             `json:"token"`
-	Recovered bool               `json:"recovered"` // the replicas are in sync again
-	Copies    []recoveryCopyView `json:"copies"`
-	Chunks    uint64             `json:"chunks"`
-	Unlike    uint64             `json:"unlikeBlocks"`  // blocks that differ between replicas
-	Uncertain []rangeView        `json:"uncertain"`     // the first ranges of those blocks
-	Dropped   uint64             `json:"droppedBlocks"` // those of them with a newer write that never completed
-	LostBytes uint64             `json:"lostBytes"`
-	Lost      []rangeView        `json:"lost"` // the first lost ranges
-	Loss      string             `json:"loss"`
-}
-
-type recoveryCopyView struct {
-	Store    string `json:"store"`
-	Host     string `json:"host"`
-	Reached  bool   `json:"reached"`
-	InSync   bool   `json:"inSync"`
-	OutSince string `json:"outSince,omitempty"`
-	Behind   bool   `json:"behind"`
-}
-
-func viewRecovery(name string, r *pb.RecoveryReport) recoveryView {
-	w := recoveryView{Volume: name, Token: r.Token, Recovered: r.Done, Copies: []recoveryCopyView{}, Chunks: r.Chunks, Unlike: r.UnlikeBlocks, Dropped: r.DroppedBlocks,
-		Uncertain: viewRanges(r.Unlike), LostBytes: r.LostBytes, Lost: viewRanges(r.Lost), Loss: r.Loss}
-	for _, c := range r.Copies {
-		v := recoveryCopyView{Store: fmt.Sprintf("%x", c.Store), Host: c.Host, Reached: c.Reached, InSync: c.InSync, Behind: c.Behind}
-		if c.OutUnixNs > 0 {
-			v.OutSince = units.Time(c.OutUnixNs)
-		}
-		w.Copies = append(w.Copies, v)
-	}
-	return w
-}
-
-func viewRanges(l []*pb.Range) []rangeView {
-	out := make([]rangeView, 0, len(l))
-	for _, x := range l {
-		out = append(out, rangeView{Offset: x.Offset, Length: x.Length})
-	}
-	return out
-}
-
 // formatRanges formats byte ranges for the report.
-func formatRanges(l []rangeView) string {
+func formatRanges(l []admin.Range) string {
 	at := make([]string, 0, len(l)+1)
 	for _, x := range l {
 		at = append(at, fmt.Sprintf("%d-%d", x.Offset, x.Offset+x.Length))
@@ -79,8 +33,8 @@ func formatRanges(l []rangeView) string {
 	return strings.Join(at, ", ")
 }
 
-// rows returns the report as table rows.
-func (w *recoveryView) rows() (rows [][]string) {
+// recoveryRows returns the report as table rows.
+func recoveryRows(w *admin.Recovery) (rows [][]string) {
 	for _, c := range w.Copies {
 		state := "in sync"
 		switch {
@@ -138,20 +92,11 @@ The event log records who accepted which loss. "cairn volume show" reports the l
 			"  cairn volume recover db --without 3fa9c01b   # that disk is permanently lost",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return c.With(cmd.Context(), recoverWait, func(ctx context.Context, s *admin.Session) error {
-				r := &pb.RecoverVolumeRequest{Volume: args[0], Accept: accept, Who: command.Who()}
-				for _, name := range without {
-					st, err := s.Stores().Find(ctx, name)
-					if err != nil {
-						return err
-					}
-					r.Without = append(r.Without, st.Id)
-				}
-				rep, err := s.Volumes().Recover(ctx, r)
+				w, err := s.Volumes().RecoverWithout(ctx, args[0], accept, without)
 				if err != nil {
 					return err
 				}
-				w := viewRecovery(args[0], rep)
-				if err := out.Show(w, nil, w.rows()); err != nil {
+				if err := out.Show(w, nil, recoveryRows(w)); err != nil {
 					return err
 				}
 				if w.Recovered {

@@ -5,7 +5,6 @@ package volume
 import (
 	"context"
 	"errors"
-	"fmt"
 	"strconv"
 	"strings"
 
@@ -13,8 +12,6 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
-	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -47,17 +44,7 @@ tampered with. It takes effect at the next attach.`,
 			if t.Parents, err = layerParents(parents, len(args)); err != nil {
 				return err
 			}
-			volumes, err := toTrust(ctx, s, args)
-			if err != nil {
-				return err
-			}
-			if header {
-				return trustHeaders(ctx, t, volumes)
-			}
-			if len(volumes) == 1 {
-				return trustOne(ctx, t, volumes[0])
-			}
-			return trustEach(ctx, t, volumes)
+			return t.TrustNamed(ctx, args, header)
 		}),
 	}
 	cmd.Flags().BoolVar(&all, "all", false, "open every volume that is closed after a metadata restore")
@@ -68,16 +55,6 @@ tampered with. It takes effect at the next attach.`,
 		cmd.MarkFlagsMutuallyExclusive("header", other)
 	}
 	return cmd
-}
-
-func trustHeaders(ctx context.Context, t *admin.Truster, volumes []*pb.Volume) error {
-	for _, v := range volumes {
-		if err := t.TrustHeader(ctx, v); err != nil {
-			return err
-		}
-		command.Say("the encryption header of volume %s is trusted from its next attach on", v.Name)
-	}
-	return nil
 }
 
 // layerParents parses the values of --parent.
@@ -96,64 +73,4 @@ func layerParents(values []string, volumes int) (map[uint32]uint32, error) {
 		out[uint32(layer)] = uint32(parent)
 	}
 	return out, nil
-}
-
-// toTrust returns the named volumes or, if there are no names, all closed volumes.
-func toTrust(ctx context.Context, s *admin.Session, names []string) (out []*pb.Volume, err error) {
-	ctx, cancel := context.WithTimeout(ctx, command.Wait)
-	defer cancel()
-	for _, name := range names {
-		v, err := s.Meta.Volume(ctx, name)
-		if err != nil {
-			return nil, err
-		}
-		out = append(out, v)
-	}
-	if len(names) > 0 {
-		return out, nil
-	}
-	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volumes{Volumes: true}})
-	for _, v := range rep.GetVolumes() {
-		if v.RestoredUnixNs > 0 {
-			out = append(out, v)
-		}
-	}
-	return out, err
-}
-
-// trustEach continues after a failure, and returns an error of the same kind as the first failure.
-func trustEach(ctx context.Context, t *admin.Truster, volumes []*pb.Volume) error {
-	var failed []string
-	var kind status.Kind
-	for _, v := range volumes {
-		err := trustOne(ctx, t, v)
-		if ctx.Err() != nil {
-			return ctx.Err()
-		}
-		if err == nil {
-			continue
-		}
-		if len(failed) == 0 {
-			kind = status.Of(err)
-		}
-		failed = append(failed, v.Name)
-		command.Say("%v", err)
-	}
-	done := fmt.Sprintf("%d of %d volumes are trusted", len(volumes)-len(failed), len(volumes))
-	if len(failed) > 0 {
-		return status.Errorf(kind, "%s; see above for %s", done, strings.Join(failed, ", "))
-	}
-	command.Say("%s", done)
-	return nil
-}
-
-func trustOne(ctx context.Context, t *admin.Truster, v *pb.Volume) error {
-	if w := admin.ViewVolume(v); !w.Closed && w.Recovered == nil {
-		if _, hopeless := health.LeftHealth(w); hopeless {
-			return status.Errorf(status.Corrupt, "volume %s has no in-sync replica, and trust does not change that; run `cairn volume recover %s` to see what can be recovered", v.Name, v.Name)
-		}
-		command.Say("volume %s is open, and was not recovered: there is nothing to trust", v.Name)
-		return nil
-	}
-	return t.Trust(ctx, v)
 }

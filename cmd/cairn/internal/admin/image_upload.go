@@ -1,0 +1,87 @@
+// This file imports a base image that a client sends to a server.
+
+package admin
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"io"
+	"os"
+	"syscall"
+
+	"github.com/cairnstore/cairn/chunk/image"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// UploadImage describes a file that arrives as a stream.
+type UploadImage struct {
+	Name, File string // of the image, and of the file
+	Content    io.Reader
+	SizeBytes  int64 // of the file
+	SHA256     []byte
+	Replicas   uint32
+	// MayConvert permits formats other than raw, which take temporary space and qemu-img on this machine.
+	MayConvert bool
+}
+
+// Upload creates a base image from a stream. A raw image is written as it arrives. If the stream is
+// short or has another checksum, no image is created. Upload does not read after it has returned.
+func (s ImageService) Upload(ctx context.Context, r UploadImage) error {
+	if err := s.Volumes().Unnamed(ctx, r.Name); err != nil {
+		return err
+	}
+	args := importArgs{Name: r.Name, Replicas: r.Replicas, Image: true, from: cmp.Or(r.File, "upload")}
+	src := image.Source{Path: "-", Say: s.Say}
+	raw, content := image.StartsRaw(r.Content, r.SizeBytes)
+	if raw {
+		src.Format, args.SizeBytes = image.Raw, (uint64(r.SizeBytes)+ids.BlockSize-1)/ids.BlockSize*ids.BlockSize
+	} else if !r.MayConvert {
+		return status.Errorf(status.Permission, "only administrators may upload an image that must be unpacked or converted: upload a raw or ISO image, or use `cairn image import`")
+	}
+	run, err := s.Tasks().Here("the image is uploaded")
+	if err != nil {
+		return err
+	}
+	var pipe *os.File
+	if src.In, pipe, err = os.Pipe(); err != nil {
+		return err
+	}
+	ctx, abort := context.WithCancel(ctx)
+	defer abort()
+	imported := make(chan error, 1)
+	go func() {
+		imported <- importSteps(ctx, run, args, src)
+		_ = src.In.Close() // ends the copy below; the import may have closed it already
+	}()
+	err = r.copyTo(pipe, content)
+	switch {
+	case err == nil:
+		return errors.Join(pipe.Close(), <-imported)
+	case errors.Is(err, syscall.EPIPE):
+		return errors.Join(<-imported, pipe.Close())
+	}
+	abort() // the pipe stays open meanwhile, because its end would complete the image
+	if failed := <-imported; !errors.Is(failed, context.Canceled) {
+		err = errors.Join(err, failed)
+	}
+	return errors.Join(err, pipe.Close())
+}
+
+// copyTo copies the content, and verifies its size and checksum.
+func (r UploadImage) copyTo(pipe io.Writer, content io.Reader) error {
+	sum := sha256.New()
+	n, err := io.CopyN(io.MultiWriter(pipe, sum), content, r.SizeBytes)
+	switch {
+	case errors.Is(err, syscall.EPIPE):
+		return err
+	case err != nil:
+		return status.Errorf(status.Invalid, "the upload ended after %d of %d bytes (%v): upload the file again", n, r.SizeBytes, err)
+	case r.SHA256 != nil && !bytes.Equal(sum.Sum(nil), r.SHA256):
+		return status.Errorf(status.Invalid, "the file has the SHA-256 checksum %x, not %x: get a new copy", sum.Sum(nil), r.SHA256)
+	}
+	return nil
+}

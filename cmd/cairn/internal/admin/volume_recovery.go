@@ -1,0 +1,75 @@
+// This file recovers a volume without an in-sync replica, and reports what that loses.
+
+package admin
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// RecoverWithout compares a volume's replicas, other than those on the named stores. With the token of
+// an earlier report, it accepts that report's loss and brings the replicas into sync.
+func (s VolumeService) RecoverWithout(ctx context.Context, name, token string, stores []string) (*Recovery, error) {
+	r := &pb.RecoverVolumeRequest{Volume: name, Accept: token, Who: s.Who}
+	for _, store := range stores {
+		st, err := s.Stores().Find(ctx, store)
+		if err != nil {
+			return nil, err
+		}
+		r.Without = append(r.Without, st.Id)
+	}
+	rep, err := s.Recover(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	return new(viewRecovery(name, rep)), nil
+}
+
+// Recovery is the JSON output of `cairn volume recover`.
+type Recovery struct {
+	Volume    string            `json:"volume"`
+	Token     string            `json:"token"`
+	Recovered bool              `json:"recovered"` // the replicas are in sync again
+	Copies    []RecoveryReplica `json:"copies"`
+	Chunks    uint64            `json:"chunks"`
+	Unlike    uint64            `json:"unlikeBlocks"`  // blocks that differ between replicas
+	Uncertain []Range           `json:"uncertain"`     // the first ranges of those blocks
+	Dropped   uint64            `json:"droppedBlocks"` // those of them with a newer write that never completed
+	LostBytes uint64            `json:"lostBytes"`
+	Lost      []Range           `json:"lost"` // the first lost ranges
+	Loss      string            `json:"loss"`
+}
+
+// RecoveryReplica is a replica that a recovery has examined.
+type RecoveryReplica struct {
+	Store    string `json:"store"`
+	Host     string `json:"host"`
+	Reached  bool   `json:"reached"`
+	InSync   bool   `json:"inSync"`
+	OutSince string `json:"outSince,omitempty"`
+	Behind   bool   `json:"behind"`
+}
+
+func viewRecovery(name string, r *pb.RecoveryReport) Recovery {
+	w := Recovery{Volume: name, Token: r.Token, Recovered: r.Done, Copies: []RecoveryReplica{}, Chunks: r.Chunks, Unlike: r.UnlikeBlocks, Dropped: r.DroppedBlocks,
+		Uncertain: viewRanges(r.Unlike), LostBytes: r.LostBytes, Lost: viewRanges(r.Lost), Loss: r.Loss}
+	for _, c := range r.Copies {
+		v := RecoveryReplica{Store: fmt.Sprintf("%x", c.Store), Host: c.Host, Reached: c.Reached, InSync: c.InSync, Behind: c.Behind}
+		if c.OutUnixNs > 0 {
+			v.OutSince = units.Time(c.OutUnixNs)
+		}
+		w.Copies = append(w.Copies, v)
+	}
+	return w
+}
+
+func viewRanges(l []*pb.Range) []Range {
+	out := make([]Range, 0, len(l))
+	for _, x := range l {
+		out = append(out, Range{Offset: x.Offset, Length: x.Length})
+	}
+	return out
+}

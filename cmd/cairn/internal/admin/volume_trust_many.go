@@ -1,0 +1,98 @@
+// This file selects the volumes to trust, and reports on each.
+
+package admin
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// TrustNamed trusts the named volumes or, if there are no names, all closed volumes. With header, it
+// trusts only their encryption headers.
+func (t *Truster) TrustNamed(ctx context.Context, names []string, header bool) error {
+	volumes, err := toTrust(ctx, t.Session, names)
+	switch {
+	case err != nil:
+		return err
+	case header:
+		return trustHeaders(ctx, t, volumes)
+	case len(volumes) == 1:
+		return trustOne(ctx, t, volumes[0])
+	}
+	return trustEach(ctx, t, volumes)
+}
+
+func trustHeaders(ctx context.Context, t *Truster, volumes []*pb.Volume) error {
+	for _, v := range volumes {
+		if err := t.TrustHeader(ctx, v); err != nil {
+			return err
+		}
+		t.Session.Say("the encryption header of volume %s is trusted from its next attach on", v.Name)
+	}
+	return nil
+}
+
+// toTrust returns the named volumes or, if there are no names, all closed volumes.
+func toTrust(ctx context.Context, s *Session, names []string) (out []*pb.Volume, err error) {
+	ctx, cancel := context.WithTimeout(ctx, shortWait)
+	defer cancel()
+	for _, name := range names {
+		v, err := s.Meta.Volume(ctx, name)
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, v)
+	}
+	if len(names) > 0 {
+		return out, nil
+	}
+	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volumes{Volumes: true}})
+	for _, v := range rep.GetVolumes() {
+		if v.RestoredUnixNs > 0 {
+			out = append(out, v)
+		}
+	}
+	return out, err
+}
+
+// trustEach continues after a failure, and returns an error of the same kind as the first failure.
+func trustEach(ctx context.Context, t *Truster, volumes []*pb.Volume) error {
+	var failed []string
+	var kind status.Kind
+	for _, v := range volumes {
+		err := trustOne(ctx, t, v)
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		if err == nil {
+			continue
+		}
+		if len(failed) == 0 {
+			kind = status.Of(err)
+		}
+		failed = append(failed, v.Name)
+		t.Session.Say("%v", err)
+	}
+	done := fmt.Sprintf("%d of %d volumes are trusted", len(volumes)-len(failed), len(volumes))
+	if len(failed) > 0 {
+		return status.Errorf(kind, "%s; see above for %s", done, strings.Join(failed, ", "))
+	}
+	t.Session.Say("%s", done)
+	return nil
+}
+
+func trustOne(ctx context.Context, t *Truster, v *pb.Volume) error {
+	if w := ViewVolume(v); !w.Closed && w.Recovered == nil {
+		if _, hopeless := health.LeftHealth(w); hopeless {
+			return status.Errorf(status.Corrupt, "volume %s has no in-sync replica, and trust does not change that; run `cairn volume recover %s` to see what can be recovered", v.Name, v.Name)
+		}
+		t.Session.Say("volume %s is open, and was not recovered: there is nothing to trust", v.Name)
+		return nil
+	}
+	return t.Trust(ctx, v)
+}

@@ -1,0 +1,101 @@
+// This file defines the operations on authentication, encryption keys and the audit log.
+
+package api
+
+import (
+	"cmp"
+	"context"
+	"encoding/hex"
+	"net/http"
+	"strings"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/meta/audit"
+	"github.com/cairnstore/cairn/netplane/keyring"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+type authenticationMode struct {
+	Mode      string `json:"mode" enum:"accept,require" doc:"whether connections without a credential are accepted or rejected"`
+	Reconnect bool   `json:"reconnect,omitempty" flag:"reconnect" doc:"close unauthenticated connections, one machine at a time"`
+}
+
+// Authentication is the cluster's mode of authentication, with the keys that it knows.
+type Authentication struct {
+	Mode string      `json:"mode"`
+	Keys []KeyPrefix `json:"keys"`
+}
+
+// KeyPrefix identifies the key of a machine or user.
+type KeyPrefix struct {
+	Name   string `json:"name"`
+	Prefix string `json:"keyPrefix"`
+}
+
+type keyAdoption struct {
+	named
+	Host string `json:"host" flag:"host" doc:"host that has the correct key"`
+}
+
+// AuditEntry is a line of an audit log.
+type AuditEntry audit.Entry
+
+type auditSearch struct {
+	Search string `json:"-" query:"search" doc:"return only lines whose caller, address, request, objects or outcome contain this text"`
+	Reads  bool   `json:"-" query:"reads" doc:"include queries and other requests that only read"`
+	Last   uint32 `json:"-" query:"last" doc:"maximum number of lines; default 200, at most 5000"`
+
+	log *audit.Log `json:"-"`
+}
+
+func (in *auditSearch) configure(s *Server) error {
+	in.log = s.audit
+	return nil
+}
+
+const defaultAuditLines, maxAuditLines = 200, 5000
+
+var changeTrust = []rpc{commandRPC(&pb.Command_ChangeTrust{ChangeTrust: &pb.ChangeTrust{}})}
+
+var securityOps = []op{
+	mutate(http.MethodPost, "/authentication", "secure", "Enable authentication, or change whether it is required", changeTrust,
+		func(in authenticationMode) []string {
+			return appendIf(withFlags[authenticationMode]("secure")(in), in.Mode == keyring.Require, "--require")
+		}, secure),
+	get("/keys", "keys", "List the encryption keys, and the hosts that have each one", seeCluster, fixedCommand[none]("key", "ls", "-o", "json"),
+		func(ctx context.Context, s *admin.Session, _ none) ([]admin.EncryptionKey, error) {
+			return s.Security().EncryptionKeys(ctx)
+		}),
+	mutate(http.MethodPost, "/keys/{name}/adopt", "adoptKey", "Make one host's encryption key the cluster's key of that name", []rpc{commandRPC(&pb.Command_AdoptKey{AdoptKey: &pb.AdoptKey{}})},
+		withFlags[keyAdoption]("key adopt {Name}"),
+		func(ctx context.Context, s *admin.Session, in keyAdoption) (none, error) {
+			return none{}, s.Security().AdoptKey(ctx, in.Name, in.Host)
+		}),
+	get("/audit", "audit", "List the latest lines of this node's audit log, newest first", seeTokens, fixedCommand[auditSearch](), searchAudit),
+}
+
+func secure(ctx context.Context, s *admin.Session, in authenticationMode) (*Authentication, error) {
+	if in.Mode == "" {
+		return nil, status.Errorf(status.Invalid, "mode is missing: use accept or require")
+	}
+	t, err := s.Security().SetMode(ctx, in.Mode, in.Reconnect)
+	out := &Authentication{Mode: t.GetMode()}
+	for _, id := range t.GetKeys() {
+		if id.RemovedUnixNs == 0 {
+			out.Keys = append(out.Keys, KeyPrefix{id.Name, hex.EncodeToString(id.Key[:8])})
+		}
+	}
+	return out, err
+}
+
+func searchAudit(_ context.Context, _ *admin.Session, in auditSearch) (out []AuditEntry, err error) {
+	search := strings.ToLower(in.Search)
+	entries, err := in.log.Recent(int(min(cmp.Or(in.Last, defaultAuditLines), maxAuditLines)), func(e audit.Entry) bool {
+		return (in.Reads || !e.OnlyRead()) && strings.Contains(strings.ToLower(strings.Join([]string{e.Who, e.For, e.From, e.Client, e.Ask, e.Of, e.Outcome}, " ")), search)
+	})
+	for _, e := range entries {
+		out = append(out, AuditEntry(e))
+	}
+	return out, err
+}
