@@ -25,7 +25,7 @@ FUZZ_SECONDS ?= 10
 CHAOS_SECONDS ?= 600
 
 .PHONY: build run install console packages kubernetes release lint check test test-tools test-cli test-cluster test-network test-timed test-idle test-cores \
-  test-cores-full test-unit test-console test-long test-race test-packages test-kubernetes deps proto proto-check api-check api-release demo bench chaos fuzz clean
+  test-cores-full test-unit test-console test-console-story screenshots test-long test-race test-packages test-kubernetes deps proto proto-check api-check api-release demo bench chaos fuzz clean
 
 # The commit, for builds in which Go records none; empty without git.
 COMMIT = $(shell c=$$(git rev-parse --short=12 HEAD 2>/dev/null) && { git diff --quiet HEAD || c="$$c, changed"; echo "$$c"; })
@@ -61,6 +61,15 @@ console: $(WEB)/node_modules
 test-console: build $(WEB)/node_modules
 	$(TEST) ./$(CONSOLE)
 	CAIRN_BIN=$(CURDIR)/$(CAIRN) npm run --prefix $(WEB) test
+
+# Runs a cluster from the browser alone, and checks every page. SHOTS=DIR keeps the screenshots.
+test-console-story: build $(WEB)/node_modules
+	CAIRN_BIN=$(CURDIR)/$(CAIRN) npm run --prefix $(WEB) story -- $(abspath $(SHOTS))
+
+# Renews the screenshots in the README and the manual.
+screenshots: SHOTS = .cache/screenshots
+screenshots: test-console-story
+	cp $(SHOTS)/console*.png docs/images/
 
 # The binary generates the units, man pages and completions. PROGRAM may be for another architecture.
 PREFIX ?= /usr/local
@@ -314,13 +323,13 @@ test-kubernetes: deps kubernetes kube-images $(KUBE_PROGRAMS) $(KUBE_CONTAINERD)
 	  CAIRN_KUBE_IMAGES=$(CURDIR)/$(KUBE_IMAGES) CAIRN_KUBE_CHART=$(CURDIR)/$(KUBERNETES) \
 	  $(TEST) -v -artifacts -outputdir $(CURDIR)/.cache -timeout 6h -run '$(if $(value SCENARIO),TestLongKubernetes/$(value SCENARIO),^TestLong)' ./chaos/kube
 
-# The tests named TestLong…, the package tests, the cores' tests in full, and all unit tests under the
-# race detector.
+# The tests named TestLong…, the package tests, the cores' tests in full, the console's story, and all
+# unit tests under the race detector.
 # LONG=PATTERN runs only the matching long tests.
 PACKAGE_TESTS = $(shell grep -ho '^func Test[A-Za-z]*' cmd/packaging/*_test.go | cut -c 6- | grep -E '$(value LONG)')
 KUBERNETES_TESTS = $(shell grep -E '$(value LONG)' <<<TestLongKubernetes)
 test-long: test-tools $(if $(PACKAGE_TESTS),test-packages) $(if $(KUBERNETES_TESTS),test-kubernetes) \
-  $(if $(LONG),,test-cores-full test-race) $(VERSITYGW) $(CINDER) $(CLOUD_INIT) $(QEMU_NEW)
+  $(if $(LONG),,test-cores-full test-race test-console-story) $(VERSITYGW) $(CINDER) $(CLOUD_INIT) $(QEMU_NEW)
 	CAIRN_TEST_LONG=1 $(TEST) -run TestLongEnsureWithoutVirtio ./chaos/guest # fetches its kernel
 	$(ISOLATED) CAIRN_TEST_LONG=1 CAIRN_QEMU_NEW=$(CURDIR)/$(QEMU_NEW)/usr/bin/qemu-system-x86_64 \
 	  CAIRN_CLOUD_INIT=$(CURDIR)/$(CLOUD_INIT) CAIRN_VERSITYGW=$(CURDIR)/$(VERSITYGW) CAIRN_CINDER=$(CURDIR)/$(CINDER)/usr/lib/python3/dist-packages \

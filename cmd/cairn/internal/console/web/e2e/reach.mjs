@@ -6,12 +6,25 @@ import { join } from "node:path";
 import { base, cairn, log } from "./rig.mjs";
 
 /** Returns a boot sector that answers each byte on the serial port with the next one in ASCII. */
-function bootSector() {
+export function bootSector() {
   const sector = Buffer.alloc(512);
   // wait: mov dx,3fdh; in al,dx; test al,1; jz wait; mov dx,3f8h; in al,dx; inc ax; out dx,al; jmp wait
   sector.write("bafd03eca80174f8baf803ec40eeebf0", "hex");
   sector.write("55aa", 510, "hex");
   return sector;
+}
+
+/** Opens the serial console on a VM's page, and waits for an answer of the boot sector. */
+export async function talkToGuest(page) {
+  const ready = page.waitForResponse(/reach\/console$/);
+  await page.getByRole("button", { name: "Serial console" }).click();
+  await ready;
+  const answer = page.locator(".terminal").getByText("IBM").first();
+  for (let tries = 0; !(await answer.isVisible()); tries++) {
+    assert(tries < 60, "the guest does not answer");
+    await page.keyboard.type("HAL"); // the firmware discards what is typed before the guest runs
+    await answer.waitFor({ timeout: 1000 }).catch(() => {});
+  }
 }
 
 export async function useVM(page) {
@@ -34,15 +47,7 @@ export async function useVM(page) {
   await button("Close").click();
 
   log("the guest answers on the serial console");
-  const ready = page.waitForResponse(/reach\/console$/);
-  await button("Serial console").click();
-  await ready;
-  const answer = page.locator(".terminal").getByText("IBM").first();
-  for (let tries = 0; !(await answer.isVisible()); tries++) {
-    assert(tries < 60, "the guest does not answer");
-    await page.keyboard.type("HAL"); // the firmware discards what is typed before the guest runs
-    await answer.waitFor({ timeout: 1000 }).catch(() => {});
-  }
+  await talkToGuest(page);
 
   log("the console says when the VM stops");
   cairn("vm", "stop", "echo", "--force");

@@ -3,7 +3,7 @@
 import { strict as assert } from "node:assert";
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { chromium } from "playwright-core";
@@ -19,11 +19,20 @@ export const log = (what) => console.log(`${((Date.now() - began) / 1000).toFixe
 
 const started = [];
 
-/** Starts the program; it ends with the rig. */
-export function start(args, stderr = "ignore") {
-  const p = spawn(bin, args, { stdio: ["ignore", "ignore", stderr] });
+/** Starts a program, by default cairn; it ends with the rig. */
+export function start(args, stderr = "ignore", program = bin) {
+  const p = spawn(program, args, { stdio: ["ignore", "ignore", stderr] });
   started.push({ p, gone: once(p, "exit") });
   return p;
+}
+
+/** Starts a host with a join token, on a loopback address of its own. */
+export function joinHost(n, token, size = "8G") {
+  const like = readFileSync(join(dir, "host-1", "config.toml"), "utf8").match(/^(cluster|meta) = .*$/gm);
+  const [own, addr] = [join(base, `h${n}`), `127.1.${n >> 8}.${n & 255}`];
+  const lines = [`name = "host-${n}"`, ...like, `dir = "${own}"`, `nbd = "${own}/nbd.sock"`, `data = "${addr}:17110"`, `control = "${addr}:17111"`, `join_token = "${token}"`];
+  writeFileSync(`${own}.toml`, [...lines, "[[store]]", `path = "${own}/store"`, `size = "${size}"`, "thin = true"].join("\n"));
+  start(["host", "run", "--config", `${own}.toml`]);
 }
 
 /** Runs main with a browser and the link that `cairn up` prints. */

@@ -8,7 +8,7 @@ import { cairn, log } from "./rig.mjs";
 const json = (...args) => JSON.parse(cairn(...args, "-o", "json"));
 
 /** A line of authorized_keys with a new key. */
-function sshKey() {
+export function sshKey() {
   const key = Buffer.from(generateKeyPairSync("ed25519").publicKey.export({ format: "jwk" }).x, "base64url");
   const field = (b) => Buffer.concat([Buffer.from([0, 0, 0, b.length]), b]);
   return `ssh-ed25519 ${Buffer.concat([field(Buffer.from("ssh-ed25519")), field(key)]).toString("base64")} test`;
@@ -20,15 +20,14 @@ export async function createVM({ page, dialog, button, submit, place, title, loo
   await once(server, "listening");
   try {
     await place("Images");
-    await button("Import an image").click();
+    await button("Import from a URL").click();
     await dialog.getByLabel("Name", { exact: true }).fill("base");
     await dialog.getByLabel("URL").fill(`http://127.0.0.1:${server.address().port}/base.raw`);
-    await submit("Import an image");
+    await submit("Import from a URL");
     await page.getByRole("table", { name: "Images" }).getByRole("row", { name: /^base 1 MiB/ }).waitFor();
   } finally {
     server.close();
   }
-  await look("images");
 
   log("create a network; editing it keeps the settings that the dialog does not show");
   await place("VM networks");
@@ -48,7 +47,6 @@ export async function createVM({ page, dialog, button, submit, place, title, loo
   await dialog.getByLabel("Name", { exact: true }).fill("lan");
   await dialog.locator("#field-name:invalid").waitFor();
   await dialog.getByRole("button", { name: "Cancel" }).click();
-  await look("networks");
 
   log("create a VM from the image, with a key, a NIC and UEFI");
   await place(/^VMs/);
@@ -57,7 +55,7 @@ export async function createVM({ page, dialog, button, submit, place, title, loo
   await dialog.getByLabel("SSH public keys").fill(sshKey());
   await dialog.getByLabel("Firmware").selectOption("uefi");
   await dialog.getByText(/cairn vm create web --image base .*--nic network=lan --firmware uefi --ssh-key/).waitFor();
-  await look("create-vm");
+  await look("create-vm", ["light"]);
   await submit("Create a VM");
   await title("web");
   assert.deepEqual(json("image", "ls").map((i) => i.clones), [["web"]]);
@@ -77,7 +75,7 @@ export async function createVM({ page, dialog, button, submit, place, title, loo
   await dialog.getByLabel("Allowed inbound traffic").fill("tcp:22, tcp:443");
   await submit("Add a NIC");
   await page.getByText(/nic1: lan, .*10\.0\.5\.\d+/).waitFor();
-  await look("vm");
+  await look("vm", ["light"]);
   await button("Unplug").first().click();
   await submit("Unplug");
   assert.deepEqual(json("vm", "show", "web").nics.map((n) => [n.name, n.allow]), [["nic1", ["tcp:22", "tcp:443"]]]);

@@ -1,8 +1,13 @@
 // Something to be done: a button, a dialog with what it needs, and the command that does the
 // same.
+import type { LucideIcon } from "lucide-preact";
+import type { ComponentChildren } from "preact";
 import { useContext, useEffect, useRef, useState } from "preact/hooks";
-import { act, commandFor } from "./api";
-import { Command, Sentence, Trouble } from "./ui";
+import { act, commandFor, refresh } from "./api";
+import { notify } from "./notices";
+import type { Done } from "./types";
+import { Bar, Command, Sentence, Trouble } from "./ui";
+import { upload } from "./upload";
 import { Who } from "./who";
 
 export type Values = Record<string, string>;
@@ -10,7 +15,8 @@ export type Values = Record<string, string>;
 export interface Field {
   name: string;
   label: string;
-  kind?: "text" | "size" | "number" | "check" | "choice" | "lines";
+  kind?: "text" | "size" | "number" | "check" | "choice" | "lines" | "password" | "file";
+  half?: boolean; // shares a row with its neighbour
   value?: string;
   choices?: [string, string][];
   hint?: string;
@@ -20,17 +26,29 @@ export interface Field {
   when?: (v: Values) => boolean; // the field is shown only while this holds
 }
 
+export interface Request {
+  method?: string;
+  path: string;
+  body?: Record<string, unknown>;
+  label?: string; // names its object in an error
+}
+
 export interface ActionOf {
   may: string; // the operation's name
   button: string;
+  icon?: LucideIcon;
+  primary?: boolean;
   title: string;
   text?: string;
   fields?: Field[];
   confirm?: string; // a name that has to be typed
   danger?: boolean;
-  method?: string;
-  path: (v: Values) => string;
+  method?: string; // PUT sends the chosen file
+  path?: (v: Values) => string;
   body?: (v: Values) => Record<string, unknown>;
+  first?: (v: Values) => Request | false; // must succeed before the request
+  each?: (v: Values) => Request[]; // instead of path: independent requests
+  result?: (out: unknown) => ComponentChildren; // if there is any, the dialog shows it
   done?: (out: unknown, v: Values) => void; // not of what goes on as a task
   disabled?: string; // why it cannot be done now
 }
@@ -46,7 +64,7 @@ export function sizeOf(text: string): number {
 /** Splits a field that holds a list at commas and white space. */
 export const listOf = (text: string): string[] => text.split(/[\s,]+/).filter(Boolean);
 
-function Input({ f, value, set }: { f: Field; value: string; set: (v: string) => void }) {
+function Input({ f, value, set }: { f: Field; value: string; set: (v: string, file?: File) => void }) {
   const id = `field-${f.name}`;
   const hint = f.hint ? { "aria-describedby": `${id}-hint` } : {};
   if (f.kind === "check")
@@ -59,7 +77,7 @@ function Input({ f, value, set }: { f: Field; value: string; set: (v: string) =>
     );
   const [n, unit] = value.split(" ");
   return (
-    <div class="field">
+    <div class={f.half ? "field half" : "field"}>
       <label for={id}>{f.label}</label>
       {f.kind === "choice" ? (
         <select id={id} value={value} onChange={(e) => set(e.currentTarget.value)} {...hint}>
@@ -69,9 +87,11 @@ function Input({ f, value, set }: { f: Field; value: string; set: (v: string) =>
         </select>
       ) : f.kind === "lines" ? (
         <textarea id={id} rows={3} spellcheck={false} required={!f.optional} value={value} onInput={(e) => set(e.currentTarget.value)} {...hint} />
+      ) : f.kind === "file" ? (
+        <input id={id} type="file" required onChange={(e) => set(e.currentTarget.files?.[0]?.name ?? "", e.currentTarget.files?.[0])} {...hint} />
       ) : f.kind === "size" ? (
         <div class="size">
-          <input id={id} type="number" min={(f.leastBytes ?? 0) / sizeOf(`1 ${unit}`)} step="any" required value={n} onInput={(e) => set(`${e.currentTarget.value} ${unit}`)} {...hint} />
+          <input id={id} type="number" min={(f.leastBytes ?? 0) / sizeOf(`1 ${unit}`)} step="any" required={!f.optional} value={n} onInput={(e) => set(`${e.currentTarget.value} ${unit}`)} {...hint} />
           <select aria-label="Unit" value={unit} onChange={(e) => set(`${n} ${e.currentTarget.value}`)}>
             {sizeUnits.map((u) => (
               <option>{u}</option>
@@ -79,81 +99,151 @@ function Input({ f, value, set }: { f: Field; value: string; set: (v: string) =>
           </select>
         </div>
       ) : (
-        <input id={id} type={f.kind === "number" ? "number" : "text"} autocomplete="off" spellcheck={false} required={!f.optional} value={value} ref={(e) => e?.setCustomValidity(f.invalid?.(value) ?? "")} onInput={(e) => set(e.currentTarget.value)} {...hint} />
+        <input id={id} type={f.kind === "number" ? "number" : f.kind === "password" ? "password" : "text"} min={f.kind === "number" ? 0 : undefined} autocomplete="off" spellcheck={false} required={!f.optional} value={value} ref={(e) => e?.setCustomValidity(f.invalid?.(value) ?? "")} onInput={(e) => set(e.currentTarget.value)} {...hint} />
       )}
       {f.hint && <small id={`${id}-hint`}>{f.hint}</small>}
     </div>
   );
 }
 
-function Form({ a, close }: { a: ActionOf; close: () => void }) {
-  const [v, setV] = useState<Values>(() => Object.fromEntries((a.fields ?? []).map((f) => [f.name, f.value ?? (f.kind === "size" ? "10 GiB" : "")])));
-  const [typed, setTyped] = useState("");
-  const [line, setLine] = useState("");
-  const [busy, setBusy] = useState(false);
-  const [error, setError] = useState("");
-  const box = useRef<HTMLDialogElement>(null);
-  const method = a.method ?? "POST";
-  const body = () => a.body?.(v) ?? {};
-  useEffect(() => box.current?.showModal(), []);
+/** How many requests of a bulk action run at a time. */
+const atOnce = 4;
+
+function requestsOf(a: ActionOf, v: Values): Request[] {
+  const first = a.first?.(v);
+  return a.each?.(v) ?? [...(first ? [first] : []), { method: a.method, path: a.path!(v), body: a.body?.(v) }];
+}
+
+function useCommands(requests: Request[], most: number): string[] {
+  const [lines, setLines] = useState<string[]>([]);
+  const shown = requests.slice(0, most);
   useEffect(() => {
     let current = true; // answers can overtake each other
-    const show = (text: string) => current && setLine(text);
-    const t = setTimeout(() => commandFor(method, a.path(v), body()).then(show, () => show("")), 200);
+    const show = (texts: string[]) => current && setLines(texts);
+    const t = setTimeout(() => Promise.all(shown.map((r) => commandFor(r.method ?? "POST", r.path, r.body ?? {}))).then(show, () => show([])), 200);
     return () => {
       current = false;
       clearTimeout(t);
     };
-  }, [JSON.stringify(v)]);
+  }, [JSON.stringify(shown)]);
+  return lines;
+}
+
+function Form({ a: given, close }: { a: ActionOf; close: () => void }) {
+  const [each] = useState(() => given.each); // the selection when the dialog opened
+  const [title] = useState(given.title);
+  const a = { ...given, each, title, confirm: useState(given.confirm)[0] };
+  const [v, setV] = useState<Values>(() => Object.fromEntries((a.fields ?? []).map((f) => [f.name, f.value ?? (f.kind === "size" ? "10 GiB" : "")])));
+  const [typed, setTyped] = useState("");
+  const [busy, setBusy] = useState(false);
+  const [share, setShare] = useState(0);
+  const [errors, setErrors] = useState<string[]>([]);
+  const [result, setResult] = useState<ComponentChildren>(null);
+  const box = useRef<HTMLDialogElement>(null);
+  const file = useRef<File>();
+  const succeeded = useRef(new Set<string>()); // a second try does not repeat these
+  const [closed] = useState(() => new AbortController());
+  const requests = requestsOf(a, v);
+  const lines = useCommands(requests, a.each ? 1 : 2);
+  useEffect(() => {
+    box.current?.showModal();
+    return () => closed.abort();
+  }, []);
+  const send = async (r: Request) => {
+    if (r.method === "PUT") return { out: await upload(r.path, file.current!, setShare, closed.signal) };
+    const done = await act(r.method ?? "POST", r.path, r.body ?? {}, requests.length > 1);
+    succeeded.current.add(JSON.stringify(r));
+    return done;
+  };
+  const sendEach = async (left: Request[]) => {
+    const failed: string[] = [];
+    const all = left.length;
+    const work = async () => {
+      for (let r = left.shift(); r && !closed.signal.aborted; r = left.shift()) {
+        const label = r.label;
+        await send(r).catch((err: Error) => failed.push(all > 1 ? `${label}: ${err.message}` : err.message));
+        setShare(1 - left.length / all);
+      }
+    };
+    await Promise.all(Array.from({ length: atOnce }, work));
+    if (failed.length) return setErrors([...(all > 1 ? [`${failed.length} of ${all} failed.`] : []), ...failed.slice(0, 5)]);
+    close();
+  };
+  const sendInOrder = async (left: Request[]) => {
+    let out: unknown;
+    for (const r of left) ({ out } = await send(r));
+    notify(out === undefined ? [`${a.title}: this continues in the background. Follow it under Tasks.`] : ((out as Done).messages ?? []));
+    const shown = out !== undefined && a.result?.(out);
+    if (shown) return setResult(shown);
+    close();
+    if (out !== undefined) a.done?.(out, v);
+  };
   const submit = async (e: Event) => {
     e.preventDefault();
     setBusy(true);
-    setError("");
-    try {
-      const { out } = await act(method, a.path(v), body());
-      close();
-      if (out !== undefined) a.done?.(out, v);
-    } catch (err) {
-      setError((err as Error).message);
-      setBusy(false);
-    }
+    setErrors([]);
+    const left = requests.filter((r) => !succeeded.current.has(JSON.stringify(r)));
+    await (a.each ? sendEach(left) : sendInOrder(left)).catch((err: Error) => setErrors([err.message]));
+    setBusy(false);
+    refresh();
+  };
+  const set = (f: Field) => (text: string, chosen?: File) => {
+    file.current = f.kind === "file" ? chosen : file.current;
+    setV({ ...v, [f.name]: text });
+    setErrors([]);
   };
   return (
     <dialog ref={box} onClose={close} aria-labelledby="action-title">
-      <form onSubmit={(e) => void submit(e)}>
-        <h2 id="action-title">{a.title}</h2>
-        {a.text && (
-          <div class="text">
-            <Sentence text={a.text} />
-          </div>
-        )}
-        {a.fields?.filter((f) => f.when?.(v) ?? true).map((f) => (
-          <Input key={f.name} f={f} value={v[f.name]} set={(x) => (setV({ ...v, [f.name]: x }), setError(""))} />
-        ))}
-        {a.confirm && (
-          <div class="field">
-            <label for="confirm">
-              Type <strong>{a.confirm}</strong> to confirm
-            </label>
-            <input id="confirm" autocomplete="off" spellcheck={false} value={typed} onInput={(e) => setTyped(e.currentTarget.value)} />
-          </div>
-        )}
-        {line && (
-          <div class="same">
-            <small>Equivalent command</small>
-            <Command text={line} />
-          </div>
-        )}
-        {error && <Trouble text={error} />}
-        <footer>
-          <button type="button" onClick={close}>
-            Cancel
-          </button>
-          <button type="submit" class={a.danger ? "danger" : "main"} disabled={busy || (a.confirm !== undefined && typed !== a.confirm)}>
-            {busy ? "Working…" : a.button}
-          </button>
-        </footer>
-      </form>
+      <h2 id="action-title">{a.title}</h2>
+      {result ? (
+        <>
+          <div class="result">{result}</div>
+          <footer>
+            <button type="button" class="main" onClick={close} ref={(e) => e?.focus()}>
+              Close
+            </button>
+          </footer>
+        </>
+      ) : (
+        <form onSubmit={(e) => void submit(e)}>
+          {a.text && (
+            <div class="text">
+              <Sentence text={a.text} />
+            </div>
+          )}
+          {a.fields?.filter((f) => f.when?.(v) ?? true).map((f) => (
+            <Input key={f.name} f={f} value={v[f.name]} set={set(f)} />
+          ))}
+          {a.confirm && (
+            <div class="field">
+              <label for="confirm">
+                Type <strong>{a.confirm}</strong> to confirm
+              </label>
+              <input id="confirm" autocomplete="off" spellcheck={false} value={typed} onInput={(e) => setTyped(e.currentTarget.value)} />
+            </div>
+          )}
+          {lines.length > 0 && (
+            <div class="same">
+              <small>Equivalent command{a.each && requests.length > 1 && ` for the first of ${requests.length}`}</small>
+              {lines.map((line) => (
+                <Command text={line} />
+              ))}
+            </div>
+          )}
+          {busy && share > 0 && <Bar part={share} of={1} warn={false} label={`${Math.round(100 * share)} % done`} />}
+          {errors.map((text) => (
+            <Trouble text={text} />
+          ))}
+          <footer>
+            <button type="button" onClick={close}>
+              Cancel
+            </button>
+            <button type="submit" class={a.danger ? "danger" : "main"} disabled={busy || (a.confirm !== undefined && typed !== a.confirm)}>
+              {busy ? "Working…" : a.button}
+            </button>
+          </footer>
+        </form>
+      )}
     </dialog>
   );
 }
@@ -161,14 +251,20 @@ function Form({ a, close }: { a: ActionOf; close: () => void }) {
 /** A button for who may; others see that it is there, and that it is not for them. */
 export function Action(a: ActionOf) {
   const [open, setOpen] = useState(false);
+  const button = useRef<HTMLButtonElement>(null);
   const me = useContext(Who);
   const why = me?.may[a.may] ? a.disabled : `Your role (${me?.role || "none"}) does not allow this`;
+  const close = () => {
+    setOpen(false);
+    setTimeout(() => button.current?.focus({ preventScroll: true }));
+  };
   return (
     <>
-      <button type="button" class={a.danger ? "danger" : ""} disabled={!!why} title={why} onClick={() => setOpen(true)}>
+      <button type="button" ref={button} class={a.danger ? "danger" : a.primary ? "main" : ""} disabled={!!why} title={why} onClick={() => setOpen(true)}>
+        {a.icon && <a.icon size={16} aria-hidden="true" />}
         {a.button}
       </button>
-      {open && <Form a={a} close={() => setOpen(false)} />}
+      {open && <Form a={a} close={close} />}
     </>
   );
 }

@@ -62,7 +62,7 @@ export async function act<T>(method: string, path: string, body: unknown = {}, q
 /** The command that does the same as a request. */
 export async function commandFor(method: string, path: string, body: unknown): Promise<string> {
   const only = path + (path.includes("?") ? "&" : "?") + "only=command";
-  return (await (await ask(method, only, method === "DELETE" ? undefined : body)).json()).command;
+  return (await (await ask(method, only, method === "POST" ? body : undefined)).json()).command;
 }
 
 // ---- what is known

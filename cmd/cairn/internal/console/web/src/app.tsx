@@ -1,7 +1,12 @@
 // The frame: who is logged in, the tree, the page, and the tasks below.
+import { LogOut, Menu, Moon, Sun, SunMoon } from "lucide-preact";
+import type { ComponentType } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { act, follow, forget, get, refresh, Refused, session } from "./api";
+import { Notices } from "./notices";
+import { Audit } from "./pages/audit";
 import { Backups } from "./pages/backups";
+import { DiskPage, Disks } from "./pages/disks";
 import { Events } from "./pages/events";
 import { Home } from "./pages/home";
 import { Hosts, HostPage } from "./pages/hosts";
@@ -9,29 +14,49 @@ import { Images } from "./pages/images";
 import { Login } from "./pages/login";
 import { Map } from "./pages/map";
 import { Networks } from "./pages/networks";
+import { Nodes } from "./pages/nodes";
+import { Policies, PolicyPage } from "./pages/policies";
+import { Removed } from "./pages/removed";
+import { Repositories } from "./pages/repositories";
+import { Tenants } from "./pages/tenants";
+import { Users } from "./pages/users";
 import { VMs, VMPage } from "./pages/vms";
-import { Removed, Volumes } from "./pages/volumes";
+import { Volumes } from "./pages/volumes";
 import { VolumePage } from "./pages/volume";
 import { go, usePlace } from "./route";
 import { Search } from "./search";
 import { Tasks } from "./tasks";
-import { Tree } from "./tree";
+import { titleOf, Tree } from "./tree";
 import type { Me } from "./types";
 import { Link, Trouble } from "./ui";
 import { Who } from "./who";
 
+/** By the first word of a path: the list, and the page of one object. */
+const pages: Record<string, [ComponentType, ComponentType<{ name: string }>?]> = {
+  volumes: [Volumes, VolumePage],
+  vms: [VMs, VMPage],
+  images: [Images],
+  networks: [Networks],
+  removed: [Removed],
+  policies: [Policies, PolicyPage],
+  backups: [() => <Backups />, Backups],
+  repositories: [Repositories],
+  hosts: [Hosts, HostPage],
+  disks: [Disks, DiskPage],
+  nodes: [Nodes],
+  map: [Map],
+  users: [Users],
+  tenants: [Tenants],
+  events: [Events],
+  audit: [Audit],
+};
+
 function Page({ place }: { place: string[] }) {
   const [kind, name] = place;
   if (!kind) return <Home />;
-  if (kind === "volumes") return name ? <VolumePage key={name} name={name} /> : <Volumes />;
-  if (kind === "removed") return <Removed />;
-  if (kind === "backups") return <Backups />;
-  if (kind === "hosts") return name ? <HostPage key={name} name={name} /> : <Hosts />;
-  if (kind === "vms") return name ? <VMPage key={name} name={name} /> : <VMs />;
-  if (kind === "images") return <Images />;
-  if (kind === "networks") return <Networks />;
-  if (kind === "map") return <Map />;
-  if (kind === "events") return <Events />;
+  const [List, One] = Object.hasOwn(pages, kind) ? pages[kind] : [];
+  if (One && name) return <One key={name} name={name} />;
+  if (List) return <List key={location.search} />;
   return (
     <p>
       Page not found. <Link to="/">Go to the overview</Link>
@@ -94,11 +119,13 @@ export function App() {
     first.current = false;
   }, [place.join("/")]);
   useEffect(() => {
-    document.title = [place[1] ?? place[0], me && clusterName(me)].filter(Boolean).join(" · ");
+    document.title = [place[1] ?? titleOf(place[0]), me && clusterName(me)].filter(Boolean).join(" · ");
   }, [place.join("/"), me]);
 
   if (!asked) return <p class="quiet center">Loading…</p>;
   if (!me) return <Login trouble={trouble} done={(m) => (forget(), setTrouble(""), setMe(m), refresh())} />;
+  const ThemeIcon = { auto: SunMoon, light: Sun, dark: Moon }[theme];
+  const themeName = `Theme: ${theme === "auto" ? "as the system" : theme}`;
   const logout = async () => {
     await act("POST", "/logout");
     forget();
@@ -111,8 +138,8 @@ export function App() {
         Skip to content
       </a>
       <header class="top">
-        <button type="button" class="menu" aria-expanded={menu} aria-controls="tree" onClick={() => setMenu(!menu)}>
-          Menu
+        <button type="button" class="menu plain" aria-label="Menu" aria-expanded={menu} aria-controls="tree" onClick={() => setMenu(!menu)}>
+          <Menu size={20} aria-hidden="true" />
         </button>
         <Link to="/" class="home">
           <img src="/icon.svg" alt="" width="24" height="24" /> <b>{me.tenant || clusterName(me)}</b>
@@ -121,12 +148,12 @@ export function App() {
         <span class="who">
           {me.name || "anonymous"} <small>{me.role}</small>
         </span>
-        <button type="button" onClick={nextTheme} title="Theme: system, light or dark">
-          {{ auto: "Auto", light: "Light", dark: "Dark" }[theme]}
+        <button type="button" class="plain" onClick={nextTheme} title={themeName} aria-label={themeName}>
+          <ThemeIcon size={18} aria-hidden="true" />
         </button>
         {me.name && (
-          <button type="button" onClick={() => void logout()}>
-            Log out
+          <button type="button" class="plain" title="Log out" aria-label="Log out" onClick={() => void logout()}>
+            <LogOut size={18} aria-hidden="true" />
           </button>
         )}
       </header>
@@ -141,6 +168,7 @@ export function App() {
           <Page place={place} />
         </main>
       </div>
+      <Notices />
       <Tasks />
     </Who.Provider>
   );

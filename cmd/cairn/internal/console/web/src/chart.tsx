@@ -1,101 +1,88 @@
 // How fast something was over time. Where nothing was seen, nothing is drawn.
+import { ChartLine, ZoomOut } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { useKnown } from "./api";
-import { bytes, micros, moment } from "./format";
+import { bytes, micros } from "./format";
+import { Empty } from "./page";
+import { Plot, type Line, type Period } from "./plot";
 import type { Rate } from "./types";
 import { Age, Section } from "./ui";
-
-const width = 600;
-const height = 120;
-
-const when = (seconds: number) => moment(new Date(seconds * 1000).toISOString());
-
-interface Line {
-  name: string;
-  of: (r: Rate) => number;
-}
-
-function Chart(p: { title: string; points: Rate[]; from: number; to: number; lines: Line[]; format: (n: number) => string }) {
-  const [at, setAt] = useState<number | null>(null);
-  const most = Math.max(0, ...p.points.flatMap((r) => p.lines.map((l) => l.of(r))));
-  const x = (r: Rate) => ((r.at - p.from) / (p.to - p.from)) * width;
-  const path = (l: Line) =>
-    p.points
-      .map((r, i) => {
-        const gap = i === 0 || r.at - p.points[i - 1].at > 2.5 * r.seconds;
-        return `${gap ? "M" : "L"}${x(r).toFixed(1)} ${(height - 4 - (l.of(r) / (most || 1)) * (height - 12)).toFixed(1)}`;
-      })
-      .join("");
-  const shown = at === null ? p.points[p.points.length - 1] : p.points.reduce((a, b) => (Math.abs(x(b) - at) < Math.abs(x(a) - at) ? b : a), p.points[0]);
-  const point = (e: PointerEvent) => {
-    const box = (e.currentTarget as Element).getBoundingClientRect();
-    setAt(((e.clientX - box.left) / box.width) * width);
-  };
-  return (
-    <figure>
-      <figcaption>
-        <b>{p.title}</b>
-        {shown &&
-          p.lines.map((l, i) => (
-            <span class={`key line-${i}`}>
-              {l.name} {p.format(l.of(shown))}
-            </span>
-          ))}
-      </figcaption>
-      <svg viewBox={`0 0 ${width} ${height}`} preserveAspectRatio="none" role="img" aria-label={`${p.title} over time, peak ${p.format(most)}`} onPointerMove={point} onPointerLeave={() => setAt(null)}>
-        {p.lines.map((l, i) => (
-          <path class={`line-${i}`} d={path(l)} vector-effect="non-scaling-stroke" />
-        ))}
-        {at !== null && shown && <line class="cursor" x1={x(shown)} x2={x(shown)} y1="0" y2={height} vector-effect="non-scaling-stroke" />}
-      </svg>
-      <small class="axis">
-        <span>{when(p.from)}</span>
-        <span>{shown && at !== null ? when(shown.at) : `peak ${p.format(most)}`}</span>
-        <span>{when(p.to)}</span>
-      </small>
-    </figure>
-  );
-}
 
 const spans: [string, number][] = [
   ["1 hour", 3600],
   ["1 day", 86_400],
+  ["1 week", 7 * 86_400],
   ["1 month", 30 * 86_400],
 ];
 
-/** Charts of a volume, or of the whole cluster. */
-export function History({ volume }: { volume?: string }) {
+const [read, write] = ["--line-0", "--line-1"];
+const iops: Line[] = [{ name: "reads", colour: read, of: (r) => r.readsPerSecond }, { name: "writes", colour: write, of: (r) => r.writesPerSecond }];
+const throughput: Line[] = [{ name: "read", colour: read, of: (r) => r.readBytesPerSecond }, { name: "written", colour: write, of: (r) => r.writeBytesPerSecond }];
+const means: Line[] = [{ name: "read, mean", colour: read, of: (r) => r.readUs || null }, { name: "write, mean", colour: write, of: (r) => r.writeUs || null }];
+const percentiles: Line[] = [
+  { name: "read p50", colour: read, of: (r) => r.readP50Us ?? null },
+  { name: "read p99", colour: read, dashed: true, of: (r) => r.readP99Us ?? null },
+  { name: "write p50", colour: write, of: (r) => r.writeP50Us ?? null },
+  { name: "write p99", colour: write, dashed: true, of: (r) => r.writeP99Us ?? null },
+];
+const capacity: Line[] = [
+  { name: "used", colour: "--main", of: (r) => (r.capacityBytes ? (r.usedBytes ?? 0) : null) },
+  { name: "capacity", colour: "--quiet", dashed: true, of: (r) => r.capacityBytes ?? null },
+];
+const stored: Line[] = [{ name: "on all replicas", colour: "--main", of: (r) => r.usedBytes ?? 0 }];
+
+const notes = {
+  host: "The I/O of the volumes that this host serves, and the space of its disks.",
+  store: "The kernel's figures for the whole block device that holds this store.",
+};
+
+/** Charts of a volume, a host or a store, or of the whole cluster. */
+export function History(of: { volume?: string; host?: string; store?: string }) {
   const [seconds, setSeconds] = useState(3600);
-  const k = useKnown<Rate[]>(`/history?seconds=${seconds}${volume ? `&volume=${encodeURIComponent(volume)}` : ""}`);
+  const [zoomed, zoom] = useState<Period | null>(null);
+  const k = useKnown<Rate[]>(`/history?${new URLSearchParams({ seconds: String(seconds), ...of })}`);
   const points = k.data ?? [];
-  const to = k.at / 1000;
-  const choices = spans.slice(0, volume ? 2 : 3);
+  const to = Math.max(k.at / 1000, points.at(-1)?.at ?? 0);
   const each = (n: number) => `${n < 10 ? n.toFixed(1).replace(/\.0$/, "") : Math.round(n).toLocaleString("en")}/s`;
-  const from = Math.max(to - seconds, (points[0]?.at ?? 0) - 60); // a node that has just begun fills the picture too
-  const shared = { points, from, to };
+  const from = Math.max(to - seconds, Math.min(points[0]?.at ?? 0, to - 60)); // a node that has just begun fills the picture too
+  const shared = { points, period: zoomed ?? ([from, to] as Period), zoom };
+  const onlyMeans = of.store || (points.some((r) => r.readUs || r.writeUs) && !points.some((r) => r.readP50Us || r.writeP50Us));
   return (
     <Section
-      title="Performance"
+      title="Performance and space"
       actions={
-        <select aria-label="Time range" value={seconds} onChange={(e) => setSeconds(Number(e.currentTarget.value))}>
-          {choices.map(([name, s]) => (
-            <option value={s}>{name}</option>
-          ))}
-        </select>
+        <>
+          {zoomed && (
+            <button type="button" onClick={() => zoom(null)}>
+              <ZoomOut size={16} aria-hidden="true" /> Reset zoom
+            </button>
+          )}
+          <select aria-label="Time range" value={seconds} onChange={(e) => (setSeconds(Number(e.currentTarget.value)), zoom(null))}>
+            {spans.slice(0, Object.keys(of).length ? 2 : undefined).map(([name, s]) => (
+              <option value={s}>{name}</option>
+            ))}
+          </select>
+        </>
       }
     >
       {points.length === 0 ? (
         k.at ? (
-          <p class="quiet">This node has no data for this time range. It samples attached volumes every 10 seconds.</p>
+          <Empty icon={ChartLine} title="No data for this time range">
+            This node takes a sample every 10 seconds{of.volume && " while the volume is attached"}.
+          </Empty>
         ) : (
           <Age of={k} />
         )
       ) : (
-        <div class="charts">
-          <Chart title="IOPS" {...shared} format={each} lines={[{ name: "reads", of: (r) => r.readsPerSecond }, { name: "writes", of: (r) => r.writesPerSecond }]} />
-          <Chart title="Throughput" {...shared} format={(n) => `${bytes(Math.round(n))}/s`} lines={[{ name: "read", of: (r) => r.readBytesPerSecond }, { name: "written", of: (r) => r.writeBytesPerSecond }]} />
-          <Chart title="Latency" {...shared} format={(n) => (n ? micros(Math.round(n)) : "–")} lines={[{ name: "read", of: (r) => r.readUs }, { name: "write", of: (r) => r.writeUs }]} />
-        </div>
+        <>
+          <div class="charts">
+            <Plot title="IOPS" {...shared} format={each} lines={iops} />
+            <Plot title="Throughput" {...shared} binary format={(n) => `${bytes(Math.round(n))}/s`} lines={throughput} />
+            <Plot title="Latency" {...shared} format={(n) => micros(Math.round(n))} lines={onlyMeans ? means : percentiles} />
+            <Plot title={of.volume ? "Stored data" : of.host || of.store ? "Space" : "Usable space"} {...shared} binary format={(n) => bytes(Math.round(n))} lines={of.volume ? stored : capacity} />
+          </div>
+          <small>{of.host ? notes.host : of.store && notes.store} Drag across a chart to zoom.</small>
+        </>
       )}
     </Section>
   );

@@ -45,3 +45,9 @@ export function outlook(leftBytes: number, perSecond: number, leftMs: number): s
 
 /** How long something took, beside its first estimate. */
 export const hindsight = (tookMs: number, estimatedMs: number) => `took ${span(tookMs)}${estimatedMs > 0 ? ` (estimated ${span(estimatedMs)})` : ""}`;
+
+/** A round interval, such as that of a schedule: "1 hour", "7 days". */
+export function period(seconds: number): string {
+  const [unit, each] = ([["day", 86_400], ["hour", 3600], ["minute", 60]] as const).find(([, s]) => seconds % s === 0) ?? ["second", 1];
+  return count(seconds / each, unit);
+}

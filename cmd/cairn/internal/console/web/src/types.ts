@@ -24,6 +24,26 @@ export interface Attached {
   volume: string;
 }
 
+export interface AuditEntry {
+  ask: string;
+  before: string;
+  client?: string;
+  for?: string;
+  from?: string;
+  key?: string;
+  of?: string;
+  outcome: string;
+  process?: string;
+  repeats?: number;
+  time: string;
+  who: string;
+}
+
+export interface Authentication {
+  keys: KeyPrefix[];
+  mode: string;
+}
+
 export interface BIRD {
   pid: number;
   restarts: number;
@@ -70,6 +90,17 @@ export interface Bucket {
 export interface CDROM {
   name: string;
   volume?: string;
+}
+
+export interface Changes {
+  changedBytes: number;
+  from: string;
+  fromSizeBytes: number;
+  nextOffset?: number;
+  ranges: Range[];
+  to: string;
+  toSizeBytes: number;
+  volume: string;
 }
 
 export interface Chunk {
@@ -145,6 +176,10 @@ export interface DiskProblem {
   why: string;
 }
 
+export interface Done {
+  messages: string[];
+}
+
 export interface Drive {
   checked: string;
   device: string;
@@ -157,12 +192,27 @@ export interface Drive {
   why?: string;
 }
 
+export interface EncryptionKey {
+  fingerprint: string;
+  hosts: string[];
+  name: string;
+  state: string;
+}
+
 export interface Event {
   outcome: string;
   seq: number;
   time: string;
   what: string;
   who: string;
+}
+
+export interface Explained {
+  host: string;
+  reason: string;
+  scores: Score[];
+  steps: PlaceStep[];
+  vm: string;
 }
 
 export interface Failure {
@@ -173,8 +223,10 @@ export interface Failure {
 }
 
 export interface Finding {
+  cause?: string;
   means?: string;
   next?: string;
+  object?: string;
   severity: string;
   since?: string;
   what: string;
@@ -187,6 +239,12 @@ export interface Golden {
   name: string;
   sharedWith?: string[];
   sizeBytes: number;
+}
+
+export interface GrownStore {
+  fromSizeBytes: number;
+  path: string;
+  toSizeBytes: number;
 }
 
 export interface Heat {
@@ -269,8 +327,16 @@ export interface HostPlatform {
 
 export interface HostReport {
   host: string;
-  network: Report;
+  network: Report | null;
   paths: PathState[];
+}
+
+export interface HostRoute {
+  hops: string[];
+  host: string;
+  metric: number;
+  owner: string;
+  to: string;
 }
 
 export interface HotChunk {
@@ -296,6 +362,11 @@ export interface Incident {
 
 export interface JoinToken {
   token: string;
+}
+
+export interface KeyPrefix {
+  keyPrefix: string;
+  name: string;
 }
 
 export interface KeyTrouble {
@@ -326,6 +397,12 @@ export interface Link {
   name: string;
   to: string;
   up: boolean;
+}
+
+export interface Machines {
+  all: number;
+  silent: number;
+  up: number;
 }
 
 export interface Me {
@@ -424,11 +501,24 @@ export interface NIC {
   vlan?: number;
 }
 
+export interface Names {
+  count: number;
+  first: string[];
+}
+
 export interface Network {
   hosts: HostReport[];
   problems: string[];
   reach: reachView[];
   silent: string[];
+}
+
+export interface NetworkEvent {
+  cause: string;
+  node: string;
+  seq: number;
+  time: string;
+  what: string;
 }
 
 export interface OpStats {
@@ -459,6 +549,19 @@ export interface Outcome {
   task?: number;
 }
 
+export interface Overview {
+  ageMs: number;
+  cluster: string;
+  hosts: Machines;
+  meta: Machines;
+  problemCount: number;
+  problems: Problem[];
+  space: ReplicaSpace;
+  trend?: Trend;
+  volumes: Counts;
+  withoutRecentBackup: Names;
+}
+
 export interface PathState {
   alive: boolean;
   connections: number;
@@ -481,6 +584,32 @@ export interface PlaceMove {
   to?: string;
   vm?: string;
   volume?: string;
+}
+
+export interface PlaceStep {
+  chosen: boolean;
+  host: string;
+  impossible?: string;
+  networkBytes: number;
+  onceBytes: number;
+  step: string;
+}
+
+export interface PlacementPolicy {
+  ageMs: number;
+  bytesAtOnce: number;
+  bytesPerSecond: number;
+  coolAbovePercent: number;
+  coolAfterMs: number;
+  delayMs: number;
+  migrationBandwidthBytes: number;
+  movesAtOnce: number;
+  order: string;
+  policy: string;
+  quantumMs: number;
+  rebalance: string;
+  restartMs: number;
+  weights: Record<string, number>;
 }
 
 export interface PointAge {
@@ -545,6 +674,28 @@ export interface PoolVolume {
   tenant?: string;
 }
 
+export interface Problem {
+  cause?: string;
+  degraded: Names;
+  effectCount: number;
+  effects: Finding[];
+  means?: string;
+  next?: string;
+  object?: string;
+  severity: string;
+  since?: string;
+  unavailable: Names;
+  what: string;
+}
+
+export interface ProgramResult {
+  exitStatus: number;
+  signal: number;
+  stderr: string;
+  stdout: string;
+  truncated: boolean;
+}
+
 export interface Progress {
   bytesPerSecond: number;
   doneBytes: number;
@@ -582,6 +733,12 @@ export interface QoS {
   bytesPerSecondMin: number;
   iopsMax: number;
   iopsMin: number;
+}
+
+export interface Range {
+  length: number;
+  offset: number;
+  zero: boolean;
 }
 
 export interface Rate {
@@ -624,6 +781,20 @@ export interface Recovered {
   who: string;
 }
 
+export interface Recovery {
+  chunks: number;
+  copies: RecoveryReplica[];
+  droppedBlocks: number;
+  loss: string;
+  lost: Range[];
+  lostBytes: number;
+  recovered: boolean;
+  token: string;
+  uncertain: Range[];
+  unlikeBlocks: number;
+  volume: string;
+}
+
 export interface RecoveryPoint {
   created: string;
   kind: string;
@@ -631,6 +802,24 @@ export interface RecoveryPoint {
   sequence: number;
   state: string;
   tiers: string[];
+}
+
+export interface RecoveryReplica {
+  behind: boolean;
+  host: string;
+  inSync: boolean;
+  outSince?: string;
+  reached: boolean;
+  store: string;
+}
+
+export interface Replacement {
+  host: string;
+  id: string;
+  model: string;
+  path: string;
+  replaced: StoreDisk;
+  serial: string;
 }
 
 export interface ReplicaSpace {
@@ -670,11 +859,24 @@ export interface Resumed {
   wasPaused: boolean;
 }
 
+export interface Retention {
+  minimumSeconds: number;
+}
+
 export interface Route {
   hops: string[];
   metric: number;
   owner: string;
   to: string;
+}
+
+export interface Score {
+  host: string;
+  obstacle?: string;
+  refused?: string;
+  sum: number;
+  values: Record<string, number>;
+  weights: Record<string, number>;
 }
 
 export interface Scrub {
@@ -775,6 +977,14 @@ export interface StoreDetail {
   volumesLiveBytes: Record<string, number>;
 }
 
+export interface StoreDisk {
+  host: string;
+  id: string;
+  model: string;
+  path: string;
+  serial: string;
+}
+
 export interface Subject {
   backup?: PointAge;
   backupOverdue: boolean;
@@ -831,6 +1041,7 @@ export interface Task {
   id: number;
   log: string[];
   progress?: Progress;
+  result?: unknown;
   state: string;
   tookMs: number;
   what: string;
@@ -876,6 +1087,24 @@ export interface Tenant {
   vms: number;
   volumeQuota: number;
   volumes: number;
+}
+
+export interface Text {
+  text: string;
+}
+
+export interface Token {
+  token: string;
+}
+
+export interface Trend {
+  bytesPerDay: number;
+  fullInSeconds?: number;
+  observedSeconds: number;
+}
+
+export interface Upgraded {
+  stateVersion: number;
 }
 
 export interface User {
@@ -1033,10 +1262,25 @@ export interface VolumeQoS {
   iopsMin?: number;
 }
 
+export interface VolumeRow {
+  allocatedBytes: number;
+  attachedOn?: string;
+  backupDue?: boolean;
+  health: string;
+  healthReason?: string;
+  id: number;
+  lastBackup?: string;
+  name: string;
+  replicas: number;
+  sizeBytes: number;
+  tags?: Record<string, string>;
+  tenant?: string;
+}
+
 export interface VolumeSettings {
   domain: string;
   encryptedWith?: string;
-  qos: VolumeQoS;
+  qos?: VolumeQoS;
   replicas: number;
   tags?: Record<string, string>;
   tenant?: string;
@@ -1055,6 +1299,12 @@ export interface Without {
   attachedThere: boolean;
   copiesLeft: number;
   volume: string;
+}
+
+export interface Witness {
+  goes: boolean;
+  heard: boolean;
+  host: string;
 }
 
 export interface Work {

@@ -74,9 +74,12 @@ export function Command({ text }: { text: string }) {
   );
 }
 
+/** Capitals stand for what the user has to choose, so such a command is of no use as a copy. */
+const isComplete = (text: string) => text.startsWith("cairn ") && !/ [A-Z@]{2,}\b/.test(text);
+
 /** A sentence of the server, whose commands stand between backquotes. */
 export function Sentence({ text }: { text: string }) {
-  return <>{text.split("`").map((part, i) => (i % 2 ? part.startsWith("cairn ") ? <Command text={part} /> : <code>{part}</code> : part))}</>;
+  return <>{text.split("`").map((part, i) => (i % 2 ? isComplete(part) ? <Command text={part} /> : <code>{part}</code> : part))}</>;
 }
 
 export function Bar(p: { part: number; of: number; label: string; warn?: boolean }) {
@@ -90,15 +93,15 @@ export function Bar(p: { part: number; of: number; label: string; warn?: boolean
 
 /** How something is, in a word and a colour. */
 export function State({ is }: { is: string }) {
-  const good = /^(up|ok|healthy|in-sync|attached|running|serving|done|leader|follower)$/;
-  const bad = /down|failed|crashed|unknown|unreachable|unavailable|error|ended/;
-  const kind = good.test(is) ? "good" : bad.test(is) ? "bad" : /degraded|out|joining|drained|maintenance|retired|waiting|paused|closed|starting|pending/.test(is) ? "warning" : "";
+  const good = /^(up|ok|healthy|in-sync|attached|running|serving|done|leader|follower|passed|good|drilled|complete)$/;
+  const bad = /down|fail|bad|damaged|crashed|unknown|unreachable|unavailable|error|ended/;
+  const kind = good.test(is) ? "good" : bad.test(is) ? "bad" : /degraded|out|joining|drained|maintenance|retired|waiting|paused|closed|starting|pending|draining|warning|overdue|incomplete|no room/.test(is) ? "warning" : "";
   return <span class={`tag ${kind}`}>{is}</span>;
 }
 
 export function Table(p: { head: string[]; children: ComponentChildren; label: string }) {
   return (
-    <div class="scroll" tabIndex={0}>
+    <div class="scroll" tabIndex={0} role="region" aria-label={`${p.label}, scrollable`}>
       <table aria-label={p.label}>
         <thead>
           <tr>

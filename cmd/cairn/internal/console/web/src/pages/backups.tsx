@@ -1,18 +1,23 @@
-// The backups in this node's repository, also those of volumes that are gone.
-import { useContext, useState } from "preact/hooks";
+// The backups in a repository, also those of volumes and VMs that are gone.
+import { DatabaseBackup } from "lucide-preact";
+import { useContext } from "preact/hooks";
 import { Action } from "../action";
-import { useKnown } from "../api";
-import { bytes, moment } from "../format";
+import { useKnown, type Known } from "../api";
+import { bytes, count, moment } from "../format";
+import { Empty, Heading, timeOf } from "../page";
 import { go, to } from "../route";
-import type { Backup } from "../types";
-import { Age, Command, Section, Table, usePaged } from "../ui";
+import { DataTable, partOf, type Column } from "../table";
+import type { Backup, Repository, VMBackup } from "../types";
+import { Age, Link, Section, State } from "../ui";
 import { Who } from "../who";
+import { RestoreVM } from "./vm-recovery";
 
-export function Restore({ b, encrypted }: { b: Backup; encrypted?: boolean }) {
+/** Without a repository, the backup is in the one of this node's configuration. */
+export function Restore({ b, encrypted, repository }: { b: Backup; encrypted?: boolean; repository?: string }) {
   const key = b.settings?.encryptedWith;
   return (
     <Action
-      may="restoreVolume"
+      may={repository ? "restoreFromRepository" : "restoreVolume"}
       button="Restore"
       title={`Restore ${b.volume} as of ${moment(b.created)}`}
       text={`The backup is restored to a new volume${b.settings ? " with the original's settings" : ""}. Nothing is overwritten.`}
@@ -21,52 +26,81 @@ export function Restore({ b, encrypted }: { b: Backup; encrypted?: boolean }) {
         { name: "encrypted", label: "Encrypt the volume", kind: "check", value: key || encrypted ? "yes" : "" },
       ]}
       disabled={b.complete ? undefined : `This backup is ${b.damaged ? "damaged" : "incomplete"}`}
-      path={() => "/backups/restore"}
+      path={() => (repository ? to("repositories", repository, "restore") : "/backups/restore")}
       body={(x) => ({ backup: `${b.volume}@${b.id}`, name: x.name, ...(x.encrypted ? { encryptedWith: key ?? "default" } : key && { unencrypted: true }) })}
       done={(_, x) => go(to("volumes", x.name))}
     />
   );
 }
 
-export function Backups() {
-  const where = useContext(Who)?.backups;
-  const [search, setSearch] = useState("");
-  const k = useKnown<Backup[]>(where ? "/backups" : null);
-  const all = k.data?.filter((b) => b.volume.includes(search)).sort((a, b) => b.id.localeCompare(a.id));
-  const [shown, more] = usePaged(all, 100);
-  if (!where)
-    return (
-      <Section title="Backups">
-        <p>
-          This node has no backup repository. Set <code>http_backups</code> in its configuration, or use any repository from the command line: <Command text="cairn backup ls REPO" />
-        </p>
-      </Section>
-    );
+type Any = Backup | VMBackup;
+
+const nameOf = (b: Any) => ("vm" in b ? b.vm : b.volume);
+const stateOf = (b: Any) => (b.complete ? "complete" : b.damaged ? "damaged" : "incomplete");
+
+function Delete({ rows, repository }: { rows: Any[]; repository: string }) {
+  const what = count(rows.length, "backup");
+  const path = (b: Any) => to("repositories", repository, "vm" in b ? "vm-backups" : "backups", `${nameOf(b)}@${b.id}`);
+  return <Action may="removeBackup" button="Delete" danger title={`Delete ${what}`} text="This cannot be undone. The other backups stay complete." confirm={what} each={() => rows.map((b) => ({ label: `${nameOf(b)}@${b.id}`, method: "DELETE", path: path(b) }))} />;
+}
+
+function List({ title, noun, known, repository }: { title: string; noun: string; known: Known<Any[]>; repository?: string }) {
+  const columns: Column<Any>[] = [
+    { title: noun, value: nameOf },
+    { title: "Created", value: (b) => timeOf(b.created), cell: (b) => (b.created && !b.damaged ? moment(b.created) : b.id) },
+    { title: "State", style: "minor", value: stateOf, cell: (b) => <State is={stateOf(b)} /> },
+    { title: "Policy", style: "minor", value: (b) => b.policy ?? "" },
+    { title: "Size", style: "number minor", value: (b) => b.sizeBytes, cell: (b) => bytes(b.sizeBytes) },
+    { title: "Written", style: "number minor", value: (b) => b.writtenBytes, cell: (b) => bytes(b.writtenBytes) },
+    { title: "", cell: (b) => ("vm" in b ? <RestoreVM b={b} repository={repository!} /> : <Restore b={b} repository={repository} />) },
+  ];
   return (
-    <Section title="Backups">
-      <p>
-        Backups are stored in <code>{where}</code>. To create one, open the volume's page.
-      </p>
-      <div class="row">
-        <input type="search" aria-label="Filter by volume" placeholder="Filter by volume…" value={search} onInput={(e) => setSearch(e.currentTarget.value)} />
-        <Age of={k} />
-      </div>
-      {all?.length === 0 ? (
-        <p class="quiet">No backups.</p>
-      ) : (
-        <Table label="Backups, newest first" head={["Volume", "Created", "", "Size", "Written"]}>
-          {shown.map((b) => (
-            <tr key={`${b.volume} ${b.id} ${b.complete}`}>
-              <td>{b.volume}</td>
-              <td>{b.damaged ? b.id : moment(b.created)}</td>
-              <td>{b.complete ? <Restore b={b} /> : b.damaged ? "damaged" : "interrupted or in progress"}</td>
-              <td>{bytes(b.sizeBytes)}</td>
-              <td>{bytes(b.writtenBytes)}</td>
-            </tr>
-          ))}
-        </Table>
-      )}
-      {more}
+    <Section title={title}>
+      <DataTable
+        label={title}
+        unsorted
+        known={partOf(known, (all) => [...all].sort((a, b) => b.id.localeCompare(a.id)))}
+        columns={columns}
+        id={(b) => `${nameOf(b)} ${b.id} ${b.complete}`}
+        bulk={repository ? (rows) => <Delete rows={rows} repository={repository} /> : undefined}
+        empty={<Empty icon={DatabaseBackup} title="No backups yet">Back up a {noun === "VM" ? noun : "volume"} from its page, or create a <Link to="/policies">policy</Link>.</Empty>}
+      />
     </Section>
+  );
+}
+
+/** Stands for the repository of this node's configuration, and is not a valid name. */
+const ofNode = "(node)";
+
+export function Backups({ name }: { name?: string }) {
+  const where = useContext(Who)?.backups;
+  const registered = useKnown<Repository[]>("/repositories");
+  const all = [...(registered.data ?? []).map((r) => [r.name, r.name]), ...(where ? [[ofNode, `${where} (this node)`]] : [])];
+  const chosen = name ?? (registered.data && all[0]?.[0]);
+  const repository = chosen === ofNode ? undefined : chosen;
+  const volumes = useKnown<Backup[]>(repository ? to("repositories", repository, "backups") : chosen ? "/backups" : null);
+  const vms = useKnown<VMBackup[]>(repository ? to("repositories", repository, "vm-backups") : null);
+  return (
+    <>
+      <Heading title="Backups" text="A restore creates a new volume or VM, and overwrites nothing.">
+        {all.length > 0 && (
+          <select aria-label="Repository" value={chosen} onChange={(e) => go(to("backups", e.currentTarget.value))}>
+            {all.map(([value, text]) => (
+              <option value={value}>{text}</option>
+            ))}
+          </select>
+        )}
+      </Heading>
+      {!registered.data && <Age of={registered} />}
+      {registered.data && !chosen && (
+        <section>
+          <Empty icon={DatabaseBackup} title="There is nowhere to back up to">
+            Add a <Link to="/repositories">repository</Link> first.
+          </Empty>
+        </section>
+      )}
+      {repository && <List title="Backups of VMs" noun="VM" known={vms} repository={repository} />}
+      {chosen && <List title="Backups of volumes" noun="Volume" known={volumes} repository={repository} />}
+    </>
   );
 }

@@ -1,8 +1,10 @@
 import { useContext, useState } from "preact/hooks";
 import { useKnown } from "../api";
 import { moment, span } from "../format";
+import { Heading } from "../page";
+import { DataTable, partOf, type Column } from "../table";
 import type { Event, Incident } from "../types";
-import { Age, HostLink, Section, State, Table } from "../ui";
+import { Section, State } from "../ui";
 import { Who } from "../who";
 
 /** A host's absence as a line: the cause, and what came of it. */
@@ -11,7 +13,7 @@ export function IncidentItem({ i, open }: { i: Incident; open?: boolean }) {
   return (
     <details class="incident" open={open}>
       <summary>
-        <State is={i.ended ? "resolved" : "down"} /> <HostLink name={i.host} /> {i.ended ? `was down for ${span(i.tookMs)}` : `has been down since ${moment(i.began)}`} <small>{moment(i.began)}</small>
+        <State is={i.ended ? "resolved" : "down"} /> <b>{i.host}</b> {i.ended ? `was down for ${span(i.tookMs)}` : `has been down since ${moment(i.began)}`} <small>{moment(i.began)}</small>
       </summary>
       <ol class="snapshots">
         {i.events.map((e, n) => {
@@ -42,35 +44,30 @@ function Incidents() {
   );
 }
 
+const columns: Column<Event>[] = [
+  { title: "Time", value: (e) => e.seq, cell: (e) => <time dateTime={e.time}>{moment(e.time)}</time> },
+  { title: "Event", style: "wide", value: (e) => e.what },
+  { title: "User", style: "minor", value: (e) => e.who },
+  { title: "Outcome", value: (e) => e.outcome, cell: (e) => (e.outcome === "done" ? e.outcome : <div class="wide bad">{e.outcome}</div>) },
+];
+
 export function Events() {
   const me = useContext(Who);
-  const [search, setSearch] = useState("");
-  const [last, setLast] = useState(200);
+  const [last, setLast] = useState(1000);
   const k = useKnown<Event[]>(`/events?last=${last}`);
-  const all = [...(k.data ?? [])].reverse().filter((e) => `${e.what} ${e.who} ${e.outcome}`.toLowerCase().includes(search.toLowerCase()));
   return (
     <>
-      {me?.may.incidents && <Incidents />}
-      <Section title="Events" actions={<input type="search" aria-label="Filter events" placeholder="Filter events…" value={search} onInput={(e) => setSearch(e.currentTarget.value)} />}>
-        <Age of={k} />
-        <Table label="Events, newest first" head={["Time", "Event", "User", "Outcome"]}>
-          {all.map((e) => (
-            <tr key={e.seq}>
-              <td>
-                <time dateTime={e.time}>{moment(e.time)}</time>
-              </td>
-              <td class="wide">{e.what}</td>
-              <td>{e.who}</td>
-              <td class={e.outcome === "done" ? "" : "wide bad"}>{e.outcome}</td>
-            </tr>
-          ))}
-        </Table>
+      <Heading title="Events">
         {(k.data?.length ?? 0) === last && (
           <button type="button" onClick={() => setLast(last * 5)}>
-            Show older events
+            Load older events
           </button>
         )}
-      </Section>
+      </Heading>
+      {me?.may.incidents && <Incidents />}
+      <section>
+        <DataTable label="Events" unsorted known={partOf(k, (all) => [...all].reverse())} columns={columns} id={(e) => String(e.seq)} views={[{ id: "failed", title: "Failed", has: (e) => e.outcome !== "done" }]} empty={<p class="quiet">No events yet.</p>} />
+      </section>
     </>
   );
 }

@@ -1,11 +1,16 @@
+import { Plus, Server, Wrench } from "lucide-preact";
 import { useState } from "preact/hooks";
-import { Action } from "../action";
+import { Action, type ActionOf } from "../action";
 import { useKnown } from "../api";
+import { History } from "../chart";
 import { bytes, count, span } from "../format";
+import { Empty, Heading, Labels, Usage, userTags } from "../page";
 import { Rebuilds } from "../rebuilds";
 import { go, to } from "../route";
-import type { Host, HostDetail, JoinToken, Store, Without } from "../types";
-import { Age, Bar, Command, Facts, HostLink, Section, State, Table, usePaged, VMLink, VolumeLink } from "../ui";
+import { DataTable, partOf, type Column } from "../table";
+import type { Host, HostDetail, JoinToken, Without } from "../types";
+import { Age, Command, Facts, HostLink, Section, State, Table, usePaged, VMLink, VolumeLink } from "../ui";
+import { AddDisk, DiskTable } from "./disks";
 
 export function howIs(h: Host): string {
   const away = h.maintenanceUntil ? "maintenance" : h.drained ? "drained" : "";
@@ -16,85 +21,66 @@ export function howIs(h: Host): string {
 /** What is to be done on a new machine, with the token that lets it in. */
 function NewHost({ token }: { token: string }) {
   return (
-    <Section title="On the new machine">
+    <>
       <ol class="steps">
-        <li>Install the same package as on the other hosts.</li>
+        <li>Install the same package on the new machine as on the other hosts.</li>
         <li>
           Run this command as root within 24 hours. It writes the configuration and starts the host: <Command text={`cairn host join ${token}`} />
         </li>
         <li>
-          If the command asks for it, copy the cluster's encryption key from another host: <Command text="scp -p root@HOST:/etc/cairn/volume.key /etc/cairn/volume.key" />
+          If the command asks for it, copy the cluster's encryption key from another host: <code>scp -p root@HOST:/etc/cairn/volume.key /etc/cairn/volume.key</code>
         </li>
       </ol>
-      <p>The host appears in the list below once it has joined.</p>
-    </Section>
-  );
-}
-
-export function Hosts() {
-  const [token, setToken] = useState("");
-  const k = useKnown<Host[]>("/hosts");
-  const [shown, more] = usePaged(k.data, 100);
-  return (
-    <>
-    {token && <NewHost token={token} />}
-    <Section title="Hosts" actions={<Action may="hostToken" button="Add a host" title="Add a host" text="Create a single-use token with which a new machine can join the cluster." path={() => "/hosts/token"} done={(out) => setToken((out as JoinToken).token)} />}>
-      <Age of={k} />
-      <Table label="Hosts" head={["Host", "State", "Stores", "Used", "VM capacity"]}>
-        {shown.map((h) => {
-          const used = h.stores.reduce((n, s) => n + s.usedBytes, 0);
-          const capacity = h.stores.reduce((n, s) => n + s.capacityBytes, 0);
-          return (
-            <tr key={h.name}>
-              <td>
-                <HostLink name={h.name} />
-              </td>
-              <td>
-                <State is={howIs(h)} />
-              </td>
-              <td>{h.stores.length}</td>
-              <td>
-                <Bar part={used} of={capacity} label={`${bytes(used)} of ${bytes(capacity)} used`} /> {bytes(used)} of {bytes(capacity)}
-              </td>
-              <td>
-                {h.cpus} CPUs, {bytes(h.memoryBytes)}
-              </td>
-            </tr>
-          );
-        })}
-      </Table>
-      {more}
-    </Section>
+      <p>The host appears in the list once it has joined.</p>
     </>
   );
 }
 
-/** Which disk a store is on. */
-function diskOf(s: Store): string {
-  return [s.path || "path unknown", s.model, `serial ${s.serial || "unknown"}`].filter(Boolean).join(", ");
-}
+const usedOf = (h: Host) => h.stores.reduce((n, s) => n + s.usedBytes, 0);
+const capacityOf = (h: Host) => h.stores.reduce((n, s) => n + s.capacityBytes, 0);
 
-/** The steps from a store to a new disk in its place. */
-function Replacing({ h, s }: { h: Host; s: Store }) {
-  const id = s.id.slice(0, 8);
-  const next = h.stores.find((x) => x.id === s.replacedBy);
+const columns: Column<Host>[] = [
+  { title: "Name", value: (h) => h.name, cell: (h) => <HostLink name={h.name} /> },
+  { title: "State", value: howIs, cell: (h) => <State is={howIs(h)} /> },
+  { title: "Disks", style: "number minor", value: (h) => h.stores.length },
+  { title: "Used", value: (h) => usedOf(h) / (capacityOf(h) || 1), cell: (h) => <Usage used={usedOf(h)} of={capacityOf(h)} /> },
+  { title: "CPUs", style: "number minor", value: (h) => h.cpus },
+  { title: "Memory", style: "number minor", value: (h) => h.memoryBytes, cell: (h) => bytes(h.memoryBytes) },
+  { title: "Labels", style: "minor", value: (h) => userTags(h.labels).join(" "), cell: (h) => <Labels of={userTags(h.labels)} /> },
+  { title: "Address", style: "minor", value: (h) => h.controlAddr },
+];
+
+const maintenance = (names: string[]): ActionOf => ({
+  may: "awayHost",
+  icon: Wrench,
+  button: "Maintenance",
+  title: `Put ${names.length === 1 ? names[0] : count(names.length, "host")} into maintenance`,
+  text: "Use this for an upgrade or a reboot. VMs migrate to other hosts, and the host's replicas are not rebuilt elsewhere during maintenance.",
+  fields: [
+    { name: "for", label: "Duration", value: "30m", hint: "For example, 30m or 2h" },
+    { name: "keep", label: "Keep VMs on this host and restart them here", kind: "check" },
+  ],
+  each: (v) => names.map((name) => ({ label: name, path: to("hosts", name, "maintenance"), body: { for: v.for, keepVMs: !!v.keep } })),
+});
+
+export function Hosts() {
+  const resume = (rows: Host[]) => <Action may="resumeHost" button="Resume" title={`Resume ${count(rows.length, "host")}`} text="They receive new data and VMs again." each={() => rows.map((h) => ({ label: h.name, path: to("hosts", h.name, "resume") }))} />;
   return (
     <>
-      <h3>Replace the disk of store {id}</h3>
-      <ol class="steps">
-        <li>{next ? `The new disk is ${diskOf(next)}.` : `Install an empty disk in ${h.name}. Leave the old one in place if it still works.`}</li>
-        <li>
-          This command moves the replicas to the new disk while the host runs: <Command text={`cairn store replace ${id} ${next?.path ?? "PATH"}`} />
-        </li>
-        <li>When it says "safe to remove", take out the old disk: {diskOf(s)}.</li>
-      </ol>
-      {s.retired && !next && (
-        <p>
-          Without a new disk, a replica can move only to another store of this host, or to a host that has none yet. If there is no such place, it stays, and the overview names its volume.{" "}
-          {s.state === "ok" && `${bytes(s.liveBytes)} are left.`}
-        </p>
-      )}
-      {s.retired && <Action may="removeStore" button="Remove the old store" danger title={`Remove store ${id}`} text={`The store must hold no replicas. Its host stops using ${diskOf(s)}.`} confirm={id} method="DELETE" path={() => to("stores", s.id)} />}
+      <Heading title="Hosts">
+        <Action may="hostToken" primary icon={Plus} button="Add a host" title="Add a host" text="Create a single-use token with which a new machine can join the cluster." path={() => "/hosts/token"} result={(out) => <NewHost token={(out as JoinToken).token} />} />
+      </Heading>
+      <section>
+        <DataTable
+          label="Hosts"
+          known={useKnown<Host[]>("/hosts")}
+          columns={columns}
+          id={(h) => h.name}
+          views={[{ id: "trouble", title: "Not in service", has: (h) => howIs(h) !== "up" }]}
+          bulk={(rows) => [<Action {...maintenance(rows.map((h) => h.name))} />, resume(rows)]}
+          empty={<Empty icon={Server} title="No hosts yet">A host stores data, serves volumes and runs VMs.</Empty>}
+        />
+      </section>
     </>
   );
 }
@@ -111,60 +97,6 @@ function Leaving({ h }: { h: HostDetail }) {
         </li>
         <li>Remove the host with the Remove button above.</li>
       </ol>
-    </Section>
-  );
-}
-
-function Stores({ h }: { h: HostDetail }) {
-  const [replacing, setReplacing] = useState("");
-  return (
-    <Section title="Stores">
-      <Table label="Stores" head={["Store", "Disk", "State", "Used", "Class", ""]}>
-        {h.stores.map((s) => (
-          <tr key={s.id}>
-            <td>{s.id.slice(0, 8)}</td>
-            <td style={{ overflowWrap: "anywhere", whiteSpace: "normal" }}>
-              {diskOf(s)}
-              {s.drives
-                ?.filter((d) => d.state === "warning" || d.state === "failing")
-                .map((d) => (
-                  <div key={d.device} class="bad">
-                    {d.device}: {d.why}
-                  </div>
-                ))}
-            </td>
-            <td>
-              <State is={s.retired ? `${s.state}, retired` : s.state} />
-            </td>
-            <td>
-              <Bar part={s.usedBytes} of={s.capacityBytes} label={`${bytes(s.usedBytes)} of ${bytes(s.capacityBytes)} used`} /> {bytes(s.usedBytes)} of {bytes(s.capacityBytes)}
-            </td>
-            <td>{s.class}</td>
-            <td>
-              {!s.retired && (
-                <button type="button" onClick={() => setReplacing(s.id)}>
-                  Replace the disk
-                </button>
-              )}{" "}
-              <Action
-                may="retireStore"
-                button={s.retired ? "Resume" : "Drain"}
-                title={s.retired ? `Resume store ${s.id.slice(0, 8)}` : `Drain store ${s.id.slice(0, 8)}`}
-                text={s.retired ? "The store receives new data again." : `The replicas on ${diskOf(s)} move to other stores while volumes stay online. Those that fit nowhere else stay until you add a disk.`}
-                path={() => to("stores", s.id, "retire")}
-                body={() => (s.retired ? { undo: true } : {})}
-              />
-            </td>
-          </tr>
-        ))}
-      </Table>
-      {h.stores
-        .filter((s) => s.retired || s.id === replacing)
-        .map((s) => (
-          <Replacing key={s.id} h={h} s={s} />
-        ))}
-      <h3>Add a disk</h3>
-      <Command text={`cairn store add PATH --host ${h.name}`} />
     </Section>
   );
 }
@@ -222,44 +154,35 @@ export function HostPage({ name }: { name: string }) {
   const away = h.drained || !!h.maintenanceUntil;
   return (
     <>
-      <div class="title">
-        <h1>{h.name}</h1>
-        <State is={howIs(h)} />
-        <Age of={k} />
-      </div>
-      <div class="actions">
+      <Heading title={h.name} parent={["/hosts", "Hosts"]} badges={[<State is={howIs(h)} />, <Age of={k} />]}>
         {away ? (
           <Action may="resumeHost" button="Resume" title={`Resume ${name}`} text="The host receives new data and VMs again." path={() => at("resume")} />
         ) : (
           <>
-            <Action
-              may="awayHost"
-              button="Maintenance"
-              title={`Put ${name} into maintenance`}
-              text="Use this for an upgrade or a reboot. VMs migrate to other hosts, and the host's replicas are not rebuilt elsewhere during maintenance."
-              fields={[
-                { name: "for", label: "Duration", value: "30m", hint: "For example, 30m or 2h" },
-                { name: "keep", label: "Keep VMs on this host and restart them here", kind: "check" },
-              ]}
-              path={() => at("maintenance")}
-              body={(v) => ({ for: v.for, keepVMs: !!v.keep })}
-            />
+            <Action {...maintenance([name])} />
             <Action may="drainHost" button="Drain" title={`Drain ${name}`} text="Use this before you remove the host. All VMs and replicas move to other hosts, which can take hours." path={() => at("drain")} confirm={name} danger />
           </>
         )}
         <Action may="removeHost" button="Remove" danger title={`Remove ${name}`} text="The host is removed from the cluster. It must be drained first." confirm={name} method="DELETE" path={() => at()} done={() => go("/hosts")} />
-      </div>
+      </Heading>
+      <section>
       <Facts
         of={[
           ["Addresses", `data ${h.dataAddr}, control ${h.controlAddr}`],
           ["VM capacity", `${h.cpus} CPUs, ${bytes(h.memoryBytes)}`],
+          ["QEMU", h.platform.problem || [h.platform.qemuVersion, h.platform.accelerator].filter(Boolean).join(", ") || "unknown"],
+          ["Version", h.program || "unknown"],
         ]}
       />
+      </section>
       {h.drained && <Leaving h={h} />}
-      <Stores h={h} />
+      <Section title="Disks" actions={<AddDisk hosts={h.up ? [name] : []} />}>
+        <DiskTable ofHost known={partOf(k, (x) => x.stores)} />
+      </Section>
+      <History host={name} />
       <Rebuilds host={name} />
       <Section title="Impact if this host fails" actions={!asked && <button type="button" onClick={() => setAsked(true)}>Analyze</button>}>
-        {asked && <Loss name={name} />}
+        {asked ? <Loss name={name} /> : <p class="quiet">See how many replicas each volume would have left.</p>}
       </Section>
       <Section title="On this host">
         <Facts

@@ -1,67 +1,91 @@
 // The base images from which VMs are created.
+import { Disc3, Link as LinkIcon, Upload } from "lucide-preact";
 import type { JSX } from "preact";
-import { Action } from "../action";
+import { Action, listOf, type Field } from "../action";
 import { useKnown } from "../api";
-import { bytes, moment } from "../format";
+import { bytes } from "../format";
+import { Ago, Empty, Heading, timeOf, useNamePrefix } from "../page";
 import { to } from "../route";
+import { DataTable, type Column } from "../table";
 import type { Golden } from "../types";
-import { Age, Section, Table, usePaged } from "../ui";
 import { CreateVM } from "./vm-create";
 
-function Import(): JSX.Element {
+const checksum: Field = { name: "sha256", label: "SHA-256 checksum", optional: true, hint: "The import fails if the file has another checksum." };
+
+function Add({ existing }: { existing: Golden[] }): JSX.Element {
+  const name: Field = { name: "name", label: "Name", value: useNamePrefix(), invalid: (n) => (existing.some((i) => i.name === n) ? "An image of this name exists." : "") };
   return (
-    <Action
-      may="importImage"
-      button="Import an image"
-      title="Import an image"
-      text="A host downloads the file. To import a file from your machine, run `cairn image import NAME FILE`."
-      fields={[
-        { name: "name", label: "Name" },
-        { name: "url", label: "URL", hint: "An HTTP or HTTPS address of a disk image, such as a qcow2 cloud image." },
-        { name: "sha256", label: "SHA-256 checksum", optional: true, hint: "The import fails if the file has another checksum." },
-      ]}
-      path={() => "/images"}
-      body={(v) => ({ name: v.name, url: v.url, sha256: v.sha256 })}
-    />
+    <>
+      <Action
+        may="importImage"
+        icon={LinkIcon}
+        button="Import from a URL"
+        title="Import an image"
+        text="A host downloads the file."
+        fields={[name, { name: "url", label: "URL", hint: "An HTTP or HTTPS address of a disk image, such as a qcow2 cloud image." }, checksum]}
+        path={() => "/images"}
+        body={(v) => ({ name: v.name, url: v.url, sha256: v.sha256 })}
+      />
+      <Action
+        may="uploadImage"
+        primary
+        icon={Upload}
+        button="Upload an image"
+        title="Upload an image"
+        text="Keep this dialog open until the upload has ended."
+        fields={[name, { name: "file", label: "File", kind: "file", hint: "A raw disk image or an ISO installer. Administrators can also upload qcow2 and other formats." }, checksum]}
+        method="PUT"
+        path={(v) => `${to("images", v.name || "NAME")}?${new URLSearchParams({ file: v.file, sha256: v.sha256 })}`}
+      />
+    </>
   );
 }
 
+const sharedWith = (i: Golden): string => (i.sharedWith?.includes("*") ? "all tenants" : (i.sharedWith?.join(", ") ?? ""));
+
+function Buttons({ i }: { i: Golden }): JSX.Element {
+  const at = (...more: string[]): string => to("images", i.name, ...more);
+  return (
+    <>
+      <CreateVM image={i} />
+      {i.sharedWith?.length ? (
+        <Action may="unshareImage" button="Unshare" title={`Stop sharing ${i.name}`} text="The tenants' clones keep working." method="DELETE" path={() => at("share")} />
+      ) : (
+        <Action
+          may="shareImage"
+          button="Share"
+          title={`Share ${i.name} with tenants`}
+          text="They can create VMs from it, and so read all its data."
+          fields={[{ name: "tenants", label: "Tenants", optional: true, hint: "Leave this empty for all, including future ones." }]}
+          path={() => at("share")}
+          body={(v) => (listOf(v.tenants).length ? { tenants: listOf(v.tenants) } : {})}
+        />
+      )}
+      <Action may="removeImage" button="Remove" danger title={`Remove the image ${i.name}`} text="You can undelete it for a day." disabled={i.clones.length ? "Its clones still read from it" : undefined} method="DELETE" path={() => at()} />
+    </>
+  );
+}
+
+const columns: Column<Golden>[] = [
+  { title: "Name", value: (i) => i.name },
+  { title: "Size", style: "number", value: (i) => i.sizeBytes, cell: (i) => bytes(i.sizeBytes) },
+  { title: "Source", style: "minor", value: (i) => i.from },
+  { title: "Imported", style: "minor", value: (i) => timeOf(i.created), cell: (i) => <Ago time={i.created} /> },
+  { title: "Clones", style: "number minor", value: (i) => i.clones.length },
+  { title: "Shared with", style: "minor", value: sharedWith },
+  { title: "", cell: (i) => <Buttons i={i} /> },
+];
+
 export function Images(): JSX.Element {
   const k = useKnown<Golden[]>("/images");
-  const [shown, more] = usePaged(k.data, 100);
   return (
-    <Section title="Images" actions={<Import />}>
-      <Age of={k} />
-      {k.data?.length === 0 ? (
-        <p class="quiet">No images yet. Import a cloud image to create VMs from it.</p>
-      ) : (
-        <Table label="Images" head={["Name", "Size", "Imported", "Clones", ""]}>
-          {shown.map((i) => (
-            <tr key={i.name}>
-              <td>{i.name}</td>
-              <td>{bytes(i.sizeBytes)}</td>
-              <td>{moment(i.created)}</td>
-              <td>{i.clones.length}</td>
-              <td>
-                <div class="actions">
-                  <CreateVM image={i.name} />
-                  <Action
-                    may="removeImage"
-                    button="Remove"
-                    danger
-                    title={`Remove the image ${i.name}`}
-                    text="You can undelete it for a day."
-                    disabled={i.clones.length ? "Its clones still read from it" : undefined}
-                    method="DELETE"
-                    path={() => to("images", i.name)}
-                  />
-                </div>
-              </td>
-            </tr>
-          ))}
-        </Table>
-      )}
-      {more}
-    </Section>
+    <>
+      <Heading title="Images" text="VMs get clones of an image, so no data is copied.">
+        <Add existing={k.data ?? []} />
+      </Heading>
+      <section>
+        <DataTable label="Images" known={k} columns={columns} id={(i) => i.name} empty={<Empty icon={Disc3} title="No images yet">Upload a cloud image or an installer, or import one from a URL.</Empty>} />
+      </section>
+    </>
   );
 }

@@ -1,12 +1,14 @@
 // The cluster as a map: hosts, the links between them, hot chunks, what moves, and what a loss would mean.
 import { useState } from "preact/hooks";
+import { Action } from "../action";
 import { useKnown } from "../api";
 import { HotChunks } from "../chunks";
 import { bytes, count, micros } from "../format";
+import { Heading } from "../page";
 import { Rebuilds } from "../rebuilds";
 import { to } from "../route";
 import type { Host, Network, PlaceMove } from "../types";
-import { Age, Bar, Command, HostLink, Link, Section, Sentence, State, Table, VMLink, VolumeLink } from "../ui";
+import { Age, Bar, HostLink, Link, Section, Sentence, State, Table, VMLink, VolumeLink } from "../ui";
 import { howIs, Loss } from "./hosts";
 
 function Tile({ h }: { h: Host }) {
@@ -84,7 +86,7 @@ function WhatIf({ hosts }: { hosts: Host[] }) {
         </select>
       }
     >
-      {name && <Loss key={name} name={name} />}
+      {name ? <Loss key={name} name={name} /> : <p class="quiet">Select a host to see how many replicas each volume would have left.</p>}
     </Section>
   );
 }
@@ -113,9 +115,7 @@ function Moves() {
               </tr>
             ))}
           </Table>
-          <p>
-            To apply these moves: <Command text="cairn place rebalance" />
-          </p>
+          <Action may="rebalance" button="Rebalance" title="Rebalance the cluster" text="The moves start now. A VM moves by shutting down and starting on its new host." path={() => "/moves"} />
         </>
       )}
     </Section>
@@ -130,6 +130,7 @@ export function Map() {
   const spines = [...new Set((n?.reach ?? []).map((r) => r.path).filter((p) => p !== "stable"))].sort();
   return (
     <>
+      <Heading title="Map" text="Where the data is, how the hosts are connected, and what a failure would mean." />
       <Section title="Host usage" actions={<Age of={hosts} />}>
         <div class="tiles">
           {hosts.data?.map((h) => (

@@ -1,10 +1,12 @@
 // The networks to which VMs' NICs connect.
+import { Network, Plus } from "lucide-preact";
 import type { JSX } from "preact";
 import { Action, listOf, type Field, type Values } from "../action";
 import { useKnown } from "../api";
+import { Empty, Heading } from "../page";
 import { to } from "../route";
+import { DataTable, type Column } from "../table";
 import type { VMNetwork } from "../types";
-import { Age, Section, Table } from "../ui";
 
 const listField = (name: string, label: string, values: string[] | undefined, hint?: string): Field => ({ name, label, value: values?.join(", "), optional: true, hint });
 
@@ -31,6 +33,8 @@ function Create({ existing }: { existing: VMNetwork[] }): JSX.Element {
   return (
     <Action
       may="setNetwork"
+      primary
+      icon={Plus}
       button="Create a network"
       title="Create a VM network"
       fields={[{ name: "name", label: "Name", invalid: taken }, ...fieldsFor()]}
@@ -40,32 +44,33 @@ function Create({ existing }: { existing: VMNetwork[] }): JSX.Element {
   );
 }
 
+const columns: Column<VMNetwork>[] = [
+  { title: "Name", value: (n) => n.name },
+  { title: "Bridge", value: (n) => n.bridge },
+  { title: "VLAN", style: "minor", value: (n) => n.vlan, cell: (n) => n.vlan || "–" },
+  { title: "Subnets", style: "minor", value: (n) => n.subnets.join(", ") },
+  { title: "Tenants", style: "minor", value: (n) => n.tenants?.join(", ") ?? "" },
+  {
+    title: "",
+    cell: (n) => (
+      <>
+        <Action may="setNetwork" button="Edit" title={`Edit the network ${n.name}`} text="The settings apply to new NICs." fields={fieldsFor(n)} path={() => to("networks", n.name)} body={(v) => requestFor(v, n)} />
+        <Action may="removeNetwork" button="Remove" danger title={`Remove the network ${n.name}`} text="This is refused while a VM uses it." method="DELETE" path={() => to("networks", n.name)} />
+      </>
+    ),
+  },
+];
+
 export function Networks(): JSX.Element {
   const k = useKnown<VMNetwork[]>("/networks");
   return (
-    <Section title="VM networks" actions={<Create existing={k.data ?? []} />}>
-      <Age of={k} />
-      {k.data?.length === 0 ? (
-        <p class="quiet">No VM networks yet. A network names a bridge of the hosts, and can assign addresses to guests.</p>
-      ) : (
-        <Table label="VM networks" head={["Name", "Bridge", "VLAN", "Subnets", "Tenants", ""]}>
-          {k.data?.map((n) => (
-            <tr key={n.name}>
-              <td>{n.name}</td>
-              <td>{n.bridge}</td>
-              <td>{n.vlan || "–"}</td>
-              <td>{n.subnets.join(", ") || "–"}</td>
-              <td>{n.tenants?.join(", ") || "–"}</td>
-              <td>
-                <div class="actions">
-                  <Action may="setNetwork" button="Edit" title={`Edit the network ${n.name}`} text="The settings apply to new NICs." fields={fieldsFor(n)} path={() => to("networks", n.name)} body={(v) => requestFor(v, n)} />
-                  <Action may="removeNetwork" button="Remove" danger title={`Remove the network ${n.name}`} text="This is refused while a VM uses it." method="DELETE" path={() => to("networks", n.name)} />
-                </div>
-              </td>
-            </tr>
-          ))}
-        </Table>
-      )}
-    </Section>
+    <>
+      <Heading title="VM networks" text="A network names a bridge of the hosts, and can assign addresses to guests.">
+        <Create existing={k.data ?? []} />
+      </Heading>
+      <section>
+        <DataTable label="VM networks" known={k} columns={columns} id={(n) => n.name} empty={<Empty icon={Network} title="No VM networks yet">Create one, so that VMs can be given a NIC.</Empty>} />
+      </section>
+    </>
   );
 }

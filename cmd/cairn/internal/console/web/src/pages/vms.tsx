@@ -1,49 +1,96 @@
+import { ArrowRightLeft, Monitor, Pause, Play, Power, RotateCw, Trash2 } from "lucide-preact";
 import { useContext, useState } from "preact/hooks";
 import { Action } from "../action";
 import { useKnown } from "../api";
-import { bytes } from "../format";
+import { choice, choicesOf } from "../fields";
+import { bytes, count } from "../format";
+import { Empty, Heading } from "../page";
 import { go, to } from "../route";
 import { Screen } from "../screen";
+import { DataTable, type Column } from "../table";
 import { Terminal } from "../terminal";
-import type { VM } from "../types";
-import { Age, Command, Facts, HostLink, Section, Sentence, State, Table, usePaged, VMLink, VolumeLink } from "../ui";
+import type { Host, Text, VM } from "../types";
+import { Age, Bar, Command, Facts, HostLink, Link, Section, Sentence, State, VMLink, VolumeLink } from "../ui";
 import { Who } from "../who";
 import { CreateVM, useFreeVolumes } from "./vm-create";
 import { NICs } from "./vm-nics";
+import { CloneVM, Recovery } from "./vm-recovery";
+import { Drives, EditVM } from "./vm-settings";
+
+const addressesOf = (v: VM) => [...new Set([...(v.addresses ?? []), ...(v.nics ?? []).flatMap((n) => n.addresses.map((a) => a.split("/")[0]))])];
+
+const columns: Column<VM>[] = [
+  { title: "Name", value: (v) => v.name, cell: (v) => <VMLink name={v.name} /> },
+  { title: "State", value: (v) => v.state, cell: (v) => <State is={v.state.split(":")[0]} /> },
+  { title: "Host", value: (v) => v.host ?? "", cell: (v) => (v.host ? <HostLink name={v.host} /> : "–") },
+  { title: "vCPUs", style: "number minor", value: (v) => v.cpus },
+  { title: "Memory", style: "number minor", value: (v) => v.memoryBytes, cell: (v) => bytes(v.memoryBytes) },
+  { title: "Addresses", style: "minor", value: (v) => addressesOf(v).slice(0, 2).join(", ") },
+  { title: "Tenant", style: "minor", value: (v) => v.tenant ?? "" },
+  { title: "Disks", style: "minor", value: (v) => v.disks.join(" "), cell: (v) => v.disks.filter((d) => !v.roles?.[d]).map((d) => <VolumeLink name={d} />) },
+];
+
+function bulk(rows: VM[]) {
+  const some = count(rows.length, "VM");
+  const all = (verb: string) => () => rows.map((v) => ({ label: v.name, path: to("vms", v.name, verb) }));
+  return (
+    <>
+      <Action may="startVM" icon={Play} button="Start" title={`Start ${some}`} each={all("start")} />
+      <Action may="stopVM" icon={Power} button="Shut down" title={`Shut down ${some}`} each={all("stop")} />
+      <Action may="migrateVM" icon={ArrowRightLeft} button="Migrate" title={`Migrate ${some}`} text="The scheduler chooses their new hosts." each={all("migrate")} />
+      <Action may="takeVMSnapshot" button="Take snapshots" title={`Take snapshots of ${some}`} each={all("snapshots")} />
+    </>
+  );
+}
 
 export function VMs() {
-  const k = useKnown<VM[]>("/vms");
-  const [shown, more] = usePaged(k.data, 100);
   return (
-    <Section title="VMs" actions={<CreateVM />}>
-      <Age of={k} />
-      {k.data?.length === 0 ? (
-        <p class="quiet">No VMs yet.</p>
-      ) : (
-        <Table label="VMs" head={["Name", "State", "Host", "vCPUs", "Memory", "Disks"]}>
-          {shown.map((v) => (
-            <tr key={v.name}>
-              <td>
-                <VMLink name={v.name} />
-              </td>
-              <td>
-                <State is={v.state} />
-              </td>
-              <td>{v.host ? <HostLink name={v.host} /> : "–"}</td>
-              <td>{v.cpus}</td>
-              <td>{bytes(v.memoryBytes)}</td>
-              <td>
-                {v.disks.map((d) => (
-                  <VolumeLink name={d} />
-                ))}
-              </td>
-            </tr>
-          ))}
-        </Table>
-      )}
-      {more}
-    </Section>
+    <>
+      <Heading title="VMs">
+        <CreateVM />
+      </Heading>
+      <section>
+        <DataTable
+          label="VMs"
+          known={useKnown<VM[]>("/vms")}
+          columns={columns}
+          id={(v) => v.name}
+          bulk={bulk}
+          views={[
+            { id: "running", title: "Running", has: (v) => v.state === "running" },
+            { id: "stopped", title: "Stopped", has: (v) => v.state === "stopped" },
+          ]}
+          empty={
+            <Empty icon={Monitor} title="No VMs yet">
+              Add an <Link to="/images">image</Link> or an installer, and create a VM from it.
+            </Empty>
+          }
+        />
+      </section>
+    </>
   );
+}
+
+function Migrate({ vm }: { vm: VM }) {
+  const hosts = useKnown<Host[]>(useContext(Who)?.may.migrateVM ? "/hosts" : null).data ?? [];
+  const others = hosts.filter((h) => h.up && h.name !== vm.host).map((h) => h.name);
+  return (
+    <Action
+      may="migrateVM"
+      icon={ArrowRightLeft}
+      button="Migrate"
+      title={`Migrate ${vm.name} to another host`}
+      text="The VM keeps running during live migration, apart from a brief pause."
+      fields={[choice("to", "Host", [["", "Chosen by the scheduler"], ...choicesOf(others)])]}
+      path={() => to("vms", vm.name, "migrate")}
+      body={(x) => ({ to: x.to })}
+    />
+  );
+}
+
+function Log({ vm }: { vm: string }) {
+  const k = useKnown<Text>(to("vms", vm, "log"));
+  return k.data ? <pre tabIndex={0}>{k.data.text.split("\n").slice(-200).join("\n") || "The guest has written nothing yet."}</pre> : <Age of={k} />;
 }
 
 function AddDisk({ vm }: { vm: string }) {
@@ -74,32 +121,30 @@ export function VMPage({ name }: { name: string }) {
   const runs = !!v.host;
   return (
     <>
-      <div class="title">
-        <h1>{v.name}</h1>
-        <State is={v.state} />
-        <Age of={k} />
-      </div>
-      <div class="actions">
+      <Heading title={v.name} parent={["/vms", "VMs"]} badges={[<State is={v.state} />, <Age of={k} />]}>
         {runs ? (
           <>
-            <Action may="stopVM" button="Shut down" title={`Shut down ${name}`} fields={[{ name: "force", label: "Force off", kind: "check", hint: "Data that the guest has not written to disk is lost." }]} path={() => at("stop")} body={(x) => ({ force: !!x.force })} />
-            <Action may="rebootVM" button="Reboot" title={`Reboot ${name}`} text="The guest shuts down and boots again on the same host." path={() => at("reboot")} />
-            <Action may="migrateVM" button="Migrate" title={`Migrate ${name} to another host`} text="The VM keeps running during live migration, apart from a brief pause." path={() => at("migrate")} />
+            <Action may="stopVM" icon={Power} button="Shut down" title={`Shut down ${name}`} fields={[{ name: "force", label: "Force off", kind: "check", hint: "Data that the guest has not written to disk is lost." }]} path={() => at("stop")} body={(x) => ({ force: !!x.force })} />
+            <Action may="rebootVM" icon={RotateCw} button="Reboot" title={`Reboot ${name}`} text="The guest shuts down and boots again on the same host." fields={[{ name: "reset", label: "Reset without a shutdown", kind: "check", hint: "Data that the guest has not written to disk is lost." }]} path={(x) => at(x.reset ? "reset" : "reboot")} />
+            {v.state.startsWith("paused") ? <Action may="resumeVM" icon={Play} button="Resume" title={`Resume ${name}`} path={() => at("resume")} /> : <Action may="pauseVM" icon={Pause} button="Pause" title={`Pause ${name}`} text="The VM keeps its memory." path={() => at("pause")} />}
+            {v.migration ? <Action may="cancelMigration" button="Cancel the migration" title={`Cancel the migration of ${name}`} path={() => at("migrate", "cancel")} /> : <Migrate vm={v} />}
           </>
         ) : v.desired !== "stopped" ? (
           <Action may="stopVM" button="Cancel the start" title={`Cancel the start of ${name}`} text="The VM stops waiting for a host." path={() => at("stop")} body={() => ({})} />
         ) : (
-          <>
-            <Action may="startVM" button="Start" title={`Start ${name}`} text="The scheduler chooses the host." path={() => at("start")} />
-            <Action may="removeVM" button="Remove" danger title={`Remove ${name}`} text="The VM's volumes and their data are kept." confirm={name} method="DELETE" path={() => at()} done={() => go("/vms")} />
-          </>
+          <Action may="startVM" primary icon={Play} button="Start" title={`Start ${name}`} text="The scheduler chooses the host." path={() => at("start")} />
         )}
-      </div>
+        <EditVM vm={v} />
+        <CloneVM vm={name} />
+        {v.desired === "stopped" && <Action may="removeVM" icon={Trash2} button="Remove" danger title={`Remove ${name}`} text="The VM's disks and their data are kept." confirm={name} method="DELETE" path={() => at()} done={() => go("/vms")} />}
+      </Heading>
+      {v.migration && <Bar part={v.migration.percent} of={100} warn={false} label={`Migration: ${v.migration.percent} % done`} />}
       {(v.why || v.reason) && (
-        <p>
+        <p class="say quiet">
           <Sentence text={v.why || v.reason || ""} />
         </p>
       )}
+      <section>
       <Facts
         of={[
           ["Host", v.host ? <HostLink name={v.host} /> : "none"],
@@ -118,30 +163,34 @@ export function VMPage({ name }: { name: string }) {
               <AddDisk vm={name} />
             </>,
           ],
+          ["CD-ROM drives", v.cdroms?.length ? <Drives vm={v} /> : "none"],
           ["NICs", <NICs vm={v} />],
-          ["Addresses", v.addresses?.join(", ") || "unknown"],
+          ["Addresses", addressesOf(v).join(", ") || "unknown"],
           ["Console in a terminal", <Command text={`cairn vm console ${name}`} />],
         ]}
       />
+      </section>
       {runs && me?.may.startVM && (
         <Section
           title="Console"
-          actions={["console", ...(v.display ? ["display"] : [])].map((part) => (
+          actions={["console", ...(v.display ? ["display"] : []), "log"].map((part) => (
             <button type="button" aria-expanded={open === part} onClick={() => setOpen(open === part ? "" : part)}>
-              {open === part ? "Close" : part === "display" ? "Display" : "Serial console"}
+              {open === part ? "Close" : { display: "Display", log: "Log" }[part] ?? "Serial console"}
             </button>
           ))}
         >
           {open === "console" && <Terminal vm={name} />}
           {open === "display" && <Screen vm={name} />}
+          {open === "log" && <Log vm={name} />}
           {!open && <p class="quiet">Open the guest's serial console{v.display ? " or graphical display" : ""}.</p>}
         </Section>
       )}
       {v.lastLines && (
         <Section title="Last output">
-          <pre>{v.lastLines.join("\n")}</pre>
+          <pre tabIndex={0}>{v.lastLines.join("\n")}</pre>
         </Section>
       )}
+      <Recovery vm={v} />
     </>
   );
 }

@@ -1,15 +1,39 @@
 // A volume: how it is, where its copies are, its snapshots, its speed, and what can be done.
-import { useContext } from "preact/hooks";
-import { Action, sizeOf } from "../action";
+import { Camera, DatabaseBackup, Expand, Settings2, Trash2 } from "lucide-preact";
+import { useContext, useState } from "preact/hooks";
+import { Action, sizeOf, type Field, type Values } from "../action";
 import { useKnown } from "../api";
 import { History } from "../chart";
 import { Chunks } from "../chunks";
+import { changed, choicesOf, limit, pairsOf, sizeLimit } from "../fields";
 import { bytes, micros, moment, outlook } from "../format";
+import { Heading, Labels, userTags } from "../page";
 import { go, to } from "../route";
-import type { Backup, Host, SlowRequest, Snapshot, VM, Volume, VolumeStats } from "../types";
-import { Age, Command, Facts, HostLink, Section, Sentence, State, Table, usePaged, VolumeLink } from "../ui";
+import type { Backup, Host, SlowRequest, Snapshot, Store, VM, Volume, VolumeStats } from "../types";
+import { Age, Command, Facts, HostLink, Link, Section, Sentence, State, Table, usePaged, VolumeLink } from "../ui";
 import { Who } from "../who";
 import { Restore } from "./backups";
+import { useRepositories } from "./policies";
+import { useTenantField } from "./volumes";
+
+function Settings({ v }: { v: Volume }) {
+  const own = userTags(v.tags);
+  const fields: Field[] = [
+    { name: "tags", label: "Tags", optional: true, value: own.join(", "), hint: "Such as tier=gold, team=web." },
+    { ...useTenantField(), value: v.tenant ?? "" },
+    limit("iopsMax", "IOPS limit", v.qos?.iopsMax),
+    sizeLimit("bytesPerSecondMax", "Throughput limit, per second", v.qos?.bytesPerSecondMax),
+    limit("iopsMin", "IOPS reservation", v.qos?.iopsMin),
+    sizeLimit("bytesPerSecondMin", "Throughput reservation, per second", v.qos?.bytesPerSecondMin),
+  ];
+  const body = (x: Values) => {
+    const { tags: text, ...others } = changed(fields, x);
+    const tags = pairsOf(x.tags);
+    const removed = own.map((t) => t.split("=")[0]).filter((name) => !(name in tags));
+    return { ...others, ...(text !== undefined && { tags, ...(removed.length > 0 && { removeTags: removed }) }) };
+  };
+  return <Action may="setVolume" icon={Settings2} button="Settings" title={`Settings of ${v.name}`} text="Limits apply within seconds. Leave a field empty for none." fields={fields} path={() => to("volumes", v.name)} body={body} />;
+}
 
 function Actions({ v }: { v: Volume }) {
   const at = (...more: string[]) => to("volumes", v.name, ...more);
@@ -17,7 +41,7 @@ function Actions({ v }: { v: Volume }) {
   const hosts = useKnown<Host[]>(me?.may.status ? "/hosts" : null);
   const choices: [string, string][] = [["", "Automatic"], ...(hosts.data ?? []).filter((h) => h.up).map((h): [string, string] => [h.name, h.name])];
   return (
-    <div class="actions">
+    <>
       {v.attachedOn ? (
         <Action
           may="detachVolume"
@@ -40,9 +64,10 @@ function Actions({ v }: { v: Volume }) {
         />
       )}
       {!v.attachedOn && <GiveToVM v={v} />}
-      <Action may="takeSnapshot" button="Take a snapshot" title={`Take a snapshot of ${v.name}`} text="The volume stays online, and no data is copied." fields={[{ name: "name", label: "Name", optional: true, hint: "Default: the current time" }]} path={() => "/snapshots"} body={(x) => ({ volumes: [v.name], ...(x.name && { name: x.name }) })} />
+      <Action may="takeSnapshot" icon={Camera} button="Take a snapshot" title={`Take a snapshot of ${v.name}`} text="The volume stays online, and no data is copied." fields={[{ name: "name", label: "Name", optional: true, hint: "Default: the current time" }]} path={() => "/snapshots"} body={(x) => ({ volumes: [v.name], ...(x.name && { name: x.name }) })} />
       <Action
         may="resizeVolume"
+        icon={Expand}
         button="Grow"
         title={`Grow ${v.name}`}
         text={`The current size is ${bytes(v.sizeBytes)}. A running VM sees the new size immediately; you then need to grow the file system in the guest.`}
@@ -51,8 +76,9 @@ function Actions({ v }: { v: Volume }) {
         body={(x) => ({ sizeBytes: sizeOf(x.size) })}
       />
       <Action may="setReplicas" button="Replicas" title={`Replicas of ${v.name}`} text="Replicas are added or removed while the volume stays online." fields={[{ name: "n", label: "Replicas", kind: "choice", value: String(v.replicas), choices: ["1", "2", "3", "4", "5"].map((n) => [n, n]) }]} path={() => at("replicas")} body={(x) => ({ replicas: Number(x.n) })} />
-      <Action may="removeVolume" button="Remove" danger title={`Remove ${v.name}`} text="You can undelete the volume from the Removed volumes page for 24 hours." confirm={v.name} disabled={v.attachedOn ? "The volume is attached; detach it first" : undefined} method="DELETE" path={() => at()} done={() => go("/removed")} />
-    </div>
+      <Settings v={v} />
+      <Action may="removeVolume" icon={Trash2} button="Remove" danger title={`Remove ${v.name}`} text="You can undelete the volume from the Removed page for 24 hours." confirm={v.name} disabled={v.attachedOn ? "The volume is attached; detach it first" : undefined} method="DELETE" path={() => at()} done={() => go("/removed")} />
+    </>
   );
 }
 
@@ -64,18 +90,19 @@ function GiveToVM({ v }: { v: Volume }) {
 }
 
 function Copies({ v }: { v: Volume }) {
+  const disks = useKnown<Store[]>(useContext(Who)?.may.stores ? "/stores" : null).data;
   return (
     <Section title="Replicas">
       {v.members.length === 0 ? (
         <p class="quiet">No replicas yet: nothing has been written to this volume.</p>
       ) : (
-        <Table label="Replicas" head={["Host", "Store", "State", "Out of sync since", "Stored", "Resynced"]}>
+        <Table label="Replicas" head={["Host", "Disk", "State", "Out of sync since", "Stored", "Resynced"]}>
           {v.members.map((m) => (
             <tr key={m.store}>
               <td>
                 <HostLink name={m.host} />
               </td>
-              <td>{m.store.slice(0, 8)}</td>
+              <td>{disks ? <Link to={to("disks", m.store)}>{disks.find((d) => d.id === m.store)?.path.split("/").pop() || m.store.slice(0, 8)}</Link> : m.store.slice(0, 8)}</td>
               <td>
                 <State is={m.state} />
               </td>
@@ -124,13 +151,13 @@ function SnapshotItem({ v, s, base }: { v: Volume; s: Snapshot; base: boolean })
   );
 }
 
-const BackupItem = ({ v, b }: { v: Volume; b: Backup }) => (
+const BackupItem = ({ v, b, repository }: { v: Volume; b: Backup; repository?: string }) => (
   <li>
     <div>
       <time>{b.damaged ? b.id : moment(b.created)}</time> <span class={`tag ${b.complete ? "good" : "warning"}`}>backup</span> <small>{b.complete ? `${bytes(b.writtenBytes)} written` : b.damaged ? "damaged" : "interrupted or in progress"}</small>
     </div>
     <div class="actions">
-      <Restore b={b} encrypted={!!v.encryptedWith} />
+      <Restore b={b} encrypted={!!v.encryptedWith} repository={repository} />
     </div>
   </li>
 );
@@ -140,21 +167,49 @@ function Past({ v }: { v: Volume }) {
   const where = useContext(Who)?.backups;
   const of = `?volume=${encodeURIComponent(v.name)}`;
   const snapshots = useKnown<Snapshot[]>(`/snapshots${of}`);
-  const backups = useKnown<Backup[]>(where ? `/backups${of}` : null);
+  const repositories = useRepositories();
+  const places: [string, string][] = [...choicesOf(repositories), ...(where ? [["", `${where} (this node)`] as [string, string]] : [])];
+  const [picked, pick] = useState<string | null>(null);
+  const repository = picked ?? places[0]?.[0];
+  const backups = useKnown<Backup[]>(repository ? to("repositories", repository, "backups") + of : places.length ? `/backups${of}` : null);
   const all = [
     ...(snapshots.data ?? []).map((s) => ({ at: s.created, item: <SnapshotItem key={s.layer} v={v} s={s} base={!!backups.data?.some((b) => b.snapshot === s.name)} /> })),
-    ...(backups.data ?? []).map((b) => ({ at: b.created, item: <BackupItem key={`${b.id} ${b.complete}`} v={v} b={b} /> })),
+    ...(backups.data ?? []).map((b) => ({ at: b.created, item: <BackupItem key={`${b.id} ${b.complete}`} v={v} b={b} repository={repository || undefined} /> })),
   ];
   const [shown, more] = usePaged(all.reverse().sort((a, b) => Date.parse(b.at) - Date.parse(a.at)), 10);
   return (
-    <Section title="Snapshots and backups" actions={where && <Action may="backupVolume" button="Back up" title={`Back up ${v.name}`} text={`Changes since the last backup are copied to \`${where}\`. The volume stays online.`} path={() => to("volumes", v.name, "backups")} />}>
+    <Section
+      title="Snapshots and backups"
+      actions={
+        <>
+          {places.length > 1 && (
+            <select aria-label="Repository" value={repository} onChange={(e) => pick(e.currentTarget.value)}>
+              {places.map(([value, text]) => (
+                <option value={value}>{text}</option>
+              ))}
+            </select>
+          )}
+          {places.length > 0 && (
+            <Action
+              may={repository ? "backUpToRepository" : "backupVolume"}
+              icon={DatabaseBackup}
+              button="Back up"
+              title={`Back up ${v.name}`}
+              text={`Changes since the last backup are copied to \`${repository || where}\`. The volume stays online.`}
+              path={() => (repository ? to("repositories", repository, "backups") : to("volumes", v.name, "backups"))}
+              body={() => (repository ? { volumes: [v.name] } : {})}
+            />
+          )}
+        </>
+      }
+    >
       {backups.error && <Age of={backups} />}
       {snapshots.data && all.length === 0 && <p class="quiet">No snapshots or backups yet.</p>}
       <ol class="snapshots">{shown.map((x) => x.item)}</ol>
       {more}
-      {!where && (
+      {!places.length && (
         <p class="quiet">
-          Snapshots do not survive the loss of the cluster. To keep a backup outside it, run <Command text={`cairn backup create ${v.name} REPOSITORY`} />
+          Snapshots do not survive the loss of the cluster. To keep a backup outside it, add a <Link to="/repositories">repository</Link>.
         </p>
       )}
     </Section>
@@ -224,12 +279,10 @@ export function VolumePage({ name }: { name: string }) {
   if (!v) return <Age of={k} />;
   return (
     <>
-      <div class="title">
-        <h1>{v.name}</h1>
-        <State is={v.health ?? v.state} />
-        <Age of={k} />
-      </div>
-      <Actions v={v} />
+      <Heading title={v.name} parent={["/volumes", "Volumes"]} badges={[<State is={v.health ?? v.state} />, <Age of={k} />]}>
+        <Actions v={v} />
+      </Heading>
+      <section>
       <Facts
         of={[
           ...(v.healthReason ? ([["Health", `${v.health}: ${v.healthReason}`]] as [string, string][]) : []),
@@ -240,11 +293,13 @@ export function VolumePage({ name }: { name: string }) {
           ["Attached on", v.attachedOn ? <HostLink name={v.attachedOn} /> : "no host"],
           ...(v.tenant ? ([["Tenant", v.tenant]] as [string, string][]) : []),
           ["Encrypted", v.encryptedWith ? `yes, with a volume key wrapped by "${v.encryptedWith}"` : "no"],
+          ["Tags", <Labels of={userTags(v.tags)} />],
           ["Created", moment(v.created)],
           ...(v.uri ? ([["NBD URI on that host", <Command text={v.uri} />]] as [string, preact.ComponentChildren][]) : []),
           ...(v.recovered ? ([["Recovered", <Sentence text={`${v.recovered.loss}; to accept this, run \`cairn volume trust ${v.name}\``} />]] as [string, preact.ComponentChildren][]) : []),
         ]}
       />
+      </section>
       <History volume={v.name} />
       <Copies v={v} />
       <Chunks v={v} />

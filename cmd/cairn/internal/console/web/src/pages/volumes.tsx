@@ -1,105 +1,114 @@
-import { useContext, useState } from "preact/hooks";
-import { Action, sizeOf, type ActionOf } from "../action";
+import { Camera, Database, DatabaseBackup, Plus, Tag, Trash2 } from "lucide-preact";
+import { useContext } from "preact/hooks";
+import { Action, listOf, sizeOf } from "../action";
 import { useKnown } from "../api";
-import { bytes, moment } from "../format";
+import { choice, choicesOf, pairsOf } from "../fields";
+import { bytes, count } from "../format";
+import { Ago, Empty, Heading, Labels, timeOf, useNamePrefix, userTags } from "../page";
 import { go, to } from "../route";
-import type { Volume } from "../types";
-import { Age, HostLink, Section, State, Table, usePaged, VolumeLink } from "../ui";
+import { DataTable, type Column, type View } from "../table";
+import type { Tenant, VolumeRow } from "../types";
+import { HostLink, State, VolumeLink } from "../ui";
 import { Who } from "../who";
+import { useRepositories } from "./policies";
 
-const page = 100;
+/** The field for the owner of a new object. A tenant's users have no choice. */
+export function useTenantField() {
+  const names = (useKnown<Tenant[]>(useContext(Who)?.tenant ? null : "/tenants").data ?? []).map((t) => t.name).filter(Boolean);
+  return choice("tenant", "Tenant", [["", "None"], ...choicesOf(names)], { when: () => names.length > 0 });
+}
 
-export const createVolume = (): ActionOf => ({
-  may: "createVolume",
-  button: "Create a volume",
-  title: "Create a volume",
-  text: "The volume uses space only for data that is written. Each replica is stored on a different host.",
-  fields: [
-    { name: "name", label: "Name" },
-    { name: "size", label: "Size", kind: "size", value: "10 GiB", hint: "You can grow the volume at any time." },
-    { name: "replicas", label: "Replicas", kind: "choice", value: "0", choices: [["0", "3, or as many as the cluster allows"], ["1", "1 (no redundancy)"], ["2", "2"], ["3", "3"], ["4", "4"], ["5", "5"]] },
-    { name: "encrypted", label: "Encrypt the volume", kind: "check" },
-  ],
-  path: () => "/volumes",
-  body: (v) => ({ name: v.name, sizeBytes: sizeOf(v.size), ...(v.replicas !== "0" && { replicas: Number(v.replicas) }), ...(v.encrypted && { encryptedWith: "default" }) }),
-  done: (_, v) => go(to("volumes", v.name)),
-});
-
-export function Volumes() {
-  const me = useContext(Who);
-  const [search, setSearch] = useState("");
-  const [befores, setBefores] = useState<number[]>([0]);
-  const after = befores[befores.length - 1];
-  const k = useKnown<Volume[]>(`/volumes?limit=${page + 1}&after=${after}&search=${encodeURIComponent(search)}`);
-  const all = k.data ?? [];
+function Create() {
   return (
-    <Section title={me?.tenant ? `Volumes of ${me.tenant}` : "Volumes"} actions={<Action {...createVolume()} />}>
-      <div class="row">
-        <input type="search" aria-label="Filter by name" placeholder="Filter by name…" value={search} onInput={(e) => (setSearch(e.currentTarget.value), setBefores([0]))} />
-        <Age of={k} />
-      </div>
-      {k.data && all.length === 0 ? (
-        <p class="quiet">{search ? "No matching volumes." : "No volumes yet."}</p>
-      ) : (
-        <Table label="Volumes" head={["Name", "Health", "State", "Size", "Allocated", "Replicas", "Attached on"]}>
-          {all.slice(0, page).map((v) => (
-            <tr key={v.id}>
-              <td>
-                <VolumeLink name={v.name} />
-              </td>
-              <td title={v.healthReason}>
-                <State is={v.health ?? "unknown"} />
-              </td>
-              <td>{v.state}</td>
-              <td>{bytes(v.sizeBytes)}</td>
-              <td>{bytes(v.allocatedBytes)}</td>
-              <td>{v.replicas}</td>
-              <td>{v.attachedOn ? <HostLink name={v.attachedOn} /> : "–"}</td>
-            </tr>
-          ))}
-        </Table>
-      )}
-      <div class="actions">
-        {befores.length > 1 && (
-          <button type="button" onClick={() => setBefores(befores.slice(0, -1))}>
-            Previous
-          </button>
-        )}
-        {all.length > page && (
-          <button type="button" onClick={() => setBefores([...befores, all[page - 1].id])}>
-            Next {page}
-          </button>
-        )}
-      </div>
-    </Section>
+    <Action
+      may="createVolume"
+      primary
+      icon={Plus}
+      button="Create a volume"
+      title="Create a volume"
+      text="The volume uses space only for data that is written. Each replica is stored on a different host."
+      fields={[
+        { name: "name", label: "Name", value: useNamePrefix() },
+        { name: "size", label: "Size", kind: "size", value: "10 GiB", hint: "You can grow the volume at any time." },
+        { name: "replicas", label: "Replicas", kind: "choice", value: "0", choices: [["0", "3, or as many as the cluster allows"], ["1", "1 (no redundancy)"], ["2", "2"], ["3", "3"], ["4", "4"], ["5", "5"]] },
+        useTenantField(),
+        { name: "encrypted", label: "Encrypt the volume", kind: "check" },
+      ]}
+      path={() => "/volumes"}
+      body={(v) => ({ name: v.name, sizeBytes: sizeOf(v.size), tenant: v.tenant, ...(v.replicas !== "0" && { replicas: Number(v.replicas) }), ...(v.encrypted && { encryptedWith: "default" }) })}
+      done={(_, v) => go(to("volumes", v.name))}
+    />
   );
 }
 
-export function Removed() {
-  const k = useKnown<Volume[]>("/volumes?deleted=true");
-  const [shown, more] = usePaged(k.data, page);
+function Bulk({ rows }: { rows: VolumeRow[] }) {
+  const repositories = useRepositories();
+  const some = count(rows.length, "volume");
+  const at = (r: VolumeRow) => to("volumes", r.name);
   return (
-    <Section title="Removed volumes">
-      <p>You can undelete a removed volume, with all its data, until it is purged.</p>
-      <Age of={k} />
-      {k.data?.length === 0 ? (
-        <p class="quiet">No removed volumes.</p>
-      ) : (
-        <Table label="Removed volumes" head={["Name", "Size", "Removed", "Purged at", ""]}>
-          {shown.map((v) => (
-            <tr key={v.id}>
-              <td>{v.name}</td>
-              <td>{bytes(v.sizeBytes)}</td>
-              <td>{moment(v.deleted ?? "")}</td>
-              <td>{moment(v.purgeAt ?? "")}</td>
-              <td>
-                <Action may="undeleteVolume" button="Undelete" title={`Undelete ${v.name}`} path={() => to("volumes", `id:${v.id}`, "undelete")} done={() => go(to("volumes", v.name))} />
-              </td>
-            </tr>
-          ))}
-        </Table>
-      )}
-      {more}
-    </Section>
+    <>
+      <Action may="takeSnapshot" icon={Camera} button="Take snapshots" title={`Take snapshots of ${some}`} fields={[{ name: "name", label: "Name", optional: true, hint: "Default: the current time" }]} each={(v) => rows.map((r) => ({ label: r.name, path: "/snapshots", body: { volumes: [r.name], name: v.name } }))} />
+      <Action
+        may="backUpToRepository"
+        icon={DatabaseBackup}
+        button="Back up"
+        title={`Back up ${some}`}
+        fields={[choice("repository", "Repository", choicesOf(repositories))]}
+        disabled={repositories.length ? undefined : "There is no repository: add one first"}
+        each={(v) => rows.map((r) => ({ label: r.name, path: to("repositories", v.repository, "backups"), body: { volumes: [r.name] } }))}
+      />
+      <Action
+        may="setVolume"
+        icon={Tag}
+        button="Set tags"
+        title={`Set tags of ${some}`}
+        fields={[{ name: "add", label: "Tags to add", optional: true, hint: "Such as tier=gold, team=web." }, { name: "remove", label: "Names of tags to remove", optional: true }]}
+        each={(v) => rows.map((r) => ({ label: r.name, path: at(r), body: { ...(v.add && { tags: pairsOf(v.add) }), ...(v.remove && { removeTags: listOf(v.remove) }) } }))}
+      />
+      <Action may="removeVolume" icon={Trash2} button="Remove" danger title={`Remove ${some}`} text="You can undelete them for 24 hours. Attached volumes are not removed." confirm={some} each={() => rows.map((r) => ({ label: r.name, method: "DELETE", path: to("volumes", `id:${r.id}`) }))} />
+    </>
+  );
+}
+
+const kindOf = (v: VolumeRow) => (v.tags && "cairn.image" in v.tags ? ["image"] : v.tags && "cairn.seed" in v.tags ? ["part of a VM"] : []);
+const labelsOf = (v: VolumeRow) => [...kindOf(v), ...userTags(v.tags)];
+
+const columns: Column<VolumeRow>[] = [
+  { title: "Name", value: (v) => v.name, cell: (v) => <VolumeLink name={v.name} /> },
+  { title: "Health", value: (v) => v.health, cell: (v) => <span title={v.healthReason}><State is={v.health} /></span> },
+  { title: "Size", style: "number", value: (v) => v.sizeBytes, cell: (v) => bytes(v.sizeBytes) },
+  { title: "Allocated", style: "number minor", value: (v) => v.allocatedBytes, cell: (v) => bytes(v.allocatedBytes) },
+  { title: "Replicas", style: "number minor", value: (v) => v.replicas },
+  { title: "Attached on", style: "minor", value: (v) => v.attachedOn ?? "", cell: (v) => (v.attachedOn ? <HostLink name={v.attachedOn} /> : "–") },
+  { title: "Tenant", style: "minor", value: (v) => v.tenant ?? "" },
+  { title: "Tags", style: "minor", value: (v) => labelsOf(v).join(" "), cell: (v) => <Labels of={labelsOf(v).slice(0, 4)} /> },
+  { title: "Last backup", value: (v) => timeOf(v.lastBackup), cell: (v) => <span class={v.backupDue ? "warning" : ""} title="The newest good backup by a policy"><Ago time={v.lastBackup} never={v.backupDue ? "none by a policy" : "–"} /></span> },
+];
+
+const views: View<VolumeRow>[] = [
+  { id: "unavailable", title: "Unavailable", has: (v) => v.health === "unavailable" },
+  { id: "degraded", title: "Degraded", has: (v) => v.health === "degraded" },
+  { id: "backup", title: "No recent backup", has: (v) => !!v.backupDue },
+];
+
+export function Volumes() {
+  const me = useContext(Who);
+  return (
+    <>
+      <Heading title={me?.tenant ? `Volumes of ${me.tenant}` : "Volumes"}>
+        <Create />
+      </Heading>
+      <section>
+        <DataTable
+          label="Volumes"
+          known={useKnown<VolumeRow[]>("/volume-rows")}
+          columns={columns}
+          views={views}
+          id={(v) => String(v.id)}
+          bulk={(rows) => <Bulk rows={rows} />}
+          empty={<Empty icon={Database} title="No volumes yet">Create a volume, or create a VM from an image.</Empty>}
+        />
+      </section>
+    </>
   );
 }
