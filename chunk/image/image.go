@@ -55,7 +55,12 @@ type Source struct {
 	Web    bool                             // Path may be an HTTP or HTTPS URL
 	SHA256 []byte                           // expected checksum of the file as published; optional
 	Busy   func(n int64)                    // called as bytes are downloaded, unpacked or converted; optional
+	// KeepFree is the space in bytes that temporary files must leave on their file system; optional.
+	KeepFree uint64
 }
+
+// DaemonKeepsFree is KeepFree for a daemon, whose state may be on the same file system.
+const DaemonKeepsFree = 2 << 30
 
 // Image is the raw disk of an image, in a file. It is safe for concurrent reads.
 type Image struct {
@@ -84,8 +89,13 @@ func newOpener(s Source) *opener {
 }
 
 func (o *opener) image(ctx context.Context) (*Image, error) {
+	ctx, o.stop = context.WithCancelCause(ctx)
+	defer o.stop(nil)
 	f, err := o.open(ctx)
 	if err != nil {
+		if cause := context.Cause(ctx); status.Of(cause) == status.NoSpace {
+			return nil, cause
+		}
 		return nil, err
 	}
 	img := &Image{File: f, Downloaded: o.sum}
@@ -126,11 +136,20 @@ type opener struct {
 	cut   int64      // end of the disk, if before the end of the file
 	sum   []byte     // SHA-256 of a download
 	begun *response  // the download, if OpenStream has begun it
+	stop  context.CancelCauseFunc
 }
 
 func (o *opener) busy(n int64) {
 	if o.Busy != nil {
 		o.Busy(n)
+	}
+}
+
+// stored notes that a temporary file has grown, and ends the call if too little space is left.
+func (o *opener) stored(name, dir string, n int64) {
+	o.busy(n)
+	if o.KeepFree > 0 && freeBytes(dir) < o.KeepFree {
+		o.stop(noSpaceError(name, dir))
 	}
 }
 
@@ -261,9 +280,9 @@ func createUnlinked(dir string) (*os.File, error) {
 }
 
 // noSpaceError returns the error for temporary files that do not fit.
-func (o *opener) noSpaceError() error {
+func noSpaceError(name, dir string) error {
 	return status.Errorf(status.NoSpace, "not enough free space to unpack %s in %s, the temporary directory with the most space: free some "+
-		"space, or set TMPDIR to a directory that can hold the disk's data", o.name, o.dir)
+		"space, or set TMPDIR to a directory that can hold the disk's data", name, dir)
 }
 
 // spool copies a stream to a sparse temporary file.
@@ -272,7 +291,8 @@ func (o *opener) spool(ctx context.Context, r io.Reader) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	w := &sparse{f: f, busy: o.busy}
+	name, dir := o.name, o.dir
+	w := &sparse{f: f, busy: func(n int64) { o.stored(name, dir, n) }}
 	done := make(chan error, 1)
 	go func() { // a pipe read cannot be canceled, so an interrupted command abandons it
 		_, err := io.CopyBuffer(w, struct{ io.Reader }{r}, make([]byte, 1<<20))
@@ -287,7 +307,7 @@ func (o *opener) spool(ctx context.Context, r io.Reader) (*os.File, error) {
 	case err == nil:
 		err = f.Truncate(w.end)
 	case w.err != nil && errors.Is(w.err, unix.ENOSPC):
-		err = o.noSpaceError()
+		err = noSpaceError(o.name, o.dir)
 	case w.err != nil:
 		err = fmt.Errorf("cannot unpack %s: %w", o.name, w.err)
 	case ctx.Err() == nil:

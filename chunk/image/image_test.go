@@ -422,7 +422,7 @@ func TestTemporaryFilesAreUnlinked(t *testing.T) {
 // Running out of space while unpacking is reported as such.
 func TestUnpackReportsNoSpace(t *testing.T) {
 	o := &opener{name: "x", dir: "/full"}
-	if err := o.noSpaceError(); status.Of(err) != status.NoSpace || !strings.Contains(err.Error(), "TMPDIR") {
+	if err := noSpaceError(o.name, o.dir); status.Of(err) != status.NoSpace || !strings.Contains(err.Error(), "TMPDIR") {
 		t.Error(err)
 	}
 }

@@ -53,10 +53,10 @@ func (o *opener) convert(ctx context.Context, f *os.File, format string) (*os.Fi
 
 // reportGrowth passes on to Busy how much another program writes to f, until ctx ends.
 func (o *opener) reportGrowth(ctx context.Context, f *os.File) {
-	for seen := int64(0); linux.Sleep(ctx, time.Second) == nil; {
+	for seen := int64(0); linux.Sleep(ctx, 200*time.Millisecond) == nil; {
 		if st, err := f.Stat(); err == nil {
 			now := max(seen, st.Sys().(*syscall.Stat_t).Blocks*512)
-			o.busy(now - seen)
+			o.stored(o.name, o.dir, now-seen)
 			seen = now
 		}
 	}
@@ -153,7 +153,7 @@ func (o *opener) qemuImg(ctx context.Context, f *os.File, args ...string) ([]byt
 	var exit *exec.ExitError
 	switch {
 	case strings.Contains(said, "No space left"):
-		return nil, o.noSpaceError()
+		return nil, noSpaceError(o.name, o.dir)
 	case strings.Contains(said, "Failed to get"): // a lock
 		return nil, status.Errorf(status.Held, "%s is in use by another program, possibly a running VM: stop that program first, or import a copy made while it was stopped", name)
 	case args[0] == "check" && errors.As(err, &exit):

@@ -104,6 +104,19 @@ func StartsRaw(r io.Reader, size int64) (bool, io.Reader) {
 	return recognise(head, nil, size).name == Raw, in
 }
 
+// Tail is a writer that keeps the end of a file.
+type Tail struct{ last []byte }
+
+// Write implements io.Writer.
+func (t *Tail) Write(p []byte) (int, error) {
+	t.last = append(t.last, p[max(0, len(p)-tailBytes):]...)
+	t.last = t.last[max(0, len(t.last)-tailBytes):]
+	return len(p), nil
+}
+
+// Format returns the format that the end of a file of the given size shows, or Raw.
+func (t *Tail) Format(size int64) string { return recognise(nil, t.last, size).name }
+
 // versionOf identifies a file's content, or returns "". It covers the location after redirects, because
 // two files can have the same validator. The query is left out: it often holds a signature that expires.
 func versionOf(rep *response) string {

@@ -10,6 +10,8 @@ import (
 	"errors"
 	"io"
 	"os"
+	"path"
+	"strings"
 	"syscall"
 
 	"github.com/cairnstore/cairn/chunk/image"
@@ -35,8 +37,12 @@ func (s ImageService) Upload(ctx context.Context, r UploadImage) error {
 		return err
 	}
 	args := importArgs{Name: r.Name, Replicas: r.Replicas, Image: true, from: cmp.Or(r.File, "upload")}
-	src := image.Source{Path: "-", Say: s.Say}
+	src := image.Source{Path: "-", Say: s.Say, KeepFree: image.DaemonKeepsFree}
 	raw, content := image.StartsRaw(r.Content, r.SizeBytes)
+	// These two formats show only at the end of the file.
+	if suffix := strings.ToLower(path.Ext(r.File)); suffix == ".vhd" || suffix == ".dmg" {
+		raw = false
+	}
 	if raw {
 		src.Format, args.SizeBytes = image.Raw, (uint64(r.SizeBytes)+ids.BlockSize-1)/ids.BlockSize*ids.BlockSize
 	} else if !r.MayConvert {
@@ -57,7 +63,7 @@ func (s ImageService) Upload(ctx context.Context, r UploadImage) error {
 		imported <- importSteps(ctx, run, args, src)
 		_ = src.In.Close() // ends the copy below; the import may have closed it already
 	}()
-	err = r.copyTo(pipe, content)
+	err = r.copyTo(pipe, content, raw)
 	switch {
 	case err == nil:
 		return errors.Join(pipe.Close(), <-imported)
@@ -71,10 +77,10 @@ func (s ImageService) Upload(ctx context.Context, r UploadImage) error {
 	return errors.Join(err, pipe.Close())
 }
 
-// copyTo copies the content, and verifies its size and checksum.
-func (r UploadImage) copyTo(pipe io.Writer, content io.Reader) error {
-	sum := sha256.New()
-	n, err := io.CopyN(io.MultiWriter(pipe, sum), content, r.SizeBytes)
+// copyTo copies the content, and verifies its size, its checksum and that a raw image is one to its end.
+func (r UploadImage) copyTo(pipe io.Writer, content io.Reader, raw bool) error {
+	sum, tail := sha256.New(), &image.Tail{}
+	n, err := io.CopyN(io.MultiWriter(pipe, sum, tail), content, r.SizeBytes)
 	switch {
 	case errors.Is(err, syscall.EPIPE):
 		return err
@@ -82,6 +88,8 @@ func (r UploadImage) copyTo(pipe io.Writer, content io.Reader) error {
 		return status.Errorf(status.Invalid, "the upload ended after %d of %d bytes (%v): upload the file again", n, r.SizeBytes, err)
 	case r.SHA256 != nil && !bytes.Equal(sum.Sum(nil), r.SHA256):
 		return status.Errorf(status.Invalid, "the file has the SHA-256 checksum %x, not %x: get a new copy", sum.Sum(nil), r.SHA256)
+	case raw && tail.Format(n) != image.Raw:
+		return status.Errorf(status.Invalid, "the file is a %s image, which must be converted: give it its usual suffix (.vhd or .dmg), or use `cairn image import`", tail.Format(n))
 	}
 	return nil
 }

@@ -147,7 +147,7 @@ func runImport(ctx context.Context, run *TaskRun) (any, error) {
 	}
 	// Its size is unknown, but the bytes show that the task is alive.
 	bar := run.Progress("downloading "+fileName(args.URL), 0)
-	return nil, importSteps(ctx, run, args, image.Source{Path: args.URL, Web: true, Format: args.Format, SHA256: args.SHA256, Say: run.Say, Busy: bar.Add})
+	return nil, importSteps(ctx, run, args, image.Source{Path: args.URL, Web: true, Format: args.Format, SHA256: args.SHA256, Say: run.Say, Busy: bar.Add, KeepFree: image.DaemonKeepsFree})
 }
 
 func importSteps(ctx context.Context, run *TaskRun, args importArgs, src image.Source) error {

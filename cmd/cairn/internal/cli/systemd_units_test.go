@@ -14,7 +14,7 @@ import (
 // Every service reports when it is ready, and stops only after what depends on it.
 func TestSystemdUnitsAreOrderedBeforeTheirUsers(t *testing.T) {
 	for unit, settings := range map[string]string{
-		"meta":    "Slice=cairn.slice OOMScoreAdjust=-900 ExecStart=--user NoNewPrivileges=yes SystemCallFilter=@system-service",
+		"meta":    "Slice=cairn.slice OOMScoreAdjust=-900 ExecStart=--user NoNewPrivileges=yes SystemCallFilter=@system-service SystemCallFilter=landlock_restrict_self",
 		"guard":   "Slice=cairn.slice",
 		"libvirt": "After=cairn-host.service Before=libvirt-guests.service",
 		"device":  "Wants=remote-fs-pre.target Before=remote-fs-pre.target Before=kubelet.service Before=containerd.service",
