@@ -69,9 +69,17 @@ func (fs Files) recent(n int, wanted func(Entry) bool) (entries []Entry, err err
 }
 
 // readRequests are the beginnings of the requests that change nothing on a metadata node.
-var readRequests = []string{"HTTP GET", "Query", "Node", "Watch"}
+var readRequests = []string{"HTTP GET", "Query", "Watch"}
 
-// OnlyRead reports whether an entry is of a permitted request that changed nothing.
+// OnlyRead reports whether an entry is of a permitted request that changed nothing, or of a routine one:
+// every client asks for the leader, and every daemon reports which keys are in use.
 func (e Entry) OnlyRead() bool {
-	return (e.Outcome == Done || e.Outcome == Started) && slices.ContainsFunc(readRequests, func(r string) bool { return strings.HasPrefix(e.Ask, r) })
+	if e.Ask == "Node" || e.Ask == "Do record_key_use" && e.Outcome == Done {
+		return true
+	}
+	return (e.Outcome == Done || e.Outcome == Started || e.Outcome == closedByCaller) &&
+		(strings.HasSuffix(e.Ask, DryRun) || slices.ContainsFunc(readRequests, func(r string) bool { return strings.HasPrefix(e.Ask, r) }))
 }
+
+// DryRun follows the name of a request that only asks what it would do.
+const DryRun = " (dry run)"

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/cairnstore/cairn/meta/audit"
@@ -96,11 +97,18 @@ func (a *auditedResponse) record(outcome string) {
 	if a.who != nil {
 		e = audit.By(*a.who, nil)
 	}
+	if name, ok := strings.CutPrefix(path, "/host-tokens/"); ok {
+		path = "/host-tokens/" + shownToken(name)
+	}
 	e.From, e.Ask, e.Of, e.Outcome = r.RemoteAddr, "HTTP "+r.Method, path, outcome
+	dryRun := slices.Equal(r.URL.Query()["only"], []string{"command"})
+	if dryRun {
+		e.Ask += audit.DryRun
+	}
 	switch {
 	case a.who == nil:
 		a.log.RecordStranger(e)
-	case r.Method == http.MethodGet && a.code != http.StatusForbidden:
+	case (r.Method == http.MethodGet || dryRun) && a.code != http.StatusForbidden:
 		a.log.Record(audit.Read, e)
 	default:
 		a.log.Record(audit.Attempt, e)

@@ -100,6 +100,12 @@ func tenantsAndUsers(t *testing.T, c *cluster, a *browser) {
 	bob.want(http.StatusUnauthorized, "GET", "/volumes", nil, nil)
 	a.want(http.StatusOK, "DELETE", "/tenants/acme", nil, nil)
 
+	a.want(http.StatusBadRequest, "DELETE", "/host-tokens/the-secret", nil, nil)
+	a.want(http.StatusOK, "DELETE", "/host-tokens/the-secret?only=command", nil, nil)
+	if lines := jsonText(t, read[[]api.AuditEntry](a, "/audit?reads=true&search=/host-tokens/")); strings.Contains(lines+jsonText(t, read[[]api.Task](a, "/tasks")), "the-secret") ||
+		!strings.Contains(lines, "HTTP DELETE (dry run)") {
+		t.Errorf("a token is disclosed, or a dry run looks like a change: %s", lines)
+	}
 	if lines := read[[]api.AuditEntry](a, "/audit?search=remove_tenant"); len(lines) != 1 || lines[0].Client == "" {
 		t.Errorf("the audit log has %+v", lines)
 	}

@@ -5,6 +5,7 @@ package api
 import (
 	"cmp"
 	"context"
+	"encoding/hex"
 	"net/http"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
@@ -82,10 +83,10 @@ var hostOps = []op{
 	mutate(http.MethodPost, "/hosts/{name}/ban", "banHost", "Permanently ban a compromised host, and serve its volumes elsewhere", changeTrust,
 		withFlags[named]("host ban {Name}"), byName((*admin.Session).Hosts, admin.HostService.Ban)),
 	mutate(http.MethodDelete, "/host-tokens/{name}", "revokeHostToken", "Revoke a join token by its ID from the event log, or all tokens", []rpc{commandRPC(&pb.Command_RevokeToken{RevokeToken: &pb.RevokeToken{}})},
-		withFlags[named]("host token --revoke {Name}"),
+		func(in named) []string { return []string{"host", "token", "--revoke", shownToken(in.Name)} },
 		func(ctx context.Context, s *admin.Session, in named) (none, error) {
-			if in.Name == "-" {
-				return none{}, status.Errorf(status.Invalid, "name the token by its ID, or give all")
+			if shownToken(in.Name) != in.Name {
+				return none{}, status.Errorf(status.Invalid, "give the ID of the token from the event log, or all: a path must not contain the token itself")
 			}
 			return none{}, s.Hosts().RevokeToken(ctx, in.Name)
 		}),
@@ -101,4 +102,12 @@ var hostOps = []op{
 			}
 			return none{}, s.Hosts().LoseWitnesses(ctx, in.Hosts)
 		}),
+}
+
+// shownToken returns name, unless it may be a join token rather than the ID of one.
+func shownToken(name string) string {
+	if _, err := hex.DecodeString(name); err != nil && name != "all" {
+		return "ID"
+	}
+	return name
 }

@@ -144,6 +144,9 @@ func TestReleasedHTTP(t *testing.T) {
 	is := map[string]bool{}
 	var describe func(path string, schema object)
 	describe = func(path string, schema object) {
+		if nullable, ok := schema["oneOf"].([]any); ok {
+			schema = nullable[0].(object)
+		}
 		if ref, ok := schema["$ref"].(string); ok {
 			is[path+" is "+filepath.Base(ref)] = true
 			return
@@ -164,8 +167,10 @@ func TestReleasedHTTP(t *testing.T) {
 		}
 	}
 	body := func(path string, b any) {
-		for kind, content := range b.(object)["content"].(object) {
-			describe(path+" "+kind+":", content.(object)["schema"].(object))
+		contents, _ := b.(object)["content"].(object)
+		for kind, content := range contents {
+			schema, _ := content.(object)["schema"].(object)
+			describe(path+" "+kind+":", schema)
 		}
 	}
 	doc := api.Document()
