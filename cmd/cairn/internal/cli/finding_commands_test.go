@@ -32,7 +32,8 @@ func TestFindingsSuggestCompleteCommands(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	suggestion, variable := regexp.MustCompile("`cairn ([^`]+)`"), regexp.MustCompile(`%(\[\d\])?[sd]|\b(COUNT|SIZE|ID)\b`)
+	suggestion, variable := regexp.MustCompile("`cairn ([^`]+)`"), regexp.MustCompile(`%(\[\d\])?[sd]|\b(COUNT|ID)\b`)
+	examples := strings.NewReplacer("%s token", "host token", "--memory %d", "--memory 1G", "1 1 SIZE", "1 --logical 1G", "SIZE", "1G")
 	checked := 0
 	for _, name := range files {
 		file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.SkipObjectResolution)
@@ -45,7 +46,7 @@ func TestFindingsSuggestCompleteCommands(t *testing.T) {
 				return true
 			}
 			for _, m := range suggestion.FindAllStringSubmatch(text, -1) {
-				line := variable.ReplaceAllString(strings.Replace(m[1], "%s token", "host token", 1), "1")
+				line := variable.ReplaceAllString(examples.Replace(m[1]), "1")
 				if checked++; parseCommand(line) != nil {
 					t.Errorf("%s suggests %s: %v", name, m[0], parseCommand(line))
 				}

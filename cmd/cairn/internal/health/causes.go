@@ -14,21 +14,45 @@ import (
 	"github.com/cairnstore/cairn/meta/state"
 )
 
-// causeOf returns the host or store that explains a volume's trouble, or "". Of several it names the
-// one that matters most: the host that should serve the volume, then what is offline, then what resyncs.
-func causeOf(v Volume, away map[string]offlineStore, down map[string]bool) (cause string) {
-	if down[v.Holder] {
+// causes finds the host or store that explains a volume's trouble.
+type causes struct {
+	away    map[string]offlineStore
+	down    map[string]bool
+	volumes map[uint64]*Volume
+}
+
+func (w *Cluster) causes(now time.Time) causes {
+	c := causes{w.offlineStores(now), map[string]bool{}, map[uint64]*Volume{}}
+	for _, h := range w.Hosts {
+		c.down[h.Name] = !h.Up
+	}
+	for i := range w.Volumes {
+		c.volumes[w.Volumes[i].ID] = &w.Volumes[i]
+	}
+	return c
+}
+
+// of returns the cause, or "". Of several it names the one that matters most: the host that should
+// serve the volume, then what is offline, then what resyncs. A clone also depends on its origins' replicas.
+func (c causes) of(v *Volume) (cause string) {
+	if c.down[v.Holder] {
 		return "hosts/" + v.Holder
 	}
-	for _, m := range v.Members {
-		switch a, offline := away[m.Store]; {
-		case down[m.Host]:
-			return "hosts/" + m.Host
-		case offline && !a.full:
-			return "stores/" + m.Store
-		case !m.InSync:
-			cause = cmp.Or(cause, "hosts/"+m.Host)
+	for depth := 0; v != nil && depth <= len(c.volumes); depth++ {
+		for _, m := range v.Members {
+			switch a, offline := c.away[m.Store]; {
+			case c.down[m.Host]:
+				return "hosts/" + m.Host
+			case offline && !a.full:
+				return "stores/" + m.Store
+			case !m.InSync:
+				cause = cmp.Or(cause, "hosts/"+m.Host)
+			}
 		}
+		if v.Origin == nil {
+			break
+		}
+		v = c.volumes[v.Origin.VolumeID]
 	}
 	return cause
 }
@@ -73,12 +97,9 @@ func (w *Cluster) ByCause(now time.Time) []Problem {
 	for i, key := range order {
 		at[key], out = i, append(out, problemOf(groups[key]))
 	}
-	away, down := w.offlineStores(now), map[string]bool{}
-	for _, h := range w.Hosts {
-		down[h.Name] = !h.Up
-	}
+	causes := w.causes(now)
 	for _, v := range w.Volumes {
-		switch i, known := at[causeOf(v, away, down)]; {
+		switch i, known := at[causes.of(&v)]; {
 		case known && v.Health == state.Unavailable:
 			out[i].Unavailable.Add(v.Name)
 		case known && v.Health == state.Degraded:

@@ -20,7 +20,7 @@ func manyVolumes(lastUp bool) *Cluster {
 		members = append(members, Member{Store: id, Host: name, InSync: i < 2})
 	}
 	for i := range 100 {
-		v := Volume{Name: fmt.Sprint("v", i), Replicas: 3, Members: members, Health: state.Degraded}
+		v := Volume{ID: uint64(i + 1), Name: fmt.Sprint("v", i), Replicas: 3, Members: members, Health: state.Degraded}
 		if i == 50 && !lastUp {
 			v.Holder, v.Health = "h2", state.Unavailable
 		}
@@ -46,6 +46,17 @@ func TestDeadHostIsOneProblem(t *testing.T) {
 	}
 	if !slices.Equal(p.Unavailable.First, []string{"v50"}) || p.Degraded.Count != 99 || len(p.Degraded.First) != listed {
 		t.Errorf("unavailable %v, degraded %v", p.Unavailable, p.Degraded)
+	}
+}
+
+func TestCloneHasTheCauseOfItsOrigin(t *testing.T) {
+	w := manyVolumes(false)
+	w.Volumes = append(w.Volumes, Volume{ID: 200, Name: "clone", Origin: &Origin{VolumeID: 1}, Replicas: 2, Members: w.Volumes[0].Members[:2], Health: state.Degraded,
+		assessed: &pb.VolumeHealth{State: state.Degraded, Cause: pb.VolumeHealth_ORIGIN, ReplicasLeft: 2}})
+	w.Evidence = nil
+	w.Find(Findings(w, time.Now())...)
+	if ps := problemsOfVolumes(w); len(ps) != 1 || ps[0].Degraded.Count != 100 {
+		t.Errorf("%d problems: %.500v", len(ps), ps)
 	}
 }
 

@@ -613,7 +613,7 @@ func resyncAdvice(v Volume, r domainCount, missing int, joining, unreached []str
 	}
 	if len(unreached) > 0 {
 		next = fmt.Sprintf("the replicas resync within seconds once host %s can reach the data address of %s (`cairn host "+
-			"show`); if this persists, check the network between them (`cairn net show`, firewall, cabling)", v.Holder, units.Some(unreached))
+			"show %s`); if this persists, check the network between them (`cairn net show`, firewall, cabling)", v.Holder, units.Some(unreached), unreached[0])
 	}
 	switch {
 	case len(joining) == missing || expected:

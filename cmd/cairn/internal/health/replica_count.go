@@ -31,7 +31,7 @@ func replicaCountHealth(w *Cluster) (out []Finding) {
 	for _, k := range order {
 		f := Finding{Severity: Notice, What: fmt.Sprintf("volumes with %s instead of %d: %s", units.Count(int(k.has), "replica"), k.wanted, units.Some(names[k])),
 			Next: fmt.Sprintf("the missing replicas are added automatically once stores are in service in more than %s; `cairn "+
-				"volume set --replicas` sets a different count", k.room)}
+				"volume set VOLUME --replicas COUNT` sets a different count", k.room)}
 		switch {
 		case k.room.all <= int(k.has):
 			f.Severity = Info

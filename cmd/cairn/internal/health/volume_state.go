@@ -64,24 +64,21 @@ func (w *Cluster) Headline() string {
 func volumeFindings(w *Cluster, now time.Time) []Finding {
 	type group struct {
 		health, reason, severity string
-		failed                   string // see causeOf
+		failed                   string // see causes.of
 		cause                    pb.VolumeHealth_Cause
 	}
 	var order []group
 	var details []Finding
-	names, away, down := map[group][]string{}, w.offlineStores(now), map[string]bool{}
-	for _, h := range w.Hosts {
-		down[h.Name] = !h.Up
-	}
+	names, causes := map[group][]string{}, w.causes(now)
 	for _, v := range w.Volumes {
-		own := slices.Concat(serviceHealth(v, w.domainsFor(v), now), damageHealth(w, v, away), volumeHealth(v, away, w.domainsFor(v)))
-		cause := causeOf(v, away, down)
+		own := slices.Concat(serviceHealth(v, w.domainsFor(v), now), damageHealth(w, v, causes.away), volumeHealth(v, causes.away, w.domainsFor(v)))
+		cause := causes.of(&v)
 		for _, f := range own {
 			f.Object, f.Cause = "volumes/"+v.Name, cmp.Or(f.Cause, cause)
 			details = append(details, f)
 		}
 		h := v.assessed
-		if h.GetState() == Unknown && down[v.Holder] { // this much is known without the leader
+		if h.GetState() == Unknown && causes.down[v.Holder] { // this much is known without the leader
 			h = &pb.VolumeHealth{State: state.Unavailable, Cause: pb.VolumeHealth_UNSERVED, Reason: "attached on " + v.Holder + ", which is down"}
 		}
 		if severity := severityOf(h, own); severity != "" {
