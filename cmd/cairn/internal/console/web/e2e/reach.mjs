@@ -19,9 +19,9 @@ export async function talkToGuest(page) {
   const ready = page.waitForResponse(/reach\/console$/);
   await page.getByRole("button", { name: "Serial console" }).click();
   await ready;
-  const answer = page.locator(".terminal").getByText("IBM").first();
+  const answer = page.locator(".xterm-rows", { hasText: "IBM" });
   for (let tries = 0; !(await answer.isVisible()); tries++) {
-    assert(tries < 60, "the guest does not answer");
+    assert(tries < 60, `the guest does not answer: ${await page.locator(".xterm-rows").textContent()}`);
     await page.keyboard.type("HAL"); // the firmware discards what is typed before the guest runs
     await answer.waitFor({ timeout: 1000 }).catch(() => {});
   }

@@ -174,7 +174,7 @@ async function createTenant(admin, user) {
   await user.row("Volumes", /acme\.data/).waitFor();
   await user.look("tenant", ["light"]);
   await place("Audit log");
-  await row("Audit log", /acme\/bob HTTP POST \/volumes/).waitFor();
+  await row("Audit log", /acme\/bob HTTP POST \/volumes/).first().waitFor();
 }
 
 /** Waits until a page has its data. */
@@ -218,7 +218,7 @@ async function zoom({ page, button }) {
   await chart.scrollIntoViewIfNeeded();
   const { x, y, width } = await chart.locator(".u-over").boundingBox();
   await page.mouse.move(x + width * 0.6, y + 20);
-  await chart.getByRole("row", { name: /reads:? \d+\/s/ }).waitFor();
+  await chart.locator(".u-series", { hasText: /reads[1-9]\d*\/s/ }).waitFor();
   await page.mouse.down();
   await page.mouse.move(x + width * 0.9, y + 20, { steps: 4 });
   await page.mouse.up();

@@ -31,8 +31,21 @@ export async function useTable({ page, dialog, button, field, press, place, subm
   await row("Volumes", /x-big .*tier=gold/).waitFor();
   assert.equal(await table.getByText("tier=gold").count(), 1);
 
-  log("it names the rows for which it fails, and a second try repeats only those");
-  refusals.push(/ 409 .*\/volumes\/id/);
+  log("an edit does not undo what someone else changes while its dialog is open");
+  await table.getByRole("link", { name: "x-10" }).click();
+  await button("Settings").click();
+  cairn("volume", "set", "x-10", "--tag", "added=meanwhile");
+  await page.getByRole("main").getByText("added=meanwhile").first().waitFor();
+  await dialog.getByLabel(/IOPS/).first().fill("500");
+  await submit("Settings");
+  assert.match(cairn("volume", "show", "x-10"), /added=meanwhile/);
+  await place(/^Volumes/);
+  await filter.fill("x-");
+  await row("Volumes", /x-big/).waitFor();
+  await page.getByLabel(/^Select all/).check();
+
+  log("a bulk action names the rows for which it fails, and a second try repeats only those");
+  refusals.push(/ 409 .*\/volumes\/id/, / 404 .*\/volumes\/id.*only=command/);
   await button("Remove").click();
   await dialog.getByLabel(/Type 3 volumes/).fill("3 volumes");
   await press("Remove");

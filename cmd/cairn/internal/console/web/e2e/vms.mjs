@@ -14,15 +14,15 @@ export function sshKey() {
   return `ssh-ed25519 ${Buffer.concat([field(Buffer.from("ssh-ed25519")), field(key)]).toString("base64")} test`;
 }
 
-export async function createVM({ page, dialog, button, submit, place, title, look }) {
+export async function createVM({ page, dialog, button, field, submit, place, title, look }) {
   log("import an image");
   const server = createServer((_, res) => res.setHeader("Content-Length", 1 << 20).end(Buffer.alloc(1 << 20, 0x33))).listen(0, "127.0.0.1");
   await once(server, "listening");
   try {
     await place("Images");
     await button("Import from a URL").click();
-    await dialog.getByLabel("Name", { exact: true }).fill("base");
-    await dialog.getByLabel("URL").fill(`http://127.0.0.1:${server.address().port}/base.raw`);
+    await field("Name").fill("base");
+    await field("URL").fill(`http://127.0.0.1:${server.address().port}/base.raw`);
     await submit("Import from a URL");
     await page.getByRole("table", { name: "Images" }).getByRole("row", { name: /^base 1 MiB/ }).waitFor();
   } finally {
@@ -32,28 +32,28 @@ export async function createVM({ page, dialog, button, submit, place, title, loo
   log("create a network; editing it keeps the settings that the dialog does not show");
   await place("VM networks");
   await button("Create a network").click();
-  await dialog.getByLabel("Name", { exact: true }).fill("lan");
-  await dialog.getByLabel("Bridge").fill("br0");
-  await dialog.getByLabel("Subnets").fill("10.0.5.0/24");
+  await field("Name").fill("lan");
+  await field("Bridge").fill("br0");
+  await field("Subnets").fill("10.0.5.0/24");
   await submit("Create a network");
   cairn("vm", "network", "set", "lan", "--mtu", "1400", "--vlan", "7");
   await page.getByRole("row", { name: /^lan br0 7 / }).waitFor();
   await button("Edit").click();
-  await dialog.getByLabel("Gateways").fill("10.0.5.1");
+  await field("Gateways").fill("10.0.5.1");
   await submit("Edit");
   const [lan] = json("vm", "network", "ls");
   assert.deepEqual([lan.mtu, lan.vlan, lan.gateways], [1400, 7, ["10.0.5.1"]]);
   await button("Create a network").click();
-  await dialog.getByLabel("Name", { exact: true }).fill("lan");
+  await field("Name").fill("lan");
   await dialog.locator("#field-name:invalid").waitFor();
   await dialog.getByRole("button", { name: "Cancel" }).click();
 
   log("create a VM from the image, with a key, a NIC and UEFI");
   await place(/^VMs/);
   await button("Create a VM").click();
-  await dialog.getByLabel("Name", { exact: true }).fill("web");
-  await dialog.getByLabel("SSH public keys").fill(sshKey());
-  await dialog.getByLabel("Firmware").selectOption("uefi");
+  await field("Name").fill("web");
+  await field("SSH public keys").fill(sshKey());
+  await field("Firmware").selectOption("uefi");
   await dialog.getByText(/cairn vm create web --image base .*--nic network=lan --firmware uefi --ssh-key/).waitFor();
   await look("create-vm", ["light"]);
   await submit("Create a VM");
@@ -72,7 +72,7 @@ export async function createVM({ page, dialog, button, submit, place, title, loo
 
   log("add a NIC and remove the first");
   await button("Add a NIC").click();
-  await dialog.getByLabel("Allowed inbound traffic").fill("tcp:22, tcp:443");
+  await field("Allowed inbound traffic").fill("tcp:22, tcp:443");
   await submit("Add a NIC");
   await page.getByText(/nic1: lan, .*10\.0\.5\.\d+/).waitFor();
   await look("vm", ["light"]);

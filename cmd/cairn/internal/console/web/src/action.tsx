@@ -129,10 +129,20 @@ function useCommands(requests: Request[], most: number): string[] {
   return lines;
 }
 
-function Form({ a: given, close }: { a: ActionOf; close: () => void }) {
-  const [each] = useState(() => given.each); // the selection when the dialog opened
-  const [title] = useState(given.title);
-  const a = { ...given, each, title, confirm: useState(given.confirm)[0] };
+/**
+ * The action that a dialog was opened for. The page behind it is refreshed meanwhile. If that changes the
+ * action's object or a field's initial value, the request must still be about what the user has seen.
+ */
+function useAsOpened(live: ActionOf): ActionOf {
+  const shown = (a: ActionOf): string => JSON.stringify([a.title, a.confirm, a.fields?.map((f) => [f.name, f.value])]);
+  const kept = useRef(live);
+  if (!live.each && shown(live) === shown(kept.current)) kept.current = live;
+  const choicesOf = (f: Field): Field["choices"] => (live.title === kept.current.title && live.fields?.find((l) => l.name === f.name)?.choices) || f.choices;
+  return { ...kept.current, fields: kept.current.fields?.map((f) => ({ ...f, choices: choicesOf(f) })) };
+}
+
+function Form({ a: live, close }: { a: ActionOf; close: () => void }) {
+  const a = useAsOpened(live);
   const [v, setV] = useState<Values>(() => Object.fromEntries((a.fields ?? []).map((f) => [f.name, f.value ?? (f.kind === "size" ? "10 GiB" : "")])));
   const [typed, setTyped] = useState("");
   const [busy, setBusy] = useState(false);

@@ -12,12 +12,12 @@ import { Who } from "../who";
 const lines = 1000;
 
 const columns: Column<AuditEntry>[] = [
-  { title: "Time", value: (e) => timeOf(e.time), cell: (e) => <time dateTime={e.time}>{moment(e.time)}</time> },
+  { title: "Time", style: "minor", value: (e) => timeOf(e.time), cell: (e) => <time dateTime={e.time}>{moment(e.time)}</time> },
   { title: "Caller", value: (e) => e.for || e.who || "unknown" },
-  { title: "Request", value: (e) => e.ask + (e.repeats ? ` (${e.repeats} times)` : "") },
-  { title: "Objects", style: "wide", value: (e) => e.of ?? "" },
+  { title: "Request", style: "wide", value: (e) => e.ask + (e.repeats ? ` (${e.repeats} times)` : "") },
+  { title: "Objects", style: "wide minor", value: (e) => e.of ?? "" },
   { title: "From", style: "minor", value: (e) => e.client || e.from || e.process || "" },
-  { title: "Outcome", value: (e) => e.outcome, cell: (e) => (/^(done|started)$/.test(e.outcome) ? e.outcome : <div class="wide bad">{e.outcome}</div>) },
+  { title: "Outcome", value: (e) => e.outcome, cell: (e) => (/^(done|started)$/.test(e.outcome) ? e.outcome : <div class="wide bad">{e.outcome.replace(/^rpc error: .*? desc = /, "")}</div>) },
 ];
 
 export function Audit(): JSX.Element {

@@ -99,7 +99,7 @@ const columns: Column<Store>[] = [
     ),
   },
   { title: "SMART", style: "minor", value: healthOf, cell: (s) => (healthOf(s) ? <State is={healthOf(s)} /> : <span class="quiet">no data</span>) },
-  { title: "Used", value: (s) => s.usedBytes / (s.capacityBytes || 1), cell: (s) => <Usage used={s.usedBytes} of={s.capacityBytes} /> },
+  { title: "Used", style: "minor", value: (s) => s.usedBytes / (s.capacityBytes || 1), cell: (s) => <Usage used={s.usedBytes} of={s.capacityBytes} /> },
   { title: "Class", style: "minor", value: (s) => s.class },
   {
     title: "",

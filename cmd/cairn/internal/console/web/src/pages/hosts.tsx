@@ -139,7 +139,7 @@ function Some({ names }: { names: string[] }) {
   const [shown, more] = usePaged(names, 50);
   return (
     <>
-      {names.length ? shown.map((v) => <VolumeLink name={v} />) : "none"}
+      {names.length ? <span class="links">{shown.map((v) => <VolumeLink key={v} name={v} />)}</span> : "none"}
       {more}
     </>
   );

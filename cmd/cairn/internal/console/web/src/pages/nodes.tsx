@@ -48,7 +48,7 @@ function versionsOf(s: Summary): Version[] {
 const some = (names: string[], noun: string): string => (names.length > 6 ? count(names.length, noun) : names.join(", "));
 
 const versionColumns: Column<Version>[] = [
-  { title: "Commit", value: (v) => v.program || "unknown (not responding)" },
+  { title: "Commit", value: (v) => v.program || "unknown" },
   { title: "Metadata nodes", style: "wide", value: (v) => some(v.nodes, "node") },
   { title: "Hosts", style: "wide", value: (v) => some(v.hosts, "host") },
 ];

@@ -82,7 +82,7 @@ const credentialColumns: Column<User>[] = [
   { title: "Role", style: "minor", value: (c) => c.role },
   { title: "ID", style: "minor", value: (c) => c.id, cell: (c) => <code>{c.id}</code> },
   { title: "Last used", style: "minor", value: (c) => timeOf(c.lastUsed), cell: (c) => <Ago time={c.lastUsed} never="not recorded" /> },
-  { title: "Expires", value: (c) => timeOf(c.until) || Number.MAX_SAFE_INTEGER, cell: (c) => <Ago time={c.until} /> },
+  { title: "Expires", style: "minor", value: (c) => timeOf(c.until) || Number.MAX_SAFE_INTEGER, cell: (c) => <Ago time={c.until} /> },
   { title: "", cell: (c) => <Revoke rows={[c]} /> },
 ];
 

@@ -154,7 +154,7 @@ export function VMPage({ name }: { name: string }) {
             "Disks",
             <>
               {v.disks.map((d, n) => (
-                <span class="disk">
+                <span key={d} class="disk">
                   <VolumeLink name={d} />
                   {v.roles?.[d] && ` (${roleNames[v.roles[d]]})`}
                   {n > 0 && !v.roles?.[d] && <Action may="removeDisk" button="Detach" title={`Detach ${d} from ${name}`} text="The guest must release the disk first. The volume is kept." method="DELETE" path={() => at("disks", d)} />}
