@@ -149,6 +149,7 @@ func TestReleasedHTTP(t *testing.T) {
 		}
 		if ref, ok := schema["$ref"].(string); ok {
 			is[path+" is "+filepath.Base(ref)] = true
+			is[path+" object"] = true // an object without a name may get one
 			return
 		}
 		is[fmt.Sprintf("%s %v", path, schema["type"])] = true
