@@ -50,6 +50,7 @@ var formatAliases = map[string]string{"vhd": "vpc", "img": Raw, "iso": Raw}
 type Source struct {
 	Path   string                           // "-" reads from In
 	In     *os.File                         // standard input
+	InName string                           // what messages call In; optional
 	Format string                           // "" to detect, Raw to skip detection, otherwise the required format
 	Say    func(format string, args ...any) // reports slow steps to the user
 	Web    bool                             // Path may be an HTTP or HTTPS URL
@@ -201,7 +202,7 @@ func (o *opener) openSource(ctx context.Context) (*os.File, error) {
 		return o.download(ctx)
 	}
 	if o.Path == "-" {
-		o.name = "standard input"
+		o.name = cmp.Or(o.InName, "standard input")
 	} else {
 		var err error
 		if f, err = os.Open(o.Path); err != nil {

@@ -37,7 +37,7 @@ func (s ImageService) Upload(ctx context.Context, r UploadImage) error {
 		return err
 	}
 	args := importArgs{Name: r.Name, Replicas: r.Replicas, Image: true, from: cmp.Or(r.File, "upload")}
-	src := image.Source{Path: "-", Say: s.Say, KeepFree: image.DaemonKeepsFree}
+	src := image.Source{Path: "-", InName: args.from, Say: s.Say, KeepFree: image.DaemonKeepsFree}
 	raw, content := image.StartsRaw(r.Content, r.SizeBytes)
 	// These two formats show only at the end of the file.
 	if suffix := strings.ToLower(path.Ext(r.File)); suffix == ".vhd" || suffix == ".dmg" {
@@ -60,7 +60,11 @@ func (s ImageService) Upload(ctx context.Context, r UploadImage) error {
 	defer abort()
 	imported := make(chan error, 1)
 	go func() {
-		imported <- importSteps(ctx, run, args, src)
+		err := importSteps(ctx, run, args, src)
+		if status.Of(err) == status.Corrupt && !raw { // the fault is the client's
+			err = status.Errorf(status.Invalid, "%s", err.Error())
+		}
+		imported <- err
 		_ = src.In.Close() // ends the copy below; the import may have closed it already
 	}()
 	err = r.copyTo(pipe, content, raw)

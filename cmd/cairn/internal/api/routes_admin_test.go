@@ -100,6 +100,7 @@ func tenantsAndUsers(t *testing.T, c *cluster, a *browser) {
 	bob.want(http.StatusUnauthorized, "GET", "/volumes", nil, nil)
 	a.want(http.StatusOK, "DELETE", "/tenants/acme", nil, nil)
 
+	a.want(http.StatusBadRequest, "POST", "/volumes/any/resize", fields{}, nil)
 	a.want(http.StatusBadRequest, "DELETE", "/host-tokens/the-secret", nil, nil)
 	a.want(http.StatusOK, "DELETE", "/host-tokens/the-secret?only=command", nil, nil)
 	if lines := jsonText(t, read[[]api.AuditEntry](a, "/audit?reads=true&search=/host-tokens/")); strings.Contains(lines+jsonText(t, read[[]api.Task](a, "/tasks")), "the-secret") ||

@@ -64,6 +64,9 @@ var hostOps = []op{
 			return appendIf(appendIf(words, in.Dry, "--dry-run"), in.AllowRestart, "--allow-restart")
 		},
 		func(ctx context.Context, s *admin.Session, in maintenance) (none, error) {
+			if in.Dry {
+				in.For = cmp.Or(in.For, "30m") // the report does not depend on it
+			}
 			span, err := units.ParseSpan(in.For)
 			if err != nil {
 				return none{}, status.Errorf(status.Invalid, "for: %w", err)

@@ -60,6 +60,9 @@ var volumeOps = []op{
 			return appendIf(appendIf(cmd, in.Force, "--force"), in.Drop, "--drop-snapshots")
 		},
 		func(ctx context.Context, s *admin.Session, in resize) (none, error) {
+			if in.Size == 0 {
+				return none{}, status.Errorf(status.Invalid, "sizeBytes is missing or 0: give the new size in bytes")
+			}
 			return none{}, s.Volumes().Resize(ctx, admin.ResizeVolume{Name: in.Name, SizeBytes: in.Size, DiscardTail: in.Discard, Keep: admin.DefaultKeep, Force: in.Force, DropSnapshots: in.Drop})
 		}),
 	mutate(http.MethodPost, "/volumes/{name}/rename", "renameVolume", "Rename a detached volume", []rpc{commandRPC(&pb.Command_RenameVolume{RenameVolume: &pb.RenameVolume{}})},

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -240,6 +241,9 @@ func (s *Server) runTask(w http.ResponseWriter, r *http.Request, who *caller, o 
 	if r.URL.Query().Get("only") == "command" {
 		writeJSON(w, http.StatusOK, Line{t.Command})
 		return
+	}
+	if strings.Contains(t.Command, " --dry-run") {
+		t.What += audit.DryRun
 	}
 	var err error
 	if t.tenant, err = who.tenantID(r.Context()); err == nil {
