@@ -3,6 +3,7 @@ package health
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -43,6 +44,9 @@ func TestDeadHostIsOneProblem(t *testing.T) {
 	p := ps[0]
 	if p.What != "host h2 is down" || p.Severity != Critical || p.EffectCount != 101 || len(p.Effects) != listed || p.Effects[0].Severity != Critical {
 		t.Errorf("%+v with %d effects", p.Finding, p.EffectCount)
+	}
+	if !strings.Contains(p.Next, "too few other hosts are in service to rebuild them") {
+		t.Errorf("three hosts cannot rebuild a third replica, but the next step is: %s", p.Next)
 	}
 	if !slices.Equal(p.Unavailable.First, []string{"v50"}) || p.Degraded.Count != 99 || len(p.Degraded.First) != listed {
 		t.Errorf("unavailable %v, degraded %v", p.Unavailable, p.Degraded)

@@ -207,11 +207,14 @@ func hostHealth(w *Cluster, h Host, now time.Time) (out []Finding) {
 		case h.downUnixNs > 0:
 			since = units.Time(h.downUnixNs) + " at the latest"
 		}
-		var copies, held []string
+		var copies, held, stuck []string
 		for _, v := range w.Volumes {
 			for _, m := range v.Members {
 				if n := len(copies); m.Host == h.Name && (n == 0 || copies[n-1] != v.Name) { // list each volume once
 					copies = append(copies, v.Name)
+					if w.domainsFor(v).domains < int(v.Replicas) {
+						stuck = append(stuck, v.Name)
+					}
 				}
 			}
 			if v.Holder == h.Name {
@@ -223,9 +226,15 @@ func hostHealth(w *Cluster, h Host, now time.Time) (out []Finding) {
 			means = "volumes with a replica offline: " + units.Some(copies)
 			next = "the replicas resync when it is back, or are rebuilt on other hosts with free space after replace_after (10 minutes)"
 		}
+		switch {
+		case len(stuck) > 0 && len(stuck) == len(copies):
+			next = "bring it back, and the replicas resync; too few other hosts are in service to rebuild them elsewhere"
+		case len(stuck) > 0:
+			next += "; too few other hosts are in service to rebuild those of " + units.Some(stuck)
+		}
 		if len(held) > 0 {
 			means += fmt.Sprintf("; attached there and not served: %s", units.Some(held))
-			next += "; a VM restarts on another host, and `cairn volume attach " + held[0] + " --takeover` serves any other volume there"
+			next += "; its VMs restart on other hosts; to serve a volume without a VM from another host, run `cairn volume attach " + held[0] + " --takeover`"
 		}
 		f := Finding{Severity: Warning, What: "host " + h.Name + " is down", Since: since, Means: means + h.devices(), Next: next, Cause: "hosts/" + h.Name}
 		if why, wayOut := w.authProblem("host", h.Name, h.Control); why != "" {
@@ -296,7 +305,7 @@ func retiredHealth(w *Cluster, h Host, s Store) []Finding {
 		f.What = fmt.Sprintf("store %s on host %s is retired: it receives new data only if no other store can", s.ID[:8], h.Name)
 		f.Means += fmt.Sprintf("; new chunks of %s are still placed there, so that writes succeed", units.Some(short))
 		f.Next = fmt.Sprintf("it cannot be emptied: these volumes need more failure domains than the %s in service; add a store, "+
-			"or lower the replica count (`cairn volume set %s --replicas COUNT`)", in, short[0])
+			"bring back a host that is down or in maintenance, or lower the replica count (`cairn volume set %s --replicas COUNT`)", in, short[0])
 	}
 	if f.What += s.on(); s.Successor != "" {
 		f.Means += "; store " + s.Successor[:8] + " replaces it"
