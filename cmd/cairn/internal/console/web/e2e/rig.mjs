@@ -27,12 +27,14 @@ export function start(args, stderr = "ignore", program = bin) {
 }
 
 /** Starts a host with a join token, on a loopback address of its own. */
-export function joinHost(n, token, size = "8G") {
+export function joinHost(n, token, size = "8G", whenIdle = false) {
   const like = readFileSync(join(dir, "host-1", "config.toml"), "utf8").match(/^(cluster|meta) = .*$/gm);
   const [own, addr] = [join(base, `h${n}`), `127.1.${n >> 8}.${n & 255}`];
   const lines = [`name = "host-${n}"`, ...like, `dir = "${own}"`, `nbd = "${own}/nbd.sock"`, `data = "${addr}:17110"`, `control = "${addr}:17111"`, `join_token = "${token}"`];
   writeFileSync(`${own}.toml`, [...lines, "[[store]]", `path = "${own}/store"`, `size = "${size}"`, "thin = true"].join("\n"));
-  start(["host", "run", "--config", `${own}.toml`]);
+  const args = ["host", "run", "--config", `${own}.toml`];
+  if (whenIdle) start(["--idle", "0", bin, ...args], "ignore", "chrt");
+  else start(args);
 }
 
 /** Runs main with a browser and the link that `cairn up` prints. */

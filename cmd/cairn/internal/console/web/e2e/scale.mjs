@@ -1,5 +1,6 @@
 // How long the first screen, a sort and a filter take in a large cluster, and how much more memory its node needs.
-// Every host is a process on this machine, about 20 MB each.
+// Every host is a process on this machine, about 20 MB each. They get only idle CPU time, because real
+// hosts do not share the cores of the metadata nodes and the browser.
 //
 //   node e2e/scale.mjs [hosts] [volumes]
 import { readFileSync, writeFileSync } from "node:fs";
@@ -8,12 +9,12 @@ import { cairn, joinHost, log, pidOf, withCluster } from "./rig.mjs";
 
 const hosts = Number(process.argv[2] ?? 200);
 const volumes = Number(process.argv[3] ?? 10_000);
-const rounds = 5;
+const rounds = 9;
 
 async function grow() {
   const token = cairn("host", "token", "--uses", String(hosts));
   for (let n = 4; n <= hosts; n++) {
-    joinHost(n, token, "1G");
+    joinHost(n, token, "1G", true);
     await sleep(50);
   }
   for (let n = 0; n < volumes; n += 250) cairn("volume", "create", ...Array.from({ length: Math.min(250, volumes - n) }, (_, i) => `v-${n + i}`), "--size", "256M");
@@ -47,16 +48,11 @@ async function timeTable(page, link) {
   }
 }
 
-await withCluster(["--store-size", "1G"], async (browser, link) => {
-  await grow();
-  log(`${hosts} hosts, ${volumes} volumes`);
-  const node = pidOf("meta-1");
-  writeFileSync(`/proc/${node}/clear_refs`, "5"); // its peak counts from here
-  const before = memoryMB(node, "VmRSS");
+async function timeFirstScreen(context, link) {
   const times = [];
-  const context = await browser.newContext({ viewport: { width: 1280, height: 900 } });
   for (let n = 0; n < rounds; n++) {
     const page = await context.newPage();
+    await sleep(1000); // the browser starts a process for the tab
     await page.addInitScript(() => new MutationObserver(() => document.querySelector(".numbers") && (window.shownAt ??= performance.now())).observe(document, { childList: true, subtree: true }));
     page.setDefaultTimeout(120_000);
     await page.goto(n ? new URL("/", link).href : link);
@@ -67,7 +63,19 @@ await withCluster(["--store-size", "1G"], async (browser, link) => {
     await sleep(3000); // all else that the page asks for
     await page.close();
   }
-  log(`median: ${times.toSorted((a, b) => a - b)[rounds >> 1]} ms`);
-  await timeTable(await context.newPage(), link);
+  log(`first screen: median ${times.toSorted((a, b) => a - b)[rounds >> 1]} ms, at most ${Math.max(...times)} ms`);
+}
+
+await withCluster(["--store-size", "1G"], async (browser, link) => {
+  await grow();
+  log(`${hosts} hosts, ${volumes} volumes`);
+  const node = pidOf("meta-1");
+  writeFileSync(`/proc/${node}/clear_refs`, "5"); // its peak counts from here
+  const before = memoryMB(node, "VmRSS");
+  const context = await browser.newContext({ viewport: { width: 1280, height: 900 } });
+  await timeFirstScreen(context, link);
+  const page = await context.newPage();
+  await timeTable(page, link);
+  await page.close();
   log(`the node's memory: ${before.toFixed(0)} MB before, at most ${(memoryMB(node, "VmHWM") - before).toFixed(0)} MB more`);
 });

@@ -223,11 +223,18 @@ async function zoom({ page, button }) {
   await page.mouse.move(x + width * 0.9, y + 20, { steps: 4 });
   await page.mouse.up();
   await button("Reset zoom").click();
-  await page.getByText(/Full in |growing over/).waitFor();
+  await page.getByText(/growing over/i).waitFor();
 }
 
 async function loseHost(admin) {
   const { page, place, title, button, submit, row } = admin;
+  log("the dialog for a maintenance says what it would interrupt");
+  await page.goto(new URL("/hosts/host-3", page.url()).href);
+  await button("Maintenance").click();
+  await admin.dialog.getByRole("status").getByText(/logs/).waitFor();
+  await admin.look("maintenance");
+  await admin.press("Cancel");
+
   log("lose a host, and see which volumes are unavailable");
   writeFileSync(join(dir, "run", "host-3.hold"), "");
   process.kill(pidOf("host-3"), "SIGKILL");

@@ -46,6 +46,7 @@ export interface ActionOf {
   method?: string; // PUT sends the chosen file
   path?: (v: Values) => string;
   body?: (v: Values) => Record<string, unknown>;
+  preview?: Request; // a dry run, whose messages the dialog shows
   first?: (v: Values) => Request | false; // must succeed before the request
   each?: (v: Values) => Request[]; // instead of path: independent requests
   result?: (out: unknown) => ComponentChildren; // if there is any, the dialog shows it
@@ -141,6 +142,20 @@ function useAsOpened(live: ActionOf): ActionOf {
   return { ...kept.current, fields: kept.current.fields?.map((f) => ({ ...f, choices: choicesOf(f) })) };
 }
 
+function Preview({ of }: { of: Request }) {
+  const [lines, setLines] = useState(["Checking what this would do…"]);
+  useEffect(() => void act<Done>("POST", of.path, of.body, true).then(({ out }) => setLines(out?.messages ?? []), (e: Error) => setLines([e.message])), []);
+  return (
+    <div class="preview" role="status" tabIndex={0}>
+      {lines.map((text) => (
+        <p>
+          <Sentence text={text} />
+        </p>
+      ))}
+    </div>
+  );
+}
+
 function Form({ a: live, close }: { a: ActionOf; close: () => void }) {
   const a = useAsOpened(live);
   const [v, setV] = useState<Values>(() => Object.fromEntries((a.fields ?? []).map((f) => [f.name, f.value ?? (f.kind === "size" ? "10 GiB" : "")])));
@@ -221,6 +236,7 @@ function Form({ a: live, close }: { a: ActionOf; close: () => void }) {
               <Sentence text={a.text} />
             </div>
           )}
+          {a.preview && <Preview of={a.preview} />}
           {a.fields?.filter((f) => f.when?.(v) ?? true).map((f) => (
             <Input key={f.name} f={f} value={v[f.name]} set={set(f)} />
           ))}

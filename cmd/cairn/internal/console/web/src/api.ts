@@ -115,13 +115,20 @@ export function useKnown<T>(path: string | null): Known<T> {
     const tell = setKnown as (k: Known<unknown>) => void;
     entry.users.add(tell);
     setKnown(entry.known as Known<T>);
-    if (entry.users.size === 1) void load(path, entry);
+    if (entry.users.size === 1 && !entry.asking) void load(path, entry);
     return () => {
       entry.users.delete(tell);
       if (entry.users.size === 0) entries.delete(path);
     };
   }, [path]);
   return known;
+}
+
+/** Starts to load a path before anything shows it. */
+export function prefetch(path: string): void {
+  const e: Entry = { known: { at: 0 }, users: new Set(), asking: false, again: false };
+  entries.set(path, e);
+  void load(path, e);
 }
 
 let soon = 0;

@@ -2,7 +2,7 @@
 import { LogOut, Menu, Moon, Sun, SunMoon } from "lucide-preact";
 import type { ComponentType } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
-import { act, follow, forget, get, refresh, Refused, session } from "./api";
+import { act, follow, forget, get, prefetch, refresh, Refused, session } from "./api";
 import { Notices } from "./notices";
 import { Audit } from "./pages/audit";
 import { Backups } from "./pages/backups";
@@ -86,6 +86,10 @@ function takeLogin(): string {
   return decodeURIComponent(token);
 }
 
+// The overview is the slowest request of the first screen, so it does not wait for the user's role.
+const sawOverview = "sawOverview";
+if (localStorage.getItem(sawOverview) && !location.hash) prefetch("/overview");
+
 export function App() {
   const [me, setMe] = useState<Me | null>(null);
   const [asked, setAsked] = useState(false);
@@ -112,6 +116,7 @@ export function App() {
       .finally(() => setAsked(true));
   }, []);
   useEffect(() => (me ? follow(setLive) : undefined), [me?.name]);
+  useEffect(() => localStorage.setItem(sawOverview, me?.may.overview ? "yes" : ""), [me]);
   const first = useRef(true);
   useEffect(() => {
     setMenu(false);

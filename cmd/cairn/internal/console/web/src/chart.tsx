@@ -1,10 +1,10 @@
 // How fast something was over time. Where nothing was seen, nothing is drawn.
 import { ChartLine, ZoomOut } from "lucide-preact";
-import { useState } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 import { useKnown } from "./api";
 import { bytes, micros } from "./format";
 import { Empty } from "./page";
-import { Plot, type Line, type Period } from "./plot";
+import type { Line, Period, Plot as PlotComponent } from "./plot";
 import type { Rate } from "./types";
 import { Age, Section } from "./ui";
 
@@ -41,6 +41,8 @@ export function History(of: { volume?: string; host?: string; store?: string }) 
   const [seconds, setSeconds] = useState(3600);
   const [zoomed, zoom] = useState<Period | null>(null);
   const k = useKnown<Rate[]>(`/history?${new URLSearchParams({ seconds: String(seconds), ...of })}`);
+  const [Plot, setPlot] = useState<typeof PlotComponent>();
+  useEffect(() => void import("./plot").then((m) => setPlot(() => m.Plot)), []); // the first screen does not wait for the library
   const points = k.data ?? [];
   const to = Math.max(k.at / 1000, points.at(-1)?.at ?? 0);
   const each = (n: number) => `${n < 10 ? n.toFixed(1).replace(/\.0$/, "") : Math.round(n).toLocaleString("en")}/s`;
@@ -65,8 +67,8 @@ export function History(of: { volume?: string; host?: string; store?: string }) 
         </>
       }
     >
-      {points.length === 0 ? (
-        k.at ? (
+      {points.length === 0 || !Plot ? (
+        k.at && Plot ? (
           <Empty icon={ChartLine} title="No data for this time range">
             This node takes a sample every 10 seconds{of.volume && " while the volume is attached"}.
           </Empty>

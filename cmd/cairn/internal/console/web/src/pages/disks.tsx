@@ -59,11 +59,11 @@ export function AddDisk({ hosts }: { hosts: string[] }): JSX.Element {
 function DrainOrRemove({ s }: { s: Store | StoreDetail }): JSX.Element {
   const at = (...more: string[]): string => to("stores", short(s.id), ...more);
   if (!s.retired)
-    return <Action may="retireStore" button="Drain" title={`Drain ${nameOf(s)} on ${s.host}`} text="Its replicas move to other disks while the volumes stay online. Those that fit nowhere else stay until you add a disk." path={() => at("retire")} />;
+    return <Action may="retireStore" button="Drain" title={`Drain ${nameOf(s)} on ${s.host}`} text="This retires its store. The replicas move to other disks while the volumes stay online. Those that fit nowhere else stay until you add a disk." path={() => at("retire")} />;
   return (
     <>
       <Action may="resumeStore" button="Resume" title={`Resume ${nameOf(s)} on ${s.host}`} text="The disk receives new data again." path={() => at("resume")} />
-      <Action may="removeStore" button="Remove" danger title={`Remove ${nameOf(s)} on ${s.host}`} text="The disk must hold no replicas. It is not erased." confirm={short(s.id)} method="DELETE" path={() => at()} done={() => go("/disks")} />
+      <Action may="removeStore" button="Remove" danger title={`Remove ${nameOf(s)} on ${s.host} (store ${short(s.id)})`} text="The disk must hold no replicas. It is not erased." confirm={short(s.id)} method="DELETE" path={() => at()} done={() => go("/disks")} />
     </>
   );
 }
@@ -78,7 +78,7 @@ const columns: Column<Store>[] = [
     value: (s) => `${s.host} ${s.path} ${s.id}`,
     cell: (s) => (
       <>
-        <Link to={to("disks", s.id)}>{nameOf(s)}</Link>
+        <Link to={to("disks", s.id)}>{nameOf(s)}</Link> <small>{short(s.id)}</small>
         <small class="below" title={s.path}>
           {s.path}
         </small>

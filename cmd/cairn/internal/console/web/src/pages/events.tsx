@@ -13,7 +13,7 @@ export function IncidentItem({ i, open }: { i: Incident; open?: boolean }) {
   return (
     <details class="incident" open={open}>
       <summary>
-        <State is={i.ended ? "resolved" : "down"} /> <b>{i.host}</b> {i.ended ? `was down for ${span(i.tookMs)}` : `has been down since ${moment(i.began)}`} <small>{moment(i.began)}</small>
+        <State is={i.ended ? "resolved" : "down"} /> <b>{i.host}</b> {i.ended ? `was down for ${span(i.tookMs)} from` : "has been down since"} {moment(i.began)}
       </summary>
       <ol class="snapshots">
         {i.events.map((e, n) => {

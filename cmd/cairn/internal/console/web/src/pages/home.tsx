@@ -38,6 +38,7 @@ export function verdict(k: Known<Summary>, now: number): Verdict {
 function trendOf({ trend }: Summary): string {
   if (!trend) return "The trend is not known yet.";
   const over = `over the last ${span(trend.observedSeconds * 1000)}`;
+  if (trend.fullInSeconds && trend.observedSeconds < 3600) return `Growing ${over}. A forecast needs an hour.`;
   if (!trend.fullInSeconds) return `${trend.bytesPerDay > 0 ? "Hardly" : "Not"} growing ${over}.`;
   const days = Math.round(trend.fullInSeconds / 86_400);
   return `Full in ${days > 2 ? count(days, "day") : span(trend.fullInSeconds * 1000)} at ${bytes(trend.bytesPerDay)} a day, as ${over}.`;

@@ -1,5 +1,5 @@
 import { Plus, Server, Wrench } from "lucide-preact";
-import { useState } from "preact/hooks";
+import { useMemo, useState } from "preact/hooks";
 import { Action, type ActionOf } from "../action";
 import { useKnown } from "../api";
 import { History } from "../chart";
@@ -8,7 +8,7 @@ import { Empty, Heading, Labels, Usage, userTags } from "../page";
 import { Rebuilds } from "../rebuilds";
 import { go, to } from "../route";
 import { DataTable, partOf, type Column } from "../table";
-import type { Host, HostDetail, JoinToken, Without } from "../types";
+import type { Host, HostDetail, JoinToken, VM, Without } from "../types";
 import { Age, Command, Facts, HostLink, Section, State, Table, usePaged, VMLink, VolumeLink } from "../ui";
 import { AddDisk, DiskTable } from "./disks";
 
@@ -36,16 +36,18 @@ function NewHost({ token }: { token: string }) {
   );
 }
 
+const sum = (vms: VM[], field: "cpus" | "memoryBytes") => vms.reduce((n, v) => n + v[field], 0);
 const usedOf = (h: Host) => h.stores.reduce((n, s) => n + s.usedBytes, 0);
 const capacityOf = (h: Host) => h.stores.reduce((n, s) => n + s.capacityBytes, 0);
 
-const columns: Column<Host>[] = [
+const columnsFor = (vmsOn: (h: Host) => VM[]): Column<Host>[] => [
   { title: "Name", value: (h) => h.name, cell: (h) => <HostLink name={h.name} /> },
   { title: "State", value: howIs, cell: (h) => <State is={howIs(h)} /> },
   { title: "Disks", style: "number minor", value: (h) => h.stores.length },
-  { title: "Used", value: (h) => usedOf(h) / (capacityOf(h) || 1), cell: (h) => <Usage used={usedOf(h)} of={capacityOf(h)} /> },
-  { title: "CPUs", style: "number minor", value: (h) => h.cpus },
-  { title: "Memory", style: "number minor", value: (h) => h.memoryBytes, cell: (h) => bytes(h.memoryBytes) },
+  { title: "Used", style: "minor", value: (h) => usedOf(h) / (capacityOf(h) || 1), cell: (h) => <Usage used={usedOf(h)} of={capacityOf(h)} /> },
+  { title: "VMs", style: "number", value: (h) => vmsOn(h).length },
+  { title: "vCPUs", style: "number minor", value: (h) => sum(vmsOn(h), "cpus"), cell: (h) => `${sum(vmsOn(h), "cpus")} on ${count(h.cpus, "CPU")}` },
+  { title: "Memory of VMs", style: "minor", value: (h) => sum(vmsOn(h), "memoryBytes") / (h.memoryBytes || 1), cell: (h) => <Usage used={sum(vmsOn(h), "memoryBytes")} of={h.memoryBytes} /> },
   { title: "Labels", style: "minor", value: (h) => userTags(h.labels).join(" "), cell: (h) => <Labels of={userTags(h.labels)} /> },
   { title: "Address", style: "minor", value: (h) => h.controlAddr },
 ];
@@ -60,10 +62,17 @@ const maintenance = (names: string[]): ActionOf => ({
     { name: "for", label: "Duration", value: "30m", hint: "For example, 30m or 2h" },
     { name: "keep", label: "Keep VMs on this host and restart them here", kind: "check" },
   ],
+  preview: names.length === 1 ? { path: to("hosts", names[0], "maintenance"), body: { for: "30m", dryRun: true } } : undefined,
   each: (v) => names.map((name) => ({ label: name, path: to("hosts", name, "maintenance"), body: { for: v.for, keepVMs: !!v.keep } })),
 });
 
 export function Hosts() {
+  const vms = useKnown<VM[]>("/vms").data;
+  const columns = useMemo(() => {
+    const byHost = new Map<string, VM[]>();
+    for (const v of vms ?? []) if (v.host && v.state !== "stopped") byHost.set(v.host, [...(byHost.get(v.host) ?? []), v]);
+    return columnsFor((h) => byHost.get(h.name) ?? []);
+  }, [vms]);
   const resume = (rows: Host[]) => <Action may="resumeHost" button="Resume" title={`Resume ${count(rows.length, "host")}`} text="They receive new data and VMs again." each={() => rows.map((h) => ({ label: h.name, path: to("hosts", h.name, "resume") }))} />;
   return (
     <>
@@ -160,7 +169,7 @@ export function HostPage({ name }: { name: string }) {
         ) : (
           <>
             <Action {...maintenance([name])} />
-            <Action may="drainHost" button="Drain" title={`Drain ${name}`} text="Use this before you remove the host. All VMs and replicas move to other hosts, which can take hours." path={() => at("drain")} confirm={name} danger />
+            <Action may="drainHost" button="Drain" title={`Drain ${name}`} text="Use this before you remove the host. Its VMs and replicas move to other hosts that have room, which can take hours." preview={{ path: at("drain"), body: { dryRun: true } }} path={() => at("drain")} confirm={name} danger />
           </>
         )}
         <Action may="removeHost" button="Remove" danger title={`Remove ${name}`} text="The host is removed from the cluster. It must be drained first." confirm={name} method="DELETE" path={() => at()} done={() => go("/hosts")} />

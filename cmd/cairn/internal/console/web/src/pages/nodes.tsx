@@ -21,8 +21,8 @@ const columns: Column<MetaNode>[] = [
   { title: "Role", style: "minor", value: (n) => (n.tiebreaker ? `${n.role}, tiebreaker` : n.role) },
   { title: "Address", style: "minor", value: (n) => n.addr },
   { title: "Applied", style: "number minor", value: (n) => n.applied, cell: (n) => (n.applied ? n.applied.toLocaleString("en") : "–") },
-  { title: "Free space", style: "number", value: (n) => n.freeBytes, cell: (n) => (n.freeBytes ? bytes(n.freeBytes) : "–") },
-  { title: "Version", style: "minor", value: (n) => n.program },
+  { title: "Free space", style: "number minor", value: (n) => n.freeBytes, cell: (n) => (n.freeBytes ? bytes(n.freeBytes) : "–") },
+  { title: "Commit", style: "minor", value: (n) => n.program },
   {
     title: "",
     cell: (n) => (

@@ -70,7 +70,7 @@ const columns: Column<Policy>[] = [
   { title: "Selects", style: "wide minor", value: (p) => selection(p).join(" "), cell: (p) => <Labels of={selection(p).slice(0, 6)} /> },
   { title: "Protected", style: "number", value: (p) => p.subjects.length },
   { title: "Snapshots", style: "wide minor", value: snapshotsText },
-  { title: "Backups", style: "wide", value: backupsText },
+  { title: "Backups", style: "wide minor", value: backupsText },
 ];
 
 export function Policies(): JSX.Element {
@@ -129,9 +129,9 @@ const subjectColumns: Column<Subject>[] = [
   { title: "Name", value: (s) => s.name, cell: (s) => <SubjectLink s={s} /> },
   { title: "Kind", style: "minor", value: (s) => (s.kind === "vm" ? "VM" : s.kind) },
   { title: "State", value: (s) => s.state, cell: (s) => [<State key="state" is={s.state} />, <small key="why" class="below wide">{s.waiting || s.lastRun?.reason}</small>] },
-  { title: "Last snapshot", value: (s) => timeOf(s.snapshot?.created), cell: (s) => <Ago time={s.snapshot?.created} /> },
+  { title: "Last snapshot", style: "minor", value: (s) => timeOf(s.snapshot?.created), cell: (s) => <Ago time={s.snapshot?.created} /> },
   { title: "Last backup", value: (s) => timeOf(s.backup?.created), cell: (s) => <Ago time={s.backup?.created} /> },
-  { title: "Last drill", style: "wide", value: (s) => timeOf(s.lastDrill?.ended), cell: (s) => <Drill s={s} /> },
+  { title: "Last drill", style: "wide minor", value: (s) => timeOf(s.lastDrill?.ended), cell: (s) => <Drill s={s} /> },
 ];
 
 type Point = RecoveryPoint & { of: Subject };

@@ -36,7 +36,7 @@ function limitsOf(t: Tenant): string {
 const columns: Column<Tenant>[] = [
   { title: "Name", value: (t) => t.name },
   { title: "Size of volumes", value: (t) => t.logicalBytes, cell: (t) => <Usage used={t.logicalBytes} of={t.logicalQuotaBytes} /> },
-  { title: "Space with replicas", value: (t) => t.physicalBytes, cell: (t) => <Usage used={Math.max(t.physicalBytes, t.storedBytes ?? 0)} of={t.physicalQuotaBytes} /> },
+  { title: "Space with replicas", style: "minor", value: (t) => t.physicalBytes, cell: (t) => <Usage used={Math.max(t.physicalBytes, t.storedBytes ?? 0)} of={t.physicalQuotaBytes} /> },
   { title: "Volumes", style: "minor", value: (t) => t.volumes, cell: (t) => counted(t.volumes, t.volumeQuota) },
   { title: "Snapshots", style: "minor", value: (t) => t.snapshots, cell: (t) => counted(t.snapshots, t.snapshotQuota) },
   { title: "VMs", style: "minor", value: (t) => t.vms, cell: (t) => counted(t.vms, t.vmQuota) },

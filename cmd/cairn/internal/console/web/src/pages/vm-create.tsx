@@ -91,7 +91,7 @@ export function CreateVM({ image }: { image?: Golden }): JSX.Element {
   const networks = useKnown<VMNetwork[]>("/networks").data;
   const sources = [
     ...(images ?? []).filter((i) => sourceOf(i).startsWith(imagePrefix)).map((i): Choice => [imagePrefix + i.name, `Image ${i.name} (${bytes(i.sizeBytes)})`]),
-    ...(images ?? []).map((i): Choice => [installerPrefix + i.name, `Installer ${i.name} as a CD-ROM`]),
+    ...(images ?? []).filter((i) => !/\.(qcow2?|vmdk|vhdx?|vdi)(\.\w+)?$/i.test(i.from)).map((i): Choice => [installerPrefix + i.name, `Installer ${i.name} as a CD-ROM`]),
     ...(free ?? []).map((v): Choice => [volumePrefix + v.name, `Volume ${v.name} (${bytes(v.sizeBytes)})`]),
   ];
   const fields = [{ name: "name", label: "Name", value: useNamePrefix() }, ...fieldsFor(sources, image ? sourceOf(image) : (sources[0]?.[0] ?? ""), networks ?? []), useTenantField()];

@@ -1,5 +1,5 @@
 import { Camera, Database, DatabaseBackup, Plus, Tag, Trash2 } from "lucide-preact";
-import { useContext } from "preact/hooks";
+import { useContext, useMemo } from "preact/hooks";
 import { Action, listOf, sizeOf } from "../action";
 import { useKnown } from "../api";
 import { choice, choicesOf, pairsOf } from "../fields";
@@ -7,8 +7,8 @@ import { bytes, count } from "../format";
 import { Ago, Empty, Heading, Labels, timeOf, useNamePrefix, userTags } from "../page";
 import { go, to } from "../route";
 import { DataTable, type Column, type View } from "../table";
-import type { Tenant, VolumeRow } from "../types";
-import { HostLink, State, VolumeLink } from "../ui";
+import type { Tenant, VM, VolumeRow } from "../types";
+import { HostLink, Link, State, VolumeLink } from "../ui";
 import { Who } from "../who";
 import { useRepositories } from "./policies";
 
@@ -73,12 +73,13 @@ function Bulk({ rows }: { rows: VolumeRow[] }) {
 const kindOf = (v: VolumeRow) => (v.tags && "cairn.image" in v.tags ? ["image"] : v.tags && "cairn.seed" in v.tags ? ["part of a VM"] : []);
 const labelsOf = (v: VolumeRow) => [...kindOf(v), ...userTags(v.tags)];
 
-const columns: Column<VolumeRow>[] = [
+const columnsFor = (vmOf: Map<string, string>): Column<VolumeRow>[] => [
   { title: "Name", value: (v) => v.name, cell: (v) => <VolumeLink name={v.name} /> },
   { title: "Health", value: (v) => v.health, cell: (v) => <span title={v.healthReason}><State is={v.health} /></span> },
   { title: "Size", style: "number", value: (v) => v.sizeBytes, cell: (v) => bytes(v.sizeBytes) },
   { title: "Allocated", style: "number minor", value: (v) => v.allocatedBytes, cell: (v) => bytes(v.allocatedBytes) },
   { title: "Replicas", style: "number minor", value: (v) => v.replicas },
+  { title: "VM", style: "minor", value: (v) => vmOf.get(v.name) ?? "", cell: (v) => (vmOf.has(v.name) ? <Link to={to("vms", vmOf.get(v.name)!)}>{vmOf.get(v.name)}</Link> : "–") },
   { title: "Attached on", style: "minor", value: (v) => v.attachedOn ?? "", cell: (v) => (v.attachedOn ? <HostLink name={v.attachedOn} /> : "–") },
   { title: "Tenant", style: "minor", value: (v) => v.tenant ?? "" },
   { title: "Tags", style: "minor", value: (v) => labelsOf(v).join(" "), cell: (v) => <Labels of={labelsOf(v).slice(0, 4)} /> },
@@ -92,6 +93,8 @@ const views: View<VolumeRow>[] = [
 ];
 
 export function Volumes() {
+  const vms = useKnown<VM[]>("/vms").data;
+  const columns = useMemo(() => columnsFor(new Map(vms?.flatMap((m) => m.disks.map((d) => [d, m.name])))), [vms]);
   const me = useContext(Who);
   return (
     <>
