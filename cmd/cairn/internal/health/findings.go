@@ -228,7 +228,7 @@ func hostHealth(w *Cluster, h Host, now time.Time) (out []Finding) {
 		}
 		switch {
 		case len(stuck) > 0 && len(stuck) == len(copies):
-			next = "bring it back, and the replicas resync; too few other hosts are in service to rebuild them elsewhere"
+			next = "the replicas resync when it is back; too few other hosts are in service to rebuild them elsewhere"
 		case len(stuck) > 0:
 			next += "; too few other hosts are in service to rebuild those of " + units.Some(stuck)
 		}

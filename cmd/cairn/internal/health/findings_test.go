@@ -103,8 +103,9 @@ var hostCases = []findingCase{
 	}, Warning, []string{"key acme on host-2 is not the cluster's", "Do not overwrite", "old_files", "from host-1"}},
 	{"no host yet", func(w *Cluster) { w.Hosts, w.Volumes = nil, nil }, Warning, []string{"no host has joined", "no volume can be created", "cairn-host"}},
 	{"a host down", func(w *Cluster) { w.Hosts[0].Up, w.Hosts[0].LastSeenMs = false, 65_000 }, Warning,
-		[]string{"host-1 is down", units.Time(now.Add(-65 * time.Second).UnixNano()), "with a replica offline: v;", "not served: v", "replace_after", "--takeover"}},
+		[]string{"host-1 is down", units.Time(now.Add(-65 * time.Second).UnixNano()), "with a replica offline: v;", "not served: v", "too few other hosts are in service", "--takeover"}},
 	{"a host down as announced", func(w *Cluster) {
+		w.Hosts = append(w.Hosts, Host{Name: "spare", Up: true, Stores: []Store{{ID: strings.Repeat("9", 32), Host: "spare", State: "ok", Capacity: 1 << 40}}})
 		w.Hosts[0].Up, w.Hosts[0].LastSeenMs, w.Hosts[0].Away, w.Volumes[0].Holder = false, 65_000, "noon", "host-2"
 	}, Notice, []string{"host-1 is down, in maintenance until noon", "with free space after the maintenance window"}},
 	{"another host down during a maintenance", func(w *Cluster) {
