@@ -107,6 +107,9 @@ func (s VolumeService) shrinkPastSnapshots(ctx context.Context, v *pb.Volume, r 
 	if err != nil {
 		return err
 	}
+	if err := s.Snapshots().clearUnfinished(ctx, v); err != nil {
+		return err
+	}
 	q := &pb.ShrinkVolumeRequest{Volume: v.Name, SizeBytes: r.SizeBytes, DiscardTail: r.DiscardTail, KeepSeconds: units.Seconds(r.Keep), Force: r.Force}
 	err = s.shrink(ctx, v, q)
 	if len(owned) == 0 || status.Of(err) != status.Held || !strings.Contains(err.Error(), "snapshot "+owned[0].Name+" ") {
