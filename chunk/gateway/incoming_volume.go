@@ -46,6 +46,13 @@ func (g *Gateway) Unexpect(name string) {
 	delete(g.expected, name)
 }
 
+// Expects reports whether Expect is in effect for a volume.
+func (g *Gateway) Expects(name string) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.expected[name] != nil
+}
+
 // ReadAt reads from a volume attached here on behalf of the host that it will be handed over to.
 func (g *Gateway) ReadAt(ctx context.Context, name string, off uint64, p []byte) error {
 	v, err := g.Volume(name)

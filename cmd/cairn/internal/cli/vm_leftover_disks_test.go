@@ -3,12 +3,16 @@ package cli
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/cairnstore/cairn/chaos/guest"
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/proto/pb"
 )
 
 // A host that returns without its VMs releases their disks, so that they can start elsewhere. It
@@ -85,4 +89,33 @@ func TestLongHostKeepsTheDiskOfAMachineThatItCannotAdopt(t *testing.T) {
 	if waited := time.Since(started); waited < 16*time.Second { // a slow machine only waits longer
 		t.Errorf("the disk was released after %v", waited)
 	}
+}
+
+// A VM that is stopped between the handover of its disk and the attach on the target can start anywhere.
+func TestLongVMStoppedDuringItsHandoverReleasesItsDisk(t *testing.T) {
+	testenv.Long(t)
+	m := threeVMHosts(t)
+	m.startSector("m", guest.Busy, "host-1")
+	migrated := make(chan result, 1)
+	go func() { migrated <- m.cairn("vm", "migrate", "m", "--to", "host-2", "--bandwidth", "1M") }()
+	until(t, "a machine on the target", func() bool {
+		_, err := os.Stat(filepath.Join(m.dir, "host-2", "vm", "m", "machine.json"))
+		return err == nil
+	})
+	meta := metaclient.New(metaclient.Config{Addrs: strings.Split(m.addrs(), ","), Who: "test"})
+	defer func() { _ = meta.Close() }()
+	target, err := metaclient.OnHost(t.Context(), meta, "host-2", pb.HostControlClient.HostStatus, &pb.HostStatusRequest{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	v, err := meta.Volume(t.Context(), "m")
+	if err == nil { // the source's part of the switchover, without the call to the target that follows it
+		_, err = meta.Do(t.Context(), &pb.Command{Op: &pb.Command_HandOver{HandOver: &pb.HandOver{VolumeId: v.Id, Epoch: v.Epoch, Host: "host-2", Session: target.Session}}})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	m.ok("vm", "stop", "m", "--force")
+	<-migrated
+	until(t, "the VM starts on a third host", func() bool { return m.cairn("vm", "start", "m", "--host", "host-3").status == 0 })
 }

@@ -421,10 +421,11 @@ func (d vmVolumes) Attach(ctx context.Context, name string) (string, error) {
 
 // Detach implements agent.Volumes.
 func (d vmVolumes) Detach(ctx context.Context, name string) error {
+	expected := d.h.gw.Expects(name) // then it may have been handed over, and the gateway would attach it later
 	d.h.gw.Unexpect(name)
 	used := d.h.nbd.Using(ctx, func(export string) bool { return export == name }) // by other clients, since the VM has exited
 	err := d.h.gw.Release(ctx, name, len(used) > 0)
-	if status.Of(err) == status.NotFound {
+	if status.Of(err) == status.NotFound && !expected {
 		select {
 		case <-d.h.adopted:
 			return err

@@ -1,8 +1,8 @@
 // This file releases the volumes that are attached here for a VM that has no machine here.
 //
 // A machine's exit detaches its volumes. That leaves those of a machine whose record was lost with
-// the host's directory, those that the gateway reattaches after the exit was noticed, and those
-// whose attach or detach failed halfway. The host would renew their leases forever, and the VM
+// the host's directory, those that the gateway reattaches or receives after the exit was noticed, and
+// those whose attach or detach failed halfway. The host would renew their leases forever, and the VM
 // could start nowhere else.
 
 package host
