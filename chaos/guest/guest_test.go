@@ -249,11 +249,18 @@ func person(t *testing.T, ctx context.Context, socket string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := c.Send(ctx, []byte("\x03\n")); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := c.Expect(ctx, regexp.MustCompile(`cairn# `)); err != nil {
-		t.Fatal(err)
+	for wait := loginEvery; ; wait *= 2 { // as in Login: the guest's shell can miss an interrupt
+		if err := c.Send(ctx, []byte("\x03\n")); err != nil {
+			t.Fatal(err)
+		}
+		try, cancel := context.WithTimeout(ctx, wait)
+		_, err := c.Expect(try, regexp.MustCompile(`cairn# `))
+		if cancel(); err == nil {
+			break
+		}
+		if ctx.Err() != nil || !errors.Is(err, status.Timeout) {
+			t.Fatal(err)
+		}
 	}
 	if err := c.Send(ctx, []byte("echo per''son\n")); err != nil {
 		t.Fatal(err)
