@@ -20,7 +20,6 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/vm"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
-	"github.com/cairnstore/cairn/proto/linux"
 )
 
 // typeOnConsole types text into `cairn vm console`, waits for the output until, and disconnects.
@@ -255,20 +254,6 @@ func TestLongVMWithUEFIAndDisplay(t *testing.T) {
 	g.ok("vm", "rm", "m")
 	if is := g.volumes(); is != "[v]" {
 		t.Errorf("without the VM there are %s", is)
-	}
-}
-
-// Secure Boot rejects the kernel that plain UEFI boots, because only its distribution has signed
-// it.
-func TestLongVMSecureBootRejectsKernel(t *testing.T) {
-	testenv.Long(t)
-	t.Parallel()
-	testenv.Programs(t, ovmfDir)
-	g := bootVM(t, 1, "--firmware", "uefi-secure")
-	for !strings.Contains(g.ok("vm", "logs", "m"), "No bootable option") {
-		if err := linux.Sleep(g.ctx, 200*time.Millisecond); err != nil || strings.Contains(g.ok("vm", "logs", "m"), "guest ready") {
-			t.Fatalf("the firmware has not refused it:\n%s", g.ok("vm", "logs", "m"))
-		}
 	}
 }
 

@@ -1,0 +1,44 @@
+package cli
+
+import (
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/cairnstore/cairn/chaos/guest"
+	"github.com/cairnstore/cairn/chaos/testenv"
+)
+
+// Secure Boot rejects a kernel on a disk that plain UEFI starts, because only its distribution has
+// signed it. The kernel is not given with --kernel, because the firmware would then fall back to a
+// loader that verifies nothing.
+func TestLongVMSecureBootRejectsKernel(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	needQEMU(t)
+	testenv.Programs(t, ovmfDir, "qemu-img")
+	files, image := t.TempDir(), filepath.Join(t.TempDir(), "boot.raw")
+	folder := filepath.Join(files, "EFI", "BOOT")
+	kernel, err := os.ReadFile(guestImage(t, guest.Config{Storage: true}).Kernel)
+	if err := errors.Join(err, os.MkdirAll(folder, 0o700), os.WriteFile(filepath.Join(folder, "BOOTX64.EFI"), kernel, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	if out, err := exec.CommandContext(t.Context(), "qemu-img", "convert", "-O", "raw", "fat:"+files, image).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	n := startUp(t, dir(t), "--hosts", "1")
+	for firmware, want := range map[string]string{"uefi": "BdsDxe: starting Boot", "uefi-secure": "Access Denied"} {
+		n.ok("volume", "import", firmware, image, "--format", "raw")
+		n.ok("vm", "create", firmware, "--volume", firmware, "--memory", "512M", "--firmware", firmware)
+		t.Cleanup(func() { n.cairn("vm", "stop", firmware, "--force") }) // QEMU would outlive the cluster
+		n.ok("vm", "start", firmware)
+		until(t, firmware+" says "+want, func() bool { return strings.Contains(n.ok("vm", "logs", firmware), want) })
+		if log := n.ok("vm", "logs", firmware); firmware == "uefi" && strings.Contains(log, "failed to load") {
+			t.Errorf("plain UEFI does not start the kernel:\n%s", log)
+		}
+		n.ok("vm", "stop", firmware, "--force")
+	}
+}
