@@ -1,4 +1,4 @@
-// This file defines the operations that bring back data, or give it up for good.
+// This file defines the operations that recover data or discard it permanently.
 
 package api
 
