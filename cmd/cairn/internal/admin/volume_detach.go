@@ -59,6 +59,12 @@ func (s VolumeService) Detach(ctx context.Context, name string, force bool) erro
 	}
 	for {
 		err := s.EndEpoch(ctx, v, force)
+		if err == nil && v.Client != "" { // a gateway that its client has just left reports success too
+			if now, err := s.Meta.Volume(ctx, fmt.Sprintf("id:%d", v.Id)); err == nil && now.Client == v.Client && now.HolderHost != "" && now.Epoch > v.Epoch {
+				v = now
+				continue
+			}
+		}
 		if err == nil && !force {
 			return s.checkNotPassedOn(ctx, v)
 		}

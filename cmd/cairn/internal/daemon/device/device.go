@@ -378,6 +378,8 @@ func (s *Service) detach(ctx context.Context, name string, force bool) error {
 	if err := a.g.leave(ctx, force); err != nil && !force {
 		back()
 		return err
+	} else if err != nil {
+		s.cfg.Log.Warn("a volume that was detached by force may still be attached for this machine", "volume", a.g.volume, "err", err)
 	}
 	s.cfg.Log.Info("volume detached", "volume", a.g.volume)
 	return s.drop(a)

@@ -327,22 +327,30 @@ func (g *gateways) snapshot(ctx context.Context) (*client.Client, error) {
 	return c, err
 }
 
-// leave detaches the volume.
+// leave detaches the volume. A failover that was already requested may move it meanwhile, so the
+// metadata decides when this is done.
 func (g *gateways) leave(ctx context.Context, force bool) error {
 	if ids.IsSnapshot(g.volume) {
 		return nil // a snapshot export closes automatically when it has no clients
 	}
-	v, err := g.meta.Volume(ctx, g.volume)
-	if status.Of(err) == status.NotFound || err == nil && (v.HolderHost == "" || v.Client != g.client) {
-		return nil
+	for tried := uint32(0); ; {
+		v, err := g.meta.Volume(ctx, g.volume)
+		if status.Of(err) == status.NotFound || err == nil && (v.HolderHost == "" || v.Client != g.client) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		unserved := v.Epoch == tried // the host's attach is incomplete or was interrupted
+		err = g.admin.Volumes().EndEpoch(ctx, v, force || unserved)
+		if k := status.Of(err); k != status.Fenced && (unserved || k != status.OK && k != status.NotFound) {
+			return err
+		}
+		tried = v.Epoch
+		if err != nil && linux.Sleep(ctx, redialEvery) != nil {
+			return err
+		}
 	}
-	if err == nil {
-		err = g.admin.Volumes().EndEpoch(ctx, v, force)
-	}
-	if status.Of(err) == status.NotFound {
-		return nil
-	}
-	return err
 }
 
 // final marks an error after which, according to the metadata, no gateway will serve this client

@@ -38,6 +38,7 @@ type link struct {
 	heard   time.Time  // time of the last reply, or of the start of the wait for one
 	back    sync.Cond  // signals that flying is 0; its lock is mu
 	waiting []*request // waiting for a connection; limited by what the NBD server reads
+	paused  bool       // no connection may be made
 	over    error      // set when the link has ended permanently
 	why     error      // why there is no connection now
 	since   time.Time  // since when there is no connection
@@ -253,7 +254,7 @@ func (l *link) reconnect(old *client.Client) {
 // find dials until it reaches a gateway or gets a final error.
 func (l *link) find() (*client.Client, error) {
 	for {
-		c, err := l.dial(l.ctx)
+		c, err := l.dialUnlessPaused()
 		if err == nil {
 			return c, nil
 		}
@@ -267,8 +268,19 @@ func (l *link) find() (*client.Client, error) {
 	}
 }
 
+func (l *link) dialUnlessPaused() (*client.Client, error) {
+	l.mu.Lock()
+	paused := l.paused
+	l.mu.Unlock()
+	if paused {
+		return nil, status.Errorf(status.Unavailable, "the volume is being detached")
+	}
+	return l.dial(l.ctx)
+}
+
 // resume sends the waiting requests over a new connection, oldest first. Only when none is left do
-// newer requests use the connection. It returns false if the connection has already ended.
+// newer requests use the connection. It returns false if the connection has already ended, or the
+// link is paused.
 func (l *link) resume(c *client.Client) bool {
 	l.size.Store(c.Size())
 	for {
@@ -282,6 +294,10 @@ func (l *link) resume(c *client.Client) bool {
 			l.mu.Unlock()
 			_ = c.Close() // the link has ended
 			return true
+		}
+		if l.paused {
+			l.mu.Unlock()
+			return false
 		}
 		if len(l.waiting) == 0 {
 			l.c, l.why = c, nil
@@ -302,17 +318,23 @@ func (l *link) resume(c *client.Client) bool {
 	}
 }
 
-// pause closes the connection until back is called. Requests wait meanwhile.
+// pause closes the connection, and starts no failover, until back is called. Requests wait meanwhile.
 func (l *link) pause() (back func()) {
 	l.mu.Lock()
 	c := l.c
-	l.c, l.since = nil, time.Now()
+	l.c, l.since, l.paused = nil, time.Now(), true
 	l.mu.Unlock()
-	if c == nil { // a reconnect is already in progress
-		return func() {}
+	if c != nil {
+		_ = c.Close() // requests in flight are answered or returned
 	}
-	_ = c.Close() // requests in flight are answered or returned
-	return func() { go l.reconnect(c) }
+	return func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.paused = false
+		if c != nil { // otherwise a reconnect is already in progress
+			go l.reconnect(c)
+		}
+	}
 }
 
 // connected reports whether requests are reaching a gateway.

@@ -1,0 +1,56 @@
+package device
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// A detach waits for a hung gateway, and meanwhile a failover takes the volume to another one. The
+// old gateway then either stays silent, or reports that it has detached the volume.
+func TestDetachFollowsFailover(t *testing.T) {
+	r := newRig(t, 3)
+	login, err := admin.OpenLogin(r.loginAs("operator", "operator"))
+	must(t, err)
+	meta := connect(login)
+	defer meta.Close()
+	p := r.node("a", shortDir(t))
+	session := &admin.Session{Meta: meta, Say: t.Logf}
+	byClient := func(ctx context.Context, v *pb.Volume) error {
+		return (&gateways{meta: meta, admin: session, volume: v.Name, client: v.Client}).leave(ctx, true)
+	}
+	byAdmin := func(ctx context.Context, v *pb.Volume) error { return session.Volumes().Detach(ctx, v.Name, true) }
+	for i, c := range []struct {
+		detach func(context.Context, *pb.Volume) error
+		hang   time.Duration // a detach gives a gateway three seconds
+	}{{byClient, 4 * time.Second}, {byClient, 2 * time.Second}, {byAdmin, 2 * time.Second}} {
+		name := fmt.Sprint("v", i)
+		must(t, r.CreateVolume(t.Context(), name, 16<<20, 3))
+		p.attach(name)
+		p.advance(name, 0)
+		v, err := meta.Volume(t.Context(), name)
+		hosts, herr := meta.Hosts(t.Context())
+		must(t, err, herr)
+		next := hosts[slices.IndexFunc(hosts, func(h *pb.HostState) bool { return h.Host.Name != v.HolderHost })].Host
+
+		done := make(chan error)
+		go func() { done <- r.Pause(v.HolderHost, c.hang) }()
+		time.Sleep(300 * time.Millisecond)
+		go func() { done <- c.detach(t.Context(), v) }()
+		time.Sleep(300 * time.Millisecond)
+		_, err = metaclient.CallHost(t.Context(), meta, next, pb.HostControlClient.AttachVolume,
+			&pb.AttachVolumeRequest{Volume: name, Client: v.Client, AfterEpoch: v.Epoch})
+		t.Logf("case %d: the failover returns %v", i, err) // on a slow machine the detach may come first
+		must(t, <-done, <-done)
+
+		if v, err = meta.Volume(t.Context(), name); err != nil || v.Client != "" {
+			t.Errorf("case %d: after the detach, %s serves the volume for %q: %v", i, v.GetHolderHost(), v.GetClient(), err)
+		}
+	}
+}
