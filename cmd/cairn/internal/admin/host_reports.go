@@ -98,12 +98,20 @@ const (
 // CachedStatus is Status for the console's overview, and may use cached host reports. age is the
 // age of the oldest information in the result.
 func (s ClusterService) CachedStatus(ctx context.Context) (w *health.Cluster, age time.Duration, err error) {
-	var last *hostReports
-	if s.Conns != nil {
-		if x := s.Conns.reports.Load(); x != nil && time.Since(x.at) < maxReportAge {
-			last, age = x, time.Since(x.at)
-		}
+	last := s.recentReports()
+	if last != nil {
+		age = time.Since(last.at)
 	}
 	w, err = s.statusFrom(ctx, last)
 	return w, age, err
+}
+
+// recentReports returns the cached host reports, or nil.
+func (s ClusterService) recentReports() *hostReports {
+	if s.Conns != nil {
+		if x := s.Conns.reports.Load(); x != nil && time.Since(x.at) < maxReportAge {
+			return x
+		}
+	}
+	return nil
 }

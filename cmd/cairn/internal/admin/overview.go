@@ -64,9 +64,15 @@ func (s ClusterService) Overview(ctx context.Context, past *history.Log) (*Overv
 	if w == nil {
 		return nil, err
 	}
+	out := overviewOf(w, past)
+	out.AgeMs = age.Milliseconds()
+	return out, nil
+}
+
+func overviewOf(w *health.Cluster, past *history.Log) *Overview {
 	now := time.Now()
 	problems := w.ByCause(now)
-	out := &Overview{Cluster: w.Cluster, Problems: problems[:min(len(problems), overviewProblems)], ProblemCount: len(problems), AgeMs: age.Milliseconds(),
+	out := &Overview{Cluster: w.Cluster, Problems: problems[:min(len(problems), overviewProblems)], ProblemCount: len(problems),
 		Hosts: Machines{All: len(w.Hosts)}, Meta: Machines{All: len(w.Meta)}, Volumes: CountVolumes(w), Space: health.UsualSpace(w.Hosts)}
 	out.Trend = past.Trend(now.Unix(), out.Space.Writable)
 	for _, h := range w.Hosts {
@@ -87,7 +93,7 @@ func (s ClusterService) Overview(ctx context.Context, past *history.Log) (*Overv
 			out.WithoutBackup.Add(v.Name)
 		}
 	}
-	return out, nil
+	return out
 }
 
 func needsBackup(tags map[string]string) bool { return policy.HoldsUserData(&pb.Volume{Tags: tags}) }

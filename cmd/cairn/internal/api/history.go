@@ -71,9 +71,19 @@ func (s *Server) sampleActivity() {
 			s.rates.Take(float64(at.UnixMilli())/1000, now.Sample)
 			s.rates.Copies(at.Unix(), now.Out, func(volume string) bool { return now.Attached[volume] })
 			s.rates.Stores(at.Unix(), now.Stores)
+			s.sampleOverview(sess)
+		} else {
+			s.overview.Drop()
 		}
 		cancel()
 	}
+}
+
+// sampleOverview gets half a step, so that the history has no gap.
+func (s *Server) sampleOverview(sess *admin.Session) {
+	ctx, cancel := context.WithTimeout(s.ctx, history.FineStep*time.Second/2)
+	defer cancel()
+	s.overview.Sample(ctx, sess.Cluster(), s.rates)
 }
 
 const historySeconds = 3600 // default time range

@@ -18,10 +18,7 @@ var clusterOps = []op{
 			return s.Cluster().Status(ctx)
 		}),
 	get("/summary", "summary", "Show the cluster's status with volume counts instead of the volume list", seeCluster, fixedCommand[none]("status"), summary),
-	get("/overview", "overview", "Show the cluster's problems by cause, its space with the trend, and the volumes without a recent backup", seeCluster, fixedCommand[withHistory]("status"),
-		func(ctx context.Context, s *admin.Session, in withHistory) (*admin.Overview, error) {
-			return s.Cluster().Overview(ctx, in.past)
-		}),
+	get("/overview", "overview", "Show the cluster's problems by cause, its space with the trend, and the volumes without a recent backup", seeCluster, fixedCommand[overviewRequest]("status"), overview),
 	get("/df", "df", "Show space usage", seeCluster, fixedCommand[none]("df", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) (*admin.Pool, error) { return s.Cluster().Pool(ctx) }),
 	get("/events", "events", "List the event log", []rpc{queryRPC(&pb.QueryRequest_Events{Events: &pb.Events{}})},
@@ -63,14 +60,23 @@ type Summary struct {
 	AgeMs    int64             `json:"ageMs"` // age of the hosts' reports; greater than 0 in large clusters
 }
 
-// withHistory is an input that receives this node's history.
-type withHistory struct {
-	past *history.Log `json:"-"`
+type overviewRequest struct {
+	Sampled bool `json:"-" query:"sampled" doc:"in a large cluster, return the node's last sample at once; ageMs is its age"`
+
+	past    *history.Log           `json:"-"`
+	sampler *admin.OverviewSampler `json:"-"`
 }
 
-func (in *withHistory) configure(s *Server) error {
-	in.past = s.rates
+func (in *overviewRequest) configure(s *Server) error {
+	in.past, in.sampler = s.rates, &s.overview
 	return nil
+}
+
+func overview(ctx context.Context, s *admin.Session, in overviewRequest) (*admin.Overview, error) {
+	if sample := in.sampler.Recent(); in.Sampled && sample != nil {
+		return sample, nil
+	}
+	return s.Cluster().Overview(ctx, in.past)
 }
 
 func summary(ctx context.Context, s *admin.Session, _ none) (*Summary, error) {

@@ -57,6 +57,7 @@ type Server struct {
 	stop     context.CancelFunc
 	wg       sync.WaitGroup
 
+	overview  admin.OverviewSampler // for callers who may see the whole cluster
 	terminals terminals
 	encrypted openRepo
 }

@@ -33,11 +33,16 @@ type cluster struct {
 
 func up(t *testing.T, insecure bool) *cluster {
 	t.Helper()
+	return upWith(t, 1, insecure)
+}
+
+func upWith(t *testing.T, hosts int, insecure bool) *cluster {
+	t.Helper()
 	dir := t.TempDir()
 	ctx, cancel := context.WithCancel(context.Background())
 	ready, done := make(chan local.Started, 1), make(chan error, 1)
 	go func() {
-		done <- local.Up(ctx, dir, local.Options{Hosts: 1, Metas: 1, Stores: 1, StoreSize: "1G", Insecure: insecure, Who: "test", Say: t.Logf,
+		done <- local.Up(ctx, dir, local.Options{Hosts: hosts, Metas: 1, Stores: 1, StoreSize: "1G", Insecure: insecure, Who: "test", Say: t.Logf,
 			Ready: func(s local.Started) { ready <- s }, Ending: func([]string) error { return nil }})
 	}()
 	t.Cleanup(func() {

@@ -58,7 +58,7 @@ async function timeFirstScreen(context, link) {
     await page.goto(n ? new URL("/", link).href : link);
     await page.getByText(`of ${hosts}`).first().waitFor();
     times.push(Math.round(await page.evaluate(() => window.shownAt)));
-    const [asked, answered] = await page.evaluate(() => performance.getEntriesByType("resource").filter((r) => r.name.endsWith("/overview")).flatMap((r) => [r.startTime, r.responseEnd].map(Math.round)));
+    const [asked, answered] = await page.evaluate(() => performance.getEntriesByType("resource").filter((r) => r.name.includes("/overview")).flatMap((r) => [r.startTime, r.responseEnd].map(Math.round)));
     log(`first screen after ${times.at(-1)} ms: its data was asked for after ${asked}, and there after ${answered}`);
     await sleep(3000); // all else that the page asks for
     await page.close();

@@ -83,6 +83,9 @@ interface Entry {
 
 const entries = new Map<string, Entry>();
 
+/** For a path's first answer, which the next refresh replaces. */
+const quicker: Record<string, string> = { "/overview": "/overview?sampled=true" };
+
 async function load(path: string, e: Entry): Promise<void> {
   if (e.asking) {
     e.again = true;
@@ -91,7 +94,7 @@ async function load(path: string, e: Entry): Promise<void> {
   e.asking = true;
   const at = Date.now(); // what is answered was true then, or later
   try {
-    e.known = { data: await get(path), at };
+    e.known = { data: await get((!e.known.at && quicker[path]) || path), at };
   } catch (err) {
     e.known = { ...e.known, error: err as Refused };
   }
