@@ -127,6 +127,7 @@ var layers = map[string]int{
 
 	"proto/fifo":        0,
 	"proto/ids":         0,
+	"proto/latency":     0,
 	"proto/linux":       0,
 	"proto/loop":        0,
 	"proto/badgercheck": 0,

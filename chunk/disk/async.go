@@ -76,6 +76,7 @@ func (d *File) asyncIO(op *Op) loop.IO {
 
 func (d *File) completeAsync(op *Op, n int, err error) {
 	short := err == nil && op.Kind == Write && n < len(op.Bufs[0])
+	took := now() - op.submitted // op may be reused once Done is called
 	if !short {
 		op.Done(wrapError(op, err))
 	}
@@ -83,6 +84,8 @@ func (d *File) completeAsync(op *Op, n int, err error) {
 	defer d.mu.Unlock()
 	if short { // a worker repeats it, and gets the reason if there is one
 		d.enqueue(op)
+	} else {
+		d.took.Writes.Add(took)
 	}
 	d.endAsync()
 }

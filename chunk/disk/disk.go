@@ -7,6 +7,7 @@
 package disk
 
 import (
+	"time"
 	"unsafe"
 
 	"github.com/cairnstore/cairn/proto/status"
@@ -58,6 +59,8 @@ type Op struct {
 	// Done is called exactly once, from any goroutine, possibly before Submit returns. A nil error
 	// means that every byte was transferred. Done must not wait for another operation.
 	Done func(error)
+
+	submitted time.Duration // for a File's Latency
 }
 
 // Disk is a fixed-size array of bytes.

@@ -55,6 +55,7 @@ type File struct {
 	queue  [lanes]fifo.Queue[*Op]
 	busy   [lanes]int // operations in progress
 	async  async
+	took   Latency
 	closed bool
 }
 
@@ -295,6 +296,7 @@ func (d *File) Submit(op *Op) {
 		return
 	}
 	lane := laneOf[op.Kind]
+	op.submitted = now()
 	d.mu.Lock()
 	if d.closed || d.queue[lane].Len() >= maxQueued[lane] {
 		d.mu.Unlock()
@@ -361,7 +363,11 @@ func (d *File) perform(lane int) (*Op, error) {
 	}
 	d.mu.Unlock()
 	err := wrapError(op, d.run(op, keep))
+	counted, took := d.took.histogramOf(op), now()-op.submitted
 	d.mu.Lock()
+	if counted != nil {
+		counted.Add(took)
+	}
 	d.busy[lane]--
 	return op, err
 }

@@ -183,6 +183,9 @@ func (s *Store) Kind() string { return s.kind }
 // Size returns the size of the disk in bytes.
 func (s *Store) Size() int64 { return s.disk.Size() }
 
+// Latency returns the latency of the store's file or device since it was opened.
+func (s *Store) Latency() disk.Latency { return s.file.Latency() }
+
 // Older returns why the store may be an older copy of itself, or "" if it is trusted.
 func (s *Store) Older() string { return s.older }
 

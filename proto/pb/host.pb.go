@@ -3630,6 +3630,8 @@ type DeviceCounters struct {
 	WriteOps      uint64                 `protobuf:"varint,5,opt,name=write_ops,json=writeOps,proto3" json:"write_ops,omitempty"`
 	WriteBytes    uint64                 `protobuf:"varint,6,opt,name=write_bytes,json=writeBytes,proto3" json:"write_bytes,omitempty"`
 	WriteUs       uint64                 `protobuf:"varint,7,opt,name=write_us,json=writeUs,proto3" json:"write_us,omitempty"`
+	ReadLatency   []*LatencyBucket       `protobuf:"bytes,8,rep,name=read_latency,json=readLatency,proto3" json:"read_latency,omitempty"`    // of the store's own reads from the device, since it was opened
+	WriteLatency  []*LatencyBucket       `protobuf:"bytes,9,rep,name=write_latency,json=writeLatency,proto3" json:"write_latency,omitempty"` // likewise, of its direct and durable writes and its syncs
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3711,6 +3713,20 @@ func (x *DeviceCounters) GetWriteUs() uint64 {
 		return x.WriteUs
 	}
 	return 0
+}
+
+func (x *DeviceCounters) GetReadLatency() []*LatencyBucket {
+	if x != nil {
+		return x.ReadLatency
+	}
+	return nil
+}
+
+func (x *DeviceCounters) GetWriteLatency() []*LatencyBucket {
+	if x != nil {
+		return x.WriteLatency
+	}
+	return nil
 }
 
 type SurveyRequest struct {
@@ -5907,7 +5923,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\rshutting_down\x18\xf8\n" +
 	" \x01(\bR\fshuttingDown\x12>\n" +
 	"\x0eaudit_troubles\x18\xe8\f \x03(\v2\x16.cairn.v1.AuditTroubleR\rauditTroubles\x123\n" +
-	"\adevices\x18\xba\x0e \x03(\v2\x18.cairn.v1.DeviceCountersR\adevices\"\xd2\x01\n" +
+	"\adevices\x18\xba\x0e \x03(\v2\x18.cairn.v1.DeviceCountersR\adevices\"\xcc\x02\n" +
 	"\x0eDeviceCounters\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\x19\n" +
 	"\bread_ops\x18\x02 \x01(\x04R\areadOps\x12\x1d\n" +
@@ -5917,7 +5933,9 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\twrite_ops\x18\x05 \x01(\x04R\bwriteOps\x12\x1f\n" +
 	"\vwrite_bytes\x18\x06 \x01(\x04R\n" +
 	"writeBytes\x12\x19\n" +
-	"\bwrite_us\x18\a \x01(\x04R\awriteUs\"c\n" +
+	"\bwrite_us\x18\a \x01(\x04R\awriteUs\x12:\n" +
+	"\fread_latency\x18\b \x03(\v2\x17.cairn.v1.LatencyBucketR\vreadLatency\x12<\n" +
+	"\rwrite_latency\x18\t \x03(\v2\x17.cairn.v1.LatencyBucketR\fwriteLatency\"c\n" +
 	"\rSurveyRequest\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05store\x18\x02 \x01(\fR\x05store\x12\x1f\n" +
@@ -6284,142 +6302,144 @@ var file_proto_pb_host_proto_depIdxs = []int32{
 	77,  // 27: cairn.v1.HostStatusReply.machine_reports:type_name -> cairn.v1.MachineReports
 	78,  // 28: cairn.v1.HostStatusReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
 	43,  // 29: cairn.v1.HostStatusReply.devices:type_name -> cairn.v1.DeviceCounters
-	46,  // 30: cairn.v1.SurveyReply.survey:type_name -> cairn.v1.StoreSurvey
-	79,  // 31: cairn.v1.StoreSurvey.layers:type_name -> cairn.v1.VolumeLayers
-	47,  // 32: cairn.v1.StoreSurvey.chunks:type_name -> cairn.v1.ChunkSurvey
-	48,  // 33: cairn.v1.ChunkSurvey.layers:type_name -> cairn.v1.LayerSurvey
-	80,  // 34: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
-	81,  // 35: cairn.v1.CutReply.marks:type_name -> cairn.v1.ReplicaMark
-	57,  // 36: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
-	58,  // 37: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
-	59,  // 38: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
-	61,  // 39: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
-	62,  // 40: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
-	14,  // 41: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
-	8,   // 42: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
-	16,  // 43: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
-	12,  // 44: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
-	7,   // 45: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
-	7,   // 46: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
-	10,  // 47: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
-	9,   // 48: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
-	9,   // 49: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
-	9,   // 50: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
-	9,   // 51: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
-	9,   // 52: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
-	9,   // 53: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
-	82,  // 54: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
-	82,  // 55: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
-	83,  // 56: cairn.v1.HostControl.RenewSeed:input_type -> cairn.v1.RenewSeedRequest
-	9,   // 57: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
-	9,   // 58: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
-	25,  // 59: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
-	26,  // 60: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
-	28,  // 61: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
-	68,  // 62: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
-	31,  // 63: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
-	9,   // 64: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
-	34,  // 65: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
-	9,   // 66: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
-	9,   // 67: cairn.v1.HostControl.ExplainArrival:input_type -> cairn.v1.VMRef
-	33,  // 68: cairn.v1.HostControl.CancelMigration:input_type -> cairn.v1.CancelMigrationRequest
-	9,   // 69: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
-	35,  // 70: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
-	37,  // 71: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
-	38,  // 72: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
-	64,  // 73: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
-	64,  // 74: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
-	66,  // 75: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
-	66,  // 76: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
-	53,  // 77: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
-	53,  // 78: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
-	53,  // 79: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
-	18,  // 80: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
-	7,   // 81: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
-	67,  // 82: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
-	67,  // 83: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
-	84,  // 84: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
-	85,  // 85: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
-	7,   // 86: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
-	44,  // 87: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
-	7,   // 88: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
-	55,  // 89: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
-	7,   // 90: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
-	7,   // 91: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
-	2,   // 92: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
-	3,   // 93: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
-	0,   // 94: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
-	86,  // 95: cairn.v1.HostControl.AddStore:input_type -> cairn.v1.AddStoreRequest
-	87,  // 96: cairn.v1.HostControl.GrowStore:input_type -> cairn.v1.GrowStoreRequest
-	2,   // 97: cairn.v1.HostControl.ReleaseStore:input_type -> cairn.v1.StoreRef
-	88,  // 98: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
-	88,  // 99: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
-	88,  // 100: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
-	15,  // 101: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
-	11,  // 102: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
-	17,  // 103: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
-	13,  // 104: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
-	11,  // 105: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
-	11,  // 106: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
-	11,  // 107: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
-	11,  // 108: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
-	11,  // 109: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
-	11,  // 110: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
-	11,  // 111: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
-	11,  // 112: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
-	22,  // 113: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
-	11,  // 114: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
-	11,  // 115: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
-	89,  // 116: cairn.v1.HostControl.RenewSeed:output_type -> cairn.v1.RenewSeedReply
-	23,  // 117: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
-	24,  // 118: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
-	11,  // 119: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
-	27,  // 120: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
-	29,  // 121: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
-	69,  // 122: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
-	32,  // 123: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
-	11,  // 124: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
-	11,  // 125: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
-	11,  // 126: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
-	11,  // 127: cairn.v1.HostControl.ExplainArrival:output_type -> cairn.v1.HostReply
-	11,  // 128: cairn.v1.HostControl.CancelMigration:output_type -> cairn.v1.HostReply
-	11,  // 129: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
-	36,  // 130: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
-	11,  // 131: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
-	42,  // 132: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
-	65,  // 133: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
-	65,  // 134: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
-	11,  // 135: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
-	11,  // 136: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
-	54,  // 137: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
-	54,  // 138: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
-	54,  // 139: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
-	19,  // 140: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
-	11,  // 141: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
-	11,  // 142: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
-	11,  // 143: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
-	90,  // 144: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
-	91,  // 145: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
-	49,  // 146: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
-	45,  // 147: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
-	11,  // 148: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
-	56,  // 149: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
-	60,  // 150: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
-	63,  // 151: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
-	4,   // 152: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
-	11,  // 153: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
-	4,   // 154: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
-	92,  // 155: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
-	93,  // 156: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
-	11,  // 157: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
-	94,  // 158: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
-	94,  // 159: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
-	94,  // 160: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
-	101, // [101:161] is the sub-list for method output_type
-	41,  // [41:101] is the sub-list for method input_type
-	41,  // [41:41] is the sub-list for extension type_name
-	41,  // [41:41] is the sub-list for extension extendee
-	0,   // [0:41] is the sub-list for field type_name
+	58,  // 30: cairn.v1.DeviceCounters.read_latency:type_name -> cairn.v1.LatencyBucket
+	58,  // 31: cairn.v1.DeviceCounters.write_latency:type_name -> cairn.v1.LatencyBucket
+	46,  // 32: cairn.v1.SurveyReply.survey:type_name -> cairn.v1.StoreSurvey
+	79,  // 33: cairn.v1.StoreSurvey.layers:type_name -> cairn.v1.VolumeLayers
+	47,  // 34: cairn.v1.StoreSurvey.chunks:type_name -> cairn.v1.ChunkSurvey
+	48,  // 35: cairn.v1.ChunkSurvey.layers:type_name -> cairn.v1.LayerSurvey
+	80,  // 36: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
+	81,  // 37: cairn.v1.CutReply.marks:type_name -> cairn.v1.ReplicaMark
+	57,  // 38: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
+	58,  // 39: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
+	59,  // 40: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
+	61,  // 41: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
+	62,  // 42: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
+	14,  // 43: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
+	8,   // 44: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
+	16,  // 45: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
+	12,  // 46: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
+	7,   // 47: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
+	7,   // 48: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
+	10,  // 49: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
+	9,   // 50: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
+	9,   // 51: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
+	9,   // 52: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
+	9,   // 53: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
+	9,   // 54: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
+	9,   // 55: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
+	82,  // 56: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
+	82,  // 57: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
+	83,  // 58: cairn.v1.HostControl.RenewSeed:input_type -> cairn.v1.RenewSeedRequest
+	9,   // 59: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
+	9,   // 60: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
+	25,  // 61: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
+	26,  // 62: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
+	28,  // 63: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
+	68,  // 64: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
+	31,  // 65: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
+	9,   // 66: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
+	34,  // 67: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
+	9,   // 68: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
+	9,   // 69: cairn.v1.HostControl.ExplainArrival:input_type -> cairn.v1.VMRef
+	33,  // 70: cairn.v1.HostControl.CancelMigration:input_type -> cairn.v1.CancelMigrationRequest
+	9,   // 71: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
+	35,  // 72: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
+	37,  // 73: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
+	38,  // 74: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
+	64,  // 75: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
+	64,  // 76: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
+	66,  // 77: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
+	66,  // 78: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
+	53,  // 79: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
+	53,  // 80: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
+	53,  // 81: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
+	18,  // 82: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
+	7,   // 83: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
+	67,  // 84: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
+	67,  // 85: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
+	84,  // 86: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
+	85,  // 87: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
+	7,   // 88: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
+	44,  // 89: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
+	7,   // 90: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
+	55,  // 91: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
+	7,   // 92: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
+	7,   // 93: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
+	2,   // 94: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
+	3,   // 95: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
+	0,   // 96: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
+	86,  // 97: cairn.v1.HostControl.AddStore:input_type -> cairn.v1.AddStoreRequest
+	87,  // 98: cairn.v1.HostControl.GrowStore:input_type -> cairn.v1.GrowStoreRequest
+	2,   // 99: cairn.v1.HostControl.ReleaseStore:input_type -> cairn.v1.StoreRef
+	88,  // 100: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
+	88,  // 101: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
+	88,  // 102: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
+	15,  // 103: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
+	11,  // 104: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
+	17,  // 105: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
+	13,  // 106: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
+	11,  // 107: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
+	11,  // 108: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
+	11,  // 109: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
+	11,  // 110: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
+	11,  // 111: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
+	11,  // 112: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
+	11,  // 113: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
+	11,  // 114: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
+	22,  // 115: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
+	11,  // 116: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
+	11,  // 117: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
+	89,  // 118: cairn.v1.HostControl.RenewSeed:output_type -> cairn.v1.RenewSeedReply
+	23,  // 119: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
+	24,  // 120: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
+	11,  // 121: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
+	27,  // 122: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
+	29,  // 123: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
+	69,  // 124: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
+	32,  // 125: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
+	11,  // 126: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
+	11,  // 127: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
+	11,  // 128: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
+	11,  // 129: cairn.v1.HostControl.ExplainArrival:output_type -> cairn.v1.HostReply
+	11,  // 130: cairn.v1.HostControl.CancelMigration:output_type -> cairn.v1.HostReply
+	11,  // 131: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
+	36,  // 132: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
+	11,  // 133: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
+	42,  // 134: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
+	65,  // 135: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
+	65,  // 136: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
+	11,  // 137: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
+	11,  // 138: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
+	54,  // 139: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
+	54,  // 140: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
+	54,  // 141: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
+	19,  // 142: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
+	11,  // 143: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
+	11,  // 144: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
+	11,  // 145: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
+	90,  // 146: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
+	91,  // 147: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
+	49,  // 148: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
+	45,  // 149: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
+	11,  // 150: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
+	56,  // 151: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
+	60,  // 152: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
+	63,  // 153: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
+	4,   // 154: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
+	11,  // 155: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
+	4,   // 156: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
+	92,  // 157: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
+	93,  // 158: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
+	11,  // 159: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
+	94,  // 160: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
+	94,  // 161: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
+	94,  // 162: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
+	103, // [103:163] is the sub-list for method output_type
+	43,  // [43:103] is the sub-list for method input_type
+	43,  // [43:43] is the sub-list for extension type_name
+	43,  // [43:43] is the sub-list for extension extendee
+	0,   // [0:43] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_host_proto_init() }

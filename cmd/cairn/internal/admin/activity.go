@@ -121,7 +121,9 @@ func (a *Activity) addDisks(rep *pb.HostStatusReply) {
 	for _, u := range rep.Stores {
 		d := devices[string(u.Store)]
 		a.Disks[hex.EncodeToString(u.Store)] = history.Counts{ReadOps: d.GetReadOps(), ReadBytes: d.GetReadBytes(), ReadUs: d.GetReadUs(),
-			WriteOps: d.GetWriteOps(), WriteBytes: d.GetWriteBytes(), WriteUs: d.GetWriteUs(), Host: rep.Host, Space: history.Space{Used: u.UsedBytes, Capacity: u.CapacityBytes}}
+			WriteOps: d.GetWriteOps(), WriteBytes: d.GetWriteBytes(), WriteUs: d.GetWriteUs(),
+			ReadLatency: histogramOf(d.GetReadLatency()), WriteLatency: histogramOf(d.GetWriteLatency()),
+			Host: rep.Host, Space: history.Space{Used: u.UsedBytes, Capacity: u.CapacityBytes}}
 		sum.Used, sum.Capacity = sum.Used+u.UsedBytes, sum.Capacity+u.CapacityBytes
 	}
 	a.Hosts[rep.Host] = sum

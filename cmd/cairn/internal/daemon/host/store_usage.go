@@ -39,6 +39,7 @@ func (s *hostStore) deviceCounters() []*pb.DeviceCounters {
 	if c == nil {
 		return nil
 	}
-	c.Store = id[:]
+	took := s.Latency()
+	c.Store, c.ReadLatency, c.WriteLatency = id[:], latencyBuckets(&took.Reads), latencyBuckets(&took.Writes)
 	return []*pb.DeviceCounters{c}
 }

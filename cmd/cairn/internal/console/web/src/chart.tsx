@@ -33,7 +33,7 @@ const stored: Line[] = [{ name: "on all replicas", colour: "--main", of: (r) => 
 
 const notes = {
   host: "The I/O of the volumes that this host serves, and the space of its disks.",
-  store: "The kernel's figures for the whole block device that holds this store.",
+  store: "IOPS, throughput and mean latency are those of the whole block device. Percentiles are those of this store's requests to it.",
 };
 
 /** Charts of a volume, a host or a store, or of the whole cluster. */
@@ -48,7 +48,7 @@ export function History(of: { volume?: string; host?: string; store?: string }) 
   const each = (n: number) => `${n < 10 ? n.toFixed(1).replace(/\.0$/, "") : Math.round(n).toLocaleString("en")}/s`;
   const from = Math.max(to - seconds, Math.min(points[0]?.at ?? 0, to - 60)); // a node that has just begun fills the picture too
   const shared = { points, period: zoomed ?? ([from, to] as Period), zoom };
-  const onlyMeans = of.store || (points.some((r) => r.readUs || r.writeUs) && !points.some((r) => r.readP50Us || r.writeP50Us));
+  const onlyMeans = points.some((r) => r.readUs || r.writeUs) && !points.some((r) => r.readP50Us || r.writeP50Us);
   return (
     <Section
       title="Performance and space"
