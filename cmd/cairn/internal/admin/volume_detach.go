@@ -59,12 +59,6 @@ func (s VolumeService) Detach(ctx context.Context, name string, force bool) erro
 	}
 	for {
 		err := s.EndEpoch(ctx, v, force)
-		if err == nil && v.Client != "" { // a gateway that its client has just left reports success too
-			if now, err := s.Meta.Volume(ctx, fmt.Sprintf("id:%d", v.Id)); err == nil && now.Client == v.Client && now.HolderHost != "" && now.Epoch > v.Epoch {
-				v = now
-				continue
-			}
-		}
 		if err == nil && !force {
 			return s.checkNotPassedOn(ctx, v)
 		}
@@ -105,7 +99,7 @@ func (s VolumeService) checkNotPassedOn(ctx context.Context, v *pb.Volume) error
 }
 
 // EndEpoch detaches v from the host that holds it. It returns status.NotFound if that host
-// does not serve the volume, and status.Fenced if the host is lost and v is out of date.
+// does not serve the volume, and status.Fenced if v is out of date.
 func (s VolumeService) EndEpoch(ctx context.Context, v *pb.Volume, force bool) error {
 	lost, err := s.Hosts().Lost(ctx, v.HolderHost, v.Name, force)
 	if err != nil {
@@ -114,12 +108,29 @@ func (s VolumeService) EndEpoch(ctx context.Context, v *pb.Volume, force bool) e
 	if lost {
 		return s.forceDetach(ctx, v, v.HolderHost)
 	}
-	err = metaclient.TellHost(ctx, s.Meta, v.HolderHost, pb.HostControlClient.DetachVolume, &pb.DetachVolumeRequest{Volume: v.Name, Force: force})
+	err = s.askHolder(ctx, v, &pb.DetachVolumeRequest{Volume: v.Name, Force: force})
 	if status.Of(err) != status.NotFound || !force || v.Maintenance {
 		return err
 	}
 	if ferr := s.forceDetach(ctx, v, ""); status.Of(ferr) != status.Unsupported { // the host failed to attach it again
 		return ferr
+	}
+	return err
+}
+
+// askHolder asks v's host to detach it. A gateway reports success also if its external client has
+// just failed over to another one. The error is then status.Fenced.
+func (s VolumeService) askHolder(ctx context.Context, v *pb.Volume, r *pb.DetachVolumeRequest) error {
+	err := metaclient.TellHost(ctx, s.Meta, v.HolderHost, pb.HostControlClient.DetachVolume, r)
+	if err != nil || v.Client == "" {
+		return err
+	}
+	now, err := s.Meta.Volume(ctx, byID(v.Id))
+	if err == nil && now.HolderHost != "" && now.Client == v.Client && now.Epoch > v.Epoch {
+		return status.Errorf(status.Fenced, "volume %s has moved to host %s with its client %s: retry", v.Name, now.HolderHost, v.Client)
+	}
+	if status.Of(err) == status.NotFound {
+		return nil
 	}
 	return err
 }

@@ -5,7 +5,6 @@ package admin
 import (
 	"context"
 
-	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -26,7 +25,7 @@ func (s VolumeService) Evict(ctx context.Context, v *pb.Volume) error {
 	if lost {
 		return s.forceDetach(ctx, v, v.HolderHost)
 	}
-	err = metaclient.TellHost(ctx, s.Meta, v.HolderHost, pb.HostControlClient.DetachVolume, &pb.DetachVolumeRequest{Volume: v.Name, Force: true, Epoch: v.Epoch})
+	err = s.askHolder(ctx, v, &pb.DetachVolumeRequest{Volume: v.Name, Force: true, Epoch: v.Epoch})
 	if status.Of(err) == status.NotFound { // the host does not serve it
 		return s.forceDetach(ctx, v, "")
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // A detach waits for a hung gateway, and meanwhile a failover takes the volume to another one. The
@@ -26,10 +27,23 @@ func TestDetachFollowsFailover(t *testing.T) {
 		return (&gateways{meta: meta, admin: session, volume: v.Name, client: v.Client}).leave(ctx, true)
 	}
 	byAdmin := func(ctx context.Context, v *pb.Volume) error { return session.Volumes().Detach(ctx, v.Name, true) }
+	byOtherClient := func(ctx context.Context, v *pb.Volume) error {
+		return (&gateways{meta: meta, admin: session, volume: v.Name, client: "other"}).free(ctx, v, true)
+	}
+	byEviction := func(ctx context.Context, v *pb.Volume) (err error) { // as the CSI controller does
+		for {
+			if err = session.Volumes().Evict(ctx, v); status.Of(err) != status.Fenced {
+				return err
+			}
+			if v, err = meta.Volume(ctx, v.Name); err != nil {
+				return err
+			}
+		}
+	}
 	for i, c := range []struct {
 		detach func(context.Context, *pb.Volume) error
 		hang   time.Duration // a detach gives a gateway three seconds
-	}{{byClient, 4 * time.Second}, {byClient, 2 * time.Second}, {byAdmin, 2 * time.Second}} {
+	}{{byClient, 4 * time.Second}, {byClient, 2 * time.Second}, {byAdmin, 2 * time.Second}, {byOtherClient, 2 * time.Second}, {byEviction, 2 * time.Second}} {
 		name := fmt.Sprint("v", i)
 		must(t, r.CreateVolume(t.Context(), name, 16<<20, 3))
 		p.attach(name)

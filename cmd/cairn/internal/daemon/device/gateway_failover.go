@@ -122,6 +122,9 @@ func (g *gateways) free(ctx context.Context, v *pb.Volume, force bool) error {
 			return err
 		}
 	}
+	if v.Client != "" && force {
+		return g.detachClient(ctx, v.Client, true)
+	}
 	err := g.admin.Volumes().EndEpoch(ctx, v, force)
 	if status.Of(err) == status.NotFound {
 		return nil
@@ -327,15 +330,19 @@ func (g *gateways) snapshot(ctx context.Context) (*client.Client, error) {
 	return c, err
 }
 
-// leave detaches the volume. A failover that was already requested may move it meanwhile, so the
-// metadata decides when this is done.
+// leave detaches the volume.
 func (g *gateways) leave(ctx context.Context, force bool) error {
 	if ids.IsSnapshot(g.volume) {
 		return nil // a snapshot export closes automatically when it has no clients
 	}
+	return g.detachClient(ctx, g.client, force)
+}
+
+// detachClient ends a client's attachment, and follows it if a failover moves it meanwhile.
+func (g *gateways) detachClient(ctx context.Context, client string, force bool) error {
 	for tried := uint32(0); ; {
 		v, err := g.meta.Volume(ctx, g.volume)
-		if status.Of(err) == status.NotFound || err == nil && (v.HolderHost == "" || v.Client != g.client) {
+		if status.Of(err) == status.NotFound || err == nil && (v.HolderHost == "" || v.Client != client) {
 			return nil
 		}
 		if err != nil {
@@ -343,13 +350,11 @@ func (g *gateways) leave(ctx context.Context, force bool) error {
 		}
 		unserved := v.Epoch == tried // the host's attach is incomplete or was interrupted
 		err = g.admin.Volumes().EndEpoch(ctx, v, force || unserved)
-		if k := status.Of(err); k != status.Fenced && (unserved || k != status.OK && k != status.NotFound) {
+		again := status.Of(err) == status.Fenced || status.Of(err) == status.NotFound && !unserved
+		if !again || linux.Sleep(ctx, redialEvery) != nil {
 			return err
 		}
 		tried = v.Epoch
-		if err != nil && linux.Sleep(ctx, redialEvery) != nil {
-			return err
-		}
 	}
 }
 
