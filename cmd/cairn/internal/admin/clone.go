@@ -80,6 +80,13 @@ func runFlatten(ctx context.Context, run *TaskRun) (any, error) {
 
 // flatten runs the flatten on the volume's gateway.
 func (s VolumeService) flatten(ctx context.Context, name string) error {
+	v, err := s.Meta.Volume(ctx, name)
+	if err == nil {
+		err = s.Snapshots().ClearUnfinished(ctx, v)
+	}
+	if err != nil {
+		return err
+	}
 	return s.WhileAttached(ctx, name, func(host string) error {
 		return metaclient.TellHost(ctx, s.Meta, host, pb.HostControlClient.FlattenVolume, &pb.VolumeRef{Volume: name})
 	})

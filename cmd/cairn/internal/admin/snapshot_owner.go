@@ -116,7 +116,7 @@ func (s SnapshotService) ClearForFlatten(ctx context.Context, v *pb.Volume, drop
 	if err != nil {
 		return err
 	}
-	if err := s.clearUnfinished(ctx, v); err != nil {
+	if err := s.ClearUnfinished(ctx, v); err != nil {
 		return err
 	}
 	return s.dropSnapshots(ctx, v, owned)

@@ -107,7 +107,7 @@ func (s VolumeService) shrinkPastSnapshots(ctx context.Context, v *pb.Volume, r 
 	if err != nil {
 		return err
 	}
-	if err := s.Snapshots().clearUnfinished(ctx, v); err != nil {
+	if err := s.Snapshots().ClearUnfinished(ctx, v); err != nil {
 		return err
 	}
 	q := &pb.ShrinkVolumeRequest{Volume: v.Name, SizeBytes: r.SizeBytes, DiscardTail: r.DiscardTail, KeepSeconds: units.Seconds(r.Keep), Force: r.Force}

@@ -150,6 +150,9 @@ func flattens(t *pb.Task, v *pb.Volume) bool {
 
 // startFlatten starts a task that flattens v, unless there is one. The task outlives the driver.
 func (d *driver) startFlatten(ctx context.Context, v *pb.Volume) error {
+	if err := d.s.Snapshots().ClearUnfinished(ctx, v); err != nil {
+		return err
+	}
 	spec := admin.FlattenTask(v)
 	spec.Summary += forKubernetes
 	_, err := d.s.Tasks().Start(ctx, spec)

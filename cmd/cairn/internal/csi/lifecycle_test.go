@@ -16,7 +16,9 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -29,7 +31,8 @@ func TestControllerLifecycle(t *testing.T) {
 		test func(fixture)
 	}{
 		{"foreign handles", foreignHandles}, {"bare handles", bareHandles}, {"snapshot outlives its claim", snapshotOutlivesClaim},
-		{"backed up claim", backedUpClaim}, {"last clone is flattened", lastCloneIsFlattened}, {"clones share a snapshot", clonesShareSnapshot},
+		{"backed up claim", backedUpClaim}, {"last clone is flattened", lastCloneIsFlattened}, {"unfinished snapshot", flattenAfterUnfinishedSnapshot},
+		{"clones share a snapshot", clonesShareSnapshot},
 		{"crowded parent", crowdedParent}, {"generations", generations}, {"undelete", undeleteClaim}, {"static volume", staticVolume},
 		{"late unpublish", lateUnpublish}, {"racing publish", racingPublish}, {"snapshot during deletion", snapshotDuringDeletion}, {"paging", paging},
 		{"interrupted group deletion", func(f fixture) { interrupt(f, "delete a group", killAndRepeat) }},
@@ -130,6 +133,23 @@ func lastCloneIsFlattened(f fixture) {
 	f.must(f.d.sweep(f.Context(), future()))
 	f.must(f.c.Await(f.Context(), "the task", func(context.Context) (bool, string, error) { return f.get(clone).Origin == nil, "still a clone", nil }))
 	f.settle(func(*inventory) string { return f.unless(f.get(id).DeletedUnixNs > 0, id) })
+	f.expect(clone, 1)
+}
+
+// A snapshot whose command has died does not keep a clone on its deleted parent.
+func flattenAfterUnfinishedSnapshot(f fixture) {
+	id := f.written(1)
+	clone := f.create(id)
+	f.remove(id)
+	name := f.get(clone).Name
+	_, err := f.c.Cairn(f.Context(), "volume", "attach", name)
+	f.must(err)
+	_, err = metaclient.OnHost(f.Context(), f.d.s.Meta, f.get(clone).HolderHost, pb.HostControlClient.PrepareCut, &pb.CutRequest{Volume: name})
+	f.must(err)
+	f.must(f.d.sweep(f.Context(), future()))
+	f.must(f.c.Await(f.Context(), "the task", func(context.Context) (bool, string, error) { return f.get(clone).Origin == nil, "still a clone", nil }))
+	_, err = f.c.Cairn(f.Context(), "volume", "detach", name)
+	f.must(err)
 	f.expect(clone, 1)
 }
 
