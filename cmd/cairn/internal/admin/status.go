@@ -110,7 +110,7 @@ func (s ClusterService) statusFrom(ctx context.Context, heard *hostReports) (*he
 		}
 	}
 	said := heard.mergeInto(w.Hosts)
-	w.DownVMs, w.Unguarded = health.DownVMs(heard.vms, said), health.Unguarded(heard.vms, hosts)
+	w.VMs, w.DownVMs, w.Unguarded = heard.vms, health.DownVMs(heard.vms, said), health.Unguarded(heard.vms, hosts)
 	w.Uncounted = health.VMAccounting(heard.vms, said, w.Tenants)
 	w.Meta = <-nodes
 	if !slices.ContainsFunc(w.Meta, func(m health.MetaNode) bool { return m.Leader }) {

@@ -210,6 +210,7 @@ type Cluster struct {
 
 	Protection *Protection `json:"protection,omitempty"` // absent if the cluster has no policies
 
+	VMs       []*pb.VM  `json:"-"`
 	DownVMs   []DownVM  `json:"-"`
 	Uncounted []Finding `json:"-"` // from VMAccounting
 

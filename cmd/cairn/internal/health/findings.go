@@ -234,7 +234,7 @@ func hostHealth(w *Cluster, h Host, now time.Time) (out []Finding) {
 		}
 		if len(held) > 0 {
 			means += fmt.Sprintf("; attached there and not served: %s", units.Some(held))
-			next += "; its VMs restart on other hosts; to serve a volume without a VM from another host, run `cairn volume attach " + held[0] + " --takeover`"
+			next += w.servingAdvice(h.Name, held)
 		}
 		f := Finding{Severity: Warning, What: "host " + h.Name + " is down", Since: since, Means: means + h.devices(), Next: next, Cause: "hosts/" + h.Name}
 		if why, wayOut := w.authProblem("host", h.Name, h.Control); why != "" {

@@ -51,6 +51,25 @@ func DownVMs(vms []*pb.VM, said map[string]*pb.HostStatusReply) (out []DownVM) {
 	return out
 }
 
+// servingAdvice says how the volumes that a dead host holds are served again.
+func (w *Cluster) servingAdvice(host string, held []string) (advice string) {
+	disks, runsVMs := map[string]bool{}, false
+	for _, vm := range w.VMs {
+		runsVMs = runsVMs || vm.Host == host && vm.Desired != "stopped"
+		disks[vm.Volume] = true
+		for _, name := range vm.Disks {
+			disks[name] = true
+		}
+	}
+	if runsVMs {
+		advice = "; its VMs restart on other hosts, unless their settings forbid that"
+	}
+	if i := slices.IndexFunc(held, func(name string) bool { return !disks[name] }); i >= 0 {
+		advice += "; to serve a volume without a VM from another host, run `cairn volume attach " + held[i] + " --takeover`"
+	}
+	return advice
+}
+
 // Unguarded returns the hosts that run VMs without a fencing agent.
 func Unguarded(vms []*pb.VM, hosts []*pb.HostState) (out []string) {
 	for _, h := range hosts {

@@ -60,3 +60,18 @@ func TestHostsWithoutFencingAgent(t *testing.T) {
 		t.Errorf("found %v", fs)
 	}
 }
+
+// The advice for a dead host mentions VMs only if it has some, and offers no VM's disk for a takeover.
+func TestServingAdvice(t *testing.T) {
+	w := &Cluster{VMs: []*pb.VM{{Name: "web", Host: "a", Desired: "running", Disks: []string{"disk"}}}}
+	for _, c := range []struct {
+		host          string
+		held          []string
+		vms, takeover bool
+	}{{"a", []string{"disk", "own"}, true, true}, {"a", []string{"disk"}, true, false}, {"b", []string{"own"}, false, true}} {
+		got := w.servingAdvice(c.host, c.held)
+		if strings.Contains(got, "its VMs") != c.vms || strings.Contains(got, "attach own --takeover") != c.takeover || strings.Contains(got, "attach disk") {
+			t.Errorf("%+v: %s", c, got)
+		}
+	}
+}
