@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/cairnstore/cairn/chaos/kube/workload"
 )
@@ -137,7 +138,9 @@ func (r rig) interruptNode(n node, call string, trigger func()) {
 	logs := r.watchLogs(n.name + "/kubelet.log")
 	r.signalContainer(service, "STOP")
 	trigger()
-	logs.await("calling " + call + " rpc")
+	logged := map[string]string{"NodeExpandVolume": "has SINGLE_NODE_MULTI_WRITER capability"}[call] // kubelet's last line before it
+	logs.await(cmp.Or(logged, "calling "+call+" rpc"))
+	time.Sleep(time.Second) // the call reaches the driver
 	r.killInCall(driver, call, func() { r.signalContainer(service, "CONT") })
 }
 
