@@ -74,8 +74,8 @@ func (s ImageService) Upload(ctx context.Context, r UploadImage) error {
 	case errors.Is(err, syscall.EPIPE):
 		return errors.Join(<-imported, pipe.Close())
 	}
-	abort() // the pipe stays open meanwhile, because its end would complete the image
-	if failed := <-imported; !errors.Is(failed, context.Canceled) {
+	abort()                                                                                                    // the pipe stays open meanwhile, because its end would complete the image
+	if failed := <-imported; !errors.Is(failed, context.Canceled) && status.Of(failed) != status.Unavailable { // the abort closes its connection
 		err = errors.Join(err, failed)
 	}
 	return errors.Join(err, pipe.Close())
@@ -93,7 +93,7 @@ func (r UploadImage) copyTo(pipe io.Writer, content io.Reader, raw bool) error {
 	case r.SHA256 != nil && !bytes.Equal(sum.Sum(nil), r.SHA256):
 		return status.Errorf(status.Invalid, "the file has the SHA-256 checksum %x, not %x: get a new copy", sum.Sum(nil), r.SHA256)
 	case raw && tail.Format(n) != image.Raw:
-		return status.Errorf(status.Invalid, "the file is a %s image, which must be converted: give it its usual suffix (.vhd or .dmg), or use `cairn image import`", tail.Format(n))
+		return status.Errorf(status.Invalid, "the file is a %s image, which must be converted: give its name the usual suffix, in the API with ?file=NAME.vhd or ?file=NAME.dmg, or use `cairn image import`", tail.Format(n))
 	}
 	return nil
 }

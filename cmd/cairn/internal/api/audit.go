@@ -23,6 +23,7 @@ type auditedResponse struct {
 	log     *audit.Log
 	r       *http.Request
 	who     *keyring.Peer // nil until the caller is authenticated
+	dryRun  bool          // the request's body asks for one
 	code    int
 	failure []byte // the beginning of the body, if code is an error
 }
@@ -53,6 +54,13 @@ func (s *Server) identified(r *http.Request, who keyring.Peer) {
 	if a, ok := r.Context().Value(auditedKey{}).(*auditedResponse); ok && a.who == nil {
 		a.who = &who
 		*r = *r.WithContext(audit.ForClient(r.Context(), s.keys, who, r.RemoteAddr)) // a copy that audited has made
+	}
+}
+
+// markDryRun records a request as one that changes nothing.
+func markDryRun(r *http.Request) {
+	if a, ok := r.Context().Value(auditedKey{}).(*auditedResponse); ok {
+		a.dryRun = true
 	}
 }
 
@@ -97,11 +105,11 @@ func (a *auditedResponse) record(outcome string) {
 	if a.who != nil {
 		e = audit.By(*a.who, nil)
 	}
-	if name, ok := strings.CutPrefix(path, "/host-tokens/"); ok {
-		path = "/host-tokens/" + shownToken(name)
+	if name, ok := strings.CutPrefix(path, "/host-tokens/"); ok && name != "" {
+		path, outcome = "/host-tokens/"+shownToken(name), strings.ReplaceAll(outcome, "/"+name, "/"+shownToken(name))
 	}
 	e.From, e.Ask, e.Of, e.Outcome = r.RemoteAddr, "HTTP "+r.Method, path, outcome
-	dryRun := slices.Equal(r.URL.Query()["only"], []string{"command"})
+	dryRun := a.dryRun || slices.Equal(r.URL.Query()["only"], []string{"command"})
 	if dryRun {
 		e.Ask += audit.DryRun
 	}

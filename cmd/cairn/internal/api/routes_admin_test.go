@@ -103,6 +103,11 @@ func tenantsAndUsers(t *testing.T, c *cluster, a *browser) {
 	a.want(http.StatusBadRequest, "POST", "/volumes/any/resize", fields{}, nil)
 	a.want(http.StatusBadRequest, "DELETE", "/host-tokens/the-secret", nil, nil)
 	a.want(http.StatusOK, "DELETE", "/host-tokens/the-secret?only=command", nil, nil)
+	a.want(http.StatusNotFound, "POST", "/host-tokens/the-secret", fields{}, nil)
+	a.post("/hosts/host-1/maintenance", fields{"dryRun": true})
+	if lines := read[[]api.AuditEntry](a, "/audit?reads=true&search=/host-1/maintenance"); len(lines) == 0 || lines[0].Ask != "HTTP POST (dry run)" {
+		t.Errorf("a preview looks like a change: %+v", lines)
+	}
 	if lines := jsonText(t, read[[]api.AuditEntry](a, "/audit?reads=true&search=/host-tokens/")); strings.Contains(lines+jsonText(t, read[[]api.Task](a, "/tasks")), "the-secret") ||
 		!strings.Contains(lines, "HTTP DELETE (dry run)") {
 		t.Errorf("a token is disclosed, or a dry run looks like a change: %s", lines)

@@ -32,6 +32,14 @@ type lostWitnesses struct {
 	Hosts []string `json:"hosts" flag:"lost" doc:"witnesses whose machines are powered off; one that is merely partitioned could let a VM run twice"`
 }
 
+// span returns the duration. A dry run needs none, because its report does not depend on it.
+func (in maintenance) span() string {
+	if in.Dry {
+		return cmp.Or(in.For, "30m")
+	}
+	return in.For
+}
+
 var hostOps = []op{
 	get("/hosts", "hosts", "List the hosts and their stores", seeHosts, fixedCommand[none]("host", "ls", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) ([]health.Host, error) { return s.Hosts().List(ctx) }),
@@ -60,14 +68,11 @@ var hostOps = []op{
 		}),
 	mutate(http.MethodPost, "/hosts/{name}/maintenance", "awayHost", "Put a host into maintenance: its VMs migrate, and its replicas resync afterwards", []rpc{commandRPC(&pb.Command_MaintainHost{MaintainHost: &pb.MaintainHost{}})},
 		func(in maintenance) []string {
-			words := appendIf([]string{"host", "maintenance", in.Name, "--for", in.For}, in.KeepVMs, "--keep-vms")
+			words := appendIf([]string{"host", "maintenance", in.Name, "--for", in.span()}, in.KeepVMs, "--keep-vms")
 			return appendIf(appendIf(words, in.Dry, "--dry-run"), in.AllowRestart, "--allow-restart")
 		},
 		func(ctx context.Context, s *admin.Session, in maintenance) (none, error) {
-			if in.Dry {
-				in.For = cmp.Or(in.For, "30m") // the report does not depend on it
-			}
-			span, err := units.ParseSpan(in.For)
+			span, err := units.ParseSpan(in.span())
 			if err != nil {
 				return none{}, status.Errorf(status.Invalid, "for: %w", err)
 			}

@@ -244,6 +244,7 @@ func (s *Server) runTask(w http.ResponseWriter, r *http.Request, who *caller, o 
 	}
 	if strings.Contains(t.Command, " --dry-run") {
 		t.What += audit.DryRun
+		markDryRun(r)
 	}
 	var err error
 	if t.tenant, err = who.tenantID(r.Context()); err == nil {
