@@ -46,7 +46,7 @@ export interface ActionOf {
   method?: string; // PUT sends the chosen file
   path?: (v: Values) => string;
   body?: (v: Values) => Record<string, unknown>;
-  preview?: Request; // a dry run, whose messages the dialog shows
+  preview?: (v: Values) => Request; // a dry run, whose messages the dialog shows
   first?: (v: Values) => Request | false; // must succeed before the request
   each?: (v: Values) => Request[]; // instead of path: independent requests
   result?: (out: unknown) => ComponentChildren; // if there is any, the dialog shows it
@@ -236,7 +236,7 @@ function Form({ a: live, close }: { a: ActionOf; close: () => void }) {
               <Sentence text={a.text} />
             </div>
           )}
-          {a.preview && <Preview of={a.preview} />}
+          {a.preview && <Preview key={JSON.stringify(a.preview(v))} of={a.preview(v)} />}
           {a.fields?.filter((f) => f.when?.(v) ?? true).map((f) => (
             <Input key={f.name} f={f} value={v[f.name]} set={set(f)} />
           ))}

@@ -33,7 +33,7 @@ const stored: Line[] = [{ name: "on all replicas", colour: "--main", of: (r) => 
 
 const notes = {
   host: "The I/O of the volumes that this host serves, and the space of its disks.",
-  store: "IOPS, throughput and mean latency are those of the whole block device. Percentiles are those of this store's requests to it.",
+  store: "Latency percentiles are those of this store's requests. All other figures of I/O are those of the whole block device.",
 };
 
 /** Charts of a volume, a host or a store, or of the whole cluster. */

@@ -104,7 +104,7 @@ export function DataTable<T>(p: Props<T>): JSX.Element {
   const [wanted, setPage] = useState(0);
   const [chosen, setChosen] = useState<ReadonlySet<string>>(new Set());
   const all = p.known.data;
-  const ordered = useMemo(() => sorted(all ?? [], p.columns.find((c) => c.title === order?.title), !!order?.descending), [all, order]);
+  const ordered = useMemo(() => sorted(all ?? [], p.columns.find((c) => c.title === order?.title), !!order?.descending), [all, order, p.columns]);
   const rows = useMemo(() => matching(ordered.filter(p.views?.find((v) => v.id === view)?.has ?? (() => true)), p.columns, text), [ordered, view, text]);
   if (!all) return <Age of={p.known} />;
   if (!all.length) return <>{p.known.error ? <Age of={p.known} /> : p.empty}</>;

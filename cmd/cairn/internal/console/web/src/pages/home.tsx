@@ -23,7 +23,7 @@ interface Verdict {
 export function verdict(k: Known<Summary>, now: number): Verdict {
   const s = k.data;
   if (!s && !k.error) return { is: "unknown", title: "Checking cluster health…", text: "" };
-  if (!s || now - k.at > unknownMs) return { is: "unknown", title: "Cluster health is unknown", text: s ? "The information below is out of date." : "The cluster has not responded yet." };
+  if (!s || now - k.at + s.ageMs > unknownMs) return { is: "unknown", title: "Cluster health is unknown", text: s ? "The information below is out of date." : "The cluster has not responded yet." };
   const worst = (severity: string) => s.problems.filter((f) => f.severity === severity).length;
   const { all, healthy, degraded, unavailable } = s.volumes;
   if (unavailable) return { is: "bad", title: `${count(unavailable, "volume")} unavailable`, text: "Reads or writes are blocked or failing. The cause is below." };

@@ -1,6 +1,6 @@
 import { Plus, Server, Wrench } from "lucide-preact";
 import { useMemo, useState } from "preact/hooks";
-import { Action, type ActionOf } from "../action";
+import { Action, type ActionOf, type Field, type Values } from "../action";
 import { useKnown } from "../api";
 import { History } from "../chart";
 import { bytes, count, span } from "../format";
@@ -40,17 +40,22 @@ const sum = (vms: VM[], field: "cpus" | "memoryBytes") => vms.reduce((n, v) => n
 const usedOf = (h: Host) => h.stores.reduce((n, s) => n + s.usedBytes, 0);
 const capacityOf = (h: Host) => h.stores.reduce((n, s) => n + s.capacityBytes, 0);
 
-const columnsFor = (vmsOn: (h: Host) => VM[]): Column<Host>[] => [
+const unknown = (): string => "–";
+
+const columnsFor = (vmsOn: (h: Host) => VM[], known: boolean): Column<Host>[] => [
   { title: "Name", value: (h) => h.name, cell: (h) => <HostLink name={h.name} /> },
   { title: "State", value: howIs, cell: (h) => <State is={howIs(h)} /> },
   { title: "Disks", style: "number minor", value: (h) => h.stores.length },
   { title: "Used", style: "minor", value: (h) => usedOf(h) / (capacityOf(h) || 1), cell: (h) => <Usage used={usedOf(h)} of={capacityOf(h)} /> },
-  { title: "VMs", style: "number", value: (h) => vmsOn(h).length },
-  { title: "vCPUs", style: "number minor", value: (h) => sum(vmsOn(h), "cpus"), cell: (h) => `${sum(vmsOn(h), "cpus")} on ${count(h.cpus, "CPU")}` },
-  { title: "Memory of VMs", style: "minor", value: (h) => sum(vmsOn(h), "memoryBytes") / (h.memoryBytes || 1), cell: (h) => <Usage used={sum(vmsOn(h), "memoryBytes")} of={h.memoryBytes} /> },
+  { title: "VMs", style: "number", value: (h) => vmsOn(h).length, cell: known ? undefined : unknown },
+  { title: "vCPUs", style: "number minor", value: (h) => sum(vmsOn(h), "cpus"), cell: known ? (h) => `${sum(vmsOn(h), "cpus")} on ${count(h.cpus, "CPU")}` : unknown },
+  { title: "Memory of VMs", style: "minor", value: (h) => sum(vmsOn(h), "memoryBytes") / (h.memoryBytes || 1), cell: known ? (h) => <Usage used={sum(vmsOn(h), "memoryBytes")} of={h.memoryBytes} /> : unknown },
   { title: "Labels", style: "minor", value: (h) => userTags(h.labels).join(" "), cell: (h) => <Labels of={userTags(h.labels)} /> },
   { title: "Address", style: "minor", value: (h) => h.controlAddr },
 ];
+
+const restartField: Field = { name: "restart", label: "Restart the VMs that cannot migrate live on other hosts", kind: "check" };
+const evacuation = (v: Values): { allowRestart: boolean } => ({ allowRestart: !!v.restart && !v.keep });
 
 const maintenance = (names: string[]): ActionOf => ({
   may: "awayHost",
@@ -61,9 +66,10 @@ const maintenance = (names: string[]): ActionOf => ({
   fields: [
     { name: "for", label: "Duration", value: "30m", hint: "For example, 30m or 2h" },
     { name: "keep", label: "Keep VMs on this host and restart them here", kind: "check" },
+    { ...restartField, when: (v) => !v.keep },
   ],
-  preview: names.length === 1 ? { path: to("hosts", names[0], "maintenance"), body: { for: "30m", dryRun: true } } : undefined,
-  each: (v) => names.map((name) => ({ label: name, path: to("hosts", name, "maintenance"), body: { for: v.for, keepVMs: !!v.keep } })),
+  preview: names.length === 1 ? (v) => ({ path: to("hosts", names[0], "maintenance"), body: { ...evacuation(v), keepVMs: !!v.keep, dryRun: true } }) : undefined,
+  each: (v) => names.map((name) => ({ label: name, path: to("hosts", name, "maintenance"), body: { ...evacuation(v), for: v.for, keepVMs: !!v.keep } })),
 });
 
 export function Hosts() {
@@ -71,7 +77,7 @@ export function Hosts() {
   const columns = useMemo(() => {
     const byHost = new Map<string, VM[]>();
     for (const v of vms ?? []) if (v.host && v.state !== "stopped") byHost.set(v.host, [...(byHost.get(v.host) ?? []), v]);
-    return columnsFor((h) => byHost.get(h.name) ?? []);
+    return columnsFor((h) => byHost.get(h.name) ?? [], !!vms);
   }, [vms]);
   const resume = (rows: Host[]) => <Action may="resumeHost" button="Resume" title={`Resume ${count(rows.length, "host")}`} text="They receive new data and VMs again." each={() => rows.map((h) => ({ label: h.name, path: to("hosts", h.name, "resume") }))} />;
   return (
@@ -169,7 +175,7 @@ export function HostPage({ name }: { name: string }) {
         ) : (
           <>
             <Action {...maintenance([name])} />
-            <Action may="drainHost" button="Drain" title={`Drain ${name}`} text="Use this before you remove the host. Its VMs and replicas move to other hosts that have room, which can take hours." preview={{ path: at("drain"), body: { dryRun: true } }} path={() => at("drain")} confirm={name} danger />
+            <Action may="drainHost" button="Drain" title={`Drain ${name}`} text="Use this before you remove the host. Its VMs and replicas move to other hosts that have room, which can take hours." fields={[restartField]} preview={(v) => ({ path: at("drain"), body: { ...evacuation(v), dryRun: true } })} path={() => at("drain")} body={evacuation} confirm={name} danger />
           </>
         )}
         <Action may="removeHost" button="Remove" danger title={`Remove ${name}`} text="The host is removed from the cluster. It must be drained first." confirm={name} method="DELETE" path={() => at()} done={() => go("/hosts")} />
