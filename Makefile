@@ -321,7 +321,7 @@ test-packages: $(DEBIAN) $(RELEASED)
 test-kubernetes: deps kubernetes kube-images $(KUBE_PROGRAMS) $(KUBE_CONTAINERD)
 	CAIRN_TEST_LONG=1 CAIRN_KUBE_PROGRAMS=$(CURDIR)/$(KUBE_PROGRAMS) CAIRN_KUBE_CONTAINERD=$(CURDIR)/$(KUBE_CONTAINERD) \
 	  CAIRN_KUBE_IMAGES=$(CURDIR)/$(KUBE_IMAGES) CAIRN_KUBE_CHART=$(CURDIR)/$(KUBERNETES) \
-	  $(TEST) -v -artifacts -outputdir $(CURDIR)/.cache -timeout 6h -run '$(if $(value SCENARIO),TestLongKubernetes/$(value SCENARIO),^TestLong)' ./chaos/kube
+	  $(TEST) -v -artifacts -outputdir $(CURDIR)/.cache -timeout 6h -run '$(if $(value SCENARIO),TestLongKubernetes/($(value SCENARIO)),^TestLong)' ./chaos/kube
 
 # The tests named TestLong…, the package tests, the cores' tests in full, the console's story, and all
 # unit tests under the race detector.
