@@ -25,7 +25,7 @@ var chartCases = []struct {
 	has, lacks []string
 }{
 	{"without CRDs", "--set groupSnapshots=true",
-		[]string{"kind: StorageClass", "name: cairn-csi-device", "WaitForFirstConsumer", `image: "cairn:test"`, "livenessProbe"},
+		[]string{"kind: StorageClass", "name: cairn-csi-device", "WaitForFirstConsumer", `image: "cairn:test"`, "livenessProbe", "--delete-lost-pods"},
 		[]string{"SnapshotClass", "csi-snapshotter", "latest"}},
 	{"snapshots", "-a snapshot.storage.k8s.io/v1 -a groupsnapshot.storage.k8s.io/v1",
 		[]string{"kind: VolumeSnapshotClass", "csi-snapshotter"}, []string{"GroupSnapshot", "groupsnapshot"}},
@@ -42,6 +42,7 @@ var chartCases = []struct {
 	{"directories", "--set kubeletDir=/data/kubelet/,service=/run/elsewhere",
 		[]string{"=/data/kubelet/plugins/csi.cairnstore.github.io/csi.sock", "--service=/run/elsewhere"}, []string{"/var/lib/kubelet", "/run/cairn"}},
 	{"the nodes' own service", "--set device.enabled=false", []string{"name: cairn-csi-node"}, []string{"cairn-csi-device", "cairn-node-login"}},
+	{"no right to delete pods", "--set controller.deleteLostPods=false", nil, []string{"--delete-lost-pods", "verbs: [list, delete]"}},
 	{"no probes", "--set probes.enabled=false", nil, []string{"Probe:", "livenessprobe", "--health"}},
 	{"scheduling", "--set controller.replicas=3,controller.tolerations[0].key=a,nodeSelector.b=c,controllerNodeSelector.d=e,device.priorityClassName=f",
 		[]string{"replicas: 3", `tolerations: [{"key":"a"}]`, `nodeSelector: {"b":"c"}`, `nodeSelector: {"d":"e"}`, `priorityClassName: "f"`}, nil},

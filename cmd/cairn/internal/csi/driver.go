@@ -38,6 +38,8 @@ type Config struct {
 	Device   string         // directory of this machine's device service
 	Keep     time.Duration  // how long a deleted volume can be undeleted, unless its StorageClass says otherwise
 	Log      *slog.Logger
+
+	DeleteLostPods bool // see lost_pods.go; only with Cluster
 }
 
 // driver implements all CSI services.
@@ -87,6 +89,9 @@ func Run(ctx context.Context, cfg Config, ready func()) error {
 		sweeping, stop := context.WithCancel(ctx)
 		var sweeper sync.WaitGroup
 		sweeper.Go(func() { d.keepSweeping(sweeping) })
+		if cfg.DeleteLostPods {
+			sweeper.Go(func() { (&lostPods{api: serviceAccountDir, log: cfg.Log, every: time.Second}).run(sweeping) })
+		}
 		defer sweeper.Wait()
 		defer stop()
 	}

@@ -55,7 +55,8 @@ const registerEvery = 500 * time.Millisecond
 
 // segments returns this node's topology.
 func (d *driver) segments(ctx context.Context, account string) (map[string]string, error) {
-	labels, err := nodeLabels(ctx, account, d.cfg.Node)
+	node, err := kubernetesAPI(account).node(ctx, d.cfg.Node)
+	labels := node.Metadata.Labels
 	if errors.Is(err, errNoAccess) {
 		d.cfg.Log.Warn("the topology has no host and no zone", "why", err)
 	} else if err != nil {

@@ -41,7 +41,7 @@ func (s locatedService) Locate(ctx context.Context, r *pb.LocateRequest) (*pb.Lo
 
 // nodeAPI serves the node "worker" with a status, and returns the directory of a service account.
 func nodeAPI(t *testing.T, code int, labels map[string]string) string {
-	api := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	return serviceAccount(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/api/v1/nodes/worker" || r.Header.Get("Authorization") != "Bearer secret" {
 			t.Errorf("request for %s with %v", r.URL, r.Header)
 		}
@@ -50,6 +50,11 @@ func nodeAPI(t *testing.T, code int, labels map[string]string) string {
 			t.Error(err)
 		}
 	}))
+}
+
+// serviceAccount serves a Kubernetes API, and returns the directory of a service account for it.
+func serviceAccount(t *testing.T, h http.Handler) string {
+	api := httptest.NewTLSServer(h)
 	t.Cleanup(api.Close)
 	host, port, err := net.SplitHostPort(api.Listener.Addr().String())
 	t.Setenv("KUBERNETES_SERVICE_HOST", host)

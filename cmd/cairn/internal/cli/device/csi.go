@@ -32,6 +32,9 @@ That service keeps the volumes open, so you can restart the driver at any time.`
 			if !controller && cfg.Node == "" {
 				return command.Usagef("give --controller, --node or both")
 			}
+			if cfg.DeleteLostPods && !controller {
+				return command.Usagef("--delete-lost-pods needs --controller")
+			}
 			if cfg.Keep < 0 || cfg.Keep > csi.MaxKeep {
 				return command.Usagef("--keep must be between 0 and a year")
 			}
@@ -51,6 +54,7 @@ That service keeps the volumes open, so you can restart the driver at any time.`
 	f := cmd.Flags()
 	f.StringVar(&cfg.Endpoint, "endpoint", os.Getenv("CSI_ENDPOINT"), "socket to listen on, such as unix:///csi/csi.sock (CSI_ENDPOINT)")
 	f.BoolVar(&controller, "controller", false, "run the CSI controller service")
+	f.BoolVar(&cfg.DeleteLostPods, "delete-lost-pods", false, "with --controller: delete the terminating pods of a node that is out of service at once, if they use cairn volumes")
 	f.StringVar(&cfg.Node, "node", "", "node name; runs the CSI node service")
 	f.StringVar(&cfg.Device, "service", device.DefaultDir(), "directory of this machine's device service")
 	f.StringVar(&format, "log-format", "text", "log format: text or json")

@@ -44,7 +44,7 @@ spec:
       containers:
         - name: driver
           {{- include "cairn.image" . | nindent 10 }}
-          args: [csi, --controller, --endpoint, "unix:///csi/csi.sock"]
+          args: [csi, --controller, --endpoint, "unix:///csi/csi.sock"{{ if .Values.controller.deleteLostPods }}, --delete-lost-pods{{ end }}]
           env:
             - {name: HOME, value: /home}
             - {name: GOMEMLIMIT, value: 64MiB}

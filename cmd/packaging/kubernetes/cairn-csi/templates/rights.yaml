@@ -1,5 +1,5 @@
 {{- include "cairn.completeValues" . -}}
-# RBAC rules for the sidecars.
+# RBAC rules for the controller and its sidecars.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -19,6 +19,9 @@ rules:
   - {apiGroups: [storage.k8s.io], resources: [storageclasses, csinodes, volumeattributesclasses], verbs: [get, list, watch]}
   - {apiGroups: [storage.k8s.io], resources: [volumeattachments], verbs: [get, list, watch, patch]}
   - {apiGroups: [storage.k8s.io], resources: [volumeattachments/status], verbs: [patch]}
+  {{- if .Values.controller.deleteLostPods }}
+  - {apiGroups: [""], resources: [pods], verbs: [list, delete]}
+  {{- end }}
   # The provisioner reads snapshots, and puts a finalizer on one while it is restored.
   - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots], verbs: [get, list, watch, update]}
   - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents], verbs: [get]}
