@@ -124,6 +124,8 @@ type drain struct {
 	AllowRestart bool `json:"allowRestart,omitempty" doc:"restart the VMs that cannot migrate live on other hosts"`
 }
 
+func (in drain) isDryRun() bool { return in.Dry }
+
 type maintenance struct {
 	named
 	For          string `json:"for" sample:"30m" doc:"duration of the maintenance, such as 30m or 2h"`
@@ -131,6 +133,8 @@ type maintenance struct {
 	AllowRestart bool   `json:"allowRestart,omitempty" doc:"restart the VMs that cannot migrate live on other hosts"`
 	Dry          bool   `json:"dryRun,omitempty" doc:"only report which VMs would move and which would stay"`
 }
+
+func (in maintenance) isDryRun() bool { return in.Dry }
 
 type retire struct {
 	named

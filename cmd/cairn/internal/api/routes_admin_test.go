@@ -105,6 +105,10 @@ func tenantsAndUsers(t *testing.T, c *cluster, a *browser) {
 	a.want(http.StatusOK, "DELETE", "/host-tokens/the-secret?only=command", nil, nil)
 	a.want(http.StatusNotFound, "POST", "/host-tokens/the-secret", fields{}, nil)
 	a.post("/hosts/host-1/maintenance", fields{"dryRun": true})
+	a.want(http.StatusNotFound, "POST", "/vms/none", fields{"append": "quiet --dry-run"}, nil)
+	if lines := read[[]api.AuditEntry](a, "/audit?search=/vms/none"); len(lines) != 1 || lines[0].Ask != "HTTP POST" {
+		t.Errorf("a change looks like a dry run: %+v", lines)
+	}
 	if lines := read[[]api.AuditEntry](a, "/audit?reads=true&search=/host-1/maintenance"); len(lines) == 0 || lines[0].Ask != "HTTP POST (dry run)" {
 		t.Errorf("a preview looks like a change: %+v", lines)
 	}

@@ -40,6 +40,8 @@ type rebalance struct {
 	Bytes uint64 `json:"bytes,omitempty" flag:"bytes,size" doc:"maximum amount of data in transit; default 1 GiB"`
 }
 
+func (in rebalance) isDryRun() bool { return in.Dry }
+
 var seePlacement = []rpc{queryRPC(&pb.QueryRequest_Place{Place: &pb.PlaceQuestion{}})}
 
 var placementOps = []op{

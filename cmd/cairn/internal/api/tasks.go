@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -242,7 +241,7 @@ func (s *Server) runTask(w http.ResponseWriter, r *http.Request, who *caller, o 
 		writeJSON(w, http.StatusOK, Line{t.Command})
 		return
 	}
-	if strings.Contains(t.Command, " --dry-run") {
+	if in, is := in.(previewable); is && in.isDryRun() {
 		t.What += audit.DryRun
 		markDryRun(r)
 	}
@@ -290,6 +289,9 @@ func (s *Server) runTask(w http.ResponseWriter, r *http.Request, who *caller, o 
 type Done struct {
 	Messages []string `json:"messages"`
 }
+
+// previewable is an input that can ask for a report instead of the change.
+type previewable interface{ isDryRun() bool }
 
 // Line is the response to a dry run: the equivalent command line.
 type Line struct {
