@@ -2,7 +2,8 @@
 //
 // Kubernetes detaches a volume from such a node, and replaces a StatefulSet's pod, only when the old pod
 // is gone. Its garbage collector deletes the terminating pods of these nodes every 20 seconds. The
-// controller does the same under the same conditions, but at once, and only for pods with its volumes.
+// controller deletes those with its volumes at once, under the same conditions. It does not mark them
+// as failed, so a Job that waits for that still waits for the garbage collector.
 
 package csi
 
@@ -27,6 +28,7 @@ const (
 	outOfServiceTaint = "node.kubernetes.io/out-of-service"
 	nodeWatchSpan     = 10 * time.Minute // after which a watch is renewed, in case its connection is dead
 	nodeWatchPause    = 10 * time.Second // after a watch has failed
+	clearRounds       = 30               // after which the garbage collector has had its turn
 )
 
 // lostPods deletes the pods that hold the driver's volumes on nodes that are out of service.
@@ -93,10 +95,10 @@ func (l *lostPods) watch(ctx context.Context) (err error) {
 }
 
 // clear deletes a node's pods as they start to terminate, until its volumes are detached or it is back.
-// After an error it leaves the rest to Kubernetes.
+// After an error, or clearRounds, it leaves the rest to Kubernetes.
 func (l *lostPods) clear(ctx context.Context, node string) {
 	defer l.clearing.Delete(node)
-	for {
+	for range clearRounds {
 		lost, err := l.deletePods(ctx, node)
 		if err != nil && ctx.Err() == nil {
 			l.log.Warn("cannot delete the pods of a node that is out of service", "node", node, "err", err)
@@ -109,9 +111,16 @@ func (l *lostPods) clear(ctx context.Context, node string) {
 
 // podObject is what the driver reads of a Pod.
 type podObject struct {
-	Metadata struct{ Namespace, Name, UID, DeletionTimestamp string }
-	Spec     struct {
-		Volumes []struct{ PersistentVolumeClaim struct{ ClaimName string } }
+	Metadata struct {
+		Namespace, Name, UID       string
+		DeletionGracePeriodSeconds int64 // above 0 while it terminates; then only finalizers keep it
+	}
+	Spec struct {
+		Volumes []struct {
+			Name                  string
+			PersistentVolumeClaim struct{ ClaimName string }
+			Ephemeral             *struct{}
+		}
 	}
 }
 
@@ -127,7 +136,7 @@ func (l *lostPods) deletePods(ctx context.Context, node string) (lost bool, err 
 	}
 	for _, p := range pods.Items {
 		m := p.Metadata
-		if m.DeletionTimestamp == "" {
+		if m.DeletionGracePeriodSeconds == 0 {
 			continue
 		}
 		ours, err := l.usesDriver(ctx, p)
@@ -147,6 +156,9 @@ func (l *lostPods) deletePods(ctx context.Context, node string) (lost bool, err 
 func (l *lostPods) usesDriver(ctx context.Context, p podObject) (bool, error) {
 	for _, v := range p.Spec.Volumes {
 		name := v.PersistentVolumeClaim.ClaimName
+		if v.Ephemeral != nil {
+			name = p.Metadata.Name + "-" + v.Name
+		}
 		if name == "" {
 			continue
 		}

@@ -24,10 +24,10 @@ func TestLostPods(t *testing.T) {
 			"volumesAttached": [{"name": "kubernetes.io/csi/%s^7"}]}}`, name, taint, ready, driver)
 	}
 	pod := func(name, deleted, claim string) string {
-		return fmt.Sprintf(`{"metadata": {"namespace": "ns", "name": %q, "uid": "id-%[1]s", "deletionTimestamp": %s},
+		return fmt.Sprintf(`{"metadata": {"namespace": "ns", "name": %q, "uid": "id-%[1]s", "deletionGracePeriodSeconds": %s},
 			"spec": {"volumes": [{"emptyDir": {}}, {"persistentVolumeClaim": {"claimName": "missing"}}, {"persistentVolumeClaim": {"claimName": %q}}]}}`, name, deleted, claim)
 	}
-	const terminating = `"2030-01-01T00:00:00Z"`
+	const terminating = "30"
 	nodes := map[string]string{
 		"lost":     node("lost", outOfServiceTaint, "Unknown", Name),
 		"down":     node("down", "node.kubernetes.io/unreachable", "Unknown", Name),
@@ -60,17 +60,22 @@ func TestLostPods(t *testing.T) {
 	handle("GET /api/v1/nodes/{name}", func(r *http.Request) string { return nodes[r.PathValue("name")] })
 	handle("GET /api/v1/pods", func(r *http.Request) string {
 		name := strings.TrimPrefix(r.URL.Query().Get("fieldSelector"), "spec.nodeName=")
-		pods := []string{pod("tolerant", "null", Name), pod("foreign", terminating, "other"), pod("replaced", terminating, Name)}
+		pods := []string{pod("tolerant", "null", Name), pod("finalizing", "0", Name), pod("foreign", terminating, "other"), pod("replaced", terminating, Name)}
 		if looks[name]++; looks[name] > 1 || name != "lost" { // it starts to terminate a moment after the taint
-			pods = append(pods, pod("db-"+name, terminating, Name))
+			pods = append(pods, pod("db-"+name, terminating, Name),
+				strings.Replace(pod("job-"+name, terminating, "other"), `"emptyDir"`, `"name": "scratch", "ephemeral"`, 1))
 		}
 		return `{"items": [` + strings.Join(pods, ",") + "]}"
 	})
 	handle("GET /api/v1/namespaces/ns/persistentvolumeclaims/{name}", func(r *http.Request) string {
-		if r.PathValue("name") == "missing" {
+		volume := r.PathValue("name")
+		switch volume {
+		case "missing":
 			return ""
+		case "job-lost-scratch":
+			volume = Name
 		}
-		return fmt.Sprintf(`{"spec": {"volumeName": %q}}`, r.PathValue("name"))
+		return fmt.Sprintf(`{"spec": {"volumeName": %q}}`, volume)
 	})
 	handle("GET /api/v1/persistentvolumes/", func(r *http.Request) string {
 		return fmt.Sprintf(`{"spec": {"csi": {"driver": %q}}}`, path.Base(r.URL.Path))
@@ -104,7 +109,7 @@ func TestLostPods(t *testing.T) {
 	wg.Wait()
 	mu.Lock()
 	defer mu.Unlock()
-	if got := slices.Compact(deleted); err != nil || !slices.Equal(got, []string{"db-lost"}) {
+	if got := slices.Compact(slices.Sorted(slices.Values(deleted))); err != nil || !slices.Equal(got, []string{"db-lost", "job-lost"}) {
 		t.Errorf("deleted %v, %v", got, err)
 	}
 }

@@ -24,7 +24,8 @@ controllerNodeSelector: {}
 # Creates, deletes and publishes volumes. The replicas elect leaders, and run on different nodes if there are several.
 controller:
   replicas: 2
-  # Shortens the failover from a node that is declared out of service by up to 20 seconds. It needs the right to delete pods.
+  # Shortens the failover from a node that is declared out of service by up to 20 seconds. The controller may then
+  # read and delete every pod.
   deleteLostPods: true
   priorityClassName: system-cluster-critical
   tolerations: []
