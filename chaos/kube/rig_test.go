@@ -79,6 +79,7 @@ func startRig(t *testing.T) rig {
 	r.run("ip", "link", "add", bridge, "address", "02:77:00:00:00:01", "type", "bridge")
 	r.run("ip", "addr", "add", gateway+"/24", "dev", bridge)
 	r.run("ip", "link", "set", bridge, "up")
+	r.check(os.WriteFile("/proc/sys/net/ipv4/ip_forward", []byte("1"), 0)) // between a node and the other's pods
 	r.startCairn()
 	r.startControlPlane()
 	for _, n := range nodes {
