@@ -74,8 +74,10 @@ func (s ImageService) Upload(ctx context.Context, r UploadImage) error {
 	case errors.Is(err, syscall.EPIPE):
 		return errors.Join(<-imported, pipe.Close())
 	}
-	abort()                                                                                                    // the pipe stays open meanwhile, because its end would complete the image
-	if failed := <-imported; !errors.Is(failed, context.Canceled) && status.Of(failed) != status.Unavailable { // the abort closes its connection
+	// The pipe stays open meanwhile, because its end would complete the image. The abort also closes the
+	// connection to the volume, which is no news.
+	abort()
+	if failed := <-imported; !errors.Is(failed, context.Canceled) && status.Of(failed) != status.Unavailable {
 		err = errors.Join(err, failed)
 	}
 	return errors.Join(err, pipe.Close())

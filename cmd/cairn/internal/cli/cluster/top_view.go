@@ -64,12 +64,7 @@ func (v *topView) header() []string {
 }
 
 func (v *topView) rows(lines []topLine) (rows [][]string) {
-	latency := func(us float32) string {
-		if us == 0 { // no request has completed
-			return "-"
-		}
-		return command.FormatMicroseconds(uint64(us))
-	}
+	latency := func(us float32) string { return command.FormatMicroseconds(uint64(us)) }
 	for _, l := range lines {
 		row := []string{cmp.Or(l.Volume, l.Host), fmt.Sprintf("%.0f", l.Reads), perSecond(l.ReadBytes), latency(l.ReadUs),
 			fmt.Sprintf("%.0f", l.Writes), perSecond(l.WriteBytes), latency(l.WriteUs), l.Health, latency(max(l.ReadP99Us, l.WriteP99Us))}
