@@ -16,33 +16,37 @@ import (
 	"github.com/cairnstore/cairn/chaos/cluster"
 )
 
-// Only a terminating pod is deleted, only if it has one of the driver's volumes, and only while its node
-// is down and out of service.
-func TestLostPods(t *testing.T) {
-	node := func(name, taint, ready, driver string) string {
-		return fmt.Sprintf(`{"metadata": {"name": %q}, "spec": {"taints": [{"key": %q}]}, "status": {"conditions": [{"type": "Ready", "status": %q}],
-			"volumesAttached": [{"name": "kubernetes.io/csi/%s^7"}]}}`, name, taint, ready, driver)
-	}
-	pod := func(name, deleted, claim string) string {
-		return fmt.Sprintf(`{"metadata": {"namespace": "ns", "name": %q, "uid": "id-%[1]s", "deletionGracePeriodSeconds": %s},
-			"spec": {"volumes": [{"emptyDir": {}}, {"persistentVolumeClaim": {"claimName": "missing"}}, {"persistentVolumeClaim": {"claimName": %q}}]}}`, name, deleted, claim)
-	}
+func nodeJSON(name, taint, ready, driver string) string {
+	return fmt.Sprintf(`{"metadata": {"name": %q}, "spec": {"taints": [{"key": %q}]}, "status": {"conditions": [{"type": "Ready", "status": %q}],
+		"volumesAttached": [{"name": "kubernetes.io/csi/%s^7"}]}}`, name, taint, ready, driver)
+}
+
+func podJSON(name, deleted, claim string) string {
+	return fmt.Sprintf(`{"metadata": {"namespace": "ns", "name": %q, "uid": "id-%[1]s", "deletionGracePeriodSeconds": %s},
+		"spec": {"volumes": [{"emptyDir": {}}, {"persistentVolumeClaim": {"claimName": "missing"}}, {"persistentVolumeClaim": {"claimName": %q}}]}}`, name, deleted, claim)
+}
+
+// lostCluster is a Kubernetes API with nodes in every state, each with pods of every kind.
+type lostCluster struct {
+	mu      sync.Mutex
+	deleted []string
+	looks   map[string]int // at the pods, by node
+}
+
+func (c *lostCluster) handler(t *testing.T) http.Handler {
 	const terminating = "30"
 	nodes := map[string]string{
-		"lost":     node("lost", outOfServiceTaint, "Unknown", Name),
-		"down":     node("down", "node.kubernetes.io/unreachable", "Unknown", Name),
-		"ready":    node("ready", outOfServiceTaint, "True", Name),
-		"foreign":  node("foreign", outOfServiceTaint, "Unknown", "other"),
-		"returned": node("returned", "", "True", Name),
+		"lost":     nodeJSON("lost", outOfServiceTaint, "Unknown", Name),
+		"down":     nodeJSON("down", "node.kubernetes.io/unreachable", "Unknown", Name),
+		"ready":    nodeJSON("ready", outOfServiceTaint, "True", Name),
+		"foreign":  nodeJSON("foreign", outOfServiceTaint, "Unknown", "other"),
+		"returned": nodeJSON("returned", "", "True", Name),
 	}
-	var mu sync.Mutex
-	var deleted []string
-	looks := map[string]int{}
 	mux := http.NewServeMux()
 	handle := func(pattern string, reply func(*http.Request) string) {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
-			mu.Lock()
-			defer mu.Unlock()
+			c.mu.Lock()
+			defer c.mu.Unlock()
 			if text := reply(r); text != "" {
 				_, _ = w.Write([]byte(text))
 			} else {
@@ -51,7 +55,7 @@ func TestLostPods(t *testing.T) {
 		})
 	}
 	handle("GET /api/v1/nodes", func(*http.Request) string {
-		changes := `{"object": ` + node("returned", outOfServiceTaint, "Unknown", Name) + "}" // out of date
+		changes := `{"object": ` + nodeJSON("returned", outOfServiceTaint, "Unknown", Name) + "}" // out of date
 		for _, n := range nodes {
 			changes += `{"object": ` + n + "}"
 		}
@@ -60,10 +64,10 @@ func TestLostPods(t *testing.T) {
 	handle("GET /api/v1/nodes/{name}", func(r *http.Request) string { return nodes[r.PathValue("name")] })
 	handle("GET /api/v1/pods", func(r *http.Request) string {
 		name := strings.TrimPrefix(r.URL.Query().Get("fieldSelector"), "spec.nodeName=")
-		pods := []string{pod("tolerant", "null", Name), pod("finalizing", "0", Name), pod("foreign", terminating, "other"), pod("replaced", terminating, Name)}
-		if looks[name]++; looks[name] > 1 || name != "lost" { // it starts to terminate a moment after the taint
-			pods = append(pods, pod("db-"+name, terminating, Name),
-				strings.Replace(pod("job-"+name, terminating, "other"), `"emptyDir"`, `"name": "scratch", "ephemeral"`, 1))
+		pods := []string{podJSON("tolerant", "null", Name), podJSON("finalizing", "0", Name), podJSON("foreign", terminating, "other"), podJSON("replaced", terminating, Name)}
+		if c.looks[name]++; c.looks[name] > 1 || name != "lost" { // it starts to terminate a moment after the taint
+			pods = append(pods, podJSON("db-"+name, terminating, Name),
+				strings.Replace(podJSON("job-"+name, terminating, "other"), `"emptyDir"`, `"name": "scratch", "ephemeral"`, 1))
 		}
 		return `{"items": [` + strings.Join(pods, ",") + "]}"
 	})
@@ -92,24 +96,30 @@ func TestLostPods(t *testing.T) {
 		if name == "replaced" {
 			return ""
 		}
-		deleted = append(deleted, name)
+		c.deleted = append(c.deleted, name)
 		return "{}"
 	})
+	return mux
+}
 
-	l := &lostPods{api: kubernetesAPI(serviceAccount(t, mux)), log: slog.New(slog.DiscardHandler), every: time.Millisecond}
+// Only a terminating pod is deleted, only if it has one of the driver's volumes, and only while its node
+// is down and out of service.
+func TestLostPods(t *testing.T) {
+	c := &lostCluster{looks: map[string]int{}}
+	l := &lostPods{api: kubernetesAPI(serviceAccount(t, c.handler(t))), log: slog.New(slog.DiscardHandler), every: time.Millisecond}
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	wg.Go(func() { l.run(ctx) })
 	err := cluster.Poll(ctx, 10*time.Millisecond, time.Minute, "several rounds", func() (bool, error) {
-		mu.Lock()
-		defer mu.Unlock()
-		return looks["lost"] > 3 && looks["returned"] > 1, nil
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		return c.looks["lost"] > 3 && c.looks["returned"] > 1, nil
 	})
 	cancel()
 	wg.Wait()
-	mu.Lock()
-	defer mu.Unlock()
-	if got := slices.Compact(slices.Sorted(slices.Values(deleted))); err != nil || !slices.Equal(got, []string{"db-lost", "job-lost"}) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if got := slices.Compact(slices.Sorted(slices.Values(c.deleted))); err != nil || !slices.Equal(got, []string{"db-lost", "job-lost"}) {
 		t.Errorf("deleted %v, %v", got, err)
 	}
 }
