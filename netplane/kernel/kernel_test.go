@@ -106,20 +106,22 @@ func TestStaticRoutesThroughAMiddleHost(t *testing.T) {
 func TestReconcilerRestoresRoutesAfterLinkFlap(t *testing.T) {
 	a, m, b := threeInARow(t)
 	for _, end := range []struct {
-		h    *host
-		name string
-	}{{m, "to-b"}, {a, "to-m"}, {b, "to-m"}} {
-		whole := end.h.routes()
+		h, peer *host
+		name    string
+	}{{m, b, "to-b"}, {a, m, "to-m"}, {b, m, "to-m"}} {
+		whole, peers := end.h.routes(), end.peer.routes()
 		end.h.down(end.name)
 		end.h.until("the loss", func() bool {
 			return len(end.h.routes()) < len(whole) && strings.Contains(strings.Join(end.h.r.Status().Problems, "\n"), "link "+end.name+" is down")
 		})
+		end.peer.until("the loss of carrier", func() bool { return len(end.peer.routes()) < len(peers) })
 		if err := a.talk("10.9.0.1", "10.9.0.2"); err == nil {
 			t.Fatal("the link is down and the hosts still talk")
 		}
 		end.h.up(end.name)
 		end.h.until("the healing", func() bool { return reflect.DeepEqual(end.h.routes(), whole) })
-		for _, h := range []*host{a, m, b} { // the other end lost and regained carrier
+		end.peer.until("the return of carrier", func() bool { return reflect.DeepEqual(end.peer.routes(), peers) })
+		for _, h := range []*host{a, m, b} {
 			h.until("no problem left", func() bool { return len(h.r.Status().Problems) == 0 && h.r.Status().Err == nil })
 		}
 		talkBothFamilies(a)
