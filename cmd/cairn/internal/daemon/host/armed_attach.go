@@ -24,6 +24,8 @@ const (
 	// armedWait is the timeout for that idle period, and armedRetry the polling interval.
 	armedWait  = time.Second
 	armedRetry = 10 * time.Millisecond
+	// armedBusyWait is how long a handover waits for another one, which flushes the volume first.
+	armedBusyWait = 30 * time.Second
 )
 
 // arm exports a volume on this host before its handover. If no other host holds the volume, arm
@@ -80,22 +82,42 @@ func (h *Host) disarm(ctx context.Context, name string, force bool) (done bool, 
 	return false, nil
 }
 
-// fetchArmed takes an armed volume over from its current holder.
+// fetchArmed takes an armed volume over from its current holder. An error fails the guest's write.
 func (h *Host) fetchArmed(ctx context.Context, name string) error {
-	v, err := h.meta.Volume(ctx, name)
-	if err != nil {
+	if err := retryWhileBusy(ctx, func() error { return h.askForArmed(ctx, name) }); err != nil {
 		return err
 	}
-	if v.HolderSession != "" && v.HolderHost != h.cfg.Name {
-		err = metaclient.TellHost(ctx, h.meta, v.HolderHost, pb.HostControlClient.HandOverVolume,
-			&pb.HandOverVolumeRequest{Volume: name, Host: h.cfg.Name, Session: h.gw.Session(), Armed: true})
-		// NotFound: it was detached meanwhile. Unavailable: the attach succeeds once the lease has expired.
-		if k := status.Of(err); err != nil && k != status.NotFound && k != status.Unavailable {
+	_, err := h.attach(ctx, name, false)
+	return err
+}
+
+// askForArmed asks an armed volume's holder to hand it over, and returns nil if it can be attached here.
+func (h *Host) askForArmed(ctx context.Context, name string) error {
+	v, err := h.meta.Volume(ctx, name)
+	if err != nil || v.HolderSession == "" || v.HolderHost == h.cfg.Name {
+		return err
+	}
+	err = metaclient.TellHost(ctx, h.meta, v.HolderHost, pb.HostControlClient.HandOverVolume,
+		&pb.HandOverVolumeRequest{Volume: name, Host: h.cfg.Name, Session: h.gw.Session(), Armed: true})
+	// NotFound: it was detached meanwhile. Unavailable: the attach succeeds once the lease has expired.
+	if k := status.Of(err); k == status.OK || k == status.NotFound || k == status.Unavailable {
+		return nil
+	}
+	if now, again := h.meta.Volume(ctx, name); again == nil && (now.HolderSession == "" || now.HolderHost == h.cfg.Name) {
+		return nil // the holder refused because it had just given it up
+	}
+	return err
+}
+
+// retryWhileBusy repeats a handover that meets another one, or a detach. At the end of a migration, the
+// source's detach and the target's first write both start one.
+func retryWhileBusy(ctx context.Context, handOver func() error) error {
+	for end := time.Now().Add(armedBusyWait); ; {
+		err := handOver()
+		if k := status.Of(err); k != status.Conflict && k != status.Unknown || time.Now().After(end) || linux.Sleep(ctx, armedRetry) != nil {
 			return err
 		}
 	}
-	_, err = h.attach(ctx, name, false)
-	return err
 }
 
 // giveArmed hands a volume over to the host where it is armed, unless its local client is still

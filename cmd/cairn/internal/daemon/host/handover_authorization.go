@@ -62,7 +62,8 @@ func (h *Host) passToArmedHost(ctx context.Context, volume string) (bool, error)
 		st, err := metaclient.OnHost(asking, h.meta, host, pb.HostControlClient.HostStatus, &pb.HostStatusRequest{})
 		cancel()
 		if err == nil && slices.Contains(st.Armed, volume) {
-			return true, h.gw.HandOver(ctx, []string{volume}, gateway.Target{Host: host, Session: st.Session})
+			to := gateway.Target{Host: host, Session: st.Session}
+			return true, retryWhileBusy(ctx, func() error { return h.gw.HandOver(ctx, []string{volume}, to) })
 		}
 	}
 	return false, nil
