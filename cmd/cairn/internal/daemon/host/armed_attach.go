@@ -84,14 +84,19 @@ func (h *Host) disarm(ctx context.Context, name string, force bool) (done bool, 
 
 // fetchArmed takes an armed volume over from its current holder. An error fails the guest's write.
 func (h *Host) fetchArmed(ctx context.Context, name string) error {
-	if err := retryWhileBusy(ctx, func() error { return h.askForArmed(ctx, name) }); err != nil {
+	return retryWhileBusy(ctx, func() error {
+		if err := h.askForArmed(ctx, name); err != nil {
+			return err
+		}
+		_, err := h.attach(ctx, name, false)
+		if status.Of(err) == status.Held { // the holder's detach has not reached the metadata yet
+			return status.Errorf(status.Conflict, "%s", status.Plain(err))
+		}
 		return err
-	}
-	_, err := h.attach(ctx, name, false)
-	return err
+	})
 }
 
-// askForArmed asks an armed volume's holder to hand it over, and returns nil if it can be attached here.
+// askForArmed asks an armed volume's holder to hand it over, and returns nil if an attach is worth trying.
 func (h *Host) askForArmed(ctx context.Context, name string) error {
 	v, err := h.meta.Volume(ctx, name)
 	if err != nil || v.HolderSession == "" || v.HolderHost == h.cfg.Name {
@@ -99,7 +104,7 @@ func (h *Host) askForArmed(ctx context.Context, name string) error {
 	}
 	err = metaclient.TellHost(ctx, h.meta, v.HolderHost, pb.HostControlClient.HandOverVolume,
 		&pb.HandOverVolumeRequest{Volume: name, Host: h.cfg.Name, Session: h.gw.Session(), Armed: true})
-	// NotFound: it was detached meanwhile. Unavailable: the attach succeeds once the lease has expired.
+	// NotFound: it was detached meanwhile. Unavailable: its detach is under way, or the holder is down.
 	if k := status.Of(err); k == status.OK || k == status.NotFound || k == status.Unavailable {
 		return nil
 	}

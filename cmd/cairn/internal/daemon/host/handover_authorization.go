@@ -63,7 +63,13 @@ func (h *Host) passToArmedHost(ctx context.Context, volume string) (bool, error)
 		cancel()
 		if err == nil && slices.Contains(st.Armed, volume) {
 			to := gateway.Target{Host: host, Session: st.Session}
-			return true, retryWhileBusy(ctx, func() error { return h.gw.HandOver(ctx, []string{volume}, to) })
+			err := retryWhileBusy(ctx, func() error { return h.gw.HandOver(ctx, []string{volume}, to) })
+			if err != nil {
+				if v, again := h.meta.Volume(ctx, volume); again == nil && v.HolderHost == host {
+					return true, nil // the target's first write has fetched it
+				}
+			}
+			return true, err
 		}
 	}
 	return false, nil
