@@ -105,8 +105,7 @@ func (o *externalClient) serve() (kill func()) {
 	ctx, cancel := context.WithTimeout(o.t.Context(), testMaxWait)
 	defer cancel()
 	err = o.c.Await(ctx, "the service", func(context.Context) (bool, string, error) {
-		_, err := os.Stat(filepath.Join(o.dir, "control.sock"))
-		return err == nil, "no socket", nil
+		return testenv.Listens(filepath.Join(o.dir, "control.sock")), "no socket", nil
 	})
 	if err != nil {
 		o.t.Fatal(err)

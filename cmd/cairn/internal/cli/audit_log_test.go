@@ -14,6 +14,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
 	"github.com/cairnstore/cairn/meta/audit"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
@@ -110,7 +111,7 @@ func TestAuditLogCoversEveryEntryPoint(t *testing.T) {
 
 	service := n.beside("device")
 	defer n.killCommand(n.startCommand("device", "serve", "--service", service))
-	until(t, "the device service runs", func() bool { _, err := os.Stat(filepath.Join(service, "control.sock")); return err == nil })
+	until(t, "the device service runs", func() bool { return testenv.Listens(filepath.Join(service, "control.sock")) })
 	open(n.ok("device", "attach", "db", "--socket", "--service", service))
 	wantAudited(t, filepath.Join(service, audit.File), `local/\w+||`+process+"||AttachDevice|volume=db|done", opened, listed)
 	wantAudited(t, host, `\w+/[^/]+|`+peer+"|||NBD open|export=db|done")

@@ -48,8 +48,7 @@ func TestLongNodeIsLostWithItsHost(t *testing.T) {
 	service := exec.CommandContext(ctx, testenv.Binary(t), "device", "serve", "--service", lost, "--dir", c.Dir())
 	must(service.Start())
 	must(c.Await(ctx, "the node's service", func(context.Context) (bool, string, error) {
-		_, err := os.Stat(filepath.Join(lost, "control.sock"))
-		return err == nil, "no socket", nil
+		return testenv.Listens(filepath.Join(lost, "control.sock")), "no socket", nil
 	}))
 	open := func(id, service string) *client.Client {
 		t.Helper()

@@ -111,10 +111,7 @@ func serve(t *testing.T, dir, socket string, args ...string) {
 	})
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	for {
-		if _, err := os.Stat(socket); err == nil {
-			return
-		}
+	for !testenv.Listens(socket) {
 		if linux.Sleep(ctx, 10*time.Millisecond) != nil {
 			t.Fatalf("cairn %s does not listen at %s", args[0], socket)
 		}
