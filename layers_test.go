@@ -143,6 +143,7 @@ var layers = map[string]int{
 	"netplane/keyring":  0,
 	"proto/pb":          0,
 	"docs/samples":      0,
+	"internal/release":  0,
 }
 
 // reasons documents why each direct third-party module and each tool is needed. Keys are module

@@ -1,0 +1,99 @@
+// Package release lists cairn's releases, and gives the compatibility tests their sources and
+// binaries. Both come from the git history, and are kept in the user's cache directory, so that
+// each release is built once on a machine.
+package release
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"syscall"
+)
+
+// A Release is a commit whose interfaces and stored data every later version supports.
+type Release struct {
+	Commit       string
+	StateVersion uint32 // the newest version of the metadata state that it knows
+}
+
+// The releases, for tests of what only one of them does.
+var (
+	First  = Release{"28b529c", 5}
+	Second = Release{"978e5665", 6}
+	Third  = Release{"42b81ef5", 7}
+)
+
+// All lists the releases, oldest first.
+var All = []Release{First, Second, Third}
+
+// ErrNoHistory means that the working tree is a shallow clone, or no clone at all.
+var ErrNoHistory = errors.New("not in the git history; run `git fetch --unshallow`, or use a full clone")
+
+// Source returns a directory with the release's source tree, which callers must not change.
+func (r Release) Source() (string, error) {
+	return cached("source-"+r.Commit, func(dir string) error {
+		if exec.Command("git", "cat-file", "-e", r.Commit+"^{commit}").Run() != nil {
+			return fmt.Errorf("release %s is %w", r.Commit, ErrNoHistory)
+		}
+		return run(exec.Command("bash", "-euo", "pipefail", "-c",
+			`mkdir "$1"; git -C "$(git rev-parse --show-toplevel)" archive "$0" | tar -x -C "$1"`, r.Commit, dir))
+	})
+}
+
+// Program returns the release's binary: cairn-COMMIT in the directory that CAIRN_RELEASES names, or
+// else a build of its source.
+func (r Release) Program() (string, error) {
+	name := "cairn-" + r.Commit
+	if dir := os.Getenv("CAIRN_RELEASES"); dir != "" {
+		return exec.LookPath(filepath.Join(dir, name))
+	}
+	return cached(name, func(file string) error {
+		source, err := r.Source()
+		if err != nil {
+			return err
+		}
+		cmd := exec.Command("go", "build", "-C", source, "-trimpath", "-buildvcs=false", "-ldflags=-w", "-o", file, "./cmd/cairn")
+		cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
+		return run(cmd)
+	})
+}
+
+// cached returns the path of a file or directory in the cache. If it is missing, one process
+// creates it under a temporary name while the others wait.
+func cached(name string, create func(path string) error) (path string, err error) {
+	cache, err := os.UserCacheDir()
+	if err != nil {
+		return "", err
+	}
+	path = filepath.Join(cache, "cairn-test", "releases", name)
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		return "", err
+	}
+	lock, err := os.Create(path + ".lock")
+	if err != nil {
+		return "", err
+	}
+	defer func() { err = errors.Join(err, lock.Close()) }()
+	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil {
+		return "", fmt.Errorf("locking %s: %w", lock.Name(), err)
+	}
+	if _, err := os.Stat(path); err == nil {
+		return path, nil
+	}
+	if err := os.RemoveAll(path + ".new"); err != nil {
+		return "", err
+	}
+	if err := create(path + ".new"); err != nil {
+		return "", err
+	}
+	return path, os.Rename(path+".new", path)
+}
+
+func run(cmd *exec.Cmd) error {
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("%s: %w\n%s", cmd, err, out)
+	}
+	return nil
+}
