@@ -144,6 +144,7 @@ var layers = map[string]int{
 	"proto/pb":          0,
 	"docs/samples":      0,
 	"internal/release":  0,
+	"internal/machines": 0,
 }
 
 // reasons documents why each direct third-party module and each tool is needed. Keys are module
