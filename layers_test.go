@@ -142,6 +142,7 @@ var layers = map[string]int{
 	"proto/together":    0,
 	"netplane/keyring":  0,
 	"proto/pb":          0,
+	"internal/apicheck": 0,
 	"docs/samples":      0,
 	"internal/release":  0,
 	"internal/machines": 0,
