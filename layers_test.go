@@ -24,6 +24,8 @@ import (
 
 const modulePath = "github.com/cairnstore/cairn"
 
+const testKit = "cmd/cairn/internal/testkit"
+
 // Size limits for hand-written Go files and functions. Generated files are exempt.
 const (
 	fileMaxLines = 700
@@ -34,6 +36,8 @@ const (
 // may import lower layers only. "chaos/*" stands for one level below chaos.
 var layers = map[string]int{
 	"cmd/cairn":                          11,
+	"cmd/cairn/e2e/*":                    11,
+	"cmd/cairn/internal/testkit":         9,
 	"cmd/cairn/internal/cli":             10,
 	"cmd/cairn/internal/cli/*":           9,
 	"cmd/cairn/internal/cli/command":     8,
@@ -228,8 +232,11 @@ func top(rel string) string { return strings.SplitN(rel, "/", 2)[0] }
 
 // importProblem returns the reason why from may not import to, or "" if it may.
 func importProblem(from, to string) string {
-	if top(to) == "chaos" && top(from) != "chaos" && from != "cmd/cairn/internal/cli/chaos" && from != "cmd/cairn/internal/cli/bench" {
-		return "only the chaos and bench commands, and chaos itself, may import chaos"
+	if top(to) == "chaos" && top(from) != "chaos" && from != "cmd/cairn/internal/cli/chaos" && from != "cmd/cairn/internal/cli/bench" && from != testKit {
+		return "only the chaos and bench commands, the test kit and chaos itself may import chaos"
+	}
+	if to == testKit {
+		return "only tests may import the test kit"
 	}
 	if from == "cmd/cairn" && to != "cmd/cairn/internal/cli" {
 		return "main handles only signals and the exit status, and may import only the cli package"

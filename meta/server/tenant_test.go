@@ -99,7 +99,7 @@ func TestTenantCommandsReachOnlyOwnObjects(t *testing.T) {
 	for _, name := range []string{"put_policy", "delete_policy", "request_run"} {
 		covered[name] = true // see TestTenantSeesAndChangesOnlyItsOwnPolicies in meta/leader
 	}
-	covered["revoke_key"] = true // see TestCredentialsCanBeNarrowedAndRevoked in cmd/cairn/internal/cli
+	covered["revoke_key"] = true // see TestCredentialsCanBeNarrowedAndRevoked in cmd/cairn/e2e/security
 	own, others, nobodys := asks("acme", 1), asks("other", 2), asks("nobody", 99)
 	for i, cmd := range own {
 		name := string(cmd.ProtoReflect().WhichOneof(cmd.ProtoReflect().Descriptor().Oneofs().ByName("op")).Name())
@@ -211,7 +211,7 @@ func TestTenantQueriesShowOnlyOwnObjects(t *testing.T) {
 	covered["repositories"] = true                               // see TestRepositoryRegistration in meta/state
 	covered["vm_snapshots"], covered["deleted_vms"] = true, true // see TestTenantsAndWholeVMs in meta/state
 	covered["shared_images"] = true                              // see TestTenantCanOnlyCloneASharedImage in meta/state
-	covered["credentials"] = true                                // see TestCredentialsCanBeNarrowedAndRevoked in cmd/cairn/internal/cli
+	covered["credentials"] = true                                // see TestCredentialsCanBeNarrowedAndRevoked in cmd/cairn/e2e/security
 	for _, q := range []*pb.QueryRequest{
 		{Q: &pb.QueryRequest_Volume{Volume: "acme.v"}, WithChunks: true},
 		{Q: &pb.QueryRequest_Volumes{Volumes: true}}, {Q: &pb.QueryRequest_DeletedVolumes{DeletedVolumes: true}},

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"flag"
 	"os"
 	"strings"
 	"testing"
@@ -8,6 +9,8 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/manual"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/device"
 )
+
+var update = flag.Bool("update", false, "rewrite the command reference")
 
 const commandReferenceIntro = `# Command reference
 

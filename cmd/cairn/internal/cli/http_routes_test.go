@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/api"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
 // withoutRoute lists, by reason, the commands that no HTTP operation names as its equivalent.
@@ -32,14 +33,14 @@ func TestEveryCommandHasHTTPRouteOrReason(t *testing.T) {
 		for _, operation := range methods.(map[string]any) {
 			if line, _ := operation.(map[string]any)["x-command"].(string); line != "" {
 				if cmd, _, err := root.Find(strings.Fields(line)[1:]); err == nil {
-					routed[primaryName(cmd)] = true
+					routed[testkit.PrimaryName(cmd)] = true
 				}
 			}
 		}
 	}
 	listed := map[string]bool{}
 	for _, paths := range withoutRoute {
-		for _, path := range primaryNames(paths) {
+		for _, path := range testkit.PrimaryNames(RootCommand(), paths) {
 			listed[path] = true
 		}
 	}
@@ -48,7 +49,7 @@ func TestEveryCommandHasHTTPRouteOrReason(t *testing.T) {
 		if aliasOf(cmd) != "" {
 			return
 		}
-		path := primaryName(cmd)
+		path := testkit.PrimaryName(cmd)
 		excused = excused || listed[path]
 		delete(listed, path)
 		switch {

@@ -1,0 +1,53 @@
+package backup_test
+
+import (
+	"bytes"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
+)
+
+// Import and restore can create an encrypted volume. The same cluster checks the commands that
+// accept a header and set a passphrase.
+func TestImportAndRestoreEncrypt(t *testing.T) {
+	t.Parallel()
+	n := testkit.Up(t, testkit.Dir(t), "--hosts", "1")
+	base := filepath.Dir(n.Dir)
+	img, repo := bytes.Repeat([]byte("in clear"), 1<<17), filepath.Join(base, "repo")
+	if err := os.WriteFile(filepath.Join(base, "img"), img, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	n.OK("volume", "import", "--encrypt", "v", filepath.Join(base, "img"))
+	n.OK("volume", "backup", "v", repo)
+	n.OK("volume", "restore", repo, "v", "r", "--encrypt=default")
+	n.OK("volume", "restore", repo, "v", "same")
+	n.OK("volume", "restore", repo, "v", "plain", "--no-encrypt")
+	n.Fails("no host has an encryption key \"other\"", "volume", "restore", repo, "v", "x", "--encrypt=other")
+	n.OK("volume", "trust", "r", "--header")
+	n.Refuses("is not encrypted", "volume", "trust", "plain", "--header")
+	for name, key := range map[string]string{"v": "default", "r": "default", "same": "default", "plain": ""} {
+		if v := testkit.Decode[health.Volume](t, n.OK("volume", "show", name, "-o", "json")); v.Key != key {
+			t.Errorf("%s is encrypted with %q, not %q", name, v.Key, key)
+		}
+		if !bytes.Equal(n.Image(name), img) {
+			t.Errorf("%s does not hold the image", name)
+		}
+	}
+	short := filepath.Join(base, "short")
+	if err := os.WriteFile(short, []byte("a\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, args := range [][]string{
+		{"repo", "encrypt", repo},
+		{"repo", "passphrase", repo, "--new-passphrase-file", short},
+		{"repo", "add", "new", filepath.Join(base, "new"), "--hosts", "all"},
+	} {
+		if r := n.Cairn(append(args, "--passphrase-file", short)...); r.Status != 0 || !strings.Contains(r.Err, "fewer than 12 characters") {
+			t.Errorf("%v with a short passphrase: status %d: %s", args, r.Status, r.Err)
+		}
+	}
+}

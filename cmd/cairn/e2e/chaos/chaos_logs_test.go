@@ -1,0 +1,34 @@
+package chaos_test
+
+import (
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/cairnstore/cairn/chaos/report"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
+)
+
+// A failed run prints a short summary and the path of the daemons' logs.
+func TestChaosRunSavesLogsOnFailure(t *testing.T) {
+	t.Parallel()
+	script := filepath.Join(t.TempDir(), "faults.txt")
+	if err := os.WriteFile(script, []byte("hosts 1\nmetas 1\npatience 1s\nat 300ms pause host-1 3s\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	r, saved := runChaos(t, script, "-o", "json")
+	var printed report.Report
+	if err := json.Unmarshal([]byte(r.Out), &printed); err != nil || printed.Verdict != saved.Verdict {
+		t.Errorf("-o json does not print the report (%v):\n%s", err, r.Out)
+	}
+	file := regexp.MustCompile(`logs are in (.*)`).FindStringSubmatch(r.Err)
+	if r.Status != testkit.ExitFailed || file == nil || strings.Contains(r.Err, "level=") {
+		t.Fatalf("status %d: %s\n%s", r.Status, r.Out, r.Err)
+	}
+	if logs, err := os.ReadFile(file[1]); err != nil || !strings.Contains(string(logs), "--- host-1.log\n") {
+		t.Errorf("%v: %s", err, logs)
+	}
+}

@@ -1,0 +1,145 @@
+package upgrade_test
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
+)
+
+// fixtureMeta is the address in the fixture's configuration and Raft log.
+const fixtureMeta = "127.0.97.8:7100"
+
+// fixtureCluster is the one-machine cluster of testdata/released/write-fixture.sh.
+type fixtureCluster struct{ *testkit.Cluster }
+
+func unpackFixture(t *testing.T, release string) fixtureCluster {
+	t.Helper()
+	f := fixtureCluster{testkit.NewMachines(t)}
+	if err := os.MkdirAll(f.Dir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	testkit.Tool(t, "tar", "-xzf", filepath.Join(released, release+".tar.gz"), "--no-same-owner", "-C", f.Dir)
+	for _, name := range []string{"meta-1.toml", "host-1.toml"} {
+		b, err := os.ReadFile(f.path(name))
+		if err == nil {
+			err = os.WriteFile(f.path(name), bytes.ReplaceAll(b, []byte(`"DIR/`), []byte(`"`+f.Dir+"/")), 0o600)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	return f
+}
+
+func (f fixtureCluster) path(name string) string { return filepath.Join(f.Dir, name) }
+
+func (f fixtureCluster) ok(args ...string) string {
+	f.T.Helper()
+	return testkit.Tool(f.T, testkit.Binary(f.T), append(args, "--meta", fixtureMeta)...)
+}
+
+// holds checks the byte value at the start of each chunk of a volume.
+func (f fixtureCluster) holds(name string, values ...int) {
+	f.T.Helper()
+	args := []string{"-r", "-f", "raw", f.ok("volume", "attach", name)}
+	for i, v := range values {
+		args = append(args, "-c", fmt.Sprintf("read -P %d %dM 8k", v, 64*i))
+	}
+	testkit.Tool(f.T, "qemu-io", args...)
+}
+
+func (f fixtureCluster) checkContents() {
+	f.T.Helper()
+	for _, v := range []string{"plain", "secret"} {
+		f.holds(v, 3, 2)
+		f.holds(v+"@first", 1, 2)
+		f.holds(v+"-clone", 1, 4)
+	}
+}
+
+func (f fixtureCluster) refusesFinish(says string) {
+	f.T.Helper()
+	if r := testkit.Run(f.T, testkit.Binary(f.T), "upgrade", "finish", "--meta", fixtureMeta); r.Status == testkit.ExitOK || !strings.Contains(r.Err, says) {
+		f.T.Fatalf("want a refusal with %q: %+v", says, r)
+	}
+}
+
+// finishUpgrade checks what changes with `cairn upgrade finish`, and that it does not change earlier.
+func (f fixtureCluster) finishUpgrade() {
+	f.T.Helper()
+	if err := os.WriteFile(f.path("phrase"), []byte("correct horse battery staple"), 0o600); err != nil {
+		f.T.Fatal(err)
+	}
+	hasFormat := func(repo string, format int) {
+		if record := testkit.Tool(f.T, "cat", f.path(repo+"/cairn-backup")); !strings.Contains(record, fmt.Sprintf(`"version":%d`, format)) {
+			f.T.Errorf("want format %d: %s", format, record)
+		}
+	}
+	f.ok("backup", "create", "plain", f.path("early"))
+	hasFormat("early", 1)
+	f.ok("repo", "encrypt", f.path("sealed"), "--passphrase-file", f.path("phrase"))
+	hasFormat("sealed", 2)
+	for _, finished := range []bool{false, true} {
+		for _, args := range [][]string{{"status"}, {"repo", "upgrade", f.path("early")}, {"repo", "add", "offsite", f.path("early"), "--hosts", "host-1"}, {"snapshot", "hold", "plain@first"}} {
+			if r := testkit.Run(f.T, testkit.Binary(f.T), append(args, "--meta", fixtureMeta)...); strings.Contains(r.Out+r.Err, "cairn upgrade finish") == finished {
+				f.T.Errorf("finished: %v; cairn %v: %+v", finished, args, r)
+			}
+		}
+		f.ok("upgrade", "finish")
+	}
+	hasFormat("early", 3)
+	f.ok("backup", "create", "plain", f.path("late"))
+	hasFormat("late", 3)
+	f.checkContents()
+}
+
+// The fixture has every on-disk format of its release: a store with encrypted blocks, its
+// index and records, volume headers, a metadata directory, machine keys, a volume key, a plain
+// and an encrypted metadata backup, and an encrypted repository.
+func TestReleasedFiles(t *testing.T) {
+	const passphrase = "a passphrase"
+	t.Run("daemons", func(t *testing.T) {
+		f := unpackFixture(t, "978e5665")
+		for range 2 { // first the files of the release, then as this binary left them
+			f.Start("meta-1")
+			f.Start("host-1")
+			f.checkContents()
+			f.Stop("host-1", syscall.SIGTERM)
+			f.Stop("meta-1", syscall.SIGTERM)
+		}
+		f.Start("meta-1")
+		f.refusesFinish("host-1 does not respond")
+		f.Start("host-1")
+		f.ok("volume", "create", "cairn-upgrade-check", "--size", "1M", "--tag", "upgrading="+strings.Split(fixtureMeta, ":")[0])
+		f.refusesFinish("has not verified it")
+		f.ok("upgrade", "--exec", "false", "--backup-dir", f.Dir) // only the verification is left
+		f.finishUpgrade()
+		t.Setenv("CAIRN_PASSPHRASE", passphrase)
+		f.ok("volume", "restore", f.path("repo"), "small", "restored", "--replicas", "1")
+		f.holds("restored", 5)
+		if out := f.ok("volume", "show", "plain", "-o", "json"); !strings.Contains(out, "anna") {
+			t.Errorf("the tag is lost: %s", out)
+		}
+	})
+	t.Run("metadata backup", func(t *testing.T) {
+		f := unpackFixture(t, "978e5665")
+		testkit.Tool(t, testkit.Binary(t), "meta", "restore", f.path("metadata"), "--check")
+		t.Setenv("CAIRN_PASSPHRASE", passphrase)
+		if err := os.RemoveAll(f.path("meta")); err != nil {
+			t.Fatal(err)
+		}
+		testkit.Tool(t, testkit.Binary(t), "meta", "restore", f.path("metadata.encrypted"), "--config", f.path("meta-1.toml"))
+		f.Start("meta-1")
+		f.Start("host-1")
+		for _, v := range []string{"plain", "secret", "plain-clone", "secret-clone"} {
+			f.ok("volume", "trust", v)
+		}
+		f.checkContents()
+	})
+}

@@ -1,0 +1,408 @@
+package upgrade_test
+
+import (
+	"encoding/json"
+	"flag"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/cairnstore/cairn/chaos/scenario"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/api"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/cli"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
+	"github.com/cairnstore/cairn/netplane/keyring"
+)
+
+// testdata/released lists the interfaces that releases promise to scripts, one per line. Each
+// release writes the lists itself. Lines may be added, but never removed or changed.
+//
+//	commands   every command with its flags, their defaults, and how many arguments it takes
+//	json       every key of every -o json, with its type
+//	config     every key of the configuration files, with its type
+//	metrics    every metric
+//	statuses   exit statuses of commands
+//	http       every route of the HTTP API, with its parameters and the keys of its bodies
+//	scenarios  what the files in scenarios/ mean, and the names of the built-in scenarios
+//
+// CAIRN_RELEASE=write adds what a new release has.
+const released = "testdata/released"
+
+var releasedTo = flag.String("released", released, "directory with the lists of released interfaces")
+
+// promised checks that is contains every line of a released list.
+func promised(t *testing.T, name string, is map[string]bool) {
+	t.Helper()
+	file := filepath.Join(*releasedTo, name+".txt")
+	b, err := os.ReadFile(file)
+	if os.Getenv("CAIRN_RELEASE") == "write" {
+		for line := range strings.Lines(string(b)) {
+			is[strings.TrimSpace(line)] = true
+		}
+		if err := os.MkdirAll(*releasedTo, 0o755); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(file, []byte(strings.Join(slices.Sorted(maps.Keys(is)), "\n")+"\n"), 0o644); err != nil {
+			t.Fatal(err)
+		}
+		return
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	for line := range strings.Lines(string(b)) {
+		if line = strings.TrimSpace(line); !is[line] {
+			t.Errorf("a release has this, and programs rely on it: %s: %s", name, line)
+		}
+	}
+}
+
+func TestReleasedCommands(t *testing.T) {
+	t.Setenv("CAIRN_DIR", "")
+	t.Setenv("CAIRN_META", "")
+	is := map[string]bool{}
+	var walk func(c *cobra.Command)
+	walk = func(c *cobra.Command) {
+		path := c.CommandPath()
+		is[path] = true
+		for _, a := range c.Aliases {
+			is[path+" alias "+a] = true
+		}
+		var flags []string
+		c.Flags().VisitAll(func(f *pflag.Flag) {
+			asRoot := strings.Replace(f.DefValue, keyring.RunDir(), "/run/cairn", 1) // the pins have root's defaults
+			is[fmt.Sprintf("%s --%s %q", path, f.Name, asRoot)] = true
+			if f.Shorthand != "" {
+				is[fmt.Sprintf("%s -%s is --%s", path, f.Shorthand, f.Name)] = true
+			}
+			if len(f.Annotations[cobra.BashCompOneRequiredFlag]) > 0 {
+				flags = append(flags, f.Name)
+			}
+		})
+		for _, f := range flags { // so that only the number of arguments is checked
+			c.Flags().Lookup(f).Changed = true
+		}
+		for n := range 4 {
+			if c.Args != nil && c.Args(c, slices.Repeat([]string{"x"}, n)) == nil {
+				is[fmt.Sprintf("%s takes %d", path, n)] = true
+			}
+		}
+		for _, s := range c.Commands() {
+			walk(s)
+		}
+	}
+	walk(cli.RootCommand())
+	promised(t, "commands", is)
+}
+
+func TestReleasedConfiguration(t *testing.T) { promised(t, "config", testkit.ConfigKeys()) }
+
+// The routes are taken from the OpenAPI document, which is generated from the handlers' types.
+func TestReleasedHTTP(t *testing.T) {
+	type object = map[string]any
+	is := map[string]bool{}
+	var describe func(path string, schema object)
+	describe = func(path string, schema object) {
+		if nullable, ok := schema["oneOf"].([]any); ok {
+			schema = nullable[0].(object)
+		}
+		if ref, ok := schema["$ref"].(string); ok {
+			is[path+" is "+filepath.Base(ref)] = true
+			is[path+" object"] = true // an object without a name may get one
+			return
+		}
+		is[fmt.Sprintf("%s %v", path, schema["type"])] = true
+		values, _ := schema["enum"].([]any)
+		for _, v := range values {
+			is[fmt.Sprintf("%s may be %v", path, v)] = true
+		}
+		for key, suffix := range map[string]string{"items": "[]", "additionalProperties": ".*"} {
+			if of, ok := schema[key].(object); ok {
+				describe(path+suffix, of)
+			}
+		}
+		fields, _ := schema["properties"].(object)
+		for name, of := range fields {
+			describe(path+"."+name, of.(object))
+		}
+	}
+	body := func(path string, b any) {
+		contents, _ := b.(object)["content"].(object)
+		for kind, content := range contents {
+			schema, _ := content.(object)["schema"].(object)
+			describe(path+" "+kind+":", schema)
+		}
+	}
+	doc := api.Document()
+	for path, methods := range doc["paths"].(object) {
+		for method, o := range methods.(object) {
+			op, route := o.(object), strings.ToUpper(method)+" "+path
+			is[fmt.Sprintf("%s is called %s", route, op["operationId"])] = true
+			params, _ := op["parameters"].([]any)
+			for _, p := range params {
+				p := p.(object)
+				describe(fmt.Sprintf("%s %s %s", route, p["in"], p["name"]), p["schema"].(object))
+			}
+			if b := op["requestBody"]; b != nil {
+				body(route+" takes", b)
+			}
+			for code, b := range op["responses"].(object) {
+				body(route+" answers "+code, b)
+			}
+		}
+	}
+	for name, schema := range doc["components"].(object)["schemas"].(object) {
+		describe(name, schema.(object))
+	}
+	promised(t, "http", is)
+}
+
+// Scenario files that were written for a release keep their meaning.
+func TestReleasedScenarios(t *testing.T) {
+	is := map[string]bool{}
+	library, err := scenario.Library()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, s := range library {
+		is["built in: "+s.Name] = true
+	}
+	dir := filepath.Join(released, "scenarios")
+	files, err := os.ReadDir(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, f := range files {
+		text, err := os.ReadFile(filepath.Join(dir, f.Name()))
+		if err != nil {
+			t.Fatal(err)
+		}
+		s, err := scenario.Parse(f.Name(), string(text))
+		if err == nil {
+			_, err = s.Rounds()
+		}
+		if err != nil {
+			t.Errorf("%s: %v", f.Name(), err)
+			continue
+		}
+		add := func(format string, args ...any) { is[f.Name()+": "+fmt.Sprintf(format, args...)] = true }
+		add("%d hosts, %d metadata nodes, %d bytes, %d replicas, encrypted %t", s.Hosts, s.Metas, s.Bytes, s.Copies, s.Encrypted)
+		add("checks %v, needs %d operations and %d faults", s.Check, s.Ops, s.Faults)
+		add("for %v, patience %v, plays %v, in turn %t, again %t, keeps %v", s.For, s.Patience, s.Play, s.InTurn, s.Again, s.Script.Keep)
+		for _, l := range s.Loads {
+			add("load %s at rate %d", l.Kind, l.Rate)
+		}
+		for i, r := range s.Script.Rules {
+			add("fault %d: %s", i+1, r)
+		}
+	}
+	promised(t, "scenarios", is)
+}
+
+// keys adds a line for each key of a JSON value.
+func keys(path string, v any, is map[string]bool) {
+	switch v := v.(type) {
+	case map[string]any:
+		for k, x := range v {
+			if regexp.MustCompile(`[-0-9]`).MatchString(k) || slices.Contains([]string{".tags", ".labels", ".records", ".volumesLiveBytes"}, filepath.Ext(path)) {
+				k = "*" // a user-defined name
+			}
+			keys(path+"."+k, x, is)
+		}
+	case []any:
+		is[path+" list"] = true
+		for _, x := range v {
+			keys(path+"[]", x, is)
+		}
+	case nil:
+	default:
+		is[fmt.Sprintf("%s %T", path, v)] = true
+	}
+}
+
+// A session of commands on a small cluster of daemons must still give the released JSON keys,
+// metrics and exit statuses, including those of commands that fail.
+func TestReleasedAnswers(t *testing.T) {
+	m := testkit.NewMachines(t)
+	for n := 1; n <= 3; n++ {
+		m.Configure("meta.toml", n)
+		m.Start(fmt.Sprintf("meta-%d", n))
+	}
+	key, image := filepath.Join(m.Dir, "volume.key"), filepath.Join(m.Dir, "image.raw")
+	if r := testkit.Run(t, testkit.Binary(t), "config", "key", key); r.Status != 0 {
+		t.Fatal(r.Err)
+	}
+	if err := os.WriteFile(image, []byte(strings.Repeat("data", 1<<18)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for n := 1; n <= 2; n++ {
+		m.Configure("host.toml", n, fmt.Sprintf("[[key]]\nname = \"default\"\nfile = %q", key))
+		m.Start(fmt.Sprintf("host-%d", n))
+	}
+	statuses, answers, metrics := map[string]bool{}, map[string]bool{}, map[string]bool{}
+	repo := filepath.Join(m.Dir, "repo")
+	var stores []struct{ ID string }
+	if err := json.Unmarshal([]byte(m.OK("store", "ls", "-o", "json")), &stores); err != nil || len(stores) == 0 {
+		t.Fatalf("stores: %v, %v", stores, err)
+	}
+	names := strings.NewReplacer("REPO", repo, "IMAGE", image, "STORE", stores[0].ID, "DIR", m.Dir)
+	ask := func(line string) {
+		r := m.Cairn(strings.Fields(names.Replace(line))...)
+		statuses[fmt.Sprintf("%d %s", r.Status, line)] = true
+		if strings.HasPrefix(line, "volume attach") && r.Status == 0 && !strings.HasSuffix(line, "-o json") {
+			testkit.Tool(t, "qemu-io", "-f", "raw", "-c", "write 0 1M", "-c", "read 0 1M", "-c", "flush", r.Out)
+		}
+		if !strings.HasSuffix(line, "-o json") || r.Status != 0 {
+			return
+		}
+		var v any
+		if err := json.Unmarshal([]byte(r.Out), &v); err != nil {
+			t.Errorf("%s: %v\n%s", line, err, r.Out)
+		}
+		keys(strings.TrimSuffix(line, " -o json")+":", v, answers)
+	}
+	for _, line := range strings.Split(strings.TrimSpace(releasedSession+secondReleaseSession), "\n") {
+		ask(line)
+	}
+	for n := 1; n <= 3; n++ { // only the leader exports some metrics
+		m.Scrape(fmt.Sprintf("127.0.0.%d%s", n, m.Ports[":7102"]), metrics)
+	}
+	for n := 1; n <= 2; n++ {
+		m.Scrape(fmt.Sprintf("127.0.0.%d%s", n, m.Ports[":7112"]), metrics)
+	}
+	m.Stop("host-2", syscall.SIGTERM)
+	ask("store dump DIR/host-2/store-1 -o json")
+	ask("store verify DIR/host-2/store-1 -o json")
+	promised(t, "statuses", statuses)
+	promised(t, "json", answers)
+	promised(t, "metrics", metrics)
+}
+
+const releasedSession = `
+tenant set acme --logical 10G
+tenant set acme
+volume create v --size 256M --tenant acme --replicas 2 --tag who=anna
+volume create w x --size 64M --replicas 2
+volume create v --size 256M
+volume create u --size nothing
+volume create u --size 1G --replicas 9
+volume set v --tag note=b --iops 5000 --burst 2s
+volume attach v --host host-1
+volume attach v --host host-2
+volume attach w --host host-2
+volume attach nothing
+volume snapshot v --name monday -o json
+volume snapshot nothing
+volume clone v@monday c
+volume backup v REPO
+volume backup ls REPO -o json
+volume backup show REPO v -o json
+volume backup verify REPO -o json
+volume restore REPO v r
+volume create wants-three --size 64M
+volume rename x y
+volume rm y
+volume rm nothing
+volume ls -o json
+volume ls --deleted -o json
+volume show v -o json
+volume show nothing -o json
+volume snapshot ls v -o json
+volume stats v -o json
+volume diff v@monday -o json
+volume map v -o json
+vm create m --volume r --cpus 1 --memory 64M --label a=b
+vm create n --volume nothing
+vm ls -o json
+vm show m -o json
+vm start nothing
+vm stop nothing
+host ls -o json
+host show host-1 -o json
+host drain nothing
+store ls -o json
+store retire nothing
+tenant ls -o json
+df -o json
+meta ls -o json
+meta remove nothing
+status -o json
+status -o yaml
+events -o json
+place explain m -o json
+place policy -o json
+place rebalance --dry-run -o json
+why --volume v -o json
+device ls -o json
+volume detach w
+volume detach nothing
+volume resize v --size 512M
+volume resize v --size 1
+volume undo-shrink v
+volume flatten c
+volume snapshot rm v@monday
+volume snapshot rm v@nothing
+volume rm c --now
+volume purge nothing
+vm rm m
+fly
+volume fly
+--version`
+
+// secondReleaseSession continues releasedSession with what 978e5665 added.
+const secondReleaseSession = `
+volume create e --size 64M --replicas 2 --encrypt -o json
+volume attach e --host host-1 -o json
+volume attach e --host host-1
+volume attach e --host host-2 --armed -o json
+volume detach e --host host-2
+volume rekey e
+volume rekey nothing
+volume show e -o json
+volume snapshot create e w --name both -o json
+volume snapshot ls -o json
+volume clone e@both f -o json
+volume show f -o json
+volume diff e@both e -o json
+volume detach e --force
+volume rollback e@both
+volume rollback e@nothing
+volume recover e -o json
+volume rm f
+volume undelete f
+volume undelete nothing
+image import base IMAGE --replicas 2
+image ls -o json
+image rm nothing
+volume ls --all -o json
+vm network set lan --bridge br0 --vlan 5 --subnet 10.0.5.0/24 --range 10.0.5.100-10.0.5.199 --gateway 10.0.5.1 --dns 10.0.5.1
+vm network ls -o json
+vm create g --volume r --cpus 1 --memory 64M
+vm nic add g network=lan -o json
+vm show g -o json
+vm migrate nothing
+vm rm g
+vm network rm lan
+user ls -o json
+host here --config DIR/host-1.toml -o json
+host witnesses -o json
+store show STORE -o json
+store verify STORE -o json
+store show nothing
+top --every 200ms -o json
+top --chunks v -o json
+why v -o json
+net show -o json
+route ls -o json
+chaos ls -o json
+meta backup DIR/metadata
+version`

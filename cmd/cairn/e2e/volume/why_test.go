@@ -1,0 +1,87 @@
+package volume_test
+
+import (
+	"encoding/json"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
+)
+
+// `cairn why` names the replica that stalled briefly.
+func TestWhyAndStats(t *testing.T) {
+	// Not parallel: it measures latency.
+	testenv.Programs(t, "qemu-img")
+	n := testkit.Up(t, testkit.Dir(t), "--processes")
+	n.OK("volume", "create", "v", "--size", "64M", "--replicas", "3")
+	if r := n.Cairn("why", "--volume", "v"); r.Status != 1 || !strings.Contains(r.Err, "not attached") {
+		t.Errorf("why of a volume nobody uses: %+v", r)
+	}
+	uri := n.OK("volume", "attach", "v", "--host", "host-1")
+	testkit.Tool(t, "qemu-io", "-f", "raw", uri, "-c", "write 0 4M", "-c", "flush")
+	pid := n.Pid("host-3")
+	load := make(chan testkit.Result, 1)
+	go func() {
+		load <- testkit.Run(t, "qemu-img", "bench", "-f", "raw", "-w", "-t", "none", "-c", "20000", "-d", "4", "-s", "4k", uri)
+	}()
+	done := func() uint64 {
+		var st admin.VolumeStats
+		if err := json.Unmarshal([]byte(n.OK("volume", "stats", "v", "-o", "json")), &st); err != nil {
+			t.Fatal(err)
+		}
+		for _, o := range st.Ops {
+			if o.Op == "write" {
+				return o.Done
+			}
+		}
+		return 0
+	}
+	for end := time.Now().Add(testkit.Timeout); done() < 500; {
+		if time.Now().After(end) {
+			t.Fatal("the load does not run")
+		}
+	}
+	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	stopped := time.Now()
+	for time.Since(stopped) < 400*time.Millisecond { // too short for an exclusion
+		time.Sleep(10 * time.Millisecond)
+	}
+	if err := syscall.Kill(pid, syscall.SIGCONT); err != nil {
+		t.Fatal(err)
+	}
+	if r := <-load; r.Status != 0 {
+		t.Fatalf("qemu-img bench: %+v", r)
+	}
+	var ws []admin.SlowRequest
+	if err := json.Unmarshal([]byte(n.OK("why", "--volume", "v", "-o", "json")), &ws); err != nil {
+		t.Fatal(err)
+	}
+	found := false
+	for i := range ws {
+		w := &ws[i]
+		l := w.Slowest()
+		_, us := w.Stages()
+		sum := us[0] + us[1] + us[2] + us[3] + us[4]
+		if sum > w.TotalUs+1000 || sum+1000 < w.TotalUs {
+			t.Errorf("the stages of %+v add up to %d µs", w, sum)
+		}
+		found = found || w.Op == "write" && l.Host == "host-3" && l.TimeUs > 200_000
+	}
+	if !found || len(ws) == 0 {
+		t.Errorf("no write waited for host-3: %+v", ws)
+	}
+	r := n.Cairn("why", "--volume", "v", "--top", "4")
+	if r.Status != 0 || !strings.Contains(r.Out, "host-3") || !strings.Contains(r.Err, " of host-3") || len(strings.Split(r.Out, "\n")) != 5 {
+		t.Errorf("why: %s\n%s", r.Out, r.Err)
+	}
+	t.Logf("\n%s\n%s\n%s", r.Out, r.Err, n.OK("volume", "stats", "v"))
+	if got := done(); got < 20000 {
+		t.Errorf("%d writes are counted", got)
+	}
+}

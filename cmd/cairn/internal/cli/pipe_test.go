@@ -1,0 +1,43 @@
+package cli
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
+)
+
+// Input that must be read twice can come from a pipe, and only complete output is written to one.
+func TestPipeFiles(t *testing.T) {
+	t.Setenv("TMPDIR", t.TempDir())
+	var lent string
+	err := command.FromPipe("-", strings.NewReader("text"), func(file string) error {
+		b, err := os.ReadFile(file)
+		if lent = file; string(b) != "text" {
+			t.Errorf("it holds %q", b)
+		}
+		return err
+	})
+	if _, serr := os.Stat(lent); err != nil || !errors.Is(serr, os.ErrNotExist) {
+		t.Errorf("%v; afterwards the file is %v", err, serr)
+	}
+	out, err := os.Create(filepath.Join(t.TempDir(), "out"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	broken := errors.New("broken")
+	for _, fails := range []error{broken, nil} {
+		if err := command.ToPipe("-", out, func(file string) error { return errors.Join(os.WriteFile(file, []byte("half"), 0o600), fails) }); !errors.Is(err, fails) {
+			t.Errorf("%v, not %v", err, fails)
+		}
+	}
+	if err := out.Close(); err != nil {
+		t.Fatal(err)
+	}
+	if b, err := os.ReadFile(out.Name()); err != nil || string(b) != "half" {
+		t.Errorf("out came %q, %v", b, err)
+	}
+}
