@@ -19,11 +19,11 @@ func TestMetadataRestore(t *testing.T) {
 	single, sealed := shape{hosts: 3, replicas: 1, flushes: 9, zeros: 10}, three
 	sealed.sealed = true
 	for _, s := range []scenario{
-		{"chunks allocated", single, []Fault{{At: 0, Kind: MetaRestore}, {At: 50, Kind: Snapshot}}, nil},
-		{"snapshots taken and merged", sealed, []Fault{{At: 20, Kind: Snapshot}, {At: 80, Kind: MetaRestore}, {At: 120, Kind: Snapshot}, {At: 200, Kind: Remove}}, nil},
-		{"a rollback to the oldest snapshot", apart, []Fault{{At: 20, Kind: Snapshot}, {At: 60, Kind: MetaRestore}, {At: 100, Kind: Snapshot}, {At: 220, Kind: RollBack}}, nil},
-		{"clones flattened", twins, []Fault{{At: 20, Kind: Snapshot}, {At: 100, Kind: Clone}, {At: 110, Kind: MetaRestore}, {At: 150, Kind: Use}, {At: 240, Kind: Remove}}, nil},
-		{"replicas moved", moves, []Fault{{At: 40, Kind: MetaRestore}, {At: 50, Kind: Drain, Host: 1, For: 300 * ms}, {At: 150, Kind: Snapshot}}, nil},
+		{"chunks allocated", single, []Fault{{At: 0, Kind: MetaRestore}, {At: 50, Kind: Snapshot}}},
+		{"snapshots taken and merged", sealed, []Fault{{At: 20, Kind: Snapshot}, {At: 80, Kind: MetaRestore}, {At: 120, Kind: Snapshot}, {At: 200, Kind: Remove}}},
+		{"a rollback to the oldest snapshot", apart, []Fault{{At: 20, Kind: Snapshot}, {At: 60, Kind: MetaRestore}, {At: 100, Kind: Snapshot}, {At: 220, Kind: RollBack}}},
+		{"clones flattened", twins, []Fault{{At: 20, Kind: Snapshot}, {At: 100, Kind: Clone}, {At: 110, Kind: MetaRestore}, {At: 150, Kind: Use}, {At: 240, Kind: Remove}}},
+		{"replicas moved", moves, []Fault{{At: 40, Kind: MetaRestore}, {At: 50, Kind: Drain, Host: 1, For: 300 * ms}, {At: 150, Kind: Snapshot}}},
 	} {
 		t.Run(s.trap, func(t *testing.T) {
 			for seed := uint64(1); seed <= 2; seed++ {

@@ -537,3 +537,26 @@ func TestPlacementHintSurvivesBusyMetadata(t *testing.T) {
 		return slices.ContainsFunc(w.chunkAt(c.Index).Stores, func(id []byte) bool { return bytes.Equal(id, w.stores[3].id[:]) })
 	})
 }
+
+// Writes do not wait for a replica that is still being copied, so a lost connection can take an
+// acknowledged write with it. The copy must then start again.
+//
+// Safeguard: failBackfills.
+func TestBackfillRestartsAfterLostConnection(t *testing.T) {
+	for seed := range uint64(50) {
+		w := moving(t, seed)
+		// The copy waits for its source, so none of its own requests fails with the connection.
+		w.keep = func(_ int, q *wire.Request) bool { return q.Kind == wire.Read }
+		w.until("copying", func() bool { return len(w.kept) > 0 })
+		w.step(&Down{3, w.stores[3].gen, "reset"})
+		w.plainWrite(5, 90)
+		w.until("written", w.idle)
+		w.connect(3)
+		w.until("reconnected", w.e.replicas[3].readable)
+		w.release()
+		w.until("moved", w.moved)
+		if b := w.stores[3].blocks[w.key(5)]; len(b.data) == 0 || w.value(b) != 90 {
+			w.fail("the new replica lacks a write from the time when it was disconnected")
+		}
+	}
+}

@@ -262,3 +262,16 @@ func TestRemoveStoreNamesDeletedVolume(t *testing.T) {
 	c.ok(&pb.Command{Op: &pb.Command_RetireStore{RetireStore: &pb.RetireStore{Store: storeID(2), Retired: true}}})
 	c.refused(status.Held, "cairn volume purge v", &pb.Command{Op: &pb.Command_RemoveStore{RemoveStore: &pb.RemoveStore{Store: storeID(2)}}})
 }
+
+// A store that has yet to delete its old replica of a chunk would delete a new one with it.
+func TestMoveChunksAvoidsStoreWithOrphan(t *testing.T) {
+	c := fourHosts(t)
+	c.ok(c.moves(plan(3, 3)))
+	c.ok(c.moves(done(3)))
+	if !HasOrphan(c.kv, storeID(2), c.volume("v").Id, c.chunk().Id) {
+		t.Fatal("the move has left no orphan on its source")
+	}
+	if c.ok(c.moves(plan(4, 2))); len(c.chunk().Filling) > 0 {
+		t.Fatalf("a move back to the source is planned: %v", c.chunk())
+	}
+}

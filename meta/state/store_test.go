@@ -164,3 +164,16 @@ func TestRegisterStoreSetsClass(t *testing.T) {
 	}
 	c.refused(status.Invalid, "class", in("lukewarm"))
 }
+
+// A store that lost its data after a resync does not become in sync through that resync.
+func TestResyncOfEarlierIncarnationIsRefused(t *testing.T) {
+	c := fourHosts(t)
+	c.ok(change(c.volume("v"), 2, 0))
+	emptied := StoreByID(c.kv, storeID(1))
+	emptied.Incarnation++
+	c.ok(&pb.Command{Op: &pb.Command_RegisterStore{RegisterStore: &pb.RegisterStore{Store: emptied}}})
+	res := c.do(change(c.volume("v"), 0, 2)).Members[0]
+	if m := member(c.volume("v"), emptied.Id); status.Kind(res.Status) != status.Conflict || m.InSync {
+		t.Fatalf("result %v, member %v; want a conflict and a member that is out of sync", res, m)
+	}
+}

@@ -40,9 +40,6 @@ func script(t *testing.T, seed uint64, do func(*world)) {
 	report(t, seed, play(config(t, seed, 0), map[string]int{}, do))
 }
 
-// searching reports whether TestPlanted in chaos/sim is running the test, which then tries more seeds.
-func searching() bool { return os.Getenv("CAIRN_SIM_PLANTED") != "" }
-
 func runSeeds(t *testing.T, n uint64, rounds int, wanted ...string) {
 	reached := map[string]int{}
 	if !forSeeds(n, func(seed uint64) { report(t, seed, Run(config(t, seed, rounds), reached)) }) {
@@ -58,11 +55,7 @@ func runSeeds(t *testing.T, n uint64, rounds int, wanted ...string) {
 
 // Runs without policies are short, so that many seeds can search for races in the repository.
 func TestRepositorySeeds(t *testing.T) {
-	seeds := uint64(45)
-	if searching() {
-		seeds = 400
-	}
-	testRepositorySeeds(t, seeds)
+	testRepositorySeeds(t, 45)
 }
 
 func TestLongRepositorySeeds(t *testing.T) {
@@ -76,11 +69,7 @@ func testRepositorySeeds(t *testing.T, n uint64) {
 }
 
 func TestPolicySeeds(t *testing.T) {
-	seeds := uint64(3)
-	if searching() {
-		seeds = 20
-	}
-	testPolicySeeds(t, seeds, 200)
+	testPolicySeeds(t, 3, 200)
 }
 
 func TestLongPolicySeeds(t *testing.T) {
